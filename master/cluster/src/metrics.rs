@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 /// The maximum number of workers with their own metrics, at ten lines each. The others appear only in the totals.
-pub const NODES_EXPORTED_MAX: usize = 1_000;
+const NODES_EXPORTED_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub struct NodesCollector {

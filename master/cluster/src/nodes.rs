@@ -76,7 +76,7 @@ impl NodeTable {
     }
 
     /// Returns whether this master can reach a leader. A single master always can.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.led.get().is_none() || self.leader().is_some()
     }
 
@@ -133,7 +133,7 @@ impl NodeTable {
         self.rivals.lock().clone()
     }
 
-    pub fn set_rivals(&self, rivals: Vec<Rival>) {
+    pub(crate) fn set_rivals(&self, rivals: Vec<Rival>) {
         *self.rivals.lock() = rivals;
     }
 
@@ -150,7 +150,7 @@ impl NodeTable {
         *shown = faults;
     }
 
-    pub fn is_connected(&self, id: &NodeId) -> bool {
+    pub(crate) fn is_connected(&self, id: &NodeId) -> bool {
         self.nodes.lock().get(id).is_some_and(|node| matches!(node.state, NodeState::Up | NodeState::Draining))
     }
 

@@ -34,7 +34,7 @@ impl Autoscaler {
     }
 
     /// Steps the policy and returns its answer, or `None` unless this master leads.
-    pub fn view(&self, bounds: ScaleBounds) -> Option<ScaleView> {
+    pub(crate) fn view(&self, bounds: ScaleBounds) -> Option<ScaleView> {
         let (term, load) = (self.nodes.term()?, self.load());
         let mut policy = self.policy.lock();
         let now_ms = self.started.elapsed().as_millis() as u64;

@@ -17,7 +17,7 @@ const LOOK_MAX: u32 = 10_000;
 
 /// The figures of one schedule.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ScheduleFigures {
+pub(crate) struct ScheduleFigures {
     pub schedule: ScheduleId,
     pub namespace: Namespace,
     /// The number of skipped runs, for any reason.
@@ -27,7 +27,7 @@ pub struct ScheduleFigures {
 
 /// A schedule's rules for runs that are late, or overlap an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RunRules {
+pub(crate) struct RunRules {
     pub missed: MissedRuns,
     /// The maximum delay in milliseconds of a missed run that is still caught up.
     pub missed_within_ms: Option<u64>,
@@ -37,7 +37,7 @@ pub struct RunRules {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ScheduleDecision {
+pub(crate) enum ScheduleDecision {
     /// No run is due before this time. `None` means that the pattern has no further run.
     Wait(Option<u64>),
     /// Submit the run that was due at this time.
@@ -52,7 +52,7 @@ pub enum ScheduleDecision {
 
 /// The treatment of runs that have not ended when the next one is submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EarlierRuns {
+pub(crate) enum EarlierRuns {
     /// Earlier runs, if any, continue concurrently.
     GoOn,
     /// The new run waits for the earlier runs to end.
@@ -62,7 +62,7 @@ pub enum EarlierRuns {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SkipReason {
+pub(crate) enum SkipReason {
     /// No master ran, or the schedule was paused.
     Missed,
     /// An earlier run has not ended.
@@ -94,7 +94,7 @@ impl RunRules {
 
 /// Decides about the next runs of a schedule. Runs up to `decided_ms` are already decided, and `is_busy` says whether a
 /// submitted run is unfinished.
-pub fn decide(
+pub(crate) fn decide(
     pattern: &CronPattern,
     decided_ms: u64,
     rules: &RunRules,
@@ -138,7 +138,7 @@ impl ScheduledUploads {
         Self::of_jobs(specs.into_iter().map(|spec| &spec.job))
     }
 
-    pub fn of_jobs<'a>(specs: impl IntoIterator<Item = &'a JobSpec>) -> Self {
+    pub(crate) fn of_jobs<'a>(specs: impl IntoIterator<Item = &'a JobSpec>) -> Self {
         let uploads =
             |spec: &'a JobSpec| spec.uploads().map(|digest| (digest.to_owned(), spec.queue.namespace.clone()));
         Self(specs.into_iter().flat_map(uploads).collect())

@@ -177,9 +177,9 @@ pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option
 #[derive(Debug)]
 pub struct AdmittedParts {
     /// The shared directories of the job's namespace.
-    pub folders: SharedFolders,
-    pub stores: Arc<ObjectStores>,
-    pub upload: Option<Arc<TableFile>>,
+    folders: SharedFolders,
+    stores: Arc<ObjectStores>,
+    upload: Option<Arc<TableFile>>,
 }
 
 impl AdmittedParts {

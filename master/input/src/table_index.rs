@@ -148,7 +148,7 @@ impl TableIndex {
 
     /// Measures the memory that [`Self::build`] allocates up front; the rest grows gradually. Read errors are ignored
     /// here, because `build` reports them.
-    pub fn measure(&self) {
+    pub(crate) fn measure(&self) {
         if self.schema.format.is_columnar() {
             self.footer_bytes.store(self.opened_bytes().unwrap_or(0), Ordering::Relaxed);
         }
@@ -160,13 +160,13 @@ impl TableIndex {
     }
 
     /// Returns the approximate memory use of the index.
-    pub fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         let blocks = self.blocks.read();
         size_of_val(&*blocks.starts) as u64 + self.footer_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the number of rows whose offsets are known.
-    pub fn rows_known(&self) -> u64 {
+    pub(crate) fn rows_known(&self) -> u64 {
         if let Some(file) = self.file.get() {
             return file.rows();
         }
@@ -178,13 +178,13 @@ impl TableIndex {
     }
 
     /// Makes [`Self::build`] return early.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
     /// Reads the file and reports rows as their offsets become known. Blocks. Fails if the file can't be read or a
     /// record exceeds the limit; the message names the file and the row. A fully indexed file is not read again.
-    pub fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+    pub(crate) fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         if let Some(upload) = &self.arriving {
             return self.follow(upload, report);
         }
@@ -316,7 +316,7 @@ impl TableIndex {
 
     /// Returns the number of bytes that a worker pulls for `shard` if it can't open the file. The shard's rows must be
     /// aligned as for [`Self::range`].
-    pub fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
+    pub(crate) fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
         match self.file.get() {
             Some(file) => Some(shard.packing(file).bytes()),
             None => self.range(shard.first_row, shard.rows).map(|[start, end]| end.offset - start.offset),
@@ -325,7 +325,7 @@ impl TableIndex {
 
     /// Reads up to `len` bytes of the shard's input, starting at `offset`. Blocks. Fails if the file can't be read, or
     /// the rows' offset is not known.
-    pub fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         if let Some(file) = self.file.get() {
             return shard.packing(file).read(file.source(), offset, len);
         }

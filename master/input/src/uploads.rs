@@ -60,18 +60,18 @@ struct ArrivingUpload {
 pub struct ArrivingTable {
     upload: Arc<ArrivingUpload>,
     /// The path that the finished upload will have.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     mark: PathBuf,
 }
 
 impl ArrivingTable {
-    pub fn file(&self) -> &File {
+    pub(crate) fn file(&self) -> &File {
         &self.upload.file
     }
 
     /// Reads bytes at `offset`. Returns 0 at the end of the finished upload, and `None` if the bytes have not arrived
     /// yet.
-    pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<Option<usize>, ServiceError> {
+    pub(crate) fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<Option<usize>, ServiceError> {
         let is_whole = self.upload.end.get().cloned().transpose()?.is_some();
         let read = self.file().read_at(bytes, offset);
         let len = read.map_err(|error| ServiceError::new(Code::SpoolRead, format!("read the upload: {error}")))?;

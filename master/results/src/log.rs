@@ -395,7 +395,7 @@ impl ResultLog {
     }
 
     /// Stores the next chunk of a large document. Blocks, and fails like [`Self::room`] and [`Self::put`].
-    pub fn put_piece(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
+    pub(crate) fn put_piece(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
         let room = self.room(bytes.len() as u64)?;
         // Store the chunk as a blob if there are hidden outputs, because the job's file is removed with them.
         self.put_as(bytes, room, self.hides_outputs)
@@ -478,11 +478,11 @@ impl ResultLog {
         }
     }
 
-    pub fn finish_rows(&self, rows: u64) {
+    fn finish_rows(&self, rows: u64) {
         self.finish(ResultsEnd::Rows(rows));
     }
 
-    pub fn finish_document(&self, document: Bytes) {
+    fn finish_document(&self, document: Bytes) {
         self.finish(ResultsEnd::Document(document));
     }
 
@@ -505,11 +505,6 @@ impl ResultLog {
     fn finish(&self, end: ResultsEnd) {
         self.inner.lock().end.get_or_insert(end);
         self.changed.send_replace(());
-    }
-
-    /// Streams the results from their start, as they arrive. Fails if in-memory results have already been read.
-    pub fn read(self: &Arc<Self>) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        self.read_from(0)
     }
 
     /// Streams the results after their first `offset` bytes; the stream yields an error if there are fewer. Fails if
@@ -901,7 +896,7 @@ mod tests {
     use super::*;
 
     async fn collect(log: &Arc<ResultLog>) -> Result<Vec<u8>, ServiceError> {
-        let mut stream = log.read()?;
+        let mut stream = log.read_from(0)?;
         let mut all = Vec::new();
         while let Some(chunk) = stream.next().await {
             all.extend_from_slice(&chunk?);
@@ -921,7 +916,7 @@ mod tests {
         put(&log, 0, "ab");
         log.finish_rows(4);
         assert_eq!(collect(&log).await.expect("rows"), b"habcd");
-        assert_eq!(log.read().err().expect("read once").code, "results_taken");
+        assert_eq!(log.read_from(0).err().expect("read once").code, "results_taken");
     }
 
     #[tokio::test]
@@ -945,7 +940,7 @@ mod tests {
         log.commit(2, 2, StoredRows::Memory(Bytes::new()));
         put(&log, 0, "ab");
         log.finish_error(ServiceError::new(Code::SpoolFull, "any error"));
-        let read: Vec<_> = log.read().expect("first read").map(Result::ok).collect().await;
+        let read: Vec<_> = log.read_from(0).expect("first read").map(Result::ok).collect().await;
         assert_eq!(read, [Some(Bytes::from_static(b"ab")), None]);
     }
 

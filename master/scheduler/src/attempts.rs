@@ -225,7 +225,8 @@ impl AttemptCounts {
         ]
     }
 
-    pub fn live(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn live(&self) -> u64 {
         self.granted - self.outcomes().iter().map(|(_, count)| count).sum::<u64>()
     }
 

@@ -5,7 +5,7 @@ use super::jobs::{Job, ShardState};
 use super::types::Millis;
 use super::workers::Worker;
 use super::{Scheduler, WorkerLoad, placement};
-use quipu_spec::ids::{Epoch, JobId, WorkerId};
+use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::scheduling::Lease;
 use quipu_spec::scheduling::{NO_WORKER, ShardCounts};
 
@@ -25,10 +25,6 @@ pub fn name_jobs(first: &[(JobId, i8)], count: usize) -> String {
 }
 
 impl Scheduler {
-    pub fn epoch(&self) -> Epoch {
-        self.epoch
-    }
-
     /// Returns whether a completion of this attempt would be recorded now: if not, its output need not be fetched.
     pub fn wants(&self, lease: &Lease) -> bool {
         lease.epoch == self.epoch
@@ -81,7 +77,8 @@ impl Scheduler {
     }
 
     /// Returns the rows done and the rows known so far, for a job that has not ended.
-    pub fn job_rows(&self, job: JobId) -> Option<(u64, u64)> {
+    #[cfg(test)]
+    pub(crate) fn job_rows(&self, job: JobId) -> Option<(u64, u64)> {
         self.jobs.get(job).map(|job| (job.rows_done, job.rows_known))
     }
 

@@ -39,7 +39,7 @@ impl<K: Ord, V> CountedTable<K, V> {
         self.0.get_mut(key)
     }
 
-    pub fn contains_key(&self, key: &K) -> bool {
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
         visit();
         self.0.contains_key(key)
     }
@@ -74,7 +74,7 @@ impl<K: Ord, V> CountedTable<K, V> {
         self.0.range_mut(keys).inspect(|_| visit())
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &K> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
     }
 
@@ -82,7 +82,7 @@ impl<K: Ord, V> CountedTable<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.0.values_mut().inspect(|_| visit())
     }
 }

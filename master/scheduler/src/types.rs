@@ -49,7 +49,7 @@ pub struct SchedulerConfig {
 
 impl SchedulerConfig {
     /// Returns whether a host exceeds a limit on CPU or memory. A value equal to its limit is allowed.
-    pub fn is_strained_by(&self, host: &HostLoad) -> bool {
+    pub(crate) fn is_strained_by(&self, host: &HostLoad) -> bool {
         let least = self.settings.memory_available_min_bytes;
         host.cpu_pressure > self.settings.cpu_pressure_max
             || host.memory_pressure > self.settings.memory_pressure_max

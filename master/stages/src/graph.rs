@@ -354,7 +354,7 @@ impl StageGraph {
         self.progress.keys().copied().filter(|stage| self.is_active(*stage)).collect()
     }
 
-    pub fn is_active(&self, stage: Stage) -> bool {
+    pub(crate) fn is_active(&self, stage: Stage) -> bool {
         self.progress.get(&stage).is_some_and(|progress| *progress != StageProgress::Finished)
     }
 

@@ -22,7 +22,7 @@ pub struct DispatcherHandle {
 quipu_spec::impl_send_sync!(DispatcherHandle { actor, transfers });
 
 impl DispatcherHandle {
-    pub async fn start(args: DispatcherArgs, supervisor: ActorCell) -> Result<Self, SpawnErr> {
+    pub(crate) async fn start(args: DispatcherArgs, supervisor: ActorCell) -> Result<Self, SpawnErr> {
         let transfers = Arc::new(Transfers::default());
         let (actor, _) = Actor::spawn_linked(None, Dispatcher, (args, Arc::clone(&transfers)), supervisor).await?;
         Ok(Self { actor, transfers })
@@ -46,12 +46,12 @@ impl DispatcherHandle {
     }
 
     /// Notifies the dispatcher that new jobs are in the store.
-    pub fn jobs_submitted(&self) {
+    pub(crate) fn jobs_submitted(&self) {
         self.tell(DispatcherMessage::Submitted);
     }
 
     /// Notifies the dispatcher that jobs were paused, resumed or reprioritised. The index has their new state.
-    pub fn jobs_changed(&self) {
+    pub(crate) fn jobs_changed(&self) {
         self.tell(DispatcherMessage::JobsChanged);
     }
 
@@ -60,19 +60,19 @@ impl DispatcherHandle {
     }
 
     /// Cancels jobs. Fails while the dispatcher is being restarted.
-    pub fn cancel(&self, jobs: Vec<JobId>) -> Result<(), ServiceError> {
+    pub(crate) fn cancel(&self, jobs: Vec<JobId>) -> Result<(), ServiceError> {
         self.actor
             .cast(DispatcherMessage::Cancel(jobs))
             .map_err(|_| ServiceError::new(Code::Restarting, "the master's dispatcher is restarting").retry_after(1))
     }
 
     /// Explains why a job is in its current state.
-    pub async fn explain(&self, job: JobId) -> Result<Vec<String>, ServiceError> {
+    pub(crate) async fn explain(&self, job: JobId) -> Result<Vec<String>, ServiceError> {
         self.ask(|reply| DispatcherMessage::Explain(job, reply)).await
     }
 
     /// Drains a worker. Fails if the worker is not connected, or the dispatcher does not answer.
-    pub async fn drain(&self, node: NodeId) -> Result<(), ServiceError> {
+    pub(crate) async fn drain(&self, node: NodeId) -> Result<(), ServiceError> {
         self.ask(|reply| DispatcherMessage::Drain(node, reply)).await?
     }
 

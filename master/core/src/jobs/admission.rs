@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The target size of a shard's output in bytes, so that a worker's memory does not grow with a job's rows.
-pub const SHARD_BYTES_TARGET: u64 = 4 * 1024 * 1024;
+pub(crate) const SHARD_BYTES_TARGET: u64 = 4 * 1024 * 1024;
 /// The maximum length in bytes of a job's name, which is shown in tables and logs.
 const NAME_BYTES_MAX: usize = 128;
 /// The maximum length in bytes of a label's name, and of its value.
@@ -67,7 +67,7 @@ const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
 /// dictionaries of its first row group, which dominates the cost of short shards.
 const TABLE_TIME_FACTOR: u64 = 8;
 /// Shards of a columnar table have this many times more rows if the job filters rows or selects columns.
-pub const NARROWED_ROWS_FACTOR: u64 = 16;
+pub(crate) const NARROWED_ROWS_FACTOR: u64 = 16;
 /// The rows in a cached shard, unless another bound is lower. Shards grow if the job would have more than
 /// `CACHED_SHARDS`.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
@@ -132,22 +132,22 @@ pub struct AdmittedJob {
 
 impl AdmittedJob {
     /// Returns whether workers merge the job's groups, or its sorted or limited rows, in a stage after its shards.
-    pub fn workers_merge(&self) -> bool {
+    pub(crate) fn workers_merge(&self) -> bool {
         self.spec.sink.is_some() && (self.spec.reduces() || self.spec.selects_rows())
     }
 
     /// Returns whether the job's result is a list of files, produced by a stage after its shards.
-    pub fn ends_with_stage(&self) -> bool {
+    pub(crate) fn ends_with_stage(&self) -> bool {
         self.workers_merge() || self.spec.worker_commits()
     }
 
     /// Returns whether the job ends as soon as its first rows reach its limit.
-    pub fn stops_at_limit(&self) -> bool {
+    pub(crate) fn stops_at_limit(&self) -> bool {
         self.selector.is_some() && self.spec.sort.is_empty()
     }
 
     /// Returns whether the shards' outputs are stored as the job's results, or as the input of [`Self::selector`].
-    pub fn has_row_results(&self) -> bool {
+    pub(crate) fn has_row_results(&self) -> bool {
         self.reducers.is_none() && !self.ends_with_stage()
     }
 }
@@ -271,7 +271,7 @@ impl Admission {
 
     /// Checks a job and plans it. An error in a formula has the kind `Invalid` and a position; other errors have the
     /// kind `Usage`.
-    pub fn admit(&self, spec: &JobSpec) -> Result<AdmittedJob, ServiceError> {
+    pub(crate) fn admit(&self, spec: &JobSpec) -> Result<AdmittedJob, ServiceError> {
         self.check_settings(spec)?;
         if let Some(total) = unbound_total(spec, &self.limits.formula) {
             let message = format!(
@@ -331,7 +331,7 @@ impl Admission {
     }
 
     /// Refuses a table of too many files.
-    pub fn check_files(&self, input: &TableInput) -> Result<(), ServiceError> {
+    pub(crate) fn check_files(&self, input: &TableInput) -> Result<(), ServiceError> {
         match (input, self.limits.table_files_max) {
             (TableInput::Dataset(Dataset { parts, .. }), max) if parts.len() > max => {
                 let message = format!("{} files are over the limit of {max} (limits.table_files_max)", parts.len());
@@ -407,7 +407,7 @@ impl Admission {
     }
 
     /// Returns the directories and URLs that are configured for a namespace.
-    pub fn storage_of(&self, namespace: &Namespace) -> NamespaceStorage {
+    pub(crate) fn storage_of(&self, namespace: &Namespace) -> NamespaceStorage {
         let own = self.namespaces.get(namespace).cloned().unwrap_or_default();
         let paths = |own: Option<Vec<PathBuf>>, all: &SharedFolders| {
             let all = if let SharedFolders::Below(all) = all { &all[..] } else { &[] };
@@ -429,20 +429,20 @@ impl Admission {
         own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below)
     }
 
-    pub fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
+    pub(crate) fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
         let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
         own.map_or_else(|| self.folders.clone(), SharedFolders::Below)
     }
 
     /// Returns the allowed directory below which a table must be opened. Fails if the namespace may not read the path.
-    pub fn folder_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
+    pub(crate) fn folder_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
         let folders = self.folders_of(namespace);
         let folder = folders.folder_of(Path::new(path)).map(|folder| folder.map(Path::to_owned));
         folder.map_err(|error| shared_file_error(&error))
     }
 
     /// Returns the plan of a job that was admitted earlier, or `None` if its spec no longer compiles.
-    pub fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
+    pub(crate) fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
         let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto).ok()?;
         Some(self.plan(&program, spec))
     }
@@ -504,7 +504,7 @@ impl Admission {
     /// Reserves capacity for the jobs being submitted, which `more` counts per namespace. They count as pending until
     /// [`Index::arrived`], so that concurrent requests cannot reserve the same capacity. If too many jobs are pending,
     /// fails with the kind `Busy` and a retry delay.
-    pub fn make_room(
+    pub(crate) fn make_room(
         &self,
         jobs: &mut Index,
         opener: Opener,
@@ -541,7 +541,7 @@ impl Admission {
     }
 
     /// Returns whether an operator has declared a namespace, in the configuration or with a token scoped to it.
-    pub fn has_place(&self, namespace: &Namespace) -> bool {
+    pub(crate) fn has_place(&self, namespace: &Namespace) -> bool {
         namespace.is_default() || self.namespaces.contains_key(namespace) || self.tokens.names(namespace)
     }
 
@@ -591,7 +591,7 @@ impl Admission {
 
     /// Restricts `symbols` to the functions that the namespace allows, and adds the definitions of the namespace's and
     /// the cluster's functions that `formulas` call.
-    pub fn complete<'f>(
+    pub(crate) fn complete<'f>(
         &self,
         namespace: &Namespace,
         symbols: &mut SymbolPolicy,
@@ -601,7 +601,7 @@ impl Admission {
         symbols.functions = std::cmp::min(symbols.functions, self.function_set(namespace));
     }
 
-    pub fn function_set(&self, namespace: &Namespace) -> FunctionSet {
+    pub(crate) fn function_set(&self, namespace: &Namespace) -> FunctionSet {
         self.namespaces.get(namespace).and_then(|quota| quota.functions).unwrap_or(FunctionSet::All)
     }
 }

@@ -34,25 +34,25 @@ use tokio::sync::{Notify, watch};
 const SPARED_PART: u64 = 8;
 
 pub struct JobEntry {
-    pub id: JobId,
+    pub(crate) id: JobId,
     /// The accepted spec and its plan.
-    pub admitted: AdmittedJob,
-    pub traceparent: Option<String>,
-    pub accepted_at: Instant,
+    pub(crate) admitted: AdmittedJob,
+    pub(crate) traceparent: Option<String>,
+    pub(crate) accepted_at: Instant,
     /// The number of retries left for failures that the job did not cause.
-    pub retries_left: u32,
+    pub(crate) retries_left: u32,
     /// The number of retries so far.
-    pub retries: u32,
-    pub results: Arc<ResultLog>,
+    pub(crate) retries: u32,
+    pub(crate) results: Arc<ResultLog>,
     /// The byte offsets of the table's records, for a `map`.
-    pub index: Option<Arc<RowIndex>>,
+    pub(crate) index: Option<Arc<RowIndex>>,
     /// Whether the job is held until there is disk space for its results.
-    pub is_held: AtomicBool,
+    pub(crate) is_held: AtomicBool,
     /// Set if the job verifies another job by executing its shards again.
-    pub recheck: Option<Recheck>,
-    pub lookups: Arc<LookupFiles>,
+    pub(crate) recheck: Option<Recheck>,
+    pub(crate) lookups: Arc<LookupFiles>,
     /// The job whose totals this job computes.
-    pub totals_for: Option<JobId>,
+    pub(crate) totals_for: Option<JobId>,
     recorded: Mutex<Recorded>,
     /// The charge for the job's data in memory.
     memory: Mutex<Option<Charge>>,
@@ -79,7 +79,7 @@ quipu_spec::impl_send_sync!(JobEntry {
 
 impl JobEntry {
     /// Creates the entry of a job that is about to be served, with its recorded progress.
-    pub fn new(
+    pub(crate) fn new(
         id: JobId,
         record: &JobRecord,
         age: Duration,
@@ -111,7 +111,7 @@ impl JobEntry {
 
     /// Returns the counts of shards that were verified while the job was served: its own, or those of the job that it
     /// rechecks.
-    pub fn verified(&self) -> Option<VerifiedCounts> {
+    pub(crate) fn verified(&self) -> Option<VerifiedCounts> {
         if let Some(recheck) = &self.recheck {
             return Some(recheck.verified());
         }
@@ -119,32 +119,32 @@ impl JobEntry {
         (shards > 0).then_some(VerifiedCounts { job: self.id, shards, alone })
     }
 
-    pub fn rows_total(&self) -> Option<u64> {
+    pub(crate) fn rows_total(&self) -> Option<u64> {
         self.view.borrow().rows_total
     }
 
-    pub fn view(&self) -> JobView {
+    pub(crate) fn view(&self) -> JobView {
         self.timed(self.view.borrow().clone())
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<JobView> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<JobView> {
         self.view.subscribe()
     }
 
     /// Fills in the running time of a job that has not ended.
-    pub fn timed(&self, mut view: JobView) -> JobView {
+    pub(crate) fn timed(&self, mut view: JobView) -> JobView {
         if !view.state.is_final() {
             view.elapsed_ms = self.age_ms();
         }
         view
     }
 
-    pub fn update(&self, change: impl FnOnce(&mut JobView)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut JobView)) {
         self.view.send_modify(change);
     }
 
     /// Publishes the job's priority and whether it is paused. Returns whether either has changed.
-    pub fn show_terms(&self, priority: i8, paused: bool) -> bool {
+    pub(crate) fn show_terms(&self, priority: i8, paused: bool) -> bool {
         self.view.send_if_modified(|view| {
             let before = (view.priority, view.paused);
             (view.priority, view.paused) = (priority, paused);
@@ -153,7 +153,7 @@ impl JobEntry {
     }
 
     /// Publishes the recorded failed rows.
-    pub fn show_failed_rows(&self) {
+    pub(crate) fn show_failed_rows(&self) {
         let (failed, errors) = {
             let recorded = self.recorded();
             (recorded.progress.failed, recorded.progress.errors.clone())
@@ -162,7 +162,7 @@ impl JobEntry {
     }
 
     /// Ends the streamed results before the first of `errors`, if a failed row fails the job.
-    pub fn end_results_before(&self, errors: &[RowError]) {
+    pub(crate) fn end_results_before(&self, errors: &[RowError]) {
         if self.admitted.plan.fail_fast
             && let Some(error) = errors.first()
         {
@@ -170,12 +170,12 @@ impl JobEntry {
         }
     }
 
-    pub fn age_ms(&self) -> u64 {
+    pub(crate) fn age_ms(&self) -> u64 {
         u64::try_from(self.accepted_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Moves the job to a state if [`JobState`] allows it; returns whether it did.
-    pub fn become_state(&self, next: JobState, error: Option<ServiceError>) -> bool {
+    pub(crate) fn become_state(&self, next: JobState, error: Option<ServiceError>) -> bool {
         let elapsed_ms = self.age_ms();
         self.view.send_if_modified(|view| {
             let legal = view.state.may_become(next);
@@ -196,24 +196,24 @@ impl JobEntry {
 
     /// Charges the memory of a served job: its merged partials and the index of its table. Spills or compacts groups if
     /// they do not fit. Errors: [`Code::JobMemory`]
-    pub fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+    pub(crate) fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         self.charge_without_compacting(ledger).or_else(|_| {
             self.recorded().shrink(self.spill_space()).map_err(job_error)?;
             self.charge_without_compacting(ledger)
         })
     }
 
-    pub fn spill_space(&self) -> SpillSpace<'_> {
+    pub(crate) fn spill_space(&self) -> SpillSpace<'_> {
         self.results.disk().map(|disk| disk as _)
     }
 
     /// Returns the bytes of memory that the job's merged partials take.
-    pub fn partial_bytes(&self) -> u64 {
+    pub(crate) fn partial_bytes(&self) -> u64 {
         self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes)
     }
 
     /// Like [`Self::charge_memory`], but never spills or compacts groups, which is slow.
-    pub fn charge_without_compacting(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+    pub(crate) fn charge_without_compacting(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         let bytes = self.partial_bytes() + self.index.as_ref().map_or(0, |index| index.memory_bytes());
         let can_spill =
             self.results.is_on_disk() && self.recorded().groups().is_some_and(|all| all.unspilled_bytes() > 0);
@@ -241,7 +241,7 @@ impl JobEntry {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RunningCounts {
+pub(crate) struct RunningCounts {
     /// Shards that were cut and wait for another attempt.
     pub shards_queued: u64,
     pub shards_leased: u64,
@@ -250,7 +250,7 @@ pub struct RunningCounts {
 }
 
 /// A reservation for jobs that are being submitted. They count as pending until it is dropped.
-pub struct ArrivingJobs {
+pub(crate) struct ArrivingJobs {
     table: Arc<JobTable>,
     jobs: BTreeMap<Namespace, usize>,
 }
@@ -270,7 +270,7 @@ pub struct JobTable {
     /// A lock that serialises pausing and resuming the queue or a namespace.
     pub(crate) pausing: tokio::sync::Mutex<()>,
     schedule_figures: Mutex<Arc<[ScheduleFigures]>>,
-    pub attempts: AttemptTable,
+    pub(crate) attempts: AttemptTable,
 }
 
 quipu_spec::impl_send_sync!(JobTable { inner, keeps_entries, schedules_changed, pausing, schedule_figures, attempts });
@@ -321,16 +321,16 @@ impl JobTable {
     }
 
     /// Returns whether schedules have changed since the last call.
-    pub fn take_schedules_changed(&self) -> bool {
+    pub(crate) fn take_schedules_changed(&self) -> bool {
         self.schedules_changed.swap(false, Ordering::Acquire)
     }
 
     /// Returns the figures of the schedules as the dispatcher last read them, ordered by id.
-    pub fn schedule_figures(&self) -> Arc<[ScheduleFigures]> {
+    pub(crate) fn schedule_figures(&self) -> Arc<[ScheduleFigures]> {
         Arc::clone(&self.schedule_figures.lock())
     }
 
-    pub fn set_schedule_figures(&self, figures: Arc<[ScheduleFigures]>) {
+    pub(crate) fn set_schedule_figures(&self, figures: Arc<[ScheduleFigures]>) {
         *self.schedule_figures.lock() = figures;
     }
 
@@ -341,7 +341,7 @@ impl JobTable {
 
     /// Reserves capacity for the jobs about to be submitted, which `jobs` counts per namespace. Fails if that exceeds a
     /// quota or a limit.
-    pub fn make_room(
+    pub(crate) fn make_room(
         self: &Arc<Self>,
         admission: &Admission,
         opener: Opener,
@@ -351,16 +351,16 @@ impl JobTable {
         Ok(ArrivingJobs { table: Arc::clone(self), jobs })
     }
 
-    pub fn keep_admitted(&self, job: JobId, admitted: Box<AdmittedJob>) {
+    pub(crate) fn keep_admitted(&self, job: JobId, admitted: Box<AdmittedJob>) {
         self.inner.lock().admitted.insert(job, admitted);
     }
 
-    pub fn take_admitted(&self, job: JobId) -> Option<Box<AdmittedJob>> {
+    pub(crate) fn take_admitted(&self, job: JobId) -> Option<Box<AdmittedJob>> {
         self.inner.lock().admitted.remove(&job)
     }
 
     /// Drops the admitted specs of the jobs that are still queued, if the store has them.
-    pub fn drop_admitted(&self) {
+    pub(crate) fn drop_admitted(&self) {
         if !self.keeps_entries {
             self.inner.lock().admitted.clear();
         }
@@ -368,7 +368,7 @@ impl JobTable {
 
     /// Activates and returns the next job to serve. An in-memory store shows a job before its spec is kept here, so
     /// such a job stays queued until its submission is reported.
-    pub fn activate_next(&self, active_max: usize) -> Option<JobId> {
+    pub(crate) fn activate_next(&self, active_max: usize) -> Option<JobId> {
         let mut inner = self.inner.lock();
         let job = inner.index.activate_next(active_max)?;
         if self.keeps_entries && !inner.admitted.contains_key(&job) {
@@ -383,13 +383,13 @@ impl JobTable {
     }
 
     /// Returns whether a job was forgotten, or has ended and its end is published.
-    pub fn is_over(&self, job: JobId) -> bool {
+    pub(crate) fn is_over(&self, job: JobId) -> bool {
         let inner = self.inner.lock();
         inner.index.state(job).is_none_or(JobState::is_final)
             && inner.entries.get(&job).is_none_or(|entry| entry.view.borrow().state.is_final())
     }
 
-    pub fn insert(&self, entry: Arc<JobEntry>) {
+    pub(crate) fn insert(&self, entry: Arc<JobEntry>) {
         self.attempts.reopen(entry.id);
         let mut inner = self.inner.lock();
         let job = entry.id;
@@ -398,7 +398,7 @@ impl JobTable {
     }
 
     /// Stops serving a job that has ended, or returns to the queue.
-    pub fn stop_serving(&self, job: JobId, ended: bool) {
+    pub(crate) fn stop_serving(&self, job: JobId, ended: bool) {
         if let Some(entry) = self.get(job) {
             let done = entry.recorded().progress.ranges.clone();
             self.attempts.close(job, done, unix_ms());
@@ -415,12 +415,12 @@ impl JobTable {
     }
 
     /// Returns the served jobs that have not ended.
-    pub fn active(&self) -> Vec<Arc<JobEntry>> {
+    pub(crate) fn active(&self) -> Vec<Arc<JobEntry>> {
         self.inner.lock().entries.values().filter(|entry| !entry.view.borrow().state.is_final()).cloned().collect()
     }
 
     /// Counts jobs by namespace and state. Running is not a durable state, so the index has such jobs as queued.
-    pub fn counts(&self) -> Vec<(Namespace, JobCounts)> {
+    pub(crate) fn counts(&self) -> Vec<(Namespace, JobCounts)> {
         let inner = self.inner.lock();
         let mut running: BTreeMap<Namespace, u64> = BTreeMap::new();
         for (job, entry) in &inner.entries {
@@ -440,7 +440,7 @@ impl JobTable {
     }
 
     /// Counts the shards and holds of served jobs. Concurrent attempts of a shard count once.
-    pub fn running(&self) -> RunningCounts {
+    pub(crate) fn running(&self) -> RunningCounts {
         let mut running = RunningCounts::default();
         for entry in self.inner.lock().entries.values() {
             let view = entry.view.borrow();
@@ -454,7 +454,7 @@ impl JobTable {
         running
     }
 
-    pub fn notifier(&self, job: JobId) -> Arc<Notify> {
+    pub(crate) fn notifier(&self, job: JobId) -> Arc<Notify> {
         Arc::clone(self.inner.lock().notifiers.entry(job).or_default())
     }
 }

@@ -80,7 +80,7 @@ quipu_spec::impl_send_sync!(JobOpener { store, admission, uploads, results, ledg
 
 impl JobOpener {
     /// Opens a job. Blocks on the disk. Fails if its table is gone.
-    pub fn open(&self, job: JobId, admitted: AdmittedJob) -> Result<JobEntry, ServiceError> {
+    pub(crate) fn open(&self, job: JobId, admitted: AdmittedJob) -> Result<JobEntry, ServiceError> {
         let record = self.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let recorded = self.recorded(job, &admitted)?;
         if let Some(fetch) = self.fetch_uploads([&*admitted.spec]) {
@@ -123,7 +123,7 @@ impl JobOpener {
     }
 
     /// Returns a future that fetches the jobs' uploads from other masters, or `None` if this master has them all.
-    pub fn fetch_uploads<'a>(
+    pub(crate) fn fetch_uploads<'a>(
         &self,
         specs: impl IntoIterator<Item = &'a JobSpec>,
     ) -> Option<BoxFuture<'static, Result<(), ServiceError>>> {
@@ -143,7 +143,7 @@ impl JobOpener {
     }
 
     /// Returns the recorded outputs of a job that no master has any more. Blocks.
-    pub fn lost_outputs(&self, job: JobId) -> Result<Vec<OutputBlob>, ServiceError> {
+    pub(crate) fn lost_outputs(&self, job: JobId) -> Result<Vec<OutputBlob>, ServiceError> {
         let ResultStorage::Disk { folder, .. } = &self.results else { return Ok(Vec::new()) };
         let mut missing = blobs::outputs(&self.store, job).map_err(store_error)?;
         missing.retain(|blob| blobs::locate(&*self.store, folder, blob).is_none());
@@ -158,7 +158,7 @@ impl JobOpener {
     }
 
     /// Marks the shards whose outputs no master has to run again. Blocks.
-    pub fn run_lost_again(&self, job: JobId, epoch: Epoch) -> Result<(), ServiceError> {
+    pub(crate) fn run_lost_again(&self, job: JobId, epoch: Epoch) -> Result<(), ServiceError> {
         if self.store.progress(job).map_err(store_error)?.shards == 0 {
             return Ok(());
         }
@@ -188,18 +188,18 @@ impl JobOpener {
     }
 
     /// Returns the spec of a job, as far as it is planned.
-    pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
+    pub(crate) fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
         match self.store.planned_spec(job).map_err(store_error)? {
             Some(json) => parse_spec(job, &json),
             None => self.submitted_spec(job),
         }
     }
 
-    pub fn submitted_spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
+    pub(crate) fn submitted_spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
         parse_spec(job, &self.store.spec(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?)
     }
 
-    pub fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
+    pub(crate) fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
         loop {
             let recorded = self.read_recorded(job, admitted)?;
             // A checkpoint that was begun before the job was postponed may have ended meanwhile.
@@ -244,7 +244,7 @@ impl JobOpener {
     }
 
     /// Returns the location of a job's results on the disk, or `None` if results are kept in memory.
-    pub fn disk_results(&self, job: JobId, namespace: &Namespace) -> Option<DiskResults> {
+    pub(crate) fn disk_results(&self, job: JobId, namespace: &Namespace) -> Option<DiskResults> {
         match &self.results {
             ResultStorage::Memory => None,
             ResultStorage::Disk { folder, job_bytes_max } => Some(DiskResults {
@@ -258,7 +258,7 @@ impl JobOpener {
         }
     }
 
-    pub fn remove_results(&self, job: JobId) {
+    pub(crate) fn remove_results(&self, job: JobId) {
         let ResultStorage::Disk { folder, .. } = &self.results else { return };
         self.ledger.document_removed(job);
         match blobs::remove(folder, job) {
@@ -269,7 +269,7 @@ impl JobOpener {
 
     /// Removes result files left by a crash: those of jobs that were removed, or have no results. Only a leader may
     /// call this, because a follower may not know every job yet.
-    pub fn sweep_results(&self, jobs: &JobTable) {
+    pub(crate) fn sweep_results(&self, jobs: &JobTable) {
         let ResultStorage::Disk { folder, .. } = &self.results else { return };
         for job in blobs::jobs(folder) {
             let is_orphan = match jobs.index(|index| index.state(job)) {
@@ -285,7 +285,7 @@ impl JobOpener {
 
     /// Charges the results and large partials that are stored in the job log to their namespaces. This reads all of
     /// them, so a new leader runs it in the background.
-    pub fn count_documents(&self, jobs: &JobTable) {
+    pub(crate) fn count_documents(&self, jobs: &JobTable) {
         let namespace_of = |job| jobs.index(|index| index.namespace_of(job));
         let count = |lengths: Result<Vec<(JobId, u64)>, StoreError>| {
             let lengths = lengths.inspect_err(|error| tracing::warn!(%error, "count the records of reductions"));
@@ -309,7 +309,7 @@ impl JobOpener {
     /// Checks a new job, and builds the command that accepts it. Every submission goes through here, whatever its
     /// origin, and must have reserved capacity ([`JobTable::make_room`](crate::jobs::entry::JobTable::make_room)).
     /// Fails if the job is invalid, or its namespace does not allow it.
-    pub fn submission(
+    pub(crate) fn submission(
         &self,
         mut request: SubmitRequest,
         origin: JobOrigin,
@@ -397,7 +397,7 @@ impl JobOpener {
 
     /// Reserves memory for the namespace's functions that [`Self::submission`] will copy into a job. Hold the charge
     /// until the job is recorded. Fails with [`Code::BodyMemory`].
-    pub fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
+    pub(crate) fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
         let (admission, namespace) = (self.admission.get(), &spec.queue.namespace);
         if !admission.library.has_own(namespace) {
             return Ok(None);
@@ -414,7 +414,7 @@ impl JobOpener {
 
     /// Checks that a job may read its table. An upload belongs to the namespaces that have sent it; all others get
     /// [`Code::UnknownUpload`].
-    pub fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+    pub(crate) fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         if let Some(sources) = spec.sources.as_ref().filter(|sources| !sources.is_resolved) {
             let mut fixed = JobSpec { sources: None, ..spec.clone() };
             fixed.lookups.retain(|name, _| !sources.lookups.contains_key(name));
@@ -511,7 +511,7 @@ fn parse_spec(job: JobId, json: &[u8]) -> Result<JobSpec, ServiceError> {
 
 /// The submitter of a new job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobOrigin {
+pub(crate) enum JobOrigin {
     Client,
     /// A retry of this job, with the same spec.
     Retry(JobId),

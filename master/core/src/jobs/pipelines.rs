@@ -11,7 +11,7 @@ use quipu_spec::job::{Dependency, DependencyEnd};
 impl JobOpener {
     /// Returns the unfinished latest runs of `schedules`, as dependencies. Fails if a schedule's latest run has ended
     /// without success, or it has none. Blocks.
-    pub fn unfinished_runs_of(
+    pub(crate) fn unfinished_runs_of(
         &self,
         schedules: &[ScheduleId],
         jobs: &JobTable,

@@ -62,7 +62,7 @@ fn add_warnings(spec: &mut JobSpec, warnings: Vec<String>) -> Result<(), Service
 impl JobOpener {
     /// Checks a new job, or the job of a schedule, as far as that is possible without computing anything. With
     /// `resolves_now`, its shared tables are resolved for its first run, which blocks.
-    pub fn check_new(
+    pub(crate) fn check_new(
         &self,
         admission: &Admission,
         spec: &mut JobSpec,
@@ -102,7 +102,7 @@ impl JobOpener {
     }
 
     /// Admits a stored job, after any planning that it needs. Returns `None` if it now waits for its totals. Blocks.
-    pub fn plan(&self, job: JobId, epoch: Epoch) -> Result<Option<AdmittedJob>, ServiceError> {
+    pub(crate) fn plan(&self, job: JobId, epoch: Epoch) -> Result<Option<AdmittedJob>, ServiceError> {
         let (admission, mut spec) = (self.admission.get(), self.spec(job)?);
         let limits = &admission.limits.formula;
         if !needs_planning(&spec, limits) {

@@ -37,7 +37,7 @@ struct MadeShard {
     by: Option<NodeId>,
 }
 
-pub struct Recheck {
+pub(crate) struct Recheck {
     /// The statement with the facts that are known before verification.
     statement: Statement,
     rows_total: u64,

@@ -14,7 +14,7 @@ pub(super) fn stale_total(total: &str, table: &str) -> ServiceError {
 
 impl JobOpener {
     /// Checks the objects and lookups of a job that is retried; [`Self::submission`] checks its shared files. Blocks.
-    pub fn check_totals(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+    pub(crate) fn check_totals(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         let Some(total) = bound_total(spec) else { return Ok(()) };
         if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &spec.kind {
             let admission = self.admission.get();

@@ -20,24 +20,24 @@ pub struct DispatchMetrics {
     speculative: Counter,
     /// Ended attempts, in the order of [`AttemptCounts::outcomes`].
     outcomes: ByLabel<Counter, 7>,
-    pub shards_completed: Counter,
-    pub rows: Counter,
-    pub rows_failed: Counter,
-    pub runs_lost: Counter,
-    pub relayed_bytes: Counter,
+    pub(crate) shards_completed: Counter,
+    pub(crate) rows: Counter,
+    pub(crate) rows_failed: Counter,
+    pub(crate) runs_lost: Counter,
+    pub(crate) relayed_bytes: Counter,
     /// Evaluated rows, in the order of [`EvalTier::ALL`], like `execution`.
     tier_rows: ByLabel<Counter, TIERS>,
     execution: ByLabel<AtomicHistogram, TIERS>,
     /// The time from a job's acceptance to its first lease.
-    pub job_queue: AtomicHistogram,
+    pub(crate) job_queue: AtomicHistogram,
     /// The time from a job's acceptance to its end.
-    pub job_duration: AtomicHistogram,
+    pub(crate) job_duration: AtomicHistogram,
     /// The time from sending a lease to the worker's acknowledgement.
-    pub round_trip: AtomicHistogram,
+    pub(crate) round_trip: AtomicHistogram,
     /// Workers whose connection was lost before they had drained.
-    pub workers_lost: Counter,
-    pub workers_left: Counter,
-    pub starts: Counter,
+    pub(crate) workers_lost: Counter,
+    pub(crate) workers_left: Counter,
+    pub(crate) starts: Counter,
 }
 
 impl Default for DispatchMetrics {
@@ -72,7 +72,7 @@ impl Default for DispatchMetrics {
 
 impl DispatchMetrics {
     /// Adds the attempts that a scheduler has counted since `before`.
-    pub fn attempts(&self, before: &AttemptCounts, now: &AttemptCounts) {
+    pub(crate) fn attempts(&self, before: &AttemptCounts, now: &AttemptCounts) {
         self.granted.inc_by(now.granted - before.granted);
         self.adopted.inc_by(now.adopted - before.adopted);
         self.retried.inc_by(now.retried - before.retried);
@@ -86,7 +86,7 @@ impl DispatchMetrics {
     }
 
     /// Counts a shard that a worker has executed, whether or not its output is accepted.
-    pub fn executed(&self, output: &ShardOutput, busy_us: u64) {
+    pub(crate) fn executed(&self, output: &ShardOutput, busy_us: u64) {
         let tier = output.tier as usize;
         self.tier_rows.at(tier).inc_by(output.rows);
         self.execution.at(tier).observe_time(Duration::from_micros(busy_us));

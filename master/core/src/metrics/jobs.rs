@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The maximum number of namespaces with their own metrics, at about ten lines each. The first ones to have had a job
 /// are exported.
-pub const NAMESPACES_EXPORTED_MAX: usize = 100;
+pub(super) const NAMESPACES_EXPORTED_MAX: usize = 100;
 /// The label under which the other namespaces are summed up; no namespace can have this name.
 pub(super) const OTHERS: &str = "_other";
 

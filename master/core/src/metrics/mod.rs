@@ -7,7 +7,6 @@ pub mod jobs;
 pub mod schedules;
 mod store;
 
-pub use by_label::ByLabel;
 pub use dispatch::DispatchMetrics;
 pub use eval::EvalCollector;
 pub use store::StoreCollector;

@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The maximum number of schedules with their own metrics, at seven lines each. The oldest are exported.
-pub const SCHEDULES_EXPORTED_MAX: usize = 100;
+const SCHEDULES_EXPORTED_MAX: usize = 100;
 
 /// The exported values of one schedule, or the sum of all schedules beyond the limit.
 #[derive(Debug, Default, PartialEq)]

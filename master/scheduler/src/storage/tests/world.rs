@@ -162,7 +162,7 @@ impl World {
         self.workers().into_iter().for_each(|worker| self.lose(worker));
         self.messages.clear();
         self.checks = StorageChecks::new(self.chance.within(0..u64::MAX), self.recorded.clone(), self.roots.clone());
-        self.scheduler = Scheduler::new(Epoch(self.scheduler.epoch().0 + 1), SchedulerConfig::default());
+        self.scheduler = Scheduler::new(Epoch(self.scheduler.epoch.0 + 1), SchedulerConfig::default());
         for job in Vec::from_iter(self.runs.iter().filter(|(_, run)| run.end.is_none()).map(|(job, _)| *job)) {
             self.begin(job);
         }
