@@ -4,7 +4,7 @@
 use super::{Context, DispatcherArgs, DispatcherMessage};
 use crate::errors::store_error;
 use crate::jobs::entry::ArrivingJobs;
-use crate::jobs::opening::JobOrigin;
+use crate::jobs::submission::JobOrigin;
 use crate::schedules::ScheduleFigures;
 use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
 use quipu_api::calendar::CronPattern;

@@ -3,9 +3,10 @@
 
 use super::phase::JobPhases;
 use super::{Context, DispatcherMessage};
-use crate::jobs::admission::{AdmittedJob, NARROWED_ROWS_FACTOR, SHARD_BYTES_TARGET};
+use crate::jobs::admission::AdmittedJob;
 use crate::jobs::entry::JobEntry;
 use crate::jobs::opening::JobOpener;
+use crate::jobs::sizing::{NARROWED_ROWS_FACTOR, SHARD_BYTES_TARGET};
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_master_stages::partials::Recorded;
 use quipu_master_store::StoreError;

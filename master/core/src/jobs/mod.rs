@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub(crate) mod attempts;
+mod capacity;
 pub mod data_zones;
 pub mod entry;
 mod history;
@@ -10,5 +11,8 @@ pub mod opening;
 mod pipelines;
 pub(crate) mod planning;
 pub mod recheck;
+pub(crate) mod sizing;
+mod storage_rules;
+pub(crate) mod submission;
 mod totals;
 pub(crate) mod view;

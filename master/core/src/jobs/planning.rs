@@ -12,7 +12,8 @@
 
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::admission::{Admission, AdmittedJob};
-use crate::jobs::opening::{JobOpener, JobOrigin, new_job, to_json};
+use crate::jobs::opening::JobOpener;
+use crate::jobs::submission::{JobOrigin, new_job, to_json};
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::totals::{TotalsPass, unbound_total, with_placeholders};

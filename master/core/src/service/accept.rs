@@ -3,8 +3,8 @@
 use super::MasterService;
 use crate::dispatcher::spans::commit;
 use crate::errors::store_error;
-use crate::jobs::opening::JobOrigin;
 use crate::jobs::planning::CheckedJob;
+use crate::jobs::submission::JobOrigin;
 use quipu_api::service::{Code, JobView, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_master_store::command::CommandOutcome;

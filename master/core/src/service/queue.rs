@@ -2,7 +2,7 @@
 
 use super::{MasterService, to_its_end};
 use crate::errors::{store_error, unknown_job};
-use crate::jobs::opening::JobOrigin;
+use crate::jobs::submission::JobOrigin;
 use async_trait::async_trait;
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
 use quipu_api::service::{Code, JobState, JobView, QueueService, ServiceError, SubmitRequest};

@@ -3,7 +3,8 @@
 
 use super::{MasterService, to_its_end};
 use crate::errors::store_error;
-use crate::jobs::opening::{JobOpener, JobOrigin};
+use crate::jobs::opening::JobOpener;
+use crate::jobs::submission::JobOrigin;
 use crate::schedules::spec_of;
 use async_trait::async_trait;
 use quipu_api::calendar::CronPattern;

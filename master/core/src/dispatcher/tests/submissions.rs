@@ -87,7 +87,8 @@ async fn idempotency_key_survives_upgrade() {
     let without_a_default = |json: &[u8]| Bytes::from(String::from_utf8_lossy(json).replace("\"exact\":false,", ""));
     let request =
         |rows| SubmitRequest { spec: sweep(rows), traceparent: None, idempotency_key: Some("key".into()), token: None };
-    let (command, _) = bench.opener.submission(request(10), crate::jobs::opening::JobOrigin::Client).expect("admitted");
+    let (command, _) =
+        bench.opener.submission(request(10), crate::jobs::submission::JobOrigin::Client).expect("admitted");
     let Command::Submit(mut job) = command else { panic!("{command:?}") };
     (job.spec, job.digest) = (without_a_default(&job.spec), [0; 32]);
     let schedule = |rows| -> quipu_spec::job::ScheduleSpec {

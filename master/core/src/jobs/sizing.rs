@@ -1,0 +1,221 @@
+//! Chooses the sizes of a job's shards, and builds its plan for the scheduler.
+
+use super::admission::Admission;
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::program::JobProgram;
+use quipu_calc::table::columnar::ShardColumns;
+use quipu_calc::windows::WindowPass;
+use quipu_master_stages::graph::{RUNS_MAX, WindowPlan};
+use quipu_node::files::SharedFolders;
+use quipu_scheduler::{JobPlan, Verification};
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::dataset::{DatasetSink, FILE_ROWS};
+use quipu_spec::evaluation::TierChoice;
+use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, TableInput};
+use std::sync::Arc;
+
+/// The target size of a shard's output in bytes, so that a worker's memory does not grow with a job's rows.
+pub(crate) const SHARD_BYTES_TARGET: u64 = 4 * 1024 * 1024;
+/// The number of formulas in a worker's first shard of an `eval`, before its rate is measured.
+const EVAL_INITIAL_ROWS: u64 = 64;
+/// The maximum number of formulas in a shard of an `eval`, since they travel with the lease.
+const EVAL_SHARD_ROWS_MAX: u64 = 4096;
+/// The target duration in nanoseconds of the first shards of generated rows: long compared with a round trip, short
+/// compared with a job.
+const INITIAL_NS: f64 = 5e6;
+/// The maximum rows in the first shards, since cost estimates may be wrong.
+const INITIAL_ROWS_MAX: u64 = 1 << 20;
+/// The rows in the first shards of a columnar table, and the minimum for its longest shards. About one page of rows.
+const COLUMNAR_ROWS: u64 = 8 * BLOCK_ROWS;
+/// The rows in a shard of an uploaded columnar table. Row groups are pulled whole, and many writers use this size, so
+/// no row group is pulled twice.
+const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
+/// The factor by which shards of a table run longer. Each one sorts and sends its groups again, and decompresses the
+/// dictionaries of its first row group, which dominates the cost of short shards.
+const TABLE_TIME_FACTOR: u64 = 8;
+/// Shards of a columnar table have this many times more rows if the job filters rows or selects columns.
+pub(crate) const NARROWED_ROWS_FACTOR: u64 = 16;
+/// The rows in a cached shard, unless another bound is lower. Shards grow if the job would have more than
+/// `CACHED_SHARDS`.
+const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
+const CACHED_SHARDS: u64 = 4_096;
+/// The target size in bytes of a file that a shard writes.
+const FILE_BYTES_TARGET: u64 = 16 << 20;
+/// The most files, or sets of partitions, that one shard writes.
+const SHARD_FILES_MAX: u64 = 16;
+/// The number of files that a shard writes before its worker's rate is known.
+const INITIAL_SHARD_FILES: u64 = 3;
+/// The target size in bytes of a shard's window function values, which it holds in memory.
+const WINDOW_BYTES_TARGET: u64 = 8 << 20;
+/// The factor by which shards of window arguments are longer than usual, because each partition reads from all of them.
+const ARGUMENT_ROWS_FACTOR: u64 = 4;
+
+impl Admission {
+    /// Returns the plan of a job that was admitted earlier, or `None` if its spec no longer compiles.
+    pub(crate) fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
+        let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto).ok()?;
+        Some(self.plan(&program, spec))
+    }
+
+    pub(super) fn plan(&self, program: &JobProgram, spec: &JobSpec) -> JobPlan {
+        let plan = plan(program, spec);
+        if let Some(rows) =
+            WINDOW_BYTES_TARGET.checked_div(program.window_passes().iter().map(WindowPass::row_bytes).sum())
+        {
+            let shard_rows_max = plan.shard_rows_max.min(rows.max(1).next_multiple_of(plan.granule));
+            return JobPlan { shard_rows_max, initial_rows: plan.initial_rows.min(shard_rows_max), ..plan };
+        }
+        if self.folders == SharedFolders::Any || !spec.reads_shared_file() {
+            return plan;
+        }
+        // A cluster's master only leases and records the shards of such jobs, so the shards are long. A worker can
+        // write several files in one shard if it can seek to any row without an index.
+        let is_one_columnar_file = matches!(
+            &spec.kind,
+            JobKind::Map { input: TableInput::Shared { .. }, schema, .. } if schema.format.is_columnar()
+        );
+        let writes_files = spec.sink.is_some() && !spec.reduces() && is_one_columnar_file;
+        let (initial_rows, shard_rows_max) = if writes_files && spec.selects_rows() {
+            (plan.granule, plan.granule)
+        } else if writes_files {
+            (INITIAL_SHARD_FILES * plan.granule, SHARD_FILES_MAX * plan.granule)
+        } else if plan.shard_rows_max == u64::MAX {
+            (plan.initial_rows, u64::MAX)
+        } else {
+            return plan;
+        };
+        JobPlan {
+            time_factor: TABLE_TIME_FACTOR,
+            prefetches: spec.sink.is_none(),
+            initial_rows,
+            shard_rows_max,
+            ..plan
+        }
+    }
+}
+
+pub(super) fn plan_window(pass: &WindowPass, job: &JobPlan) -> Result<(WindowPlan, Arc<ShardColumns>), ServiceError> {
+    let spec = pass.arguments.spec();
+    let JobPlan { granule, initial_rows, shard_rows_max, .. } = plan(&pass.arguments, spec);
+    let in_columns = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
+    let longest = if in_columns { shard_rows_max } else { ARGUMENT_ROWS_FACTOR * shard_rows_max };
+    let shard_rows_max = longest.min((WINDOW_BYTES_TARGET / pass.row_bytes()).max(1).next_multiple_of(granule));
+    let rows_max = RUNS_MAX as u64 * shard_rows_max;
+    if job.rows_known > rows_max {
+        return Err(ServiceError::new(
+            Code::TooManyRows,
+            format!("these window functions take at most {rows_max} rows"),
+        ));
+    }
+    let arguments = JobPlan { granule, initial_rows, shard_rows_max, ..job.clone() };
+    Ok((WindowPlan { arguments, partitions: pass.partitions() }, pass.arguments.read_columns().into()))
+}
+
+/// Returns the plan by which the scheduler cuts and serves a job.
+fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
+    let in_columns = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
+    let pulled = in_columns && matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_some());
+    let unit_rows = program.unit_rows();
+    let granule = match (&spec.kind, unit_rows) {
+        (JobKind::Eval { .. }, _) => 1,
+        // A row group can't be cut.
+        (_, Some(unit)) if program.spec().format == RowFormat::Parquet => match spec.copied_group_rows {
+            // A shard writes the row groups that begin in it, so a longer one would sometimes get twice the work.
+            Some(rows) if spec.sink.is_some() => rows.clamp(BLOCK_ROWS, FILE_ROWS) / BLOCK_ROWS * BLOCK_ROWS,
+            _ => unit,
+        },
+        _ if pulled => PULLED_COLUMNAR_ROWS,
+        (_, unit) => unit.unwrap_or(BLOCK_ROWS),
+    };
+    let reduces = program.reducers().is_some();
+    // Streamed shards are read block by block, so their length costs no memory. A cached shard's text is hashed whole,
+    // so it is not streamed.
+    let is_shared = matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_none());
+    let is_streamed = reduces && (in_columns || (is_shared && !spec.queue.cache));
+    let initial_rows = match &spec.kind {
+        JobKind::Eval { .. } => EVAL_INITIAL_ROWS,
+        JobKind::Map { .. } if pulled => PULLED_COLUMNAR_ROWS,
+        JobKind::Map { .. } if is_streamed => {
+            let factor = if spec.by.is_empty() || !in_columns {
+                TABLE_TIME_FACTOR
+            } else {
+                TABLE_TIME_FACTOR * TABLE_TIME_FACTOR
+            };
+            let rows = (factor as f64 * INITIAL_NS / program.row_cost_ns()) as u64;
+            rows.clamp(COLUMNAR_ROWS, factor * COLUMNAR_ROWS).next_multiple_of(BLOCK_ROWS)
+        }
+        JobKind::Map { .. } => unit_rows.unwrap_or(if in_columns { COLUMNAR_ROWS } else { BLOCK_ROWS }),
+        // Until a rate is measured, aim for a few milliseconds at the formula's estimated cost.
+        JobKind::Sweep { .. } | JobKind::Sample { .. } => ((INITIAL_NS / program.row_cost_ns()) as u64)
+            .clamp(1, INITIAL_ROWS_MAX)
+            .next_multiple_of(BLOCK_ROWS)
+            .next_multiple_of(granule),
+    };
+    let target_rows = (SHARD_BYTES_TARGET / program.row_bytes().max(1)).max(1).next_multiple_of(BLOCK_ROWS);
+    let shard_rows_max = match &spec.kind {
+        _ if !reduces && program.spec().format == RowFormat::Parquet => granule,
+        JobKind::Eval { .. } => EVAL_SHARD_ROWS_MAX,
+        // Row groups are pulled whole.
+        JobKind::Map { .. } if pulled => granule,
+        // Small shards of Parquet would decode the pages between them twice.
+        JobKind::Map { .. } if is_streamed => u64::MAX,
+        // The output of filtered or projected rows is usually far smaller than `row_bytes` suggests.
+        JobKind::Map { condition, .. }
+            if in_columns && !spec.queue.cache && (condition.is_some() || !spec.select.is_empty()) =>
+        {
+            (NARROWED_ROWS_FACTOR * target_rows).max(COLUMNAR_ROWS)
+        }
+        JobKind::Map { .. } if in_columns => target_rows.max(COLUMNAR_ROWS),
+        // The master merges each group once for every shard that has it.
+        JobKind::Map { .. } if !spec.by.is_empty() => 4 * target_rows,
+        JobKind::Map { .. } => target_rows,
+        JobKind::Sweep { .. } | JobKind::Sample { .. } if reduces => u64::MAX,
+        JobKind::Sweep { .. } | JobKind::Sample { .. } => target_rows,
+    };
+    // The cache identifies a shard by its rows, so shard boundaries must be the same in every run, whatever the
+    // workers' rates.
+    let cached_rows = CACHED_ROWS.max(program.rows().unwrap_or_default() / CACHED_SHARDS).min(shard_rows_max);
+    // The rows of each output file must also be the same in every run.
+    let file_rows = |sink: &DatasetSink| {
+        let chosen = if spec.selects_rows() { None } else { sink.file_rows };
+        chosen.unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1))
+    };
+    let sink_rows = if reduces { None } else { spec.sink.as_ref().map(file_rows) };
+    let [granule, initial_rows, shard_rows_max] = match sink_rows.or(spec.queue.cache.then_some(cached_rows)) {
+        Some(rows) => [rows.max(1).next_multiple_of(granule); 3],
+        None => [granule, initial_rows, shard_rows_max],
+    };
+    JobPlan {
+        granule,
+        rows_known: program.rows().unwrap_or_default(),
+        rows_final: program.rows().is_some(),
+        initial_rows,
+        shard_rows_max,
+        time_factor: match spec.kind {
+            JobKind::Map { .. } if !spec.by.is_empty() => TABLE_TIME_FACTOR,
+            _ => 1,
+        },
+        prefetches: true,
+        straggler_min_ms: 0,
+        fail_fast: spec.on_error == OnError::Fail && !matches!(spec.kind, JobKind::Eval { .. }),
+        deadline_at: None,
+        up_to_row: u64::MAX,
+        priority: spec.queue.priority,
+        is_paused: false,
+        affinity: affinity(spec),
+        data_zone: None,
+        group: spec.queue.namespace.to_string().into(),
+        verification: Verification { permille: spec.queue.verify_permille, key: rand::random() },
+    }
+}
+
+/// Returns a hash of the job's formulas, which does not depend on its rows.
+fn affinity(spec: &JobSpec) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    for formula in spec.formulas() {
+        hasher.update(formula.as_bytes());
+    }
+    let mut first = [0; 8];
+    first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
+    u64::from_le_bytes(first)
+}

@@ -1,0 +1,266 @@
+//! Turns a request for a new job into the command that accepts it.
+
+use crate::errors::repeated_sink;
+use crate::jobs::admission::AdmittedJob;
+use crate::jobs::lookups::LookupFiles;
+use crate::jobs::opening::JobOpener;
+use crate::jobs::planning::CheckedJob;
+use crate::jobs::totals::stale_total;
+use bytes::Bytes;
+use quipu_api::service::{Code, ServiceError, SubmitRequest};
+use quipu_calc::budget::Charge;
+use quipu_calc::estimates::apply_quantile_default;
+use quipu_calc::run_ids::{identity_of, identity_of_key, with_identity};
+use quipu_calc::totals::bound_total;
+use quipu_calc::workbook::value_of_earlier_pass;
+use quipu_master_store::command::{Command, NewJob};
+use quipu_master_store::index::Opener;
+use quipu_master_store::keys::{KeyOwner, scoped_key};
+use quipu_master_store::memory::HeldKind;
+use quipu_master_store::record::{JobFacts, RecheckRecord};
+use quipu_master_store::sequencer::unix_ms;
+use quipu_net::spec_json::SpecJson;
+use quipu_node::files::SharedFolders;
+use quipu_spec::dataset::run_id;
+use quipu_spec::ids::{JobId, ScheduleId};
+use quipu_spec::job::{JobKind, JobSpec, ResultFormat};
+
+/// The number of copies that a new job makes of a function: in its spec, in the spec for workers, as JSON, and in the
+/// store's buffers.
+const FUNCTIONS_FACTOR: u64 = 6;
+
+/// The submitter of a new job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JobOrigin {
+    Client,
+    /// A retry of this job, with the same spec.
+    Retry(JobId),
+    /// A verification that executes `permille` thousandths of the shards of `job` again.
+    Recheck {
+        job: JobId,
+        permille: Option<u32>,
+    },
+    /// A run of a schedule that was due at `due_ms`, or was started manually.
+    Schedule {
+        schedule: ScheduleId,
+        due_ms: Option<u64>,
+    },
+}
+
+impl JobOpener {
+    /// Checks a new job, and builds the command that accepts it. Every submission goes through here, whatever its
+    /// origin, and must have reserved capacity ([`JobTable::make_room`](crate::jobs::entry::JobTable::make_room)).
+    /// Fails if the job is invalid, or its namespace does not allow it.
+    pub(crate) fn submission(
+        &self,
+        mut request: SubmitRequest,
+        origin: JobOrigin,
+    ) -> Result<(Command, CheckedJob), ServiceError> {
+        let admission = self.admission.get();
+        match (origin, &mut request.spec.sources) {
+            (JobOrigin::Retry(_) | JobOrigin::Schedule { .. }, Some(sources)) => sources.is_resolved = false,
+            (JobOrigin::Recheck { .. }, sources) => *sources = None,
+            _ => {}
+        }
+        if !request.spec.is_unresolved() {
+            self.note_version(&mut request.spec, origin)?;
+        }
+        // An output from a cache would verify nothing.
+        request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
+        let (worker_commits, is_retry) = (request.spec.worker_commits(), matches!(origin, JobOrigin::Retry(_)));
+        if let Some(sink) = &mut request.spec.sink {
+            if worker_commits {
+                // Only a retry may keep the run's identity. A new job that copies an earlier spec would otherwise
+                // commit no rows.
+                let kept = (is_retry && !sink.run.is_empty()).then(|| identity_of(&sink.run).to_owned());
+                let of_key =
+                    request.idempotency_key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
+                // An embedded cluster's process holds a lock under the run id that it has chosen, so that id must stay.
+                let is_claimed = admission.folders == SharedFolders::Any
+                    && !is_retry
+                    && of_key.as_deref() == Some(identity_of(&sink.run));
+                if !is_claimed {
+                    let run = run_id(unix_ms(), rand::random());
+                    sink.run = kept.or(of_key).map_or_else(|| run.clone(), |identity| with_identity(&run, &identity));
+                }
+            } else if is_retry || matches!(origin, JobOrigin::Schedule { .. }) {
+                return Err(repeated_sink());
+            }
+        }
+        if origin == JobOrigin::Client {
+            apply_quantile_default(&mut request.spec);
+        }
+        let defined = request.spec.symbols.definitions.len();
+        let resolves_now =
+            origin == JobOrigin::Client && request.spec.is_unresolved() && request.spec.queue.after.is_empty();
+        // Compute the digest before resolving, so that a repeated request matches even if the files have changed.
+        let digest =
+            resolves_now.then(|| request_digest(&request.spec, defined, &to_json(&request.spec)?)).transpose()?;
+        let checked = self.check_new(&admission, &mut request.spec, resolves_now)?;
+        let spec = &request.spec;
+        if (spec.selects_rows() || checked.admitted.as_ref().is_some_and(AdmittedJob::ends_with_stage))
+            && matches!(origin, JobOrigin::Recheck { .. })
+        {
+            let message = "output that workers merged, and sorted or limited rows, can't be verified afterwards; to \
+                           verify a job while it runs, submit it with --verify";
+            return Err(ServiceError::new(Code::NotVerifiable, message));
+        }
+        if origin == JobOrigin::Client {
+            self.check_input(spec)?;
+        }
+        let mut new = new_job(spec, defined, checked.rows, unix_ms(), admission.limits.dependents_max)?;
+        let namespace = spec.queue.namespace.as_str();
+        let opener = request.token.map_or(Opener::Cluster, Opener::Token);
+        new.opened_by = (!admission.has_place(&spec.queue.namespace)).then_some(opener.number());
+        new.owner = request.token;
+        new.facts.retention_ms = new.facts.retention_ms.map(|ms| ms.min(admission.limits.retention_max_ms));
+        new.facts.traceparent = request.traceparent;
+        new.facts.idempotency_key = request.idempotency_key.map(|key| scoped_key(KeyOwner::Job, namespace, &key));
+        match origin {
+            JobOrigin::Client => new.digest = digest.unwrap_or(new.digest),
+            JobOrigin::Retry(job) => {
+                new.facts.retry_of = Some(job);
+                // The digest covers only the job's id, so a repeated request matches whatever was retried in between.
+                new.digest = *blake3::hash(&job.0.to_be_bytes()).as_bytes();
+            }
+            JobOrigin::Schedule { schedule, due_ms } => {
+                (new.facts.schedule, new.due_ms) = (Some(schedule), due_ms);
+            }
+            JobOrigin::Recheck { job, permille } => {
+                (new.facts.retry_of, new.facts.format) = (Some(job), ResultFormat::Json);
+                new.recheck = Some(RecheckRecord { job, permille, key: rand::random() });
+            }
+        }
+        if !self.store.is_durable() {
+            new.spec = Bytes::new();
+        }
+        Ok((Command::Submit(Box::new(new)), checked))
+    }
+
+    /// Reserves memory for the namespace's functions that [`Self::submission`] will copy into a job. Hold the charge
+    /// until the job is recorded. Fails with [`Code::BodyMemory`].
+    pub(crate) fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
+        let (admission, namespace) = (self.admission.get(), &spec.queue.namespace);
+        if !admission.library.has_own(namespace) {
+            return Ok(None);
+        }
+        let mut definitions = spec.symbols.definitions.clone();
+        admission.library.complete(namespace, &mut definitions, spec.formulas());
+        let bytes = definitions[spec.symbols.definitions.len()..].iter().map(|text| text.len() as u64).sum::<u64>();
+        let charged = self.ledger.memory().charge(HeldKind::Bodies, Some(namespace), bytes * FUNCTIONS_FACTOR);
+        charged.map(Some).map_err(|over| {
+            let message = format!("no memory for the {bytes} bytes of functions that the job calls: {over}");
+            ServiceError::new(Code::BodyMemory, message).retry_after(1)
+        })
+    }
+
+    /// Checks that a job may read its table. An upload belongs to the namespaces that have sent it; all others get
+    /// [`Code::UnknownUpload`].
+    pub(crate) fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+        if let Some(sources) = spec.sources.as_ref().filter(|sources| !sources.is_resolved) {
+            let mut fixed = JobSpec { sources: None, ..spec.clone() };
+            fixed.lookups.retain(|name, _| !sources.lookups.contains_key(name));
+            return self.check_input(&fixed);
+        }
+        LookupFiles::find(self, spec)?;
+        match self.early_input(spec) {
+            Some((uploads, digest)) if uploads.is_arriving(digest, &spec.queue.namespace) => Ok(()),
+            _ => self.check_upload(spec),
+        }
+    }
+
+    /// Pins the current versions of a job's shared files, which other programs may change. Blocks on their disk.
+    pub(super) fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
+        let total = bound_total(spec).or_else(|| value_of_earlier_pass(spec));
+        let checks_total = matches!(origin, JobOrigin::Client | JobOrigin::Retry(_));
+        let total = if checks_total { total.map(str::to_owned) } else { None };
+        let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
+        self.admission.get().check_files(input)?;
+        for (path, version) in input.shared_files_mut() {
+            let current = self.shared_place(&spec.queue.namespace, path)?.open()?.version();
+            // The version that a client or an earlier run has seen matters only if a total was computed from it.
+            if let (Some(total), Some(seen)) = (&total, version.replace(current))
+                && seen != current
+            {
+                return Err(stale_total(total, path));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the store's record of a job that is accepted now. Its first `defined` functions are the client's.
+pub(super) fn new_job(
+    spec: &JobSpec,
+    defined: usize,
+    rows_total: Option<u64>,
+    now_ms: u64,
+    dependents_max: u32,
+) -> Result<NewJob, ServiceError> {
+    let json = to_json(spec)?;
+    let facts = JobFacts {
+        kind: spec.kind.name().to_owned(),
+        name: spec.name.clone(),
+        namespace: spec.queue.namespace.clone(),
+        format: spec.result_format(),
+        submitted_at_ms: now_ms,
+        deadline_at_ms: spec.deadline_ms.map(|ms| now_ms.saturating_add(ms)),
+        traceparent: None,
+        labels: spec.queue.labels.clone(),
+        priority: spec.queue.priority,
+        after: spec.queue.after.clone(),
+        retries_max: spec.queue.retries,
+        retention_ms: spec.queue.retention_ms,
+        idempotency_key: None,
+        spec_bytes: json.len() as u64,
+        rows_total,
+        upload: Some(spec.uploads().collect::<Vec<_>>().join(" ")).filter(|digests| !digests.is_empty()),
+        retry_of: None,
+        schedule: None,
+    };
+    let digest = request_digest(spec, defined, &json)?;
+    let (not_before_ms, limits) = (spec.queue.not_before_ms, spec.queue.limits.clone());
+    Ok(NewJob {
+        facts,
+        not_before_ms,
+        spec: json.into(),
+        digest,
+        due_ms: None,
+        dependents_max,
+        recheck: None,
+        limits,
+        opened_by: None,
+        owner: None,
+        notify: spec.queue.notify.clone(),
+    })
+}
+
+/// Returns the digest that identifies an idempotent request. It covers the spec as the client wrote it, and so ignores
+/// later changes to the table and to the namespace's functions.
+fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32], ServiceError> {
+    if !spec.reads_shared_file()
+        && !spec.worker_commits()
+        && !spec.exact_quantiles
+        && spec.symbols.definitions.len() == defined
+    {
+        return Ok(*blake3::hash(json).as_bytes());
+    }
+    let mut written = JobSpec { exact_quantiles: false, ..spec.clone() };
+    if let JobKind::Map { input, .. } = &mut written.kind {
+        input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
+    }
+    if spec.worker_commits()
+        && let Some(sink) = written.sink.as_mut()
+    {
+        sink.run.clear();
+    }
+    written.symbols.definitions.truncate(defined);
+    let json = serde_json::to_vec(&written)
+        .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}")))?;
+    Ok(*blake3::hash(&json).as_bytes())
+}
+
+pub(super) fn to_json(spec: &JobSpec) -> Result<Vec<u8>, ServiceError> {
+    let failure = |cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}"));
+    spec.to_json().map(String::into_bytes).map_err(failure)
+}
