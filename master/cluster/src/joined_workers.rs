@@ -138,7 +138,7 @@ impl WorkerRegistry for JoinedWorkers {
     async fn join(&self, application: JoinApplication<'_>) -> Result<JoinedWorker, JoinRefusal> {
         let trouble = |error: StoreError| JoinRefusal::Trouble(error.to_string());
         let JoinApplication { token, secret, node_id, request } = application;
-        // Check the token with a read first, so that a caller without one causes no write.
+        // Check the token with a read first, so that an invalid token causes no write.
         let known = self.store.join_token(token).map_err(trouble)?;
         let is_right = |record: &JoinTokenRecord| blake3::Hash::from(record.digest) == blake3::Hash::from(secret);
         if !known.as_ref().is_some_and(is_right) {

@@ -30,7 +30,7 @@ pub enum ReplicaState {
 /// The current leader, as far as this master knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lead {
-    /// This master, in this term.
+    /// This master leads, in the given term.
     Here {
         term: u64,
     },

@@ -1,5 +1,5 @@
 //! What a master knows about its cluster: the [`nodes`], the [`leadership`], the workers that joined with a token
-//! ([`joined_workers`]), masters with another store ([`rivals`]), and the wanted number of workers ([`scaling`]).
+//! ([`joined_workers`]), masters with a separate store ([`rivals`]), and the wanted number of workers ([`scaling`]).
 //!
 //! Jobs belong in `quipu-master-core`, Raft in `quipu-master-replication`, and gossip and links in `quipu-net`.
 

@@ -119,7 +119,7 @@ fn role_name(role: Role) -> &'static str {
 }
 
 pub struct LinkCollector {
-    /// A link that has been stopped is no longer exported.
+    /// A weak reference, so that a stopped link's metrics are no longer exported.
     pub link: Weak<MasterLink>,
 }
 

@@ -71,7 +71,7 @@ impl NodeTable {
 
     /// Starts tracking `leadership`, so that the leader is marked in the list.
     pub fn follow(&self, me: NodeId, leadership: Leadership) {
-        // A second call would set the same value.
+        // Ignore a second call, which would set the same value.
         let _ = self.led.set((me, leadership));
     }
 
@@ -128,7 +128,7 @@ impl NodeTable {
         }
     }
 
-    /// Returns the masters of this cluster that lead another store.
+    /// Returns the masters of this cluster that lead a separate store.
     pub fn rivals(&self) -> Vec<Rival> {
         self.rivals.lock().clone()
     }
@@ -200,7 +200,7 @@ impl NodeTable {
         change(node);
     }
 
-    /// Notes that gossip has found a node. That makes a master up; a worker is up only once it is linked.
+    /// Records that gossip has found a node. A master is then up; a worker is up only once it is linked.
     pub fn gossiped(&self, seen: &GossipNode) {
         self.change(&seen.id, |node| {
             node.role = seen.role;
@@ -216,8 +216,7 @@ impl NodeTable {
         });
     }
 
-    /// Notes that gossip has lost a node, or that the node has left. That is only a hint: a worker whose link is open
-    /// stays up.
+    /// Records that gossip reports a node as lost or departed. A worker whose link is open stays up.
     pub fn gossiped_down(&self, id: &NodeId, has_left: bool) {
         let gone = if has_left { NodeState::Left } else { NodeState::Lost };
         let mut nodes = self.nodes.lock();
@@ -297,7 +296,7 @@ impl NodeTable {
     }
 
     /// Marks all workers as unlinked, because their links ended with the dispatcher. Live workers reconnect to the next
-    /// one, possibly on another master; the rest must not be listed as up when this master leads again.
+    /// dispatcher, possibly on another master; the other workers must not be listed as up when this master leads again.
     pub fn unlink_all(&self) {
         self.set_storage_faults(Vec::new());
         let is_linked =
@@ -379,10 +378,10 @@ mod tests {
     fn only_departed_node_can_be_forgotten() {
         let table = NodeTable::default();
         let id = seen(&table, "a", Role::Worker);
-        assert_eq!(table.forget(&id).expect_err("it is there").code, "node_is_there");
+        assert_eq!(table.forget(&id).expect_err("the node has not departed").code, "node_is_there");
         table.unlinked(&id, NodeState::Lost);
         table.forget(&id).expect("forgotten");
-        assert_eq!(table.forget(&id).expect_err("it is not known").code, "unknown_node");
+        assert_eq!(table.forget(&id).expect_err("the node is unknown").code, "unknown_node");
         // Late gossip does not add the node again.
         table.gossiped_down(&id, false);
         assert_eq!(table.all(), []);

@@ -1,8 +1,8 @@
-//! Detects rivals: masters of the same cluster that lead a different store.
+//! Detects conflicting masters: masters of the same cluster that lead a different store.
 //!
-//! Rivals share the workers but know nothing of each other's jobs. The cause is a command run on the wrong machine, or
-//! a network partition. A master refuses to start next to a rival, and reports one that it discovers later. Masters
-//! that share a store are not rivals.
+//! Conflicting masters share the workers but know nothing of each other's jobs. The cause is a command run on the wrong
+//! machine, or a network partition. A master refuses to start if it finds a conflict, and reports a conflict that it
+//! discovers later. Masters that share a store do not conflict.
 
 use crate::leadership::Leadership;
 use crate::nodes::NodeTable;
@@ -23,7 +23,7 @@ const SEEDS_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rival {
     pub node_id: NodeId,
-    /// The rival's link address, or else its gossip address.
+    /// The master's link address, or its gossip address if it has none.
     pub address: SocketAddr,
 }
 
@@ -43,7 +43,7 @@ impl Rival {
     }
 }
 
-/// Returns this master's rivals among `members`. A predecessor at its own address is not a rival.
+/// Returns the `members` that conflict with this master, ignoring a predecessor at this master's own address.
 fn among(members: &[Member], me: &Member, store: Uuid) -> BTreeSet<Rival> {
     let rivals = members.iter().filter(|member| {
         let facts = &member.identity;
@@ -54,7 +54,7 @@ fn among(members: &[Member], me: &Member, store: Uuid) -> BTreeSet<Rival> {
         .collect()
 }
 
-/// Watches gossip for the rivals of the master that leads `store`.
+/// Watches gossip for masters that conflict with the leader of `store`.
 pub struct ConflictWatcher {
     pub gossip: GossipHandle,
     pub store: Arc<Store>,
@@ -67,7 +67,7 @@ impl ConflictWatcher {
         among(&self.gossip.members(), &self.gossip.me(), self.store.id())
     }
 
-    /// Returns a live rival, if the seeds know one.
+    /// Returns a live conflicting master, if the seeds know one.
     pub async fn first(&self) -> Option<Rival> {
         let mut events = self.gossip.events();
         if self.gossip.members().is_empty() {
@@ -83,7 +83,7 @@ impl ConflictWatcher {
         seen.pop_first()
     }
 
-    /// Reports rivals that appear or leave later, for as long as the master runs.
+    /// Reports conflicting masters that appear or leave later, for as long as the master runs.
     pub async fn watch(self, nodes: Arc<NodeTable>, leadership: Leadership) {
         let (mut before, mut told) = (BTreeSet::new(), BTreeSet::new());
         loop {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn only_masters_of_another_store_are_rivals() {
+    fn only_masters_of_another_store_conflict() {
         let (own, other) = (Uuid::new_v4(), Uuid::new_v4());
         let me = master("me", 1, Some(own));
         let members = [

@@ -1,8 +1,8 @@
 //! Computes the number of workers from the backlog. Pure: time and measurements are arguments.
 //!
 //! Each job needs its remaining work divided by its remaining time, in slots. That quotient is constant while the job
-//! is on schedule, so the number does not sink as the backlog does. It rises immediately, and falls only after a
-//! cooldown. Autoscalers choose which workers to stop, so it does not fall at all while any worker holds runs.
+//! is on schedule, so the worker count does not shrink with the backlog. The count rises immediately, and falls only
+//! after a cooldown. It never falls while a worker holds runs, because the autoscaler might stop that worker.
 
 use quipu_api::scale::{ScaleBounds, ScaleReason, ScaleView};
 use quipu_node::config::ScaleConfig;
@@ -16,7 +16,7 @@ const TIME_LEFT_MIN_MS: u64 = 5_000;
 pub struct JobBacklog {
     /// The slot time of the job's unfinished stages; `None` before its size and a rate are known.
     pub work_ms: Option<f64>,
-    /// The most shards that the job can run at once.
+    /// The maximum number of shards that the job can run concurrently.
     pub shards: u64,
     /// Whether stopping a worker would lose runs that the job needs.
     pub holds_runs: bool,
@@ -32,20 +32,20 @@ pub struct ClusterLoad {
     /// The slot time of a recent shard, which is the estimate for a job without a measurement.
     pub shard_us: u64,
     pub workers: u32,
-    /// `None` if no worker has connected.
+    /// The mean number of slots per worker; `None` if no worker has connected.
     pub slots_per_worker: Option<f64>,
 }
 
-/// The state of one leader's term.
+/// The scaling state for one leader's term.
 #[derive(Debug)]
 pub struct ScalePolicy {
     /// The peaks of demand within the cooldown, as time and number of workers, in descending order of workers.
     peaks: VecDeque<(u64, u32)>,
     slots_per_worker: f64,
-    /// The last answer, before the bounds were applied.
+    /// The last wanted worker count, before the bounds were applied.
     held: u32,
-    /// The highest worker count since jobs began to hold runs. It ignores dips, which would otherwise stop further
-    /// holders.
+    /// The highest worker count since jobs began to hold runs. Following a dip in the count would stop more workers
+    /// that hold runs.
     holders: u32,
 }
 
@@ -162,9 +162,9 @@ mod tests {
             policy.step(now_s * 1_000, &load, &CONFIG, ScaleBounds::default()).wanted
         };
         assert_eq!(wanted(0, 600, true, 1), 10);
-        assert_eq!(wanted(100, 1, true, 4), 4, "workers that never came hold nothing");
+        assert_eq!(wanted(100, 1, true, 4), 4, "workers that never started hold no runs");
         assert_eq!(wanted(200, 1, true, 3), 4, "a lost worker is replaced");
-        assert_eq!(wanted(300, 1, true, 9), 4, "workers of another autoscaler do not raise it");
+        assert_eq!(wanted(300, 1, true, 9), 4, "workers of another autoscaler do not raise the count");
         assert_eq!(wanted(301, 1, false, 4), 1);
     }
 
@@ -197,7 +197,7 @@ mod tests {
                 let wanted = policy.step(second as u64 * 1_000, &load, &CONFIG, ScaleBounds::default()).wanted;
                 let before = history.last().copied().unwrap_or(0);
                 last_rise_s = if wanted > before { second } else { last_rise_s };
-                assert!(wanted >= before || second - last_rise_s >= 60, "seed {seed}: it flaps at {second} s");
+                assert!(wanted >= before || second - last_rise_s >= 60, "seed {seed}: the count flaps at {second} s");
                 history.push(wanted);
             }
             assert_eq!(history.last(), Some(&0), "seed {seed}");

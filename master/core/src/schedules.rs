@@ -15,7 +15,7 @@ const LATE_MS: u64 = 5_000;
 /// downtime.
 const LOOK_MAX: u32 = 10_000;
 
-/// The figures of one schedule.
+/// The statistics of one schedule's runs.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ScheduleFigures {
     pub schedule: ScheduleId,
@@ -78,7 +78,7 @@ impl RunRules {
         }
     }
 
-    /// Decides about a due run while an earlier one has not ended.
+    /// Applies the overlap policy to a run that is due while an earlier run is unfinished.
     fn beside_earlier(&self, due_ms: u64, now_ms: u64) -> ScheduleDecision {
         let run = |earlier| ScheduleDecision::Run { due_ms, earlier };
         match self.overlap {
@@ -92,8 +92,8 @@ impl RunRules {
     }
 }
 
-/// Decides about the next runs of a schedule. Runs up to `decided_ms` are already decided, and `is_busy` says whether a
-/// submitted run is unfinished.
+/// Decides whether to submit, skip or wait for the next runs of a schedule. Runs up to `decided_ms` are already
+/// decided, and `is_busy` says whether a submitted run is unfinished.
 pub(crate) fn decide(
     pattern: &CronPattern,
     decided_ms: u64,
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Queue), run(1, EarlierRuns::GoFirst));
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Replace), run(1, EarlierRuns::End));
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Allow), run(1, EarlierRuns::GoOn));
-        assert_eq!(meet(1.5, MissedRuns::Run, Overlap::Skip), run(1, EarlierRuns::GoFirst), "it is made up for");
+        assert_eq!(meet(1.5, MissedRuns::Run, Overlap::Skip), run(1, EarlierRuns::GoFirst), "a catch-up run is queued");
     }
 
     #[test]
@@ -238,7 +238,7 @@ mod tests {
         assert!(!uploads.reads("d", Some(&other)) && !uploads.reads("e", None));
     }
 
-    /// Weeks with a change of clocks, in both directions, by an hour and by half of one, at night and at midnight.
+    /// Weeks with a daylight saving transition: in both directions, by 60 or 30 minutes, at night or at midnight.
     const CHANGES: [(&str, &str); 7] = [
         ("Europe/Paris", "2026-03-26T00:00:00Z"),
         ("Europe/Paris", "2026-10-22T00:00:00Z"),
@@ -323,7 +323,7 @@ mod tests {
                             runs.iter_mut().for_each(|run| run.end = run.end.min(now_ms));
                         }
                         let beside = runs.iter().any(|run| run.end > begin_ms);
-                        prop_assert!(!beside || rules.overlap == Overlap::Allow, "two at once");
+                        prop_assert!(!beside || rules.overlap == Overlap::Allow, "two runs overlap");
                         runs.push(begin_ms..begin_ms + lengths[runs.len() % lengths.len()]);
                         decided += 1;
                         decided_ms = due_ms;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A shorter file is padded to this length, which bounds the number of files in a range.
+/// The length to which short files are padded, which bounds the number of files in a range.
 const FILE_BYTES_MIN: u64 = 256 << 10;
 
 /// Only a sequential pass can index the table: a range was cut inside a record, is invalid, or is close to a limit.
@@ -94,7 +94,7 @@ impl IndexAssembly {
             return None;
         }
         let (first_block, end_row) = (part.rows.start.div_ceil(BLOCK_ROWS) as usize, part.rows.end + records);
-        // The exact size of a block is not known here, so the limit is applied with a margin.
+        // The exact size of a block is unknown, so the limit is applied with a margin.
         let fits = |blocks: &[BlockStart], end: u64| {
             blocks[first_block..].last().is_none_or(|last| end - last.offset <= BLOCK_BYTES_MAX / 2)
         };

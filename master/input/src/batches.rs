@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const BATCH_BYTES: usize = 512 << 10;
-/// A short chunk may keep a much larger buffer alive.
+/// The maximum number of chunks in a batch, since a short chunk may keep a much larger buffer alive.
 const BATCH_CHUNKS_MAX: usize = 32;
 /// Maximum wait for a batch to fill, because a job may be reading the upload as it arrives.
 const DELAY_MAX: Duration = Duration::from_millis(20);

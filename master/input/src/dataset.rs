@@ -13,7 +13,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A shorter table is indexed by the master in less time than a stage takes.
+/// The minimum size of a table that workers index. The master indexes a smaller one faster than a stage would.
 const WORKERS_BYTES_MIN: u64 = 4 << 20;
 /// Maximum number of objects checked while a client waits. Each takes one request.
 const OBJECTS_CHECKED_MAX: usize = 100;
@@ -22,7 +22,7 @@ const OBJECTS_CHECKED_MAX: usize = 100;
 #[derive(Debug)]
 pub enum RowIndex {
     File(Box<TableIndex>),
-    /// Workers pull the list of their pieces, wherever the bytes are.
+    /// A table of several files. Workers pull the list of their byte ranges, wherever the files are stored.
     Dataset(Box<DatasetIndex>),
 }
 
@@ -155,8 +155,8 @@ fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) ->
     built.map_err(|error| ServiceError::new(table_code(&error), error.to_string()))
 }
 
-/// Returns the URL of an object that was replaced or removed, among the first ones of a dataset. A job fails when it reads
-/// such an object, so this only finds the failure earlier. Blocks.
+/// Returns the URL of an object that was replaced or removed, checking only a dataset's first objects. A job fails when
+/// it reads such an object, so this only finds the failure earlier. Blocks.
 pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option<&'a str> {
     let objects = dataset.parts.iter().filter_map(|part| match &part.place {
         PartPlace::Object(object) => Some(object),

@@ -12,15 +12,15 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
-/// Enough for 5 billion rows.
+/// The size of the cache of text indexes: enough for 5 billion rows.
 const CACHE_BYTES_MAX: u64 = 32 << 20;
-/// Enough for 200,000 files.
+/// The size of the cache of row counts: enough for 200,000 files.
 const COUNT_BYTES_MAX: u64 = 8 << 20;
-/// File times are coarse, so a file that changed this recently could change again and keep its identity.
+/// The minimum age of a cached file. File times are coarse, so a newer file could change and keep its identity.
 const AGE_MIN: Duration = Duration::from_secs(2);
 
-/// Identifies one version of a file, with the dialect in which it is read. Unlike the modification time, the change time
-/// cannot be set. Returns `None` if the file may not be cached yet.
+/// Identifies one version of a file, with the dialect in which it is read. Unlike the modification time, the change
+/// time cannot be set. Returns `None` if the file may not be cached yet.
 pub(crate) fn file_identity(file: &TableFile, schema: &TableSchema) -> Option<blake3::Hash> {
     let facts = file.file().metadata().ok()?;
     let changed = Duration::new(facts.ctime().try_into().ok()?, facts.ctime_nsec().try_into().ok()?);

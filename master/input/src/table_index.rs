@@ -396,6 +396,6 @@ mod tests {
             told.len()
         };
         assert!(read(&|| assert!(read(&|| {}) > 1)) > 1, "two passes at once");
-        assert_eq!(read(&|| {}), 1, "all of it is known");
+        assert_eq!(read(&|| {}), 1, "a complete index is reported once");
     }
 }

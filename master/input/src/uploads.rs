@@ -349,19 +349,19 @@ mod tests {
 
     #[tokio::test]
     async fn upload_is_found_by_its_digest() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let uploads = open(&folder.path().join("uploads"), 100);
         let upload = uploads.receive(&Namespace::default(), chunks(&["a,b\n", "1,2\n"])).await.expect("received");
         assert_eq!(upload.bytes, 8);
         let path = uploads.path(&upload.digest).expect("found");
         assert_eq!(std::fs::read(path).expect("read"), b"a,b\n1,2\n");
         assert_eq!(uploads.path("../../etc/passwd"), None);
-        assert_eq!(uploads.path(&format!("{}.default", upload.digest)), None, "a mark is no table");
+        assert_eq!(uploads.path(&format!("{}.default", upload.digest)), None, "an owner marker is not an upload");
     }
 
     #[tokio::test]
     async fn digest_alone_grants_no_access() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
         let uploads = open(folder.path(), 100);
         let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
@@ -370,7 +370,7 @@ mod tests {
 
     #[tokio::test]
     async fn uploader_keeps_access_after_restart() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
         let uploads = open(folder.path(), 100);
         let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
@@ -381,21 +381,21 @@ mod tests {
         assert_eq!(uploads.ledger.stored(), [(one.clone(), [0, 4, 0]), (other.clone(), [0, 4, 0])]);
         uploads.sweep(Duration::ZERO, |_, owner| owner == Some(&other));
         assert_eq!([&one, &other].map(|name| uploads.is_owned(&digest, name)), [false, true]);
-        assert!(uploads.path(&digest).is_some(), "the other one has it still");
+        assert!(uploads.path(&digest).is_some(), "the other namespace still owns the upload");
         assert_eq!(uploads.ledger.stored(), [(one, [0; 3]), (other, [0, 4, 0])]);
         uploads.sweep(Duration::ZERO, |_, _| false);
-        assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+        assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
     }
 
     #[tokio::test]
     async fn sweep_removes_old_unused_uploads() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let uploads = open(folder.path(), 100);
         let namespace = Namespace::default();
         let used = uploads.receive(&namespace, chunks(&["1"])).await.expect("received").digest;
         let unused = uploads.receive(&namespace, chunks(&["2"])).await.expect("received").digest;
         uploads.sweep(Duration::from_secs(60), |_, _| false);
-        assert!(uploads.path(&unused).is_some(), "its job may be on its way");
+        assert!(uploads.path(&unused).is_some(), "a new upload may still get a job");
         uploads.sweep(Duration::ZERO, |digest, _| digest == used);
         assert_eq!((uploads.path(&used).is_some(), uploads.path(&unused)), (true, None));
     }
@@ -403,7 +403,7 @@ mod tests {
     #[tokio::test]
     async fn early_reader_sees_upload_outcome() {
         use futures_util::FutureExt;
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let (uploads, namespace) = (open(folder.path(), 100), Namespace::default());
         let (other, digest) = ("other".parse::<Namespace>().expect("a name"), blake3::hash(b"1234").to_string());
         let mut job = JobId(0);
@@ -419,8 +419,9 @@ mod tests {
                 matches!(uploads.take_arriving(&digest, &other, job), Ok(None))
                     && !uploads.is_owned(&digest, &namespace)
             );
-            let upload = uploads.take_arriving(&digest, &namespace, job).expect("marked").expect("it comes");
-            assert!(!uploads.is_arriving(&digest, &namespace), "it is taken");
+            let upload =
+                uploads.take_arriving(&digest, &namespace, job).expect("marked").expect("the upload is arriving");
+            assert!(!uploads.is_arriving(&digest, &namespace), "a job has taken the upload");
             assert_eq!(upload.read_at(&mut [0; 8], 0), Ok(None));
             drop(go_on);
             if is_finished {
@@ -438,25 +439,26 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_upload_leaves_no_trace() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let uploads = open(folder.path(), 5);
         let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("too large");
         assert_eq!(error.kind, ErrorKind::TooLarge);
-        assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+        assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
         assert_eq!(uploads.ledger.stored(), [(Namespace::default(), [0; 3])]);
     }
 
     #[tokio::test]
     async fn upload_fails_when_storage_runs_out() {
         use quipu_master_store::disk_space::DiskWatch;
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let limits = quipu_node::config::LimitsConfig { namespace_upload_bytes_max: 5, ..Default::default() };
         for (free_min, code) in [(0, "namespace_storage"), (u64::MAX, "disk_full")] {
             let ledger = ByteLedger::new(DiskWatch::new(folder.path().into(), free_min), &limits, &BTreeMap::new());
             let uploads = Uploads::open(folder.path().to_owned(), 100, Arc::new(ledger)).expect("open");
-            let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("no room");
+            let error =
+                uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("no disk space");
             assert_eq!((error.kind, error.code.as_str()), (ErrorKind::Busy, code));
-            assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+            assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
         }
     }
 }

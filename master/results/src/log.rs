@@ -31,8 +31,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Larger outputs go into the results' file. Smaller ones go into the store with their shard's record, because a file
-/// would cost two more syncs.
+/// The maximum size of an output that is stored in its shard's record, which saves two syncs. Larger outputs go into
+/// the results' file.
 pub const RECORD_BYTES_MAX: usize = 4096;
 /// Like [`RECORD_BYTES_MAX`], for a list of files, whose record shares a commit with those of other shards.
 const FILE_LIST_RECORD_BYTES_MAX: usize = 32 << 10;
@@ -42,16 +42,16 @@ const RECORDED_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Debug)]
 pub enum StoredRows {
-    /// In memory.
+    /// The rows are in memory.
     Memory(Bytes),
-    /// In the shard's record.
+    /// The rows are in the shard's record.
     Record,
     Spooled {
         offset: u64,
         len: u64,
         digest: [u8; 32],
     },
-    /// In a blob named by its digest, on this master or on others.
+    /// The rows are in a blob named by its digest, on this master or on others.
     Blob(OutputBlob),
 }
 
@@ -92,7 +92,7 @@ struct ResultParts {
 }
 
 enum Storage {
-    /// In memory, with the callback of [`ResultLog::on_window_moved`].
+    /// The rows are in memory. Holds the callback of [`ResultLog::on_window_moved`].
     Memory(Mutex<Box<dyn Fn() + Send>>),
     Disk(DiskResults),
 }
@@ -563,7 +563,8 @@ mod tests {
     }
 
     fn put(log: &ResultLog, first_row: u64, text: &'static str) {
-        let (stored, _) = log.put(Bytes::from_static(text.as_bytes()), StorageReservation::default()).expect("room");
+        let (stored, _) =
+            log.put(Bytes::from_static(text.as_bytes()), StorageReservation::default()).expect("disk space");
         log.commit(first_row, text.len() as u64, stored);
     }
 
@@ -642,7 +643,7 @@ mod tests {
 
     #[tokio::test]
     async fn deleted_output_reports_job_error() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let opened = quipu_master_store::Opened::on_disk(folder.path()).expect("opens");
         let place = DiskResults {
             store: Arc::new(opened.start(Arc::new(|_| {})).expect("starts")),

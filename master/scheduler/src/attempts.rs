@@ -10,9 +10,9 @@ use quipu_spec::scheduling::Lease;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AttemptEnd {
-    /// The attempt's output counts.
+    /// The attempt's output was accepted.
     Completed,
-    /// Another attempt of its shard was first.
+    /// Another attempt of the same shard completed first.
     Superseded,
     /// The attempt's job has ended, or a lower row has failed.
     Unwanted,
@@ -20,7 +20,7 @@ pub(super) enum AttemptEnd {
     Expired,
     /// The worker reported that the attempt failed.
     Failed,
-    /// The worker did not take the attempt, or handed it back.
+    /// The worker rejected the attempt, or returned it unstarted.
     Returned,
     Lost,
 }

@@ -1,4 +1,4 @@
-//! Shared by all parts of the scheduler: the time, the tunables, the timers, and the effects so far.
+//! The state that all parts of the scheduler share: the time, the tunables, the timers, and the effects so far.
 
 use super::groups::GroupKey;
 use super::types::{Effect, Millis, SchedulerConfig};

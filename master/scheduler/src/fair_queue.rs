@@ -8,12 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Time that a payer may use after a pause before it counts like the others.
+/// The maximum unused time that a payer saves up while it is idle.
 const CREDIT: Duration = Duration::from_millis(100);
 /// Number of accounts kept before idle ones are swept. Equals the default limit on tokens.
 const ACCOUNTS_KEPT: usize = 10_000;
 
-/// Items by payer.
+/// A bounded queue of items that serves their payers fairly.
 pub struct FairQueue<K, T> {
     max: usize,
     count: usize,
@@ -143,7 +143,7 @@ mod tests {
 
         /// Serves the next slice, and returns its payer.
         fn serve(&mut self) -> u32 {
-            let (payer, item) = self.queue.take().expect("somebody waits");
+            let (payer, item) = self.queue.take().expect("an item is queued");
             let is_done = payer == BYSTANDER;
             let cost = if is_done { Duration::from_micros(20) } else { SLICE };
             self.time += cost;
@@ -196,9 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn pause_saves_at_most_credit() {
+    fn idle_payer_saves_bounded_credit() {
         let mut pool = Pool::new(2, |_| 1);
-        let (payer, _) = pool.queue.take().expect("both wait");
+        let (payer, _) = pool.queue.take().expect("both payers have an item");
         pool.queue.give_back(&payer, SLICE, None);
         pool.serve_many(1_000);
         assert!(pool.queue.push(&payer, payer).is_none());
@@ -211,10 +211,10 @@ mod tests {
     fn full_queue_evicts_from_largest_payer() {
         let mut queue = FairQueue::new(4);
         (0..4).for_each(|number| assert_eq!(queue.push(&"many", number), None));
-        assert_eq!(queue.push(&"many", 4), Some(4), "it has the most itself");
-        assert_eq!(queue.push(&"few", 10), Some(3), "the last one of the most");
+        assert_eq!(queue.push(&"many", 4), Some(4), "the largest payer loses its new item");
+        assert_eq!(queue.push(&"few", 10), Some(3), "the largest payer loses its newest item");
         assert_eq!(queue.push(&"few", 11), Some(2));
-        assert_eq!(queue.push(&"few", 12), Some(12), "it has as many");
+        assert_eq!(queue.push(&"few", 12), Some(12), "an equally large payer evicts nothing");
         let mut left = Vec::new();
         while let Some((payer, item)) = queue.take() {
             queue.give_back(&payer, SLICE, None);

@@ -262,7 +262,7 @@ impl Groups {
         }
     }
 
-    // Turns.
+    // Scheduling order.
 
     /// Returns the next job of each ready group, in the order in which groups are served. A job that `may_be_overtaken`
     /// is followed by the next one of its group.
@@ -301,12 +301,12 @@ impl Groups {
         }
     }
 
-    /// Returns the highest pass at which a group's shard may be leased out of turn.
+    /// Returns the highest pass at which a group's shard may be leased ahead of the fair order.
     fn lead(&self) -> u64 {
         self.ready.first().map_or(u64::MAX, |&(pass, _)| pass.saturating_add(QUARANTINE_LEAD_US))
     }
 
-    /// Returns whether a shard of this group may be leased out of turn.
+    /// Returns whether a shard of this group may be leased ahead of the fair order.
     pub fn may_lead(&self, key: GroupKey) -> bool {
         !self.waits(key) && self.pass(key) <= self.lead()
     }
@@ -378,7 +378,7 @@ impl Groups {
 
     // Rates.
 
-    /// Returns whether the jobs of this group have to wait.
+    /// Returns whether the group's rate limit has suspended its jobs.
     pub fn waits(&self, key: GroupKey) -> bool {
         self.waits_until(key).is_some()
     }
@@ -460,7 +460,7 @@ impl Groups {
 
 #[cfg(test)]
 impl Groups {
-    /// Returns whether a group waits for its rate.
+    /// Returns whether a group is suspended by its rate limit.
     pub fn is_waiting(&self, name: &str) -> bool {
         self.keys.get(name).is_some_and(|&key| self.waits(key))
     }

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// `Unconfirmed`, and it is leased again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ShardState {
-    /// Waits to be leased.
+    /// The shard waits to be leased.
     Queued,
     /// The last attempt failed. The shard is not leased before `until`, since the cause may be transient.
     Paused { until: Millis },
@@ -86,7 +86,7 @@ pub(super) struct Shard {
     pub results: Vec<ShardResult>,
 }
 
-/// A result that does not count yet.
+/// A shard's result that awaits confirmation by another attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ShardResult {
     pub attempt: AttemptId,
@@ -204,7 +204,7 @@ impl Job {
         job
     }
 
-    /// Moves the cursor over ranges that were taken before it reached them.
+    /// Advances the cursor past recovered and adopted ranges.
     fn skip_taken(&mut self) {
         while let Some(entry) = self.taken_ahead.first_entry() {
             if *entry.key() > self.cursor {
@@ -240,7 +240,7 @@ impl Job {
     /// Returns whether a queued shard may be leased: it ends within the window, or is the lowest and begins there.
     fn is_open(&self, first_row: u64) -> bool {
         let Some(shard) = self.shards.get(&first_row) else { return false };
-        // Below an adopted shard ahead of the cursor there may be rows that are not cut yet.
+        // An adopted shard ahead of the cursor is not the lowest, because uncut rows may precede it.
         let is_lowest =
             || first_row < self.cursor && self.shards.first_key_value().is_some_and(|(&lowest, _)| lowest == first_row);
         shard.end_row() <= self.window || (first_row < self.window && is_lowest())
@@ -265,7 +265,7 @@ impl Job {
         rows
     }
 
-    /// Returns whether anything outside quarantine can be leased.
+    /// Returns whether the job can lease a shard that is not quarantined.
     pub fn is_ready(&self) -> bool {
         // Ranges are disjoint, so if the lowest queued shard ends beyond the window, all do.
         !self.is_disputed

@@ -19,15 +19,15 @@ impl Scheduler {
             while self.lease_ready() {
                 let next = self.groups.next_quarantined();
                 if next != waiting {
-                    // The turn passed to a lower priority or another group. If no quarantined shard is waiting now,
-                    // this releases the reserved worker.
+                    // A lower priority or another group is served next. If no quarantined shard is waiting now, this
+                    // releases the reserved worker.
                     self.lease_quarantined();
                     waiting = self.groups.next_quarantined();
                 }
             }
             self.lease_spare();
             self.speculate();
-            // A speculative attempt passes the turn on, perhaps from a retry that waits for another worker.
+            // A speculative attempt changes the order of groups, which may unblock a job behind a waiting retry.
             if self.lease_ready() {
                 self.lease_quarantined();
                 waiting = self.groups.next_quarantined();

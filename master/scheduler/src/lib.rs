@@ -69,8 +69,8 @@ use quipu_spec::scheduling::{HeldShard, Lease};
 use std::collections::{BTreeMap, BTreeSet};
 use workers::{NodeKey, Worker, Workers};
 
-/// Decides which worker executes which rows, and when a job has ended. Each part owns one concern and keeps its own
-/// sets consistent; rules that concern several parts are here.
+/// Decides which worker executes which rows, and when a job has ended. Each field keeps its own indexes consistent;
+/// this type has the rules that span several fields.
 #[derive(Clone, Debug)]
 pub struct Scheduler {
     epoch: Epoch,
@@ -281,7 +281,7 @@ impl Scheduler {
             self.context.emit(Effect::AcknowledgeShard { worker, lease });
             return;
         };
-        // At least one row, so that the job always makes progress.
+        // Count at least one row, so that the job always makes progress.
         let rows = shard.rows.saturating_sub(rows_left).max(1);
         let first_row = shard.first_row;
         self.context.emit(Effect::RecordCompletion { job: lease.job, shard: shard.id, lease, first_row, rows });
@@ -389,8 +389,8 @@ impl Scheduler {
         }
     }
 
-    /// Adopts or ends the attempts of older epochs that a worker holds when it joins. Those of this epoch need nothing:
-    /// the completion of any issued attempt counts. Those of a newer epoch belong to a newer master.
+    /// Adopts or ends the attempts of older epochs that a worker holds when it joins. Attempts of this epoch need no
+    /// adoption, because any issued attempt may complete. Attempts of a newer epoch belong to a newer master.
     fn adopt_held(&mut self, worker: WorkerId, held: &[HeldShard]) {
         let epoch = self.epoch;
         for &HeldShard { lease, first_row, rows } in held.iter().filter(|held| held.lease.epoch < epoch) {
@@ -399,7 +399,8 @@ impl Scheduler {
             if is_adopted {
                 self.grant(worker, lease.job, first_row, Some(lease));
             } else {
-                // The acknowledgement fits both cases: an output is dropped, a running attempt is stopped.
+                // The attempt may be finished or running: the acknowledgement drops an output, and the cancellation
+                // stops a run.
                 self.context.emit(Effect::AcknowledgeShard { worker, lease });
                 self.context.emit(Effect::CancelAttempt { worker, lease });
             }

@@ -43,17 +43,17 @@ pub enum DiskSpace {
     Ample,
     /// Less free space than the job's stored partials take.
     Low,
-    /// As `Low`, and also too little for a file of all the job's runs.
+    /// Like `Low`, and there is also too little space for a file of all the job's runs.
     Exhausted,
 }
 
 /// Which runs of a job to merge, and where to put the result.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum MergeGoal {
-    /// All runs, into a file if the result is large.
+    /// Merge all runs, into a file if the result is large.
     All,
     AllInMemory,
-    /// The runs in memory, into a file.
+    /// Merge the runs that are in memory into a file.
     Spill,
 }
 
@@ -66,8 +66,8 @@ pub struct MergeState {
 }
 
 impl MergeState {
-    /// Notes that the runs have changed, and grown by `new_bytes`. Returns false if the caller must make them fit at
-    /// once.
+    /// Notes that the runs have changed, and grown by `new_bytes`. Returns false if the caller must shrink them
+    /// synchronously.
     pub fn admit(&mut self, job: JobId, runs: RunStatus, new_bytes: u64) -> bool {
         let may_shrink = runs.can_compact || runs.can_spill;
         if runs.exceeds_memory && may_shrink && new_bytes <= SURPLUS_BYTES_MAX - self.behind.values().sum::<u64>() {
@@ -91,7 +91,7 @@ impl MergeState {
         } else if !can_merge_in_memory && runs.can_spill && !is_due {
             MergeGoal::Spill
         } else {
-            // Before the first file, the runs may merge to one that fits.
+            // While no run is in a file, the merged run may still fit into memory.
             MergeGoal::All
         };
         (is_wanted && self.compacting.insert(job)).then_some(goal)

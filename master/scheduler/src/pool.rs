@@ -24,13 +24,13 @@ impl<'a> WorkerPool<'a> {
         pool
     }
 
-    /// Leaves out nodes, unless no eligible worker would remain.
+    /// Excludes `nodes`, unless no eligible worker would remain.
     pub fn avoiding(self, nodes: &[NodeKey]) -> Self {
         let smaller = self.without(nodes);
         if nodes.is_empty() || smaller.has_eligible() { smaller } else { self }
     }
 
-    /// Leaves out the nodes on which a shard has failed, if any other worker will take it, however busy that one is.
+    /// Excludes the nodes on which a shard has failed, if another worker can take the shard, even a busy one.
     pub fn retrying(self, failed_on: &[NodeKey]) -> Self {
         if failed_on.is_empty() {
             return self;
@@ -78,7 +78,7 @@ impl<'a> WorkerPool<'a> {
         self.contains(id, worker) && self.workers.is_available(worker) && self.tolerates(worker)
     }
 
-    /// Returns whether a member may get work now, its load aside.
+    /// Returns whether a member may get work now, regardless of its load.
     pub fn is_willing(&self, worker: &Worker) -> bool {
         self.workers.takes_leases(worker) && self.tolerates(worker)
     }

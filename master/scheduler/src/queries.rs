@@ -206,7 +206,7 @@ impl Scheduler {
         vec![share, rate]
     }
 
-    /// Lists what keeps workers from getting work.
+    /// Describes the open breakers and host pressure that exclude workers.
     fn explain_fitness(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let breakers = || self.workers.iter().map(|(_, worker)| self.workers.breaker(worker));

@@ -196,7 +196,7 @@ pub struct RowRange {
     pub rows: u64,
 }
 
-/// Events from outside. Each may come late, twice, out of order or not at all.
+/// The scheduler's input events. Each may arrive late, twice, out of order or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SchedulerEvent {
     /// A job was accepted.
@@ -222,7 +222,7 @@ pub enum SchedulerEvent {
     /// begins before it.
     WindowMoved {
         job: JobId,
-        /// The bound; `u64::MAX` for none.
+        /// The end row of the window, or `u64::MAX` for no limit.
         up_to_row: u64,
     },
     /// The job was paused or resumed, or has another priority.
@@ -249,7 +249,7 @@ pub enum SchedulerEvent {
     JobUnrestricted {
         job: JobId,
     },
-    /// A worker said hello and was welcomed.
+    /// A worker has connected and was accepted.
     WorkerJoined {
         worker: WorkerId,
         facts: WorkerFacts,
@@ -274,7 +274,7 @@ pub enum SchedulerEvent {
         worker: WorkerId,
         lease: Lease,
     },
-    /// The attempt runs.
+    /// The attempt is running.
     ShardProgressed {
         worker: WorkerId,
         lease: Lease,
@@ -312,7 +312,7 @@ pub enum SchedulerEvent {
     ConfigChanged {
         config: Box<SchedulerConfig>,
     },
-    /// The time of the latest [`Effect::ArmTimer`] has come. Early or superfluous ones do no harm.
+    /// The time of the latest [`Effect::ArmTimer`] has come. An early or repeated event is harmless.
     TimerFired,
 }
 

@@ -38,7 +38,7 @@ impl Scheduler {
         let node = self.workers.get(worker).map_or(0, |worker| worker.node);
         let result = ShardResult { attempt: lease.attempt, worker, node, digest };
         let (rows, results) = (shard.rows, shard.results.clone());
-        // A node confirms its own result only where no other can.
+        // A node may confirm its own result only if no other node is available.
         let is_for_others = results.first().is_some_and(|first| first.node == node)
             && self.pool(lease.job).has_eligible_where(|other| other != node && !shard.failed_on.contains(&other));
         let is_same = |other: &ShardResult| other.digest == digest;
@@ -65,7 +65,7 @@ impl Scheduler {
             }
             [first, second, ..] => {
                 let wrong = if [first.node, second.node].contains(&node) {
-                    // A node does not settle its own dispute.
+                    // A node cannot decide a dispute about its own result.
                     None
                 } else if is_same(&first) {
                     Some(second.worker)

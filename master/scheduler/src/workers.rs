@@ -142,11 +142,11 @@ impl Worker {
 /// Counts of workers by condition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Census {
-    /// Neither draining nor silent.
+    /// Workers that are neither draining nor silent.
     pub present: u64,
-    /// Present, with a closed breaker and no pressure.
+    /// Present workers with a closed breaker and no host pressure.
     pub fit: u64,
-    /// Present, with an open breaker.
+    /// Present workers with an open breaker.
     pub open: u64,
     /// Slots of all workers that are not draining.
     pub slots: u64,

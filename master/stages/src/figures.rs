@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const PERMILLE: u64 = 1000;
 /// The weight of totals in a job's progress. It is fixed, because the later stages are unknown while they run.
 const TOTALS_PERMILLE: u64 = 333;
-/// When this many shard times are kept, every second one is dropped.
+/// The maximum number of sampled shard times. At this limit, every second sample is dropped.
 const SAMPLES_MAX: usize = 256;
 /// A partition is skewed if it reads at least `SKEW_FACTOR` times the mean, and at least `SKEW_BYTES_MIN`.
 const SKEW_FACTOR: u64 = 4;
@@ -81,11 +81,11 @@ pub struct MeasuredShard<'a> {
 /// The remaining work of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct StageBacklog {
-    /// Slot time; `None` if there is no measurement to estimate it from.
+    /// The remaining slot time; `None` if there is no measurement to estimate it from.
     pub work_us: Option<f64>,
     /// The mean slot time of one full pass over the rows, once one is measured.
     pub pass_us: Option<f64>,
-    /// The most shards that an unfinished stage can run at once.
+    /// The maximum number of shards that an unfinished stage can run concurrently.
     pub shards: u64,
     /// Whether workers hold runs that a stage has yet to read, or are writing them.
     pub holds_runs: bool,
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn large_partition_is_skew() {
+    fn large_partition_is_reported_as_skew() {
         let skew = |largest_mb: u64| {
             let mut figures = planned(1, false);
             for megabytes in [1; 10].into_iter().chain([largest_mb]) {

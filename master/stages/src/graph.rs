@@ -7,9 +7,9 @@
 //! The job's shards are durable. A stage is not: its outputs depend only on the input or on those shards, so a new
 //! leader runs it again and gets the same ones. The commit is idempotent; [`crate::outputs`] says when it may begin.
 //!
-//! A loss is found when a shard reads the run. The stage that made it then repeats the lost shards, and all later
-//! stages wait. Those shards may find further losses. Files that the commit does not find are written again in the same
-//! way.
+//! A lost run is detected when a shard reads it. The stage that made the run then repeats the lost shards, and all
+//! later stages wait. Those shards may find further losses. Files that the commit does not find are written again in
+//! the same way.
 
 use crate::merge::{MergeStage, PlannedMerge};
 use crate::runs::{HeldRun, HeldRuns};
@@ -32,7 +32,7 @@ pub use crate::runs::RUNS_MAX;
 
 /// The bytes in one unit of the index stage.
 const UNIT_BYTES: u64 = 1 << 20;
-/// The first shards of the index stage are short, so that the job's own can begin.
+/// The size of the index stage's first shards. They are short, so that the job's own shards can begin early.
 const INITIAL_UNITS: u64 = 32;
 /// The maximum units in an index shard. Bounds the shard's output to 2 MB, for records of two bytes.
 const UNITS_MAX: u64 = 256;
@@ -46,7 +46,7 @@ pub fn bytes_of(RowRange { first_row, rows }: RowRange) -> Range<u64> {
     first_row * UNIT_BYTES..(first_row + rows) * UNIT_BYTES
 }
 
-/// How the stages of one level of window functions are cut.
+/// The shard sizes of the stages of one level of window functions.
 #[derive(Clone)]
 pub struct WindowPlan {
     pub arguments: JobPlan,
@@ -196,7 +196,7 @@ impl StageGraph {
             (_, None | Some(StageProgress::Finished)) => {}
             // Rewritten files keep their names, so the file list stays valid.
             (Stage::Rows, _) if !self.writers.is_empty() => {}
-            // A sorted run that was lost once is in the output's storage.
+            // A recomputed sorted run is written to the output's storage, so it has no holder.
             (_, Some(StageProgress::Recovering)) => {
                 let holder = if stage == Stage::Rows { None } else { made_by };
                 runs.replace(units, &bytes, holder)?;

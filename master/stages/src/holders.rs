@@ -48,7 +48,7 @@ impl RunHolders {
         self.workers.entry(worker).and_modify(|holder| holder.port = Some((address, key)));
     }
 
-    /// Returns the answers for the readers that wait for this worker.
+    /// Removes a worker, and returns the answers for the readers that were waiting for it.
     pub fn leave(&mut self, worker: WorkerId) -> Vec<Addressed> {
         if let Some(holder) = self.workers.remove(&worker) {
             self.by_node.remove(&holder.node);

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The maximum key ranges in one shard, and the maximum runs that those ranges may list together.
 const SHARD_RANGES_MAX: u64 = 16;
 const LEASE_RUNS_MAX: u64 = 2048;
-/// The list of a job's files is one record of the job log.
+/// The maximum size of a job's list of files, which is one record of the job log.
 const FILE_LIST_BYTES_MAX: usize = 32 << 20;
 /// The groups per range when the output is an object store and all runs together fit into any worker's memory. With
 /// smaller objects, the requests take longer than the merge.

@@ -74,7 +74,7 @@ enum OutputPhase {
 
 struct PendingAbort {
     step: AbortStep,
-    /// `None` once the job has ended.
+    /// How long the job's end is held back; `None` once the job has ended.
     hold: Option<EndHold>,
     failures: u32,
 }
@@ -254,7 +254,7 @@ pub struct AbortStage {
 }
 
 impl AbortStage {
-    /// Returns `None` for a job without a sink.
+    /// Creates the abort stage of a job. Returns `None` for a job without a sink.
     pub fn new(job: &JobSpec) -> Option<Self> {
         let spec = JobSpec {
             format: job.format,
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn job_without_state_may_have_committed() {
+    fn job_without_output_state_is_in_doubt() {
         let mut outputs = DirectOutputs::default();
         outputs.resume(JOB);
         assert_eq!(cancel(&mut outputs, 0), [OutputEffect::StartAbort(JOB)]);

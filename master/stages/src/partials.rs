@@ -17,7 +17,7 @@ pub type SpillSpace<'a> = Option<&'a dyn RunStorage>;
 #[derive(Default)]
 pub struct Recorded {
     pub progress: Progress,
-    /// The merged partials, where the job has reductions.
+    /// The merged partials, if the job has reductions.
     pub reducers: Option<JobReducers>,
     /// In a pass after the first, the partial that each shard begins with.
     pub start: Option<Bytes>,
@@ -37,7 +37,7 @@ impl Recorded {
         self.check_size()
     }
 
-    /// Adds a partial. Its groups stay a run of their own.
+    /// Adds a partial. Its groups are kept as a separate run.
     pub fn append(&mut self, partial: &[u8]) -> Result<(), ReduceError> {
         self.run_bytes += if self.progress.runs.is_some() { partial.len() as u64 } else { 0 };
         self.reducers.as_mut().map_or(Ok(()), |reducers| reducers.append(JobReducers::from_bytes(partial)?))

@@ -6,7 +6,7 @@ use quipu_spec::ids::NodeId;
 use quipu_spec::stage::StageRun;
 use std::collections::BTreeMap;
 
-/// A lease may list all runs of a stage, and must fit into one message.
+/// The maximum number of runs of a stage. A lease may list them all, and must fit into one message.
 pub const RUNS_MAX: usize = 200_000;
 
 pub(crate) struct HeldRun {

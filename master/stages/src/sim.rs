@@ -219,7 +219,7 @@ impl SimCluster {
         self.workers.clone().into_iter().for_each(|worker| self.join(worker));
     }
 
-    /// Takes attempts away from the leader. Their commits still happen later.
+    /// Removes the attempts of paused workers from the leader. Their commits still happen later.
     fn pause(&mut self, is_paused: impl Fn(&SimAttempt) -> bool) {
         let paused = self.leader.attempts.extract_if(.., |attempt| is_paused(attempt));
         let commits = paused.filter(|attempt| attempt.lease.job == Stage::Commit.id(JOB));
@@ -232,7 +232,7 @@ impl SimCluster {
         }
     }
 
-    /// Returns false if the run is fenced.
+    /// Commits the files. Returns false if the run is fenced.
     fn commit(&mut self, file_list: Bytes) -> bool {
         if self.run == SimRun::Uncommitted {
             self.run = SimRun::Committed(file_list);
@@ -362,7 +362,7 @@ impl SimCluster {
                 let (stage, units) = (Stage::of(lease.job).unwrap_or(Stage::Rows), RowRange { first_row, rows });
                 let ranges =
                     if stage == Stage::Merge { graph.key_ranges(units, &node(worker)).unwrap() } else { Vec::new() };
-                let sources = graph.sources(stage, units, &ranges).expect("its inputs are computed");
+                let sources = graph.sources(stage, units, &ranges).expect("the stage's inputs are computed");
                 if stage != Stage::Abort {
                     outputs.leased(lease.job);
                 }

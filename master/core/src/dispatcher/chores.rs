@@ -28,7 +28,7 @@ use tokio::task::AbortHandle;
 
 /// The maximum number of changes of one kind in one batch.
 const BATCH_MAX: usize = 1_000;
-/// The maximum interval between readings of the clock, which may be adjusted at any time.
+/// The maximum timer interval. It is short because the system clock may be adjusted at any time.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -229,7 +229,7 @@ impl Chores {
                 // The index counts the submitted jobs now, so release their reservations.
                 drop(arriving);
                 if decided.as_ref().is_err_and(StoreError::is_leadership_change) {
-                    // This dispatcher would wait forever for these chores. Its successor finds the due work.
+                    // Stop, or this dispatcher would wait forever for the outcome. Its successor finds the due work.
                     dispatcher.kill();
                 }
                 if let Ok(outcomes) = decided {

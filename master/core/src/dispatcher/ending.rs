@@ -24,7 +24,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 /// A job's result, and the list of its values that are estimates.
 pub(crate) type JobResult = (ResultHead, ResultEstimates);
 
-/// The end of a job, or of one try of it.
+/// The outcome of a job, or of a try that is followed by a retry.
 #[derive(Clone)]
 pub(super) struct Ending {
     /// A final state, or [`JobState::Scheduled`] for a job that is retried.
@@ -42,7 +42,7 @@ impl Ending {
         Self { state, error: Some(error), result: None, only_row: None, estimates: ResultEstimates::default() }
     }
 
-    /// Returns the end of a job whose rows are all done.
+    /// Returns the outcome of a job whose rows are all done.
     pub fn of_result(entry: &JobEntry, result: Result<JobResult, ServiceError>) -> Self {
         result.map_or_else(Self::without_result, |(result, estimates)| {
             let error = formulas_failed(entry);
@@ -51,14 +51,14 @@ impl Ending {
         })
     }
 
-    /// Returns the end of a job that failed at `row`. The number of failed rows after it depends on timing, so only
+    /// Returns the outcome of a job that failed at `row`. The number of failed rows after it depends on timing, so only
     /// that row is reported.
     pub fn of_failed_row(entry: &JobEntry, row: u64) -> Self {
         Self { only_row: Some(row), ..Self::without_result(row_failed(entry, row)) }
     }
 
-    /// Converts the scheduler's outcome into an end. `last_failure` is why the job's last attempt failed, and `node`
-    /// returns a worker's node name.
+    /// Converts the scheduler's outcome. `last_failure` is why the job's last attempt failed, and `node` returns a
+    /// worker's node name.
     pub fn of(
         entry: &JobEntry,
         outcome: JobOutcome,
@@ -160,7 +160,7 @@ impl Ending {
         entry.retries_left > 0 && self.error.as_ref().is_some_and(passes) && ctx.store().is_durable()
     }
 
-    /// Returns the command that records this end.
+    /// Returns the command that records this outcome.
     pub fn command(&self, ctx: &Context, job: JobId) -> Command {
         let verified = ctx.job(job).and_then(|entry| entry.verified());
         Command::Conclude(Box::new(Conclusion {
@@ -175,7 +175,7 @@ impl Ending {
         }))
     }
 
-    /// Returns the end of a try and the command that schedules the retry. Completed shards stay completed.
+    /// Returns the outcome of a failed try, and the command that schedules the retry. Completed shards stay completed.
     pub fn postponed(ctx: &Context, entry: &JobEntry, error: ServiceError) -> (Self, Command) {
         let job = entry.id;
         let pause = RETRY_BACKOFF.jittered(entry.retries, Jitter::Centred, rand::random());

@@ -207,7 +207,7 @@ impl Leasing<'_> {
         }
     }
 
-    /// Returns the list that a shard of a stage pulls: the files to commit, or the byte ranges of a dataset to index.
+    /// Returns the input list of a stage's shard: the files to commit, or the byte ranges of a dataset to index.
     fn list_of_stage(&self, entry: &JobEntry, id: JobId, units: RowRange) -> Option<Bytes> {
         let graph = self.stages.get(&entry.id)?;
         match (Stage::of(id)?, entry.index.as_deref()) {
@@ -224,7 +224,7 @@ impl Leasing<'_> {
         self.ctx.args.shared_files || entry.admitted.shared_input
     }
 
-    /// Lets a worker pull a table that it can't open itself, or the list of a stage.
+    /// Lets a worker pull a table that it can't open itself, or a stage's input list.
     fn offer_input(&self, entry: &JobEntry, worker: WorkerId, lease: Lease, range: RowRange) {
         let Some(peer) = self.peers.get(worker) else { return };
         let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };

@@ -15,11 +15,11 @@
 //!            |                              |-- stages      indexing and merging by workers
 //!            |                              |-- storage     which workers share a job's inputs and output
 //!            |                              |-- outputs     commits and aborts of the files that workers write
-//!            |                              `-- chores      time-driven work
+//!            |                              `-- housekeeping time-driven work
 //!            `-- bytes ----> transfers      inputs and outputs, which never wait for the actor
 //! ```
 //! [`state`] owns these parts and calls them. [`phase`] has the diagram of a job's phases, and
-//! [`crate::jobs::attempts`] has all that is known of each attempt.
+//! [`crate::jobs::attempts`] tracks the state of each attempt.
 
 mod chores;
 mod core;
@@ -227,7 +227,7 @@ pub(crate) enum DispatcherMessage {
     PullProgressed(WorkerId, Lease),
     /// An output is stored, or its transfer failed.
     Delivered(Box<Delivered>),
-    /// Check whether there is disk space for the held jobs.
+    /// Check whether the disk has space for the held jobs.
     LookForRoom,
     /// This master has answered a probe of shared storage.
     StorageProbed(Box<quipu_scheduler::storage::StorageEvent>),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 pub(super) struct ConnectedWorker {
     pub link: Arc<dyn WorkerConnection>,
-    /// Set once the worker was welcomed.
+    /// The worker's `Hello`, set once it was welcomed.
     pub hello: Option<Hello>,
     /// The worker's `Hello`, kept while another process with the same name is connected.
     pub waiting: Option<Hello>,
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn close_job_reaches_only_its_workers() {
+    fn close_job_is_sent_only_where_announced() {
         let (mut peers, links) = (Peers::default(), (0..100).map(|_| Arc::new(Sent::default())).collect::<Vec<_>>());
         for (worker, link) in links.iter().enumerate() {
             peers.connect(WorkerId(worker as u64), Arc::clone(link) as Arc<dyn WorkerConnection>);
@@ -156,7 +156,7 @@ mod tests {
             assert_eq!(*link.0.lock(), expected, "worker {worker}");
         }
         assert!(peers.disconnect(WorkerId(9)).is_some());
-        assert_eq!(peers.close_job(JobId(9)), 0, "its only worker is gone");
+        assert_eq!(peers.close_job(JobId(9)), 0, "the job's only worker is gone");
         assert_eq!((peers.opened.len(), peers.jobs.len()), (1_000 - 1 - 10, 99));
     }
 }

@@ -51,14 +51,14 @@ pub(super) enum JobPhase {
     Concluding(Box<PendingEnd>),
 }
 
-/// An opening that is in progress.
+/// The state of a job that is being opened.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Opening {
     /// Whether the job was cancelled after the opening began.
     is_cancelled: bool,
 }
 
-/// An end whose record is being written.
+/// A job's outcome whose record is being written.
 pub(super) struct PendingEnd {
     pub ending: Ending,
     /// Whether the job was cancelled too late to change `ending`. This matters only if the job is to be retried.
@@ -184,7 +184,7 @@ impl JobPhases {
         self.openings += 1;
     }
 
-    /// Ends an opening. Returns true if the job was cancelled during it.
+    /// Ends an opening. Returns true if the job was cancelled meanwhile.
     pub fn end_opening(&mut self, job: JobId) -> bool {
         let Some(opening) = self.jobs.get(&job).and_then(TrackedJob::opening) else { return false };
         if let Some(JobPhase::Concluding(conclusion)) = self.phase_mut(job) {

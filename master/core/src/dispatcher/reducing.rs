@@ -28,14 +28,14 @@ use std::sync::Arc;
 
 /// The maximum size of a pass's initial state, which is sent to workers in one message.
 const START_BYTES_MAX: usize = 4 << 20;
-/// A record must fit into a message between masters.
+/// The maximum size of a replicated record, which must fit into one message between masters.
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
 
 pub(crate) enum PassEnd {
     Result(JobResult, Option<NamespacePermit>),
-    /// The end of a job whose rows the master sorts or limits.
+    /// The outcome of a job whose rows the master sorts or limits.
     Selected(SelectionEnd),
-    /// The digest of a result that is only compared.
+    /// The digest of a result that a verification job recomputed.
     Digest(blake3::Hash),
     /// The reducers that the next pass begins with, and their serialised bytes.
     Again(Box<JobReducers>, Bytes),
@@ -71,7 +71,7 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
     let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
     let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
     tasks::spawn(async move {
-        // The rows of groups may be far larger than their states, and no ledger counts them yet.
+        // Take a permit: the rows of groups may be far larger than their states, and no budget covers them.
         let permit = if has_groups { Some(permits.take(Some(&namespace)).await) } else { None };
         let Some(entry) = entry.upgrade() else { return };
         let died = |panic| Err(ServiceError::new(Code::BadPartial, format!("merge the partials: {panic}")));

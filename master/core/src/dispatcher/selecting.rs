@@ -26,7 +26,7 @@ use quipu_spec::stage::Stage;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-/// The outcome of a selection.
+/// The outcome of sorting and limiting a job's rows.
 pub(crate) enum SelectionEnd {
     Rows {
         result: ResultHead,
@@ -78,7 +78,7 @@ pub(super) fn begin(
     let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
     let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
     tasks::spawn(async move {
-        // No ledger counts the sorter's memory.
+        // Take a permit, because no memory budget covers the sorter.
         let permit = permits.take(Some(&namespace)).await;
         let Some(entry) = entry.upgrade() else { return };
         let end = permit.run(move || select(&entry, &selector, stop_row)).await.and_then(|end| end);

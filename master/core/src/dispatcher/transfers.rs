@@ -57,13 +57,13 @@ pub(super) struct TransferPeer {
 }
 
 pub(super) enum OutputDestination {
-    /// The shard's record, as a partial.
+    /// The output goes into the shard's record, as a partial.
     Partial,
-    /// The shard's record, unchanged.
+    /// The output goes into the shard's record, unchanged.
     Record,
     /// The output is discarded: it has a failed row that fails the job, so no result includes it.
     Nowhere,
-    /// The job's result rows, with the space reserved for the output.
+    /// The output goes into the job's result rows, using the reserved disk space.
     Rows(Arc<ResultLog>, StorageReservation),
 }
 
@@ -443,10 +443,10 @@ mod tests {
         let (done, renewed) = pull(&transfers, &from, &bytes);
         assert_eq!([asked(&mut sent).await, asked(&mut sent).await], [0, CHUNK]);
         let (mut again, _) = pull(&transfers, &from, &bytes);
-        assert!(again.try_recv().is_err() && sent.try_recv().is_err(), "a repeated announcement asks for nothing");
+        assert!(again.try_recv().is_err() && sent.try_recv().is_err(), "a repeated announcement requests no chunk");
         for (number, chunk) in bytes.chunks(CHUNK_BYTES).enumerate() {
             let offset = number as u64 * CHUNK;
-            transfers.output_delivered(WorkerId(2), from.lease, offset, Bytes::from_static(b"of another worker"));
+            transfers.output_delivered(WorkerId(2), from.lease, offset, Bytes::from_static(b"wrong worker"));
             transfers.output_delivered(from.worker, from.lease, offset, chunk.to_vec().into());
             if number < 2 {
                 assert_eq!(asked(&mut sent).await, offset + 2 * CHUNK);
@@ -470,7 +470,7 @@ mod tests {
         while renewed.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;
         }
-        assert!(second_sent.try_recv().is_err(), "nothing is fetched without memory for it");
+        assert!(second_sent.try_recv().is_err(), "no output is fetched before its memory is reserved");
         transfers.output_delivered(first.worker, first.lease, 0, bytes.clone().into());
         assert!(matches!(first_done.await, Ok(Ok(_))));
         assert_eq!(asked(&mut second_sent).await, 0);
@@ -518,9 +518,12 @@ mod tests {
                 1 => transfers.end_worker(WorkerId(1)),
                 _ => drop(transfers),
             }
-            assert!(done.await.is_err(), "nobody is told");
+            assert!(done.await.is_err(), "the ended pull reports no outcome");
             if end < 2 {
-                assert!(matches!(kept.try_recv(), Err(oneshot::error::TryRecvError::Empty)), "it goes on");
+                assert!(
+                    matches!(kept.try_recv(), Err(oneshot::error::TryRecvError::Empty)),
+                    "the other pull continues"
+                );
             }
         }
     }
@@ -543,12 +546,12 @@ mod tests {
             Some(WorkerCommand::DeliverInput { offset: 2, bytes, .. }) => assert_eq!(bytes, [2; 3][..]),
             other => panic!("{other:?}"),
         }
-        assert!(to_slow.try_recv().is_err(), "its gate is shut");
+        assert!(to_slow.try_recv().is_err(), "the slow read is still blocked");
         *gate.0.lock() = true;
         gate.1.notify_all();
         assert!(matches!(to_slow.recv().await, Some(WorkerCommand::DeliverInput { offset: 1, .. })));
         transfers.end_input(&quick.lease);
         assert!(!transfers.input_wanted(quick.worker, quick.lease, 2));
-        assert!(!transfers.input_wanted(WorkerId(9), slow.lease, 2), "of another worker");
+        assert!(!transfers.input_wanted(WorkerId(9), slow.lease, 2), "wrong worker");
     }
 }

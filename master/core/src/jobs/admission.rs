@@ -1,5 +1,5 @@
-//! Validates and compiles jobs before they are accepted. [`super::sizing`] plans their shards, [`super::capacity`] limits
-//! their number, and [`super::storage_rules`] limits their paths.
+//! Validates and compiles jobs before they are accepted. [`super::sizing`] plans their shards, [`super::capacity`]
+//! limits their number, and [`super::storage_rules`] limits their paths.
 
 use super::sizing::plan_window;
 use quipu_api::eval::VARIABLES_MAX;
@@ -379,7 +379,7 @@ mod tests {
                 "axes":[{"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]}}}"#,
         )
         .expect("a spec");
-        assert!(admission.admit(&spec).is_ok(), "it was admitted before");
+        assert!(admission.admit(&spec).is_ok(), "an earlier job is still admitted");
         assert!(admission.admit_new(&mut spec).is_err_and(|refused| refused.code == "function_not_allowed"));
     }
 
@@ -410,10 +410,10 @@ mod tests {
         let mut admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any);
         assert!(admission.admit_new(&mut spec).is_ok());
         admission.limits.dependencies_max = 2;
-        let refused = admission.admit_new(&mut spec).map(drop).expect_err("one too many");
+        let refused = admission.admit_new(&mut spec).map(drop).expect_err("too many dependencies");
         assert_eq!(refused.known_code(), Some(Code::TooManyDependencies));
         assert!(refused.message.contains("limits.dependencies_max"), "{refused}");
-        assert!(admission.admit(&spec).is_ok(), "it was accepted before");
+        assert!(admission.admit(&spec).is_ok(), "an earlier job is still admitted");
     }
 
     #[test]

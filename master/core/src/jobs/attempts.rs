@@ -33,7 +33,7 @@ const NOTE_BYTES_MAX: usize = 240;
 ///                                v
 ///                            Delivering --its output counts--> Recording --durable--> ended: completed
 ///
-///   Offered, Running, Delivering --rejected, failed, returned, expired, superseded, stopped, lost--> ended: so
+///   Offered, Running, Delivering --rejected, failed, returned, expired, superseded, stopped, lost--> ended: same
 /// ```
 /// The output of an attempt that has ended may still arrive and count: the first completion wins, whatever became of
 /// the attempt. It is then counted by [`AttemptTable::recording`], and its entry stays in the history.
@@ -634,16 +634,16 @@ mod tests {
         let lease = lease(0, 1);
         begin(&attempts, lease, 1);
         assert!(attempts.accepted(&lease).is_some());
-        assert!(attempts.accepted(&lease).is_none(), "its round trip is measured once");
+        assert!(attempts.accepted(&lease).is_none(), "the round trip is measured once");
         assert_eq!(attempts.delivering(&lease, 1, 0), Announced::First);
         assert!(attempts.progressed(&lease, 9));
-        assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Again, "it delivers, whatever it said in between");
+        assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Again, "late progress does not end the delivery");
         attempts.recording(&lease, 5);
         assert!(attempts.is_recording(Some(JOB)) && attempts.is_recording(None));
         attempts.ended(&lease, AttemptOutcome::Expired, 6, None);
         attempts.lost(WorkerId(1), 6);
         assert_eq!(attempts.stop_job(JOB, 6), 0);
-        assert_eq!(outcomes(&attempts), [AttemptOutcome::Running], "its output counts");
+        assert_eq!(outcomes(&attempts), [AttemptOutcome::Running], "an attempt that is being recorded does not end");
         attempts.recorded(&lease, AttemptOutcome::Completed);
         assert!(!attempts.is_recording(Some(JOB)) && !attempts.is_recording(None));
         let view = attempts.of_job(JOB, 0).attempts.remove(0);
@@ -759,7 +759,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded() {
+    fn attempt_history_is_bounded() {
         let attempts = AttemptTable::default();
         for attempt in 0..ATTEMPTS_KEPT_MAX as u64 * 3 {
             begin(&attempts, lease(attempt, attempt), 1);

@@ -7,9 +7,9 @@ use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
 
 impl Admission {
-    /// Reserves capacity for the jobs being submitted, which `more` counts per namespace. They count as pending until
-    /// [`Index::arrived`], so that concurrent requests cannot reserve the same capacity. If too many jobs are pending,
-    /// fails with the kind `Busy` and a retry delay.
+    /// Reserves capacity for the jobs being submitted; `more` has their number per namespace. They count as pending
+    /// until [`Index::arrived`], so that concurrent requests cannot reserve the same capacity. If too many jobs are
+    /// pending, fails with the kind `Busy` and a retry delay.
     pub(crate) fn make_room(
         &self,
         jobs: &mut Index,
@@ -116,7 +116,7 @@ mod tests {
             admission.make_room(index, opener, &more).map_err(|refused| refused.code.to_string())
         };
         assert_eq!(ask(&mut index, &name, 2), Ok(()));
-        assert_eq!(ask(&mut index, &name, 2), Err("namespace_jobs".into()), "as if the first two were there");
+        assert_eq!(ask(&mut index, &name, 2), Err("namespace_jobs".into()), "arriving jobs count as pending");
         assert_eq!(ask(&mut index, &Namespace::default(), 3), Err("too_many_jobs".into()));
         index.arrived(&name, 2);
         assert_eq!((ask(&mut index, &name, 3), index.opened(opener)), (Ok(()), (0, 0)));

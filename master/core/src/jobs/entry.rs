@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
-/// Groups that can be spilled leave one part in this many of a namespace's memory free, for data that cannot.
+/// The divisor of a namespace's memory budget that spillable groups leave free, for data that cannot be spilled.
 const SPARED_PART: u64 = 8;
 
 pub struct JobEntry {
@@ -195,7 +195,7 @@ impl JobEntry {
     }
 
     /// Charges the memory of a served job: its merged partials and the index of its table. Spills or compacts groups if
-    /// they do not fit. Errors: [`Code::JobMemory`]
+    /// they do not fit. Fails with [`Code::JobMemory`] if they still do not fit.
     pub(crate) fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         self.charge_without_compacting(ledger).or_else(|_| {
             self.recorded().shrink(self.spill_space()).map_err(job_error)?;

@@ -36,9 +36,9 @@ use std::time::Duration;
 /// The storage of results until they are read.
 #[derive(Clone, Debug)]
 pub enum ResultStorage {
-    /// In memory, for one reader: an embedded master, whose client is in the same process.
+    /// Results stay in memory for one reader. Used by an embedded master, whose client is in the same process.
     Memory,
-    /// In the store, and in files below `folder`.
+    /// Results go into the store, and into files in a directory.
     Disk {
         folder: PathBuf,
         /// The maximum bytes of one job's results.
@@ -49,7 +49,7 @@ pub enum ResultStorage {
 #[derive(Clone)]
 pub struct JobOpener {
     pub store: Arc<Store>,
-    /// The limits on what is admitted.
+    /// The rules for admitting jobs.
     pub admission: Live<Admission>,
     /// The uploaded tables; `None` on an embedded master, which takes no uploads.
     pub uploads: Option<Arc<Uploads>>,

@@ -30,7 +30,7 @@ const SHARDS_MAX: u64 = 10_000;
 /// Signs bytes with the key of the cluster's authority, if this master has it.
 pub type SignBytes = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
-/// A shard as it is recorded.
+/// The recorded size, digest and worker of a shard.
 struct MadeShard {
     rows: u64,
     digest: [u8; 32],
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(
             [10, 100_000].map(|shards| permille(Some(1_000), shards)),
             [1_000, 100],
-            "not more than fit in memory"
+            "the share is capped by memory"
         );
         assert_eq!(permille(Some(5), 10), 5);
     }

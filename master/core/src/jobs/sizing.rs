@@ -41,7 +41,7 @@ const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
 /// The target size in bytes of a file that a shard writes.
 const FILE_BYTES_TARGET: u64 = 16 << 20;
-/// The most files, or sets of partitions, that one shard writes.
+/// The maximum number of files, or sets of partitions, that one shard writes.
 const SHARD_FILES_MAX: u64 = 16;
 /// The number of files that a shard writes before its worker's rate is known.
 const INITIAL_SHARD_FILES: u64 = 3;
@@ -118,7 +118,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let unit_rows = program.unit_rows();
     let granule = match (&spec.kind, unit_rows) {
         (JobKind::Eval { .. }, _) => 1,
-        // A row group can't be cut.
+        // A Parquet row group can't be split.
         (_, Some(unit)) if program.spec().format == RowFormat::Parquet => match spec.copied_group_rows {
             // A shard writes the row groups that begin in it, so a longer one would sometimes get twice the work.
             Some(rows) if spec.sink.is_some() => rows.clamp(BLOCK_ROWS, FILE_ROWS) / BLOCK_ROWS * BLOCK_ROWS,

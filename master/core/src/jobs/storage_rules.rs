@@ -17,7 +17,7 @@ use std::sync::Arc;
 const PARTITION_COLUMNS_MAX: usize = 16;
 
 impl Admission {
-    /// Returns what the jobs of a namespace may read in place.
+    /// Returns the shared directories and URLs that the jobs of a namespace may read.
     pub(crate) fn table_access(&self, namespace: &Namespace) -> TableAccess {
         let (folders, urls) = (self.folders_of(namespace), self.urls_of(namespace));
         TableAccess { folders, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }

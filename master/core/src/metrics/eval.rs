@@ -9,7 +9,7 @@ use std::sync::Weak;
 
 /// Reads the engine's counters at each scrape.
 pub struct EvalCollector {
-    /// Weak, because the engine ends with its server.
+    /// A weak reference, because the engine is dropped with its server.
     pub engine: Weak<EvalEngine>,
 }
 

@@ -98,6 +98,6 @@ mod tests {
         assert_eq!(by_namespace.len(), NAMESPACES_EXPORTED_MAX + 1);
         let (last, counts) = by_namespace.last().expect("others");
         assert_eq!((last.as_str(), counts.submitted, counts.states[JobState::Queued as usize]), (OTHERS, 15, 15));
-        assert!(OTHERS.parse::<Namespace>().is_err(), "no namespace can be taken for the others");
+        assert!(OTHERS.parse::<Namespace>().is_err(), "no namespace can have the label of the others");
     }
 }

@@ -16,7 +16,7 @@ const OF_ALL: &str = "_all";
 
 /// Reads the store's size at each scrape.
 pub struct StoreCollector {
-    /// A store that has been closed is no longer exported.
+    /// A weak reference, so that a closed store's metrics are no longer exported.
     pub store: Weak<Store>,
     pub ledger: Arc<ByteLedger>,
 }

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// The maximum number of chunks buffered for the client.
 const PIECES_MAX: usize = 4;
-/// Limits concurrent backups. Each takes a thread, and pins the disk space of jobs that are forgotten meanwhile.
+/// Limits concurrent backups. Each backup takes a thread, and pins the disk space of jobs that are forgotten meanwhile.
 static BACKUPS: Semaphore = Semaphore::const_new(2);
 
 struct PieceWriter(mpsc::Sender<Result<Bytes, ServiceError>>);

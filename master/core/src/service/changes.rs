@@ -19,7 +19,7 @@ const ENDED_WITHIN: Duration = Duration::from_secs(30);
 /// The number of jobs read from the index while holding its lock.
 const INDEX_CHUNK: usize = 4_096;
 
-/// For each job, whether it was changed, or why it can't be.
+/// For each job, whether it was changed, or the error that prevented the change.
 type Outcomes = Vec<(JobId, Result<bool, ServiceError>)>;
 
 impl MasterService {

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn form_describes_compiled_formula() {
+    fn description_lists_compiled_instructions() {
         let axes = r#"[{"name":"unused","values":{"list":[{"int":1}]}},
             {"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]"#;
         let form = form_of(&format!(r#"{{"sweep":{{"formula":"x * 2","name":"r","axes":{axes}}}}}"#)).unwrap();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn form_without_instructions_gives_reason() {
+    fn uncompiled_formula_reports_reason() {
         let form = form_of(r#"{"eval":{"formulas":["len((1, 2))"]}}"#).unwrap();
         assert_eq!(form.value_type.as_deref(), Some("int"));
         assert!(form.lines.is_empty() && form.because.is_some());

@@ -1,5 +1,5 @@
 //! The master's implementation of [`JobService`], which in-process clients and the HTTP API call. Each part of the
-//! service has its own file; this one has what they share.
+//! service has its own file; this file has their shared helpers.
 
 mod accept;
 mod backup;

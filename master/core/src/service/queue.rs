@@ -1,4 +1,4 @@
-//! The master's service for submissions of jobs, and changes to them.
+//! The master's service for submitting and changing jobs.
 
 use super::{MasterService, to_its_end};
 use crate::errors::{store_error, unknown_job};

@@ -1,4 +1,5 @@
-//! Reads a job's results: streams them to clients, checks their digests, and fetches missing outputs from other masters.
+//! Reads a job's results: streams them to clients, checks their digests, and fetches missing outputs from other
+//! masters.
 
 use super::{ResultLog, ResultsEnd, Storage, StoredRows};
 use bytes::Bytes;
@@ -103,7 +104,7 @@ impl ResultLog {
             return Ok((bytes, BlobRange::default()));
         }
         let is_long = stored.file_bytes().is_some_and(|len| len > PIECE_BYTES_MAX);
-        // The semaphore is never closed.
+        // Acquiring cannot fail, because the semaphore is never closed.
         let _turn = if is_long { LONG_OUTPUTS.acquire().await.ok() } else { None };
         self.read_apart(move |log| log.read_or_fetch(first_row, &stored)).await
     }

@@ -1,9 +1,9 @@
-//! The simulation's only source of randomness, and counts of the situations that it produced.
+//! The simulation's only source of randomness, and the coverage counts of simulated events.
 
 use std::fmt;
 use std::ops::Range;
 
-/// SplitMix64: one seed, one sequence.
+/// A SplitMix64 generator: the same seed gives the same sequence.
 pub struct Chance(u64);
 
 impl Chance {
@@ -34,7 +34,7 @@ impl Chance {
 
 macro_rules! counted {
     ($($name:ident = $text:literal),+ $(,)?) => {
-        /// Events that must have happened in a run for it to prove anything.
+        /// The events that the seeds must cover together, or the invariants would hold vacuously.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Counted { $($name),+ }
 
@@ -62,7 +62,7 @@ counted! {
     MasterCrash = "master crashed between two effects",
     MasterPaused = "master paused for longer than a lease",
     JobCancelled = "job cancelled",
-    FaultInjected = "faults injected at a time of their own",
+    FaultInjected = "scheduled fault injected",
     StaleCompletion = "completion of an older epoch",
     LateCompletion = "completion recorded after its lease had ended",
     DuplicateCompletion = "completion of a shard that was done",
@@ -81,7 +81,7 @@ counted! {
     AcknowledgementHeld = "acknowledgement held back until the store had committed",
     AdoptedRunning = "running attempt adopted",
     AdoptedFinished = "finished attempt adopted",
-    AdoptedTooLate = "adoption of what the worker no longer had",
+    AdoptedTooLate = "adoption of an attempt that the worker no longer had",
     HeldEnded = "held attempt of an older epoch ended",
     CompletedAdopted = "adopted shard completed",
     RequeuedAdopted = "adopted shard leased again",
@@ -89,17 +89,17 @@ counted! {
     PriorityServed = "lease of a job while one of a lower priority waited",
     WorkerBroken = "worker broken: every attempt fails",
     WorkerCrashLoops = "worker broken: every attempt kills its process",
-    WorkerBrokenForGood = "worker broken for good",
+    WorkerBrokenForGood = "worker broken permanently",
     BreakerOpened = "worker quarantined",
     BreakerHalfOpened = "worker tried with one shard",
     BreakerClosed = "worker out of quarantine",
-    OutOfMemory = "worker killed for want of memory",
-    WorkerRejecting = "worker turns every lease down for a while",
+    OutOfMemory = "worker killed for lack of memory",
+    WorkerRejecting = "worker rejects every lease for a while",
     JobThatFailsEverywhere = "job of which every shard fails everywhere",
     HostPressed = "host of a worker under pressure",
     StrainedServed = "worker under pressure leased to, as no other was fit",
     ConfigChanged = "tunables changed",
-    GroupWaited = "group of jobs waited for its rate",
+    GroupWaited = "group of jobs suspended by its rate limit",
     GroupRateChanged = "rate of a group changed",
     PlacedLeastLoaded = "lease placed by least-loaded",
     PlacedRoundRobin = "lease placed by round-robin",

@@ -1,4 +1,4 @@
-//! The invariants of quarantine, pressure and rates.
+//! The invariants of circuit breakers, host pressure and rate limits.
 
 use super::ledger::Ledger;
 use crate::breaker::Circuit;

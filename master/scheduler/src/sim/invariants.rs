@@ -187,7 +187,7 @@ fn row_above_the_failing_row_is_not_leased(ledger: &Ledger, effect: &Effect) -> 
     job(ledger, effect).and_then(|job| job.failing).is_none_or(|row| first_row < row)
 }
 
-/// A job whose time is over gets no lease.
+/// A job past its deadline gets no lease.
 fn job_past_its_deadline_gets_no_lease(ledger: &Ledger, effect: &Effect) -> bool {
     let Some(_) = grant(effect) else { return true };
     job(ledger, effect).and_then(|job| job.plan.deadline_at).is_none_or(|at| ledger.now < at)
@@ -205,7 +205,7 @@ fn live_worker_is_not_oversubscribed(ledger: &Ledger, effect: &Effect) -> bool {
     ledger.workers.get(&worker).is_none_or(|seen| seen.held.len() < (seen.credits + SPARE_SLOTS) as usize)
 }
 
-/// A worker that never joined or is lost gets nothing.
+/// A worker that never joined or is lost gets no lease.
 fn only_a_joined_worker_gets_a_lease(ledger: &Ledger, effect: &Effect) -> bool {
     let Some(Grant { worker, .. }) = grant(effect) else { return true };
     ledger.workers.contains_key(&worker)
@@ -224,7 +224,7 @@ fn silent_worker_gets_no_lease(ledger: &Ledger, effect: &Effect) -> bool {
     expired.filter_map(|lease| lease.cancelled_at).all(|at| at <= seen.heard_at)
 }
 
-/// A worker that rejected a lease gets nothing for a moment.
+/// A worker that rejected a lease gets no lease during its backoff.
 fn rejecting_worker_gets_a_pause(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { worker, .. } = effect else { return true };
     ledger.workers.get(worker).is_none_or(|seen| seen.paused_until <= ledger.now)
@@ -248,7 +248,7 @@ fn speculation_waits_for_a_straggler(ledger: &Ledger, effect: &Effect) -> bool {
     running.next().is_some_and(|seen| ledger.now >= seen.granted_at + ledger.config.straggler_min_ms)
 }
 
-/// A shard that died repeatedly has no neighbour on its worker, from its lease to its report.
+/// A shard that died repeatedly runs alone on its worker, from its lease to its report.
 fn shard_in_quarantine_is_alone_on_its_worker(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { worker, lease, .. } = effect else { return true };
     let Some(seen) = ledger.workers.get(worker) else { return true };
@@ -267,7 +267,7 @@ fn lower_priority_is_served_after_a_higher_one(ledger: &Ledger, effect: &Effect)
     job(ledger, effect).is_some_and(|job| served(job).is_none_or(|served| job.plan.priority <= served))
 }
 
-/// A shard whose attempt failed pauses.
+/// A shard whose attempt failed is not leased during its backoff.
 fn failed_shard_is_not_leased_at_once(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { lease, .. } = effect else { return true };
     let failed_at = job(ledger, effect).and_then(|job| job.failed_at.get(&lease.shard));
@@ -317,7 +317,7 @@ fn acknowledged_output_is_recorded_or_useless(ledger: &Ledger, effect: &Effect) 
     lease.epoch <= ledger.epoch && (!ledger.is_wanted(lease) || ledger.leases.get(lease).is_some_and(is_unconfirmed))
 }
 
-/// A job ends once, and nothing is leased, recorded or ended after.
+/// A job ends once, and has no lease or record afterwards.
 fn ended_job_has_no_more_effects(ledger: &Ledger, effect: &Effect) -> bool {
     matches!(effect, Effect::AcknowledgeShard { .. }) || job(ledger, effect).is_none_or(|job| job.outcome.is_none())
 }
@@ -351,7 +351,7 @@ fn deadline_outcome_is_not_early(ledger: &Ledger, effect: &Effect) -> bool {
     job(ledger, effect).and_then(|job| job.plan.deadline_at).is_some_and(|at| at <= ledger.now)
 }
 
-/// A connection is closed only after a cancellation was left unanswered for long.
+/// A connection is closed only after a cancellation was left unanswered for `answer_ttl_ms`.
 fn closed_worker_left_a_cancel_unanswered(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::CloseWorker { worker } = effect else { return true };
     ledger.workers.get(worker).is_some_and(|seen| {
@@ -382,7 +382,7 @@ fn no_live_attempt_of_what_is_not_wanted(ledger: &Ledger, _: &Scheduler) -> bool
     ledger.live.iter().all(|lease| ledger.is_wanted(lease))
 }
 
-/// For everything that is due there is a timer that fires no later.
+/// The shell's timer is armed no later than the earliest due event.
 fn timer_is_armed_for_what_is_due(ledger: &Ledger, core: &Scheduler) -> bool {
     let armed_at = core.context.timers.armed_at();
     let straggler_at = if core.workers.has_idle_slot() { core.jobs.first_straggler_at() } else { None };
@@ -534,7 +534,7 @@ fn every_row_is_open_done_or_uncut(ledger: &Ledger, core: &Scheduler) -> bool {
         ranges.extend(job.shards().map(|shard| (shard.first_row, shard.end_row())));
         ranges.sort_unstable();
         let disjoint = ranges.windows(2).all(|pair| pair[0].1 <= pair[1].0);
-        // Above a failing row nothing is open, and nothing needs to be.
+        // Rows above a failing row need not be covered.
         let needed_row = job.cursor.min(job.failing.unwrap_or(u64::MAX));
         let mut covered_row = 0;
         for &(first_row, end_row) in &ranges {

@@ -26,7 +26,7 @@ pub struct SeenWorker {
     pub host: HostLoad,
 }
 
-/// Facts that count against a node, over all its connections.
+/// The failures of a node, over all its connections.
 #[derive(Debug, Default)]
 pub struct SeenNode {
     /// Failed attempts of shards that other nodes completed, since this node's last completion.

@@ -9,7 +9,7 @@ const JOB: JobId = JobId(1);
 const MEMORY_BYTES_MAX: u64 = 48 << 20;
 
 #[test]
-fn goal_follows_run_status() {
+fn merge_goal_depends_on_run_status() {
     let in_memory = RunStatus { can_compact: true, can_spill: true, ..RunStatus::default() };
     let with_files = RunStatus { has_files: true, ..in_memory };
     for (runs, goal) in [
@@ -34,7 +34,7 @@ fn low_disk_lowers_checkpoint_threshold() {
         let mut state = MergeState::default();
         assert!(!state.begin_checkpoint(JOB, stored_bytes, 100, disk));
         assert!(state.begin_checkpoint(JOB, stored_bytes + 1, 100, disk));
-        assert!(!state.begin_checkpoint(JOB, 1_000, 100, disk), "one at a time");
+        assert!(!state.begin_checkpoint(JOB, 1_000, 100, disk), "one checkpoint runs at a time");
         assert!(state.end_checkpoint(JOB));
     }
 }

@@ -55,7 +55,7 @@ fn from_env(name: &str) -> Option<u64> {
 }
 
 /// Runs every seed, on all cores. Returns the totals, or panics with the command that replays a failed seed.
-#[expect(clippy::print_stderr, reason = "the counts are what a person reads of a run")]
+#[expect(clippy::print_stderr, reason = "the counts are the report of a run")]
 fn run_seeds(seeds: u64, run: impl Fn(u64) -> (Counts, Measures) + Sync) -> (Counts, Measures) {
     if let Some(seed) = from_env("QUIPU_SIM_SEED") {
         let (counts, measures) = run(seed);
@@ -106,7 +106,7 @@ fn sim_every_seed_keeps_invariants() {
     let seeds = from_env("QUIPU_SIM_SEEDS").unwrap_or(SEEDS_DEFAULT);
     let (total, _) = run_seeds(seeds, run);
     if seeds >= SEEDS_COMPLETE_MIN && from_env("QUIPU_SIM_SEED").is_none() {
-        assert_eq!(total.missing(), Vec::<&str>::new(), "kinds that no seed brought about");
+        assert_eq!(total.missing(), Vec::<&str>::new(), "events that no seed covered");
     }
 }
 

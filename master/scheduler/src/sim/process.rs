@@ -1,4 +1,4 @@
-//! A worker process as far as the scheduler can tell: slots, a queue, outputs kept until acknowledged.
+//! A model of a worker process: its slots, its queue, and the outputs that it keeps until they are acknowledged.
 
 use crate::Millis;
 use quipu_spec::ids::{Epoch, WorkerId};
@@ -109,7 +109,7 @@ impl Process {
         }
     }
 
-    /// Forgets everything, as `kill -9` does.
+    /// Drops all state of the process, as `kill -9` does.
     pub fn die(&mut self) {
         self.up = false;
         self.incarnation += 1;

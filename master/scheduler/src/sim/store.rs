@@ -1,6 +1,6 @@
-//! The durable side: records are proposed in order, committed in groups after a while, and lost if the master crashes
-//! in between. It is independent of the scheduler, and panics on records that must never be durable. Every committed
-//! record is also applied to the real store, which must agree.
+//! A model of the store: records are proposed in order, committed in groups after a while, and lost if the master
+//! crashes in between. It is independent of the scheduler, and panics on records that must never be durable. Every
+//! committed record is also applied to the real store, which must agree.
 
 use crate::{Done, JobOutcome, JobPlan, RowRange};
 use quipu_api::service::{CodeText, JobState};
@@ -157,7 +157,7 @@ impl StateMachine {
 
     fn lead(&mut self) {
         let outcome = self.decide(Command::BeginLeader);
-        assert!(matches!(outcome, CommandOutcome::Leading(_)), "invariant law_lets_lead: {outcome:?}");
+        assert!(matches!(outcome, CommandOutcome::Leading(_)), "invariant store_accepts_leader: {outcome:?}");
     }
 
     fn follow(&mut self, record: &Record) {
@@ -203,7 +203,7 @@ impl StateMachine {
         match (self.decide(command), record) {
             (CommandOutcome::Accepted(id), Record::Submitted { job, .. }) => drop(self.ids.insert(*job, id)),
             (CommandOutcome::Done, Record::Completed { .. } | Record::Ended { .. }) => {}
-            (outcome, record) => panic!("invariant law_agrees: {outcome:?} for {record:?}"),
+            (outcome, record) => panic!("invariant store_agrees: {outcome:?} for {record:?}"),
         }
     }
 
@@ -218,13 +218,13 @@ impl StateMachine {
         assert_eq!(
             (progress.rows(), progress.shards, progress.next_shard, failed_row),
             (rows, done.shards, done.next_shard, done.failed_row),
-            "invariant law_recovers_what_was_committed: job {job}"
+            "invariant store_recovers_committed_records: job {job}"
         );
         for range in &done.ranges {
             let end_row = range.first_row + range.rows;
             assert!(
                 progress.overlaps(range.first_row, end_row),
-                "invariant law_recovers_what_was_committed: {range:?}"
+                "invariant store_recovers_committed_records: {range:?}"
             );
         }
     }

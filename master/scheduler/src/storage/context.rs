@@ -31,9 +31,9 @@ pub enum StorageEffect {
         probe: ProbeId,
         request: ProbeRequest,
     },
-    /// Step the scheduler.
+    /// Pass this event to the scheduler.
     Schedule(SchedulerEvent),
-    /// The job fails, if it still has shards to run.
+    /// Fail the job, if it still has shards to run.
     FailJob {
         job: JobId,
         code: Code,
@@ -162,7 +162,7 @@ pub(super) struct Verdicts {
     pub faults: BTreeMap<WorkerId, CheckFailure>,
     /// When the check is repeated.
     pub retry_at: Option<Millis>,
-    /// Repetitions since all workers last passed.
+    /// The number of retries since all workers last passed.
     pub retries: u32,
 }
 

@@ -15,7 +15,7 @@ pub(super) enum Standing {
     Unmounted(String),
     /// A different file system has replaced the recorded mounts.
     Replaced,
-    /// No job has written here.
+    /// No job has written to this path.
     Unknown,
     Known,
 }
@@ -39,7 +39,7 @@ impl MountHistory {
         let Some(deepest) = overlapping().map(|used| &used.mount.point).max_by_key(|point| point.len()) else {
             return Standing::Unknown;
         };
-        // Datasets beside the deepest mount say nothing about those on it.
+        // Only datasets on the deepest mount are evidence about that mount.
         let mounts = || overlapping().filter(|used| used.folder.starts_with(deepest)).map(|used| &used.mount);
         if mounts().any(|used| used == mount) {
             Standing::Known
@@ -54,7 +54,8 @@ impl MountHistory {
     pub fn record(&mut self, folder: &str, mounts: Vec<&Mount>) -> Option<Vec<UsedMount>> {
         let before = self.0.clone();
         if !mounts.iter().any(|mount| self.standing(folder, mount) == Standing::Known) {
-            // The storage is new, so drop the records of the mount that it replaces. Keep those of datasets beside it.
+            // The storage is new, so drop the records of the mount that it replaces. Keep the records of datasets
+            // outside that mount.
             let overlapping = |used: &UsedMount| mounts.iter().any(|mount| overlaps(used, folder, mount));
             let points = before.iter().filter(|used| overlapping(used)).map(|used| &used.mount.point);
             if let Some(deepest) = points.max_by_key(|point| point.len()) {

@@ -42,7 +42,8 @@ const SURVEY_DELAY_MS: Millis = 1_000;
 /// Maximum number of workers named in an error, and of paths shown per worker.
 const NAMED_MAX: usize = 3;
 
-/// Events from outside. `job` identifies a job with all its stages, or one stage that has its own storage needs.
+/// The input events of the storage checks. `job` identifies a job with all its stages, or one stage that has its own
+/// storage needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StorageEvent {
     WorkerJoined {
@@ -66,7 +67,7 @@ pub enum StorageEvent {
     InputsRead {
         job: JobId,
     },
-    /// Comes before the scheduler has the job's commit stage.
+    /// Must be sent before the scheduler gets the job's commit stage.
     CommitDue {
         job: JobId,
     },

@@ -6,8 +6,8 @@
 //! ```
 //! The names are new in each round, so neither a copy of the directory nor a cache of failed lookups can mislead it.
 //!
-//! Two object stores may have one endpoint name. So in a bucket, the mark with which a worker has passed stays until the job
-//! ends, and the worker's leases name it.
+//! Two object stores may have one endpoint name. So in a bucket, the mark with which a worker has passed stays until
+//! the job ends, and the worker's leases name it.
 
 use super::context::{ANSWER_TIMEOUT_MS, CheckFailure, CheckId, ProbeContext, ProbedNode, StorageEffect, Verdicts};
 use super::views::{SharedView, ViewChoice, Views, is_bucket};
@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const PHASE_MAX_MS: Millis = 4 * ANSWER_TIMEOUT_MS;
 /// How long the master is not probed for buckets after a timeout, so that it does not delay other jobs.
 const BUCKETS_UNREACHABLE_MS: Millis = 60_000;
-/// The age of a round after which a bucket is probed again before the commit. A copy that was made since has its marks.
+/// The age of a round after which a bucket is probed again before the commit. A copy of the bucket that was made after
+/// the round would contain its marks.
 const BUCKET_PROOF_MS: Millis = 1_000;
 /// A survey of a configured directory probes this dataset in it, which does not exist.
 const SURVEY_DATASET: &str = "_quipu-survey/";
@@ -54,7 +55,7 @@ struct Round {
 
 impl Round {
     fn begin(&mut self, phase: RoundPhase, nodes: Vec<ProbedNode>, folder: &str, context: &mut ProbeContext) {
-        // Deepest first: a node that lacks a mount may still share the directories above it.
+        // Sort the deepest marks first: a node that lacks a mount may still share the directories above it.
         let mut marks = Vec::from_iter(self.marks.values().copied());
         marks.sort();
         for &node in &nodes {

@@ -53,7 +53,7 @@ impl SharedView {
         self.standing == Standing::Known
     }
 
-    /// Returns whether the view is more than a single node with an empty directory.
+    /// Returns whether the view has evidence of shared storage: several nodes, or more than an empty directory.
     pub fn has_evidence(&self) -> bool {
         self.nodes.len() > 1 || self.rank() > Default::default()
     }
@@ -67,7 +67,7 @@ impl SharedView {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ViewChoice<'a> {
     Chosen(&'a SharedView),
-    /// A lone worker has only just joined.
+    /// The only worker has just joined, and others may follow.
     TooEarly,
     Undecided,
 }

@@ -72,7 +72,7 @@ fn unadoptable_shard_is_ended() {
         (plan(95), held(1, 50, 0), "empty"),
         (plan(95), held(1, 90, 10), "beyond the last row"),
         (plan(95), held(1, 100, 10), "beyond all rows"),
-        (plan(95), held(1, 90, u64::MAX), "too long to be true"),
+        (plan(95), held(1, 90, u64::MAX), "overflowing length"),
         (stream, held(1, 90, 5), "a block that may still fill up"),
         (
             plan(95),

@@ -46,7 +46,7 @@ fn work(fixture: &mut Fixture, bad: u64) -> Vec<(u64, BreakerState, u64)> {
 /// Repeats [`work`] until a breaker changes, and returns that change.
 fn fail_until_open(fixture: &mut Fixture, bad: u64) -> Vec<(u64, BreakerState, u64)> {
     let shown = (0..50).map(|_| work(fixture, bad)).find(|shown| !shown.is_empty());
-    shown.expect("it opens")
+    shown.expect("a breaker opens")
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn only_failing_group_avoids_node() {
     let (mut fixture, mut bad) = pair();
     let next = |effects: &[Effect]| leases(effects).into_iter().find(|sent| sent.worker == WorkerId(1));
     for _ in 0..2 {
-        bad = next(&fixture.panic(bad)).expect("another one");
+        bad = next(&fixture.panic(bad)).expect("another lease");
     }
     assert_eq!(next(&fixture.panic(bad)), None);
     let plan = JobPlan { initial_rows: 10, group: "other".into(), ..plan(10) };
@@ -185,7 +185,7 @@ fn failed_shard_prefers_busy_other_worker() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
     let failed = leases(&fixture.join(1, 1, 1))[0];
-    assert_eq!(leases(&fixture.join(2, 1, 2)).len(), 1, "the second shard, and room for one more");
+    assert_eq!(leases(&fixture.join(2, 1, 2)).len(), 1, "the worker gets the second shard, and has a free credit");
     let again = leases(&fixture.panic_and_wait(failed));
     assert_eq!(again.iter().map(|sent| sent.worker).collect::<Vec<_>>(), [WorkerId(2)]);
 }
@@ -230,7 +230,7 @@ fn lost_connection_counts_as_one_failure() {
     assert!(burst.iter().all(|&sent| shown(&fixture.reject(sent)).is_empty()));
     assert_eq!(leases(&fixture.timer(3_000)).len(), 8);
     fixture.lose(1);
-    assert_eq!(shown(&fixture.join(1, 4, 8)), [], "one of two, with all that it held");
+    assert_eq!(shown(&fixture.join(1, 4, 8)), [], "a lost connection is one failure, however many leases it held");
     fixture.lose(1);
     assert_eq!(shown(&fixture.join(1, 4, 8)), [(1, BreakerState::Open, 5_000)]);
 }

@@ -67,8 +67,8 @@ fn rate_limit_cost_ignores_job_count() {
             fixture.step(SchedulerEvent::JobSubmitted { job: JobId(job), plan: plan(1_000) });
         }
         let before = visits();
-        assert_eq!(leases(&fixture.join(1, 4, 8)).len(), 1, "the first shard has all of the bucket");
-        assert_eq!(leases(&fixture.timer(1_000)).len(), 1, "and so has the next");
+        assert_eq!(leases(&fixture.join(1, 4, 8)).len(), 1, "the first shard empties the bucket");
+        assert_eq!(leases(&fixture.timer(1_000)).len(), 1, "the next shard empties the bucket again");
         visits() - before
     };
     let (few, many) = (costs(10), costs(1_000));

@@ -135,7 +135,7 @@ fn only_short_job_ends_with_shorter_shards() {
 }
 
 #[test]
-fn late_row_count_still_makes_short_job() {
+fn short_job_is_detected_from_late_row_count() {
     let config = SchedulerConfig { spare_credits: 0, short_job_shard_min_ms: 2, ..SchedulerConfig::default() };
     let mut fixture = Fixture::with(config);
     fixture.submit(JobPlan { rows_final: false, ..plan(0) });

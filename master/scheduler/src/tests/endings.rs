@@ -84,7 +84,7 @@ fn unaccepted_expiry_is_not_counted_as_death() {
 }
 
 #[test]
-fn poison_shard_neighbours_are_not_blamed() {
+fn only_poison_shard_is_blamed() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(40) });
     let poison_row = 10;
@@ -104,7 +104,7 @@ fn poison_shard_neighbours_are_not_blamed() {
         };
         sent.extend(leases(&effects));
         ended = outcome(&effects);
-        assert!(worker < 10, "the job goes on for ever");
+        assert!(worker < 10, "the job never ends");
     }
     let poisoned = JobOutcome::Poisoned { shard: ShardId(1), first_row: 10, rows: 10, attempts: 4 };
     assert_eq!(ended, Some(poisoned));

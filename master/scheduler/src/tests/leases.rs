@@ -204,7 +204,7 @@ fn straggler_gets_one_speculative_attempt() {
 }
 
 #[test]
-fn plan_postpones_a_speculative_attempt() {
+fn plan_can_delay_speculation() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { straggler_min_ms: 3_000, ..plan(10) });
     fixture.join(1, 1, 1);
@@ -349,5 +349,8 @@ fn report_of_other_nodes_attempt_is_ignored() {
     fixture.lose(1);
     assert_eq!(fixture.complete(forged), [Effect::AcknowledgeShard { worker: WorkerId(2), lease: sent.lease }]);
     fixture.join(1, 1, 1);
-    assert!(matches!(fixture.complete(sent)[0], Effect::RecordCompletion { .. }), "its own node may be late");
+    assert!(
+        matches!(fixture.complete(sent)[0], Effect::RecordCompletion { .. }),
+        "the lease's own node may complete late"
+    );
 }

@@ -12,7 +12,7 @@ fn press(fixture: &mut Fixture, worker: u64, cpu_pressure: u8) -> Vec<super::Sen
 }
 
 #[test]
-fn strained_worker_is_used_only_if_all_are() {
+fn strained_worker_is_last_resort() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 4);
     fixture.join(2, 1, 2);
@@ -22,7 +22,7 @@ fn strained_worker_is_used_only_if_all_are() {
     let lines = fixture.core.explain(JOB);
     assert!(lines.contains(&"workers on overloaded hosts: 1; they get no new shards".to_owned()), "{lines:?}");
     // A pressure equal to the threshold is allowed.
-    assert_eq!(press(&mut fixture, 1, 95).len(), 2, "two credits a slot");
+    assert_eq!(press(&mut fixture, 1, 95).len(), 2, "two credits per slot");
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 2);
     fixture.join(2, 1, 2);
@@ -56,7 +56,7 @@ fn placement_policy_changes_at_runtime() {
     fixture.step(SchedulerEvent::ConfigChanged { config: Box::new(config.clone()) });
     let sent = leases(&fixture.submit(JobPlan { initial_rows: 10, affinity: 7, ..plan(30) }));
     let home = sent[0].worker;
-    assert!(sent.len() > 1 && sent.iter().all(|sent| sent.worker == home), "one home: {sent:?}");
+    assert!(sent.len() > 1 && sent.iter().all(|sent| sent.worker == home), "all shards go to one worker: {sent:?}");
     let lines = fixture.core.explain(JOB);
     let expected = format!("placement policy: consistent-hash, which prefers worker-{home} for this formula");
     assert!(lines.contains(&expected), "{lines:?}");

@@ -110,12 +110,12 @@ fn paused_job_only_finishes_attempts() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 5, 50);
     let sent = leases(&fixture.join(1, 1, 2));
-    assert!(change(&mut fixture, 1, 5, true).is_empty(), "what runs is not cancelled");
+    assert!(change(&mut fixture, 1, 5, true).is_empty(), "running attempts are not cancelled");
     assert!(jobs(&fixture.complete(sent[0])).is_empty());
     // Neither a requeued shard nor a straggler is leased, although workers are idle.
     assert!(jobs(&fixture.panic_and_wait(sent[1])).is_empty());
     assert!(jobs(&fixture.join(2, 1, 2)).is_empty());
-    assert_eq!(jobs(&submit(&mut fixture, 2, 0, 10)), [2], "others go on");
+    assert_eq!(jobs(&submit(&mut fixture, 2, 0, 10)), [2], "other jobs continue");
     assert!(fixture.core.explain(JOB).iter().all(|line| !line.contains("more input")));
     assert_eq!(jobs(&change(&mut fixture, 1, 5, false)), [1, 1, 1]);
 }

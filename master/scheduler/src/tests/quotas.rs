@@ -62,7 +62,7 @@ fn rate_below_granule_makes_progress() {
     rate(&mut fixture, Some(1));
     fixture.submit(metered(20));
     let first = leases(&fixture.join(1, 1, 2));
-    assert_eq!(first.iter().map(|sent| sent.rows).collect::<Vec<_>>(), [10], "one granule at least");
+    assert_eq!(first.iter().map(|sent| sent.rows).collect::<Vec<_>>(), [10], "a shard has at least one granule");
     // The group resumes after repaying nine rows of debt and refilling a quarter of its bucket.
     assert_eq!(leases(&fixture.timer(9_249)), []);
     assert_eq!(leases(&fixture.timer(9_250)).len(), 1);

@@ -1,4 +1,4 @@
-//! Groups share the executors by their weights, whatever their jobs are like.
+//! Groups share the executors by weight, regardless of their jobs.
 
 use super::{Fixture, Sent, leases, plan};
 use crate::{Effect, GroupTerms, JobPlan, SchedulerConfig, SchedulerEvent};
@@ -46,7 +46,7 @@ fn priority_does_not_starve_other_group() {
     assert!(submit(&mut fixture, 2_000, "small", -100, 10).is_empty(), "both credits are taken");
     let next = sent.pop_front().expect("two are leased");
     let jobs: Vec<u64> = leases(&fixture.complete(next)).iter().map(|sent| sent.lease.job.0).collect();
-    assert_eq!(jobs, [2_000], "the next credit is its");
+    assert_eq!(jobs, [2_000], "the small group gets the next credit");
 }
 
 #[test]
@@ -55,11 +55,11 @@ fn unserved_group_gets_spare_credit() {
     let mut sent = leases(&fixture.join(1, 1, 2));
     sent.extend(submit(&mut fixture, 1, "greedy", 100, 1_000));
     sent.extend(submit(&mut fixture, 2, "greedy", 100, 1_000));
-    assert_eq!(sent.len(), 2, "its credits");
-    assert_eq!(submit(&mut fixture, 3, "small", 0, 1_000).len(), 1, "one beyond them, and no second one");
+    assert_eq!(sent.len(), 2, "the greedy group takes all credits");
+    assert_eq!(submit(&mut fixture, 3, "small", 0, 1_000).len(), 1, "an unserved group gets one spare credit");
     assert!(submit(&mut fixture, 4, "small", 0, 1_000).is_empty());
     assert_eq!(submit(&mut fixture, 5, "another", 0, 1_000).len(), 1);
-    assert!(submit(&mut fixture, 6, "a fourth", 0, 1_000).is_empty(), "they have an end, too");
+    assert!(submit(&mut fixture, 6, "a fourth", 0, 1_000).is_empty(), "spare credits are limited");
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn unused_groups_are_dropped() {
         run(&mut fixture, &mut sent, 4, |_| 100_000);
     }
     let groups = fixture.core.groups.count();
-    assert!(groups <= 10, "{groups} are known still");
+    assert!(groups <= 10, "{groups} groups are still kept");
 }
 
 #[test]
@@ -238,7 +238,9 @@ fn quarantined_shard_waits_for_group_debt() {
         let next = sent.pop_front().expect("something is leased");
         let effects = match next.lease.job.0 {
             1 => fixture.complete_in(next, 100_000),
-            _ if is_quarantined => return assert!(done_since >= 50, "it had its turn after {done_since} shards"),
+            _ if is_quarantined => {
+                return assert!(done_since >= 50, "the quarantined shard ran after {done_since} shards");
+            }
             _ => {
                 fixture.accept(next);
                 fixture.progress(next);
@@ -251,5 +253,5 @@ fn quarantined_shard_waits_for_group_debt() {
         is_quarantined |= fixture.core.jobs.get(JobId(2)).is_some_and(|job| job.next_quarantined().is_some());
         done_since += u32::from(is_quarantined);
     }
-    panic!("it never had its turn");
+    panic!("the quarantined shard never ran");
 }

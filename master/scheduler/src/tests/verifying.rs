@@ -157,8 +157,8 @@ fn precut_shards_prefer_other_nodes() {
     fixture.step(SchedulerEvent::JobRecovered { job: JOB, plan: plan(1_000), done });
     let rows = |sent: Vec<Sent>| sent.iter().map(|sent| (sent.first_row, sent.rows)).collect::<Vec<_>>();
     let first = leases(&fixture.join(2, 1, 1));
-    assert_eq!(rows(first.clone()), [(10, 20)], "not what it has made itself");
+    assert_eq!(rows(first.clone()), [(10, 20)], "a node avoids the shards that it ran before");
     assert_eq!(rows(leases(&fixture.join(1, 1, 1))), [(50, 10)]);
     let effects = fixture.complete(first[0]);
-    assert_eq!(rows(leases(&effects)), [(60, 40)], "its own, where no other is free");
+    assert_eq!(rows(leases(&effects)), [(60, 40)], "a node repeats its own shard if no other is left");
 }

@@ -74,34 +74,34 @@ fn true_in(call: impl Fn(&mut JobPhases) -> bool) -> Vec<&'static str> {
 }
 
 #[test]
-fn opening_edges() {
+fn opening_transitions_match_diagram() {
     assert_edges(|phases| phases.begin_opening(JOB), &[("none", "opening"), ("concluding", "concluding+opening")]);
     assert_edges(|phases| phases.end_opening(JOB), &[("opening", "none"), ("concluding+opening", "concluding")]);
 }
 
 #[test]
-fn serving_edges() {
+fn serving_transitions_match_diagram() {
     assert_edges(|phases| phases.serve(JOB), &[("none", "running")]);
     let served = ["running", "awaiting", "reducing", "held"];
     assert_edges(|phases| phases.forget(JOB), &served.map(|from| (from, "none")));
 }
 
 #[test]
-fn awaiting_edges() {
+fn awaiting_transitions_match_diagram() {
     assert_edges(|phases| phases.await_records(JOB, JobOutcome::Succeeded), &[("running", "awaiting")]);
     assert_edges(|phases| phases.end_awaiting_records(JOB), &[("awaiting", "running")]);
     assert_eq!(true_in(|phases| phases.end_awaiting_records(JOB) == Some(JobOutcome::DeadlinePassed)), ["awaiting"]);
 }
 
 #[test]
-fn reducing_edges() {
+fn reducing_transitions_match_diagram() {
     assert_edges(|phases| phases.begin_reducing(JOB), &[("running", "reducing")]);
     assert_edges(|phases| phases.end_reducing(JOB), &[("reducing", "running")]);
     assert_eq!(true_in(|phases| phases.end_reducing(JOB)), ["reducing"]);
 }
 
 #[test]
-fn holding_edges() {
+fn holding_transitions_match_diagram() {
     let hold = |phases: &mut JobPhases| phases.hold(JOB, 1, disk_full(), Instant::now());
     let sources = ["running", "awaiting", "reducing"];
     assert_edges(hold, &sources.map(|from| (from, "held")));
@@ -110,7 +110,7 @@ fn holding_edges() {
 }
 
 #[test]
-fn concluding_edges() {
+fn concluding_transitions_match_diagram() {
     let edges = STATES.map(|from| (from, if from.ends_with("opening") { "concluding+opening" } else { "concluding" }));
     assert_edges(conclude, &edges);
     assert_edges(|phases| phases.end_concluding(JOB), &[("concluding", "none"), ("concluding+opening", "opening")]);
@@ -193,7 +193,7 @@ fn progress_ends_wait_of_resumed_job() {
 }
 
 #[test]
-fn facts_last_until_conclusion() {
+fn conclusion_clears_tracked_state() {
     let mut phases = in_state("running");
     phases.set_reindexing(JOB, true);
     phases.attempt_failed(JOB, "killed".to_owned());

@@ -25,7 +25,7 @@ use quipu_spec::stage::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A pull renews its lease this many times in `lease_ttl_ms`.
+/// The number of times that a pull renews its lease within `lease_ttl_ms`.
 const RENEWALS_PER_LEASE: u64 = 10;
 
 impl DispatcherState {
@@ -75,7 +75,7 @@ impl DispatcherState {
             let message = format!("a shard made {len} bytes of output");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
-        // Every record needs disk space. Rows reserve theirs here, before they are fetched.
+        // Check that the disk has space for the record. Rows reserve their space before they are fetched.
         let (wanted, room) = if is_stage {
             (0, Ok(StorageReservation::default()))
         } else if !entry.admitted.has_row_results() {

@@ -49,7 +49,7 @@ impl DispatcherState {
 
     /// Returns a job that cannot be opened yet to the queue, or ends it if its deadline has passed.
     ///
-    /// The chores end only jobs that are not active, and this job is activated again immediately.
+    /// Housekeeping ends only jobs that are not active, and this job is activated again immediately.
     pub(super) fn requeue(&mut self, job: JobId, cause: &ServiceError) {
         self.ctx.args.jobs.stop_serving(job, false);
         if self.ctx.args.jobs.index(|index| index.overdue(unix_ms(), usize::MAX)).contains(&job) {

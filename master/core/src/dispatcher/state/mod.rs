@@ -1,5 +1,5 @@
-//! The dispatcher's state, its start and stop, and its periodic chores. Each submodule handles the messages of one
-//! subject by calling the dispatcher's parts. [`super::phase`] shows the phases through which they move a job.
+//! The dispatcher's state, its start and stop, and its periodic housekeeping. Each submodule handles the messages of
+//! one subject by calling the dispatcher's parts. [`super::phase`] shows the phases through which they move a job.
 
 mod completions;
 mod conclusion;
@@ -153,7 +153,7 @@ impl DispatcherState {
         self.chores.begin(&self.ctx);
     }
 
-    /// Ends overdue jobs, and continues the chores.
+    /// Ends overdue jobs, and continues the housekeeping.
     pub(super) fn due_read(&mut self, read: DueRead) {
         for &(job, deadline_ms) in &read.overdue {
             // A job that became active in the meantime has its deadline in the scheduler.

@@ -212,7 +212,7 @@ impl DispatcherState {
 
     pub(super) fn explain_abort(&self, job: JobId) -> Option<Vec<String>> {
         let failure = self.aborts.get(&job).and_then(|stage| stage.last_failure.clone());
-        // Skip the scheduler's first line, which counts rows.
+        // Skip the first line of the scheduler's explanation, which counts rows.
         let details = self.core.explain(Stage::Abort.id(job)).into_iter().skip(1);
         Some(
             std::iter::once(self.outputs.explain(job)?.to_owned())

@@ -76,7 +76,7 @@ impl DispatcherState {
             {
                 return self.fail_job(entry.id, error);
             }
-            // A stage that only repeats lost shards stays finished.
+            // In the figures, a stage that only repeats lost shards stays finished.
             if done.cut.is_empty() && stage != Stage::Rows {
                 let units = Some(plan.rows_known);
                 self.ctx.attempts().figures(entry.id, |figures| figures.begin(StageKey::Own(stage), units));

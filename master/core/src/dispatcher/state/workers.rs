@@ -26,7 +26,7 @@ impl DispatcherState {
             return;
         }
         if let Some(foreign) = event.leases().iter().find(|lease| self.core.is_of_another_node(worker, lease)) {
-            // A correct worker never does this. Its own shards run elsewhere, and the other node's continue.
+            // Only a faulty worker reports another node's lease. Its shards are requeued; the other node's continue.
             tracing::warn!(
                 node_id = self.name_of(worker), job_id = %foreign.job, shard_id = %foreign.shard, attempt = %foreign.attempt,
                 "worker reported an attempt leased to another node; closing its connection"
@@ -59,7 +59,7 @@ impl DispatcherState {
             }
             WorkerEvent::ShardFailed { lease, reason, code: Some(code) } => {
                 self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
-                // The answer frees the credit; the job ends before its shard could run again.
+                // Fail the job first, so that the rejection below frees the credit without retrying the shard.
                 if self.core.wants(&lease) {
                     let is_denied = code == Code::UrlNotAllowed.as_str();
                     let reason = if is_denied { self.on_worker(worker, reason) } else { reason };
@@ -77,7 +77,7 @@ impl DispatcherState {
                 self.step_storage(StorageEvent::Answered { from: ProbedNode::Worker(worker), probe, answer });
             }
             WorkerEvent::Exchange(event) => self.exchange_event(worker, event),
-            // Only followers answer this request.
+            // Only followers answer a request for the leader's address.
             WorkerEvent::LeaderWanted => {}
             WorkerEvent::HostReported(host) => {
                 if let Some(hello) = self.peers.hello(worker) {

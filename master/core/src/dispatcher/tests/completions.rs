@@ -15,9 +15,9 @@ async fn final_view_counts_last_shard() {
     let job = bench.submit(sweep(1)).await;
     let mut worker = bench.join(1, 1).await;
     let (lease, _, rows, _) = worker.leased().await;
-    let mut views = bench.jobs().get(job).expect("it is served").subscribe();
+    let mut views = bench.jobs().get(job).expect("the job is served").subscribe();
     worker.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"0\n")));
-    let view = views.wait_for(|view| view.state.is_final()).await.expect("it ends").clone();
+    let view = views.wait_for(|view| view.state.is_final()).await.expect("the job ends").clone();
     assert_eq!((view.state, view.shards.done), (JobState::Succeeded, 1));
 }
 

@@ -87,7 +87,7 @@ async fn cancel_during_last_record_stops_next_pass() {
     let _worker = work_on(&bench, &two_passes()).await;
     let job = bench.submit(two_passes()).await;
     let answer = late.recv().await.expect("a completion");
-    bench.dispatcher().cancel(vec![job]).expect("told");
+    bench.dispatcher().cancel(vec![job]).expect("the dispatcher is running");
     answer();
     assert_ends_with(&bench, job, Code::Cancelled).await;
     bench.tree.stop().await;

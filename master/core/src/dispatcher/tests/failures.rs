@@ -47,7 +47,7 @@ async fn job_with_failed_formulas_keeps_results() {
         bench.until(job, |reached| reached == state).await;
         let results: Vec<_> = bench.master.results(job).await.expect("results").collect().await;
         assert_eq!(results.into_iter().collect::<Result<Vec<_>, _>>().expect("bytes").concat(), b"outcomes\n");
-        let view = bench.master.job(job).await.expect("there");
+        let view = bench.master.job(job).await.expect("the job exists");
         assert_eq!((view.has_results(), view.rows_failed, view.rows_total), (true, 1, Some(2)));
         match on_error {
             OnError::Fail => {
@@ -63,7 +63,7 @@ async fn job_with_failed_formulas_keeps_results() {
 }
 
 #[tokio::test]
-async fn coded_shard_failure_ends_job_immediately() {
+async fn shard_failure_with_code_ends_job() {
     let bench = Bench::start(2, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     let job = bench.submit(sweep(10)).await;
@@ -71,8 +71,13 @@ async fn coded_shard_failure_ends_job_immediately() {
     let (reason, code) = ("rows need 1 GB".to_owned(), Some(Code::WorkerMemory.into()));
     worker.say(WorkerEvent::ShardFailed { lease, reason: reason.clone(), code });
     let views = bench.master.watch(job).await.expect("watched");
-    let last = views.filter(|view| std::future::ready(view.state.is_final())).boxed().next().await.expect("its end");
-    let error = last.error.expect("its error");
+    let last = views
+        .filter(|view| std::future::ready(view.state.is_final()))
+        .boxed()
+        .next()
+        .await
+        .expect("the job's final view");
+    let error = last.error.expect("the job's error");
     assert_eq!((error.kind, error.code.as_str(), &error.message), (ErrorKind::TooLarge, "worker_memory", &reason));
     assert_eq!(worker.cancelled().await, lease);
     // The worker still gets work.

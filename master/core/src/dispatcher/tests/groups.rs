@@ -109,7 +109,7 @@ async fn new_leader_counts_only_live_partials() {
     use quipu_master_store::testing::{complete, conclude, new_job, submit};
     let bench = Bench::start(1, |kv| kv).await;
     let (store, ledger, held) = (&bench.opener.store, &bench.opener.ledger, bench.hold());
-    let epoch = quipu_spec::ids::Epoch(store.meta().expect("reads").expect("somebody leads").epoch);
+    let epoch = quipu_spec::ids::Epoch(store.meta().expect("reads").expect("a leader has begun").epoch);
     let run = complete(1, epoch, 0, 1, OutputRecord::Run(vec![0; 300_000].into()));
     for (commands, kilobytes) in
         [(vec![submit(new_job(None)), run], 300), (vec![conclude(1, epoch, JobState::Cancelled)], 0)]
@@ -133,7 +133,7 @@ async fn group_results_count_against_limits() {
     assert_eq!([run().await, run().await], [None, Some(Code::NamespaceStorage)]);
     ledger.document_removed(JobId(1));
     bench.opener.count_documents(bench.jobs());
-    assert_eq!(run().await, Some(Code::NamespaceStorage), "a new master counts them, too");
+    assert_eq!(run().await, Some(Code::NamespaceStorage), "a new master also counts stored results");
 
     let unread = bench.master.results(JobId(1)).await.expect("results");
     assert_eq!(bench.master.results(JobId(1)).await.err().and_then(|error| error.known_code()), Some(Code::BodyMemory));

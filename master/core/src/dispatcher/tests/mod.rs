@@ -56,7 +56,7 @@ impl WorkerConnection for Sent {
     fn close(&self) {}
 }
 
-/// A worker that its test scripts.
+/// A scripted worker.
 struct Worker {
     id: WorkerId,
     node: NodeId,
@@ -120,7 +120,7 @@ impl Worker {
     }
 }
 
-/// A master without a link.
+/// A test master without network listeners.
 struct Bench {
     tree: MasterTree,
     master: MasterService,
@@ -140,7 +140,7 @@ impl Bench {
         through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>,
         ordered: impl FnOnce(Box<dyn Sequencer>) -> Box<dyn Sequencer>,
     ) -> Self {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let jobs = Arc::new(JobTable::new(u64::MAX, false));
         let table = Arc::clone(&jobs);
         let opened = Opened::on_disk(folder.path()).expect("opens").through(through);
@@ -205,7 +205,7 @@ impl Bench {
 
     /// Returns a job's error from its record, which is written shortly before clients see the error.
     fn recorded_error(&self, job: JobId) -> ServiceError {
-        let record = self.opener.store.job(job).expect("reads").expect("there");
+        let record = self.opener.store.job(job).expect("reads").expect("the job exists");
         record.error.expect("an error").into()
     }
 
@@ -262,7 +262,7 @@ impl Bench {
     /// Waits until the dispatcher has handled all earlier messages.
     async fn settle(&self) {
         let nobody = NodeId::random(Role::Worker);
-        self.dispatcher().drain(nobody).await.expect_err("nobody is there");
+        self.dispatcher().drain(nobody).await.expect_err("the node is unknown");
     }
 
     /// Waits until a job's state in the job table satisfies `is_reached`.

@@ -78,13 +78,17 @@ async fn bulk_changes_take_few_commits() {
     let half = JobSelection { labels: [("half".into(), "0".into())].into(), ..in_a("all") };
     assert_eq!(change(half, JobChange::Cancel).await, (500, 500, 0));
     let of_schedule = JobSelection { schedule: Some(ScheduleId(9)), ..selection("all") };
-    assert_eq!(change(of_schedule, JobChange::Cancel).await, (0, 0, 0), "no schedule has submitted them");
+    assert_eq!(change(of_schedule, JobChange::Cancel).await, (0, 0, 0), "no schedule has submitted a job");
     let running = JobSelection { states: vec![JobState::Running], ..selection("all") };
     assert_eq!(change(running, JobChange::Cancel).await, (0, 0, 0), "there is no worker");
     // Selects the ten newest jobs, all unfinished, and one that has ended. The other namespace's job is not visible.
     assert_eq!(change(in_a("last:10,1,2000"), JobChange::Cancel).await, (12, 10, 1));
     assert_eq!(change(in_a("all"), JobChange::Forget).await, (510, 510, 0));
-    assert_eq!(change(selection("1,2,3-900"), JobChange::Forget).await, (2, 0, 2), "one is gone, one has not ended");
+    assert_eq!(
+        change(selection("1,2,3-900"), JobChange::Forget).await,
+        (2, 0, 2),
+        "one job is forgotten, and one has not ended"
+    );
     let total = bench.master.count_jobs(None).await.expect("counted").total;
     assert_eq!(total, StateCounts { queued: 1_490, ..StateCounts::default() });
     bench.tree.stop().await;
@@ -110,7 +114,7 @@ async fn paused_work_is_not_leased_until_resumed() {
     let (lease, _, rows, _) = worker.leased().await;
     change(long, JobChange::Pause).await;
     explained(long, &format!("quipu job resume {long}")).await;
-    assert!(bench.master.job(long).await.expect("there").paused);
+    assert!(bench.master.job(long).await.expect("the job exists").paused);
 
     // The running shard finishes, and other jobs are still scheduled.
     let second = bench.submit(sweep(1)).await;
@@ -125,10 +129,10 @@ async fn paused_work_is_not_leased_until_resumed() {
     // The pauses survive a restart of the dispatcher.
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
     let mut worker = bench.join(2, 1).await;
     explained(long, "is paused").await;
-    assert!(worker.commands.try_recv().is_err(), "nothing was leased until it had answered");
+    assert!(worker.commands.try_recv().is_err(), "no shard of a paused job was leased");
     bench.master.pause_queue(None, false).await.expect("resumed");
     let (lease, _, rows, _) = worker.leased().await;
     assert_eq!(lease.job, third);
@@ -147,8 +151,8 @@ async fn priority_change_reorders_jobs() {
     let set =
         |job: JobId, priority| bench.master.change_jobs(selection(&job.to_string()), JobChange::Prioritise(priority));
     assert_eq!(set(jobs[2], 7).await.expect("changed").changed, 1);
-    assert_eq!(set(jobs[2], 7).await.expect("an answer").changed, 0, "it has that priority");
-    assert_eq!(bench.master.job(jobs[2]).await.expect("there").priority, 7);
+    assert_eq!(set(jobs[2], 7).await.expect("an answer").changed, 0, "the job already has that priority");
+    assert_eq!(bench.master.job(jobs[2]).await.expect("the job exists").priority, 7);
     while bench.jobs().get(jobs[2]).is_none() {
         tokio::task::yield_now().await;
     }

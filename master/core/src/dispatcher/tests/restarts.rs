@@ -27,7 +27,7 @@ async fn recorded_output_survives_restart() {
     let held = bench.hold();
     let results = Arc::clone(&bench.jobs().get(job).expect("served").results);
     let output = Bytes::from(b"7\n".repeat(5_000));
-    let room = results.room(output.len() as u64).expect("room");
+    let room = results.room(output.len() as u64).expect("disk space");
     let (stored, record) = results.put(output.clone(), room).expect("stored");
     let StoredRows::Spooled { offset, .. } = stored else { panic!("{stored:?}") };
     let (epoch, place) = (lease.epoch, Some(PlaceRecord { offset }));
@@ -48,7 +48,7 @@ async fn recorded_output_survives_restart() {
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
     drop(held);
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
 
     let (mut worker, mut done) = (bench.join(2, 1).await, rows);
     let rest = Bytes::from(b"8\n".repeat(5_000));
@@ -59,8 +59,8 @@ async fn recorded_output_survives_restart() {
         done += rows;
     }
     let read = reading.map(|piece| piece.expect("bytes")).collect::<Vec<Bytes>>();
-    let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("all of them").concat();
-    assert!(read.windows(output.len()).any(|part| part == output), "what was recorded is not written over");
+    let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("all results").concat();
+    assert!(read.windows(output.len()).any(|part| part == output), "the recorded output is not overwritten");
     assert_eq!(results_of(&bench, job).await, read);
     bench.tree.stop().await;
 }
@@ -124,20 +124,20 @@ async fn next_leader_removes_orphaned_results() {
     bench.until(cancelled, |state| state == JobState::Cancelled).await;
     let file = |job: JobId| Layout::new(bench.folder.path()).results().join(job.to_string());
     let orphans = [file(cancelled), file(JobId(99))];
-    std::fs::create_dir_all(Layout::new(bench.folder.path()).results()).expect("a folder");
+    std::fs::create_dir_all(Layout::new(bench.folder.path()).results()).expect("a directory");
     for path in orphans.iter().chain([&file(queued)]) {
         std::fs::write(path, b"left by a crash").expect("written");
     }
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
     let gone = async {
         while orphans.iter().any(|path| path.exists()) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), gone).await.expect("they are removed");
-    assert!(file(queued).exists(), "its shards may be recorded");
+    tokio::time::timeout(Duration::from_secs(60), gone).await.expect("the orphaned files are removed");
+    assert!(file(queued).exists(), "a queued job may have recorded shards");
     bench.tree.stop().await;
 }
 
@@ -151,7 +151,7 @@ async fn worker_is_not_up_until_relinked() {
     assert_eq!(state(), NodeState::Up);
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
     assert_eq!(state(), NodeState::Known);
     let _again = bench.connect(2, 1, worker.node);
     bench.settle().await;

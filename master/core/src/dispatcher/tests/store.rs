@@ -100,7 +100,7 @@ async fn store_is_read_on_blocking_threads() {
     // The next dispatcher takes over the served job.
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
     let mut worker = bench.join(1, 1).await;
     let (lease, _, rows, _) = worker.leased().await;
     assert_eq!(lease.job, served);
@@ -143,9 +143,9 @@ impl Sequencer for RefusesOnce {
     }
 }
 
-/// A dispatcher that kept waiting for the refused chores would never release or forget another job.
+/// A dispatcher that kept waiting for the refused command would never release or forget another job.
 #[tokio::test]
-async fn chores_continue_after_refused_command() {
+async fn housekeeping_survives_refused_command() {
     let has_refused = Arc::new(AtomicBool::new(false));
     let refusing = |sequencer| -> Box<dyn Sequencer> {
         Box::new(RefusesOnce { sequencer, has_refused: Arc::clone(&has_refused) })
@@ -159,7 +159,7 @@ async fn chores_continue_after_refused_command() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), forgotten).await.expect("it is forgotten");
+    tokio::time::timeout(Duration::from_secs(60), forgotten).await.expect("the job is forgotten");
     assert!(has_refused.load(Ordering::Relaxed));
     bench.tree.stop().await;
 }

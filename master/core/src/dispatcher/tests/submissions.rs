@@ -29,7 +29,7 @@ async fn retried_jobs_keep_dependencies() {
     bench.master.cancel(first).await.expect("cancelled");
     bench.until(third, |state| state == JobState::Failed).await;
 
-    let alone = bench.master.retry(second, Some("alone".into())).await.expect_err("its parent was cancelled");
+    let alone = bench.master.retry(second, Some("alone".into())).await.expect_err("the dependency was cancelled");
     assert_eq!(alone.known_code(), Some(Code::DependencyFailed));
     assert!(alone.message.contains(&format!("--with-dependents {first}")), "{alone}");
 

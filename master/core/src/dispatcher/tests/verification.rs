@@ -43,7 +43,7 @@ async fn later_verification_names_faulty_worker() {
         assert_eq!(verified.differing, vec![differing; differ as usize]);
     }
     let view = bench.master.job(job).await.expect("the job");
-    assert_eq!((view.shards.verified, view.shards.verified_alone), (1, 0), "it is kept with the job");
+    assert_eq!((view.shards.verified, view.shards.verified_alone), (1, 0), "the counts are kept with the verified job");
     bench.tree.stop().await;
 }
 

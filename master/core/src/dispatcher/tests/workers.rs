@@ -147,7 +147,7 @@ async fn unaccepted_lease_does_not_fail_drain() {
 #[tokio::test]
 async fn cancel_clears_worker_load() {
     let bench = Bench::start(10, |kv| kv).await;
-    // More shards than the worker has credits for.
+    // The job has more shards than the worker has credits.
     let job = bench.submit(sweep(1_000_000)).await;
     let mut worker = bench.join(1, 2).await;
     let node = || bench.master.nodes.all().remove(0);

@@ -1,4 +1,4 @@
-//! Clients: they submit until the job is acknowledged, and wait until its end is acknowledged.
+//! Simulated clients, which resubmit a job until it is acknowledged, and wait until its end is acknowledged.
 
 use super::{Act, World};
 use crate::SchedulerEvent;
@@ -21,7 +21,7 @@ impl World {
         let plan = truth.plan.clone();
         if self.acknowledged_ends.contains_key(&job) {
             if cancel_at.is_some() {
-                // A client may cancel what has just ended.
+                // A client may cancel a job that has just ended.
                 self.deliver(SchedulerEvent::JobCancelled { job });
             }
             return;

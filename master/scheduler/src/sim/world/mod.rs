@@ -49,7 +49,7 @@ enum Act {
     LinkSeenClosed(WorkerId),
     Timer(Epoch, Millis),
     JobStep(usize),
-    /// The store has synced what was proposed before this position.
+    /// The store has synced the records before this log position.
     Commit(Epoch, u64),
     Fault,
 }
@@ -247,8 +247,8 @@ impl World {
         }
     }
 
-    /// Checks that every job has the outcome that its rows imply, or a legitimate other one. The probe job has no
-    /// other.
+    /// Checks that every job has the outcome that its rows imply, or a legitimate other one. The probe job must have
+    /// the implied outcome.
     fn check_outcomes(&self) {
         for (&outcome, truth) in self.acknowledged_ends.values().zip(&self.jobs) {
             let excused = match outcome {
@@ -280,7 +280,7 @@ impl World {
     }
 
     fn tick(&mut self) {
-        let ((at, _), act) = self.acts.pop_first().expect("the world stands still");
+        let ((at, _), act) = self.acts.pop_first().expect("an event is pending");
         self.watch_sharing(at);
         self.now = at;
         match act {

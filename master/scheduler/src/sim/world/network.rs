@@ -1,4 +1,4 @@
-//! The network: links keep the order of messages, unless a fault strikes, and are dialled again after a loss.
+//! The simulated network. Links keep the order of messages unless a fault is injected, and reconnect after a loss.
 
 use super::{Act, Link, World};
 use crate::sim::chance::Counted;

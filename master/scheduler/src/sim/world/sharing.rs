@@ -26,7 +26,7 @@ struct Sample {
     all_ms: u64,
 }
 
-/// The share that a tenant has had so far.
+/// The watched tenant's share of executor time so far.
 pub struct Sharing {
     /// The watched tenant's weight, and the total of all weights.
     weights: (u64, u64),
@@ -62,7 +62,7 @@ impl World {
         world
     }
 
-    /// Lets the tenants compete for a while.
+    /// Lets the tenants compete for [`DURATION_MS`].
     pub fn compete(&mut self) {
         for process in 0..self.processes.len() {
             self.at(0, Act::Start(process));

@@ -72,7 +72,7 @@ fn lacking_input(problem: StorageProblem) -> Site {
 }
 
 #[test]
-fn two_workers_outvote_one_that_joined_first() {
+fn majority_outvotes_first_worker() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED), Site::on(SHARED)]);
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
     assert_eq!(leased_to(&world), [2, 3]);
@@ -136,7 +136,7 @@ fn unmounted_host_cannot_confirm_itself() {
 }
 
 #[test]
-fn lone_worker_needs_masters_dataset() {
+fn lone_worker_must_see_dataset_of_master() {
     let mut world = cluster(Site::on(SHARED), &[Site::on(1)]);
     world.disk(SHARED).content = StorageContent::Dataset;
     assert_refused(&mut world, "than the master");
@@ -367,7 +367,7 @@ fn sees_its_mark(world: &mut World, job: JobId, worker: WorkerId) -> bool {
 }
 
 #[test]
-fn a_bucket_is_probed_again_before_the_commit_of_a_long_job() {
+fn long_job_reprobes_bucket_before_commit() {
     let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
     let job = start_writing(&mut world);
     world.pass(5_000);
@@ -380,7 +380,7 @@ fn a_bucket_is_probed_again_before_the_commit_of_a_long_job() {
 }
 
 #[test]
-fn a_mark_in_a_bucket_outlives_later_rounds_but_not_its_job() {
+fn bucket_mark_lasts_until_job_ends() {
     let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
     let (job, worker) = (start_writing(&mut world), world.workers()[0]);
     let mark = world.checks.mark_of(job, worker);
@@ -396,7 +396,7 @@ fn a_mark_in_a_bucket_outlives_later_rounds_but_not_its_job() {
 }
 
 #[test]
-fn lost_files_have_all_workers_probed_again() {
+fn lost_files_trigger_new_probe_round() {
     let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
     let (job, workers) = (start_writing(&mut world), world.workers());
     world.set(workers[0], Site::in_store(1));
@@ -408,7 +408,7 @@ fn lost_files_have_all_workers_probed_again() {
 }
 
 #[test]
-fn a_lone_worker_needs_a_witness_to_write_lost_files_again() {
+fn lone_worker_needs_witness_to_rewrite_files() {
     let mut world = in_bucket(Site { stopped_until: 600_000, ..Site::in_store(SHARED) }, &[SHARED]);
     write(&mut world).unwrap();
     let (job, worker) = (start_writing(&mut world), world.workers()[0]);
