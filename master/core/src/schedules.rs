@@ -101,11 +101,22 @@ pub(crate) fn decide(
     is_busy: bool,
     now_ms: u64,
 ) -> ScheduleDecision {
-    let Some(first_ms) = pattern.next_after(decided_ms) else { return ScheduleDecision::Wait(None) };
+    decide_with(|after_ms| pattern.next_after(after_ms), decided_ms, rules, is_busy, now_ms)
+}
+
+/// Like [`decide`], with the pattern given as a function that returns the first due time after its argument.
+fn decide_with(
+    next_after: impl Fn(u64) -> Option<u64>,
+    decided_ms: u64,
+    rules: &RunRules,
+    is_busy: bool,
+    now_ms: u64,
+) -> ScheduleDecision {
+    let Some(first_ms) = next_after(decided_ms) else { return ScheduleDecision::Wait(None) };
     if first_ms > now_ms {
         return ScheduleDecision::Wait(Some(first_ms));
     }
-    let due = std::iter::successors(Some(first_ms), |last_ms| pattern.next_after(*last_ms));
+    let due = std::iter::successors(Some(first_ms), |last_ms| next_after(*last_ms));
     let due: Vec<u64> = due.take_while(|due_ms| *due_ms <= now_ms).take(LOOK_MAX as usize).collect();
     // The due times ascend, so the runs that are too old come first. Among the remaining late runs, the newest are
     // kept.
@@ -161,7 +172,9 @@ impl ScheduledUploads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use parking_lot::Mutex;
     use proptest::prelude::*;
+    use std::collections::BTreeMap;
 
     const MINUTE: u64 = 60_000;
     const MISSED: SkipReason = SkipReason::Missed;
@@ -254,6 +267,14 @@ mod tests {
         quipu_api::calendar::parse_time(text, 0, "UTC").expect("a time")
     }
 
+    /// Returns a pattern's `next_after`, memoised across cases because the search takes most of a case's time.
+    fn memoised_pattern(text: &'static str, zone: &'static str) -> impl Fn(u64) -> Option<u64> {
+        type Search = (u64, &'static str, &'static str);
+        static FOUND: Mutex<BTreeMap<Search, Option<u64>>> = Mutex::new(BTreeMap::new());
+        let pattern = CronPattern::parse(text, zone).expect("a pattern");
+        move |after_ms| *FOUND.lock().entry((after_ms, text, zone)).or_insert_with(|| pattern.next_after(after_ms))
+    }
+
     fn any_rules() -> impl Strategy<Value = RunRules> {
         let overlap = vec![Overlap::Skip, Overlap::Queue, Overlap::Replace, Overlap::Allow];
         let missed = vec![MissedRuns::Skip, MissedRuns::Run];
@@ -278,7 +299,7 @@ mod tests {
             absences in prop::collection::vec((1..900 * MINUTE, 1..900 * MINUTE), 0..6),
             lengths in prop::collection::vec(1..300 * MINUTE, 1..8),
         ) {
-            let pattern = CronPattern::parse(pattern, place.0).expect("a pattern");
+            let next_after = memoised_pattern(pattern, place.0);
             let start_ms = moment(place.1);
             let end_ms = start_ms + 6 * 24 * 60 * MINUTE;
             // The periods in which the master is down.
@@ -288,15 +309,15 @@ mod tests {
                 at_ms += awake + absent;
             }
             let (mut now_ms, mut decided_ms) = (start_ms, start_ms);
-            // The start and end times of the submitted runs.
-            let mut runs: Vec<std::ops::Range<u64>> = Vec::new();
+            // The number of submitted runs, and the time by which all of them have ended.
+            let (mut runs, mut busy_until_ms) = (0_usize, 0_u64);
             let mut decided = 0;
             while now_ms < end_ms {
                 if let Some(absence) = away.iter().find(|absence| absence.contains(&now_ms)) {
                     now_ms = absence.end;
                 }
-                let is_busy = runs.iter().any(|run| run.end > now_ms);
-                match decide(&pattern, decided_ms, &rules, is_busy, now_ms) {
+                let is_busy = busy_until_ms > now_ms;
+                match decide_with(&next_after, decided_ms, &rules, is_busy, now_ms) {
                     ScheduleDecision::Wait(Some(at_ms)) => {
                         prop_assert!(at_ms > now_ms);
                         now_ms = at_ms;
@@ -315,22 +336,21 @@ mod tests {
                         decided_ms = up_to_ms;
                     }
                     ScheduleDecision::Run { due_ms, earlier } => {
-                        prop_assert_eq!(Some(due_ms), pattern.next_after(decided_ms));
+                        prop_assert_eq!(Some(due_ms), next_after(decided_ms));
                         prop_assert!(due_ms <= now_ms && now_ms - due_ms <= rules.window_ms());
-                        let last_ms = runs.iter().map(|run| run.end).max().unwrap_or(0);
-                        let begin_ms = if earlier == EarlierRuns::GoFirst { last_ms.max(now_ms) } else { now_ms };
+                        let begin_ms = if earlier == EarlierRuns::GoFirst { busy_until_ms.max(now_ms) } else { now_ms };
                         if earlier == EarlierRuns::End {
-                            runs.iter_mut().for_each(|run| run.end = run.end.min(now_ms));
+                            busy_until_ms = busy_until_ms.min(now_ms);
                         }
-                        let beside = runs.iter().any(|run| run.end > begin_ms);
-                        prop_assert!(!beside || rules.overlap == Overlap::Allow, "two runs overlap");
-                        runs.push(begin_ms..begin_ms + lengths[runs.len() % lengths.len()]);
+                        prop_assert!(busy_until_ms <= begin_ms || rules.overlap == Overlap::Allow, "two runs overlap");
+                        busy_until_ms = busy_until_ms.max(begin_ms + lengths[runs % lengths.len()]);
+                        runs += 1;
                         decided += 1;
                         decided_ms = due_ms;
                     }
                 }
             }
-            let due = std::iter::successors(pattern.next_after(start_ms), |last_ms| pattern.next_after(*last_ms));
+            let due = std::iter::successors(next_after(start_ms), |last_ms| next_after(*last_ms));
             prop_assert_eq!(decided, due.take_while(|due_ms| *due_ms <= decided_ms).count() as u64);
         }
 

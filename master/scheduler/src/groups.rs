@@ -492,13 +492,13 @@ impl Groups {
 
     /// Returns whether the sets of groups agree with each group's state.
     pub fn indices_hold(&self) -> bool {
-        let in_set = |is_in: fn(GroupSets) -> bool| -> BTreeSet<(u64, GroupKey)> {
-            let groups = self.groups.iter().filter(|(_, group)| is_in(group.sets()));
-            groups.map(|(&key, group)| (group.pass, key)).collect()
+        let is_exact = |set: &BTreeSet<(u64, GroupKey)>, is_in: fn(GroupSets) -> bool| {
+            let members = || self.groups.iter().filter(|(_, group)| is_in(group.sets()));
+            members().count() == set.len() && members().all(|(&key, group)| set.contains(&(group.pass, key)))
         };
-        in_set(|sets| sets.ready) == self.ready
-            && in_set(|sets| sets.quarantined) == self.quarantined
-            && in_set(|sets| sets.unused) == self.unused
+        is_exact(&self.ready, |sets| sets.ready)
+            && is_exact(&self.quarantined, |sets| sets.quarantined)
+            && is_exact(&self.unused, |sets| sets.unused)
     }
 
     pub fn timers(&self) -> impl Iterator<Item = (Millis, TimerKey)> + '_ {

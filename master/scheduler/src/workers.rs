@@ -656,13 +656,13 @@ impl Workers {
         self.is_available(worker) && !self.is_spared(worker)
     }
 
-    pub fn timers(&self) -> BTreeSet<(Millis, TimerKey)> {
+    pub fn timers(&self) -> impl Iterator<Item = (Millis, TimerKey)> {
         let pauses = self.iter().filter_map(|(id, worker)| Some((worker.backoff_until?, TimerKey::Backoff(id))));
         let breakers = self.nodes.iter().filter_map(|(&key, node)| match node.breaker.circuit {
             Circuit::Open { until, .. } => Some((until, TimerKey::Breaker(key))),
             _ => None,
         });
-        pauses.chain(breakers).collect()
+        pauses.chain(breakers)
     }
 
     /// Returns whether the sets and counts agree with the workers.
@@ -671,8 +671,9 @@ impl Workers {
         let free = self.iter().filter(|(id, worker)| may_be_given(*id, worker));
         let mut census = Census::default();
         self.iter().for_each(|(_, worker)| census.add(Census::of(worker, self.breaker(worker))));
-        free.filter_map(|(id, worker)| Some((worker.room()?, id))).collect::<BTreeSet<_>>() == self.free
-            && census == self.census
+        let mut free = Vec::from_iter(free.filter_map(|(id, worker)| Some((worker.room()?, id))));
+        free.sort_unstable();
+        free.iter().eq(&self.free) && census == self.census
     }
 
     /// Returns whether each node lists exactly its workers, and every disconnected node has a breaker worth keeping.

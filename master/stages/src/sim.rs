@@ -21,6 +21,7 @@ use quipu_spec::stage::{KeyRange, Stage, StageRun};
 use rand::prelude::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::LazyLock;
 
 const JOB: JobId = JobId(1);
 const ROWS: u64 = 24;
@@ -58,8 +59,10 @@ fn span(units: RowRange) -> Range<u64> {
     units.first_row..units.first_row + units.rows
 }
 
-fn keys(units: RowRange) -> impl Iterator<Item = [u8; 8]> {
-    (span(units).start * KEYS_PER_ROW..span(units).end * KEYS_PER_ROW).map(u64::to_be_bytes)
+/// Returns the keys of these rows, in ascending order.
+fn keys(units: RowRange) -> &'static [[u8; 8]] {
+    static ALL: LazyLock<Vec<[u8; 8]>> = LazyLock::new(|| (0..ROWS * KEYS_PER_ROW).map(u64::to_be_bytes).collect());
+    &ALL[(span(units).start * KEYS_PER_ROW) as usize..(span(units).end * KEYS_PER_ROW) as usize]
 }
 
 struct SimAttempt {
@@ -469,8 +472,9 @@ impl SimCluster {
         }
         let mut entries = Vec::new();
         keys(units)
+            .iter()
             .step_by(if stage == Stage::Rows { 1 } else { KEYS_PER_ROW as usize })
-            .for_each(|key| write_entry(&mut entries, &key, &[]));
+            .for_each(|key| write_entry(&mut entries, key, &[]));
         let (_, summary) = row_file(entries, units.first_row).unwrap().unwrap();
         let holder = (attempt.lease.job != Stage::Rows.id(JOB)).then(|| node(attempt.worker));
         self.stored.extend(self.keeps_runs.then_some(((holder, stage, summary.file), units)));
@@ -479,10 +483,12 @@ impl SimCluster {
 
     fn merge(&self, ranges: &[KeyRange], inputs: &[(Stage, RowRange)]) -> StageOutput {
         let line = |range: &KeyRange| {
-            let is_inside =
-                |key: &[u8; 8]| *range.start <= key[..] && range.end.as_ref().is_none_or(|end| key[..] < **end);
+            let count_inside = |keys: &[[u8; 8]]| {
+                let start = keys.partition_point(|key| key[..] < *range.start);
+                keys[start..].partition_point(|key| range.end.as_ref().is_none_or(|end| key[..] < **end)) as u64
+            };
             let runs = inputs.iter().filter(|(_, units)| range.runs.contains(&units.first_row));
-            let rows = runs.flat_map(|(_, units)| keys(*units)).filter(is_inside).count() as u64;
+            let rows = runs.map(|(_, units)| count_inside(keys(*units))).sum::<u64>();
             let files = vec![DatasetFile { path: range.number.to_string(), rows, bytes: 0, blake3: String::new() }];
             serde_json::to_string(&ShardFiles { files, ..ShardFiles::default() }).unwrap() + "\n"
         };

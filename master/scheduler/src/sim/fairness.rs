@@ -6,7 +6,6 @@ use crate::workers::Worker;
 use crate::{Effect, Scheduler};
 use quipu_spec::ids::{NodeId, WorkerId};
 use quipu_spec::scheduling::Lease;
-use std::collections::BTreeMap;
 
 /// A group never gets more than its rate, one bucket and one shard, in any period.
 pub fn group_stays_within_its_rate(ledger: &Ledger, effect: &Effect) -> bool {
@@ -37,8 +36,12 @@ pub fn worker_on_trial_has_one_probe(ledger: &Ledger, core: &Scheduler) -> bool 
     })
 }
 
-fn newest(ledger: &Ledger) -> BTreeMap<&NodeId, WorkerId> {
-    ledger.workers.iter().map(|(&id, seen)| (&seen.facts.node, id)).collect()
+/// Returns whether `holds` is true for the newest connection of each node.
+fn holds_for_newest(ledger: &Ledger, holds: impl Fn(&NodeId, WorkerId) -> bool) -> bool {
+    let is_replaced = |node: &NodeId, id: WorkerId| {
+        ledger.workers.iter().any(|(other, seen)| *other > id && seen.facts.node == *node)
+    };
+    ledger.workers.iter().all(|(&id, seen)| holds(&seen.facts.node, id) || is_replaced(&seen.facts.node, id))
 }
 
 fn is_closed(core: &Scheduler, id: WorkerId) -> bool {
@@ -47,18 +50,18 @@ fn is_closed(core: &Scheduler, id: WorkerId) -> bool {
 
 /// A node that keeps failing has no closed breaker.
 pub fn worker_that_keeps_failing_is_in_quarantine(ledger: &Ledger, core: &Scheduler) -> bool {
-    let failures = |node| ledger.nodes.get(node).map_or(0, |seen| seen.failures);
-    newest(ledger)
-        .iter()
-        .all(|(node, id)| failures(*node) < u64::from(ledger.config.settings.breaker_failures) || !is_closed(core, *id))
+    let failures = |node: &NodeId| ledger.nodes.get(node).map_or(0, |seen| seen.failures);
+    holds_for_newest(ledger, |node, id| {
+        failures(node) < u64::from(ledger.config.settings.breaker_failures) || !is_closed(core, id)
+    })
 }
 
 /// No node is in quarantine with fewer failures than the limit.
 pub fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
-    let incidents = |node| ledger.nodes.get(node).map_or(0, |seen| seen.incidents);
-    newest(ledger)
-        .iter()
-        .all(|(node, id)| is_closed(core, *id) || incidents(*node) >= u64::from(ledger.breaker_failures_min))
+    let incidents = |node: &NodeId| ledger.nodes.get(node).map_or(0, |seen| seen.incidents);
+    holds_for_newest(ledger, |node, id| {
+        is_closed(core, id) || incidents(node) >= u64::from(ledger.breaker_failures_min)
+    })
 }
 
 /// At least one present worker is not quarantined.

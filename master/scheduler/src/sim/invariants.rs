@@ -97,6 +97,20 @@ pub const SAMPLED: &[(&str, AfterStep)] = named![
     connections_are_those_of_the_workers,
 ];
 
+/// Returns whether `expected`, in any order, has exactly the items of `found`, which has no duplicates.
+fn has_same_items<T: Ord>(expected: impl Iterator<Item = T>, found: impl Iterator<Item = T>) -> bool {
+    let mut expected = Vec::from_iter(expected);
+    expected.sort_unstable();
+    let mut count = 0;
+    for item in found {
+        if expected.binary_search(&item).is_err() {
+            return false;
+        }
+        count += 1;
+    }
+    count == expected.len()
+}
+
 struct Grant {
     worker: WorkerId,
     lease: Lease,
@@ -403,10 +417,9 @@ fn nothing_is_overdue(_: &Ledger, core: &Scheduler) -> bool {
         ShardState::Paused { until } => Some((until, TimerKey::Pause(id, shard.first_row))),
         _ => None,
     });
-    let expected: BTreeSet<_> =
-        core.attempts.timers().chain(core.workers.timers()).chain(paused).chain(core.groups.timers()).collect();
+    let expected = core.attempts.timers().chain(core.workers.timers()).chain(paused).chain(core.groups.timers());
     let timers = core.context.timers.iter().filter(|(_, key)| !matches!(key, TimerKey::Deadline(_)));
-    expected == timers.collect() && core.context.timers.first_at().is_none_or(|at| at > core.context.now)
+    has_same_items(expected, timers) && core.context.timers.first_at().is_none_or(|at| at > core.context.now)
 }
 
 /// The set of free workers and the census match a scan of all workers.
@@ -418,11 +431,11 @@ fn free_workers_are_those_with_room(_: &Ledger, core: &Scheduler) -> bool {
 fn ready_jobs_are_those_with_something_to_lease(_: &Ledger, core: &Scheduler) -> bool {
     let priority = |job: &Job| Reverse(job.plan.priority);
     let ready = core.jobs.iter().filter(|(_, job)| job.is_ready());
-    let ready: BTreeSet<_> = ready.map(|(id, job)| (&*job.plan.group, (priority(job), job.leased), id)).collect();
+    let ready = ready.map(|(id, job)| (&*job.plan.group, (priority(job), job.leased), id));
     let quarantined = core.jobs.iter().filter(|(_, job)| job.next_quarantined().is_some());
-    let quarantined: BTreeSet<_> = quarantined.map(|(id, job)| (&*job.plan.group, priority(job), id)).collect();
-    ready == core.groups.ready_jobs().collect()
-        && quarantined == core.groups.quarantined_jobs().collect()
+    let quarantined = quarantined.map(|(id, job)| (&*job.plan.group, priority(job), id));
+    has_same_items(ready, core.groups.ready_jobs())
+        && has_same_items(quarantined, core.groups.quarantined_jobs())
         && core.groups.indices_hold()
 }
 
@@ -482,8 +495,10 @@ fn held_leases_are_the_attempts(ledger: &Ledger, core: &Scheduler) -> bool {
     held == core.attempts.iter().count()
         && core.workers.iter().map(|(id, _)| id).eq(ledger.workers.keys().copied())
         && core.workers.iter().all(|(id, worker)| {
-            let seen: BTreeSet<_> = ledger.workers[&id].held.iter().map(|lease| lease.attempt).collect();
-            seen == worker.held
+            // The attempt ids in `seen` are distinct, by `lease_id_never_repeats`.
+            let seen = &ledger.workers[&id].held;
+            seen.len() == worker.held.len()
+                && seen.iter().all(|lease| worker.held.contains(&lease.attempt))
                 && worker.held.iter().all(|attempt| core.attempts.get(*attempt).is_some_and(|a| a.worker == id))
         })
 }
@@ -498,7 +513,7 @@ fn stragglers_are_the_shards_with_one_live_attempt(_: &Ledger, core: &Scheduler)
             }
         })
     });
-    expected.collect::<BTreeSet<_>>() == core.jobs.stragglers().map(|(at, id, row)| (Some(at), id, row)).collect()
+    has_same_items(expected, core.jobs.stragglers().map(|(at, id, row)| (Some(at), id, row)))
 }
 
 /// The counts shown to users agree with the events and effects.

@@ -129,8 +129,11 @@ impl SeenJob {
     /// Returns the lowest row that is not recorded.
     pub fn prefix(&self) -> u64 {
         let mut row = 0;
-        while let Some((end_row, _)) = self.records.get(&row) {
-            row = *end_row;
+        for (&first_row, &(end_row, _)) in &self.records {
+            if first_row != row {
+                break;
+            }
+            row = end_row;
         }
         row
     }

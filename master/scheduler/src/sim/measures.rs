@@ -1,7 +1,8 @@
 //! Measures of scheduling quality, for comparing two schedulers on the same seeds. Nothing here is asserted.
 
 use crate::{AttemptCounts, Effect, Millis};
-use std::fmt::{self, Write};
+use std::fmt;
+use std::hash::{Hash, Hasher};
 
 /// Figures of one run, or of several together.
 #[derive(Clone, Default)]
@@ -23,9 +24,21 @@ pub struct Measures {
 
 impl Measures {
     pub fn see_effect(&mut self, now: Millis, effect: &Effect) {
-        let mut hash = Fnv(self.digest ^ now);
-        let _ = write!(hash, "{effect:?}");
-        self.digest = hash.0;
+        let mut hasher = Fnv(self.digest ^ now);
+        // Formatting is slow, so the frequent effects are hashed by their fields.
+        match *effect {
+            Effect::LeaseShard { worker, lease, first_row, rows, speculative } => {
+                (0_u8, worker, lease, first_row, rows, speculative).hash(&mut hasher)
+            }
+            Effect::RecordCompletion { job, shard, lease, first_row, rows } => {
+                (1_u8, job, shard, lease, first_row, rows).hash(&mut hasher)
+            }
+            Effect::AcknowledgeShard { worker, lease } => (2_u8, worker, lease).hash(&mut hasher),
+            Effect::CancelAttempt { worker, lease } => (3_u8, worker, lease).hash(&mut hasher),
+            Effect::ArmTimer(at) => (4_u8, at).hash(&mut hasher),
+            _ => format!("{effect:?}").hash(&mut hasher),
+        }
+        self.digest = hasher.finish();
     }
 
     pub fn see_step(&mut self) {
@@ -98,12 +111,15 @@ impl fmt::Display for Measures {
     }
 }
 
-/// FNV-1a over text.
+/// An FNV-1a hasher.
 struct Fnv(u64);
 
-impl Write for Fnv {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0 = text.bytes().fold(self.0, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
-        Ok(())
+impl Hasher for Fnv {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.iter().fold(self.0, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
     }
 }

@@ -3,8 +3,8 @@
 use super::World;
 use crate::sim::chance::Counted;
 use crate::{Effect, JobOutcome, SchedulerEvent};
-use quipu_spec::scheduling::BreakerState;
-use quipu_spec::scheduling::PlacementPolicy;
+use quipu_spec::ids::AttemptId;
+use quipu_spec::scheduling::{BreakerState, Lease, PlacementPolicy};
 use std::cmp::Reverse;
 
 impl World {
@@ -55,8 +55,8 @@ impl World {
                 if self.ledger.is_quarantined(lease) {
                     self.counts.note(Counted::Quarantine);
                 }
-                let mut leases = self.ledger.leases.iter();
-                if leases.any(|(of, seen)| seen.adopted && (of.job, of.shard) == (lease.job, lease.shard)) {
+                let earlier = Lease { attempt: AttemptId(0), ..*lease }..*lease;
+                if self.ledger.leases.range(earlier).any(|(_, seen)| seen.adopted) {
                     self.counts.note(Counted::RequeuedAdopted);
                 }
                 let priority = self.ledger.jobs[&lease.job].plan.priority;

@@ -221,8 +221,11 @@ impl World {
         let ended_at = self.now;
         while !leftovers(&self.core).is_empty() {
             self.tick();
-            let left = leftovers(&self.core);
-            assert!(self.now < ended_at + SETTLED_MS_MAX, "invariant nothing_is_left_of_ended_jobs: {left:?}");
+            assert!(
+                self.now < ended_at + SETTLED_MS_MAX,
+                "invariant nothing_is_left_of_ended_jobs: {:?}",
+                leftovers(&self.core)
+            );
         }
         self.measures.see_master_end(&self.core.attempt_counts());
         self.check_promises();
