@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 /// The maximum number of workers with their own metrics, at ten lines each. The others appear only in the totals.
-pub const NODES_EXPORTED_MAX: usize = 1_000;
+const NODES_EXPORTED_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub struct NodesCollector {
@@ -119,7 +119,7 @@ fn role_name(role: Role) -> &'static str {
 }
 
 pub struct LinkCollector {
-    /// A link that has been stopped is no longer exported.
+    /// A weak reference, so that a stopped link's metrics are no longer exported.
     pub link: Weak<MasterLink>,
 }
 

@@ -15,9 +15,9 @@ const LATE_MS: u64 = 5_000;
 /// downtime.
 const LOOK_MAX: u32 = 10_000;
 
-/// The figures of one schedule.
+/// The statistics of one schedule's runs.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ScheduleFigures {
+pub(crate) struct ScheduleFigures {
     pub schedule: ScheduleId,
     pub namespace: Namespace,
     /// The number of skipped runs, for any reason.
@@ -27,7 +27,7 @@ pub struct ScheduleFigures {
 
 /// A schedule's rules for runs that are late, or overlap an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RunRules {
+pub(crate) struct RunRules {
     pub missed: MissedRuns,
     /// The maximum delay in milliseconds of a missed run that is still caught up.
     pub missed_within_ms: Option<u64>,
@@ -37,7 +37,7 @@ pub struct RunRules {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ScheduleDecision {
+pub(crate) enum ScheduleDecision {
     /// No run is due before this time. `None` means that the pattern has no further run.
     Wait(Option<u64>),
     /// Submit the run that was due at this time.
@@ -52,7 +52,7 @@ pub enum ScheduleDecision {
 
 /// The treatment of runs that have not ended when the next one is submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EarlierRuns {
+pub(crate) enum EarlierRuns {
     /// Earlier runs, if any, continue concurrently.
     GoOn,
     /// The new run waits for the earlier runs to end.
@@ -62,7 +62,7 @@ pub enum EarlierRuns {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SkipReason {
+pub(crate) enum SkipReason {
     /// No master ran, or the schedule was paused.
     Missed,
     /// An earlier run has not ended.
@@ -78,7 +78,7 @@ impl RunRules {
         }
     }
 
-    /// Decides about a due run while an earlier one has not ended.
+    /// Applies the overlap policy to a run that is due while an earlier run is unfinished.
     fn beside_earlier(&self, due_ms: u64, now_ms: u64) -> ScheduleDecision {
         let run = |earlier| ScheduleDecision::Run { due_ms, earlier };
         match self.overlap {
@@ -92,20 +92,31 @@ impl RunRules {
     }
 }
 
-/// Decides about the next runs of a schedule. Runs up to `decided_ms` are already decided, and `is_busy` says whether a
-/// submitted run is unfinished.
-pub fn decide(
+/// Decides whether to submit, skip or wait for the next runs of a schedule. Runs up to `decided_ms` are already
+/// decided, and `is_busy` says whether a submitted run is unfinished.
+pub(crate) fn decide(
     pattern: &CronPattern,
     decided_ms: u64,
     rules: &RunRules,
     is_busy: bool,
     now_ms: u64,
 ) -> ScheduleDecision {
-    let Some(first_ms) = pattern.next_after(decided_ms) else { return ScheduleDecision::Wait(None) };
+    decide_with(|after_ms| pattern.next_after(after_ms), decided_ms, rules, is_busy, now_ms)
+}
+
+/// Like [`decide`], with the pattern given as a function that returns the first due time after its argument.
+fn decide_with(
+    next_after: impl Fn(u64) -> Option<u64>,
+    decided_ms: u64,
+    rules: &RunRules,
+    is_busy: bool,
+    now_ms: u64,
+) -> ScheduleDecision {
+    let Some(first_ms) = next_after(decided_ms) else { return ScheduleDecision::Wait(None) };
     if first_ms > now_ms {
         return ScheduleDecision::Wait(Some(first_ms));
     }
-    let due = std::iter::successors(Some(first_ms), |last_ms| pattern.next_after(*last_ms));
+    let due = std::iter::successors(Some(first_ms), |last_ms| next_after(*last_ms));
     let due: Vec<u64> = due.take_while(|due_ms| *due_ms <= now_ms).take(LOOK_MAX as usize).collect();
     // The due times ascend, so the runs that are too old come first. Among the remaining late runs, the newest are
     // kept.
@@ -138,7 +149,7 @@ impl ScheduledUploads {
         Self::of_jobs(specs.into_iter().map(|spec| &spec.job))
     }
 
-    pub fn of_jobs<'a>(specs: impl IntoIterator<Item = &'a JobSpec>) -> Self {
+    pub(crate) fn of_jobs<'a>(specs: impl IntoIterator<Item = &'a JobSpec>) -> Self {
         let uploads =
             |spec: &'a JobSpec| spec.uploads().map(|digest| (digest.to_owned(), spec.queue.namespace.clone()));
         Self(specs.into_iter().flat_map(uploads).collect())
@@ -161,7 +172,9 @@ impl ScheduledUploads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use parking_lot::Mutex;
     use proptest::prelude::*;
+    use std::collections::BTreeMap;
 
     const MINUTE: u64 = 60_000;
     const MISSED: SkipReason = SkipReason::Missed;
@@ -215,7 +228,7 @@ mod tests {
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Queue), run(1, EarlierRuns::GoFirst));
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Replace), run(1, EarlierRuns::End));
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Allow), run(1, EarlierRuns::GoOn));
-        assert_eq!(meet(1.5, MissedRuns::Run, Overlap::Skip), run(1, EarlierRuns::GoFirst), "it is made up for");
+        assert_eq!(meet(1.5, MissedRuns::Run, Overlap::Skip), run(1, EarlierRuns::GoFirst), "a catch-up run is queued");
     }
 
     #[test]
@@ -238,7 +251,7 @@ mod tests {
         assert!(!uploads.reads("d", Some(&other)) && !uploads.reads("e", None));
     }
 
-    /// Weeks with a change of clocks, in both directions, by an hour and by half of one, at night and at midnight.
+    /// Weeks with a daylight saving transition: in both directions, by 60 or 30 minutes, at night or at midnight.
     const CHANGES: [(&str, &str); 7] = [
         ("Europe/Paris", "2026-03-26T00:00:00Z"),
         ("Europe/Paris", "2026-10-22T00:00:00Z"),
@@ -252,6 +265,14 @@ mod tests {
 
     fn moment(text: &str) -> u64 {
         quipu_api::calendar::parse_time(text, 0, "UTC").expect("a time")
+    }
+
+    /// Returns a pattern's `next_after`, memoised across cases because the search takes most of a case's time.
+    fn memoised_pattern(text: &'static str, zone: &'static str) -> impl Fn(u64) -> Option<u64> {
+        type Search = (u64, &'static str, &'static str);
+        static FOUND: Mutex<BTreeMap<Search, Option<u64>>> = Mutex::new(BTreeMap::new());
+        let pattern = CronPattern::parse(text, zone).expect("a pattern");
+        move |after_ms| *FOUND.lock().entry((after_ms, text, zone)).or_insert_with(|| pattern.next_after(after_ms))
     }
 
     fn any_rules() -> impl Strategy<Value = RunRules> {
@@ -278,7 +299,7 @@ mod tests {
             absences in prop::collection::vec((1..900 * MINUTE, 1..900 * MINUTE), 0..6),
             lengths in prop::collection::vec(1..300 * MINUTE, 1..8),
         ) {
-            let pattern = CronPattern::parse(pattern, place.0).expect("a pattern");
+            let next_after = memoised_pattern(pattern, place.0);
             let start_ms = moment(place.1);
             let end_ms = start_ms + 6 * 24 * 60 * MINUTE;
             // The periods in which the master is down.
@@ -288,15 +309,15 @@ mod tests {
                 at_ms += awake + absent;
             }
             let (mut now_ms, mut decided_ms) = (start_ms, start_ms);
-            // The start and end times of the submitted runs.
-            let mut runs: Vec<std::ops::Range<u64>> = Vec::new();
+            // The number of submitted runs, and the time by which all of them have ended.
+            let (mut runs, mut busy_until_ms) = (0_usize, 0_u64);
             let mut decided = 0;
             while now_ms < end_ms {
                 if let Some(absence) = away.iter().find(|absence| absence.contains(&now_ms)) {
                     now_ms = absence.end;
                 }
-                let is_busy = runs.iter().any(|run| run.end > now_ms);
-                match decide(&pattern, decided_ms, &rules, is_busy, now_ms) {
+                let is_busy = busy_until_ms > now_ms;
+                match decide_with(&next_after, decided_ms, &rules, is_busy, now_ms) {
                     ScheduleDecision::Wait(Some(at_ms)) => {
                         prop_assert!(at_ms > now_ms);
                         now_ms = at_ms;
@@ -315,22 +336,21 @@ mod tests {
                         decided_ms = up_to_ms;
                     }
                     ScheduleDecision::Run { due_ms, earlier } => {
-                        prop_assert_eq!(Some(due_ms), pattern.next_after(decided_ms));
+                        prop_assert_eq!(Some(due_ms), next_after(decided_ms));
                         prop_assert!(due_ms <= now_ms && now_ms - due_ms <= rules.window_ms());
-                        let last_ms = runs.iter().map(|run| run.end).max().unwrap_or(0);
-                        let begin_ms = if earlier == EarlierRuns::GoFirst { last_ms.max(now_ms) } else { now_ms };
+                        let begin_ms = if earlier == EarlierRuns::GoFirst { busy_until_ms.max(now_ms) } else { now_ms };
                         if earlier == EarlierRuns::End {
-                            runs.iter_mut().for_each(|run| run.end = run.end.min(now_ms));
+                            busy_until_ms = busy_until_ms.min(now_ms);
                         }
-                        let beside = runs.iter().any(|run| run.end > begin_ms);
-                        prop_assert!(!beside || rules.overlap == Overlap::Allow, "two at once");
-                        runs.push(begin_ms..begin_ms + lengths[runs.len() % lengths.len()]);
+                        prop_assert!(busy_until_ms <= begin_ms || rules.overlap == Overlap::Allow, "two runs overlap");
+                        busy_until_ms = busy_until_ms.max(begin_ms + lengths[runs % lengths.len()]);
+                        runs += 1;
                         decided += 1;
                         decided_ms = due_ms;
                     }
                 }
             }
-            let due = std::iter::successors(pattern.next_after(start_ms), |last_ms| pattern.next_after(*last_ms));
+            let due = std::iter::successors(next_after(start_ms), |last_ms| next_after(*last_ms));
             prop_assert_eq!(decided, due.take_while(|due_ms| *due_ms <= decided_ms).count() as u64);
         }
 

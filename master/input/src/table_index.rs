@@ -4,6 +4,7 @@
 use super::assembly::IndexAssembly;
 use super::index_cache::file_identity;
 use super::uploads::ArrivingTable;
+use parking_lot::RwLock;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Packing, ShardColumns, Source};
 use quipu_calc::table::dataset::range_index::BlockStart;
@@ -18,7 +19,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
@@ -147,7 +148,7 @@ impl TableIndex {
 
     /// Measures the memory that [`Self::build`] allocates up front; the rest grows gradually. Read errors are ignored
     /// here, because `build` reports them.
-    pub fn measure(&self) {
+    pub(crate) fn measure(&self) {
         if self.schema.format.is_columnar() {
             self.footer_bytes.store(self.opened_bytes().unwrap_or(0), Ordering::Relaxed);
         }
@@ -159,17 +160,17 @@ impl TableIndex {
     }
 
     /// Returns the approximate memory use of the index.
-    pub fn memory_bytes(&self) -> u64 {
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let blocks = self.blocks.read();
         size_of_val(&*blocks.starts) as u64 + self.footer_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the number of rows whose offsets are known.
-    pub fn rows_known(&self) -> u64 {
+    pub(crate) fn rows_known(&self) -> u64 {
         if let Some(file) = self.file.get() {
             return file.rows();
         }
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        let blocks = self.blocks.read();
         match blocks.end {
             Some(_) => blocks.rows,
             None => (blocks.starts.len() as u64).saturating_sub(1) * BLOCK_ROWS,
@@ -177,13 +178,13 @@ impl TableIndex {
     }
 
     /// Makes [`Self::build`] return early.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
     /// Reads the file and reports rows as their offsets become known. Blocks. Fails if the file can't be read or a
     /// record exceeds the limit; the message names the file and the row. A fully indexed file is not read again.
-    pub fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+    pub(crate) fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         if let Some(upload) = &self.arriving {
             return self.follow(upload, report);
         }
@@ -199,7 +200,7 @@ impl TableIndex {
 
     /// Whether all rows of a text file are known.
     pub(crate) fn is_built(&self) -> bool {
-        self.blocks.read().unwrap_or_else(PoisonError::into_inner).end.is_some()
+        self.blocks.read().end.is_some()
     }
 
     /// Returns the length of the file, if it is a shared text file.
@@ -215,7 +216,7 @@ impl TableIndex {
     }
 
     pub(crate) fn adopt(&self, assembly: &IndexAssembly) {
-        let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.write();
         let known = blocks.starts.len();
         blocks.starts.extend_from_slice(assembly.blocks().get(known..).unwrap_or_default());
         if let Some(rows) = assembly.rows() {
@@ -227,14 +228,18 @@ impl TableIndex {
         if self.place.version.is_some() {
             table.check_columns(&self.schema)?;
         }
-        let read = |buffer: &mut [u8]| match (table.is_complete()?, table.file().read(buffer)) {
-            (true, Ok(0)) => table.check().map(|()| Some(0)),
-            (false, Ok(0)) => {
-                std::thread::sleep(ARRIVAL_PAUSE);
-                Ok(None)
+        let read = |buffer: &mut [u8]| {
+            // Check before reading, because the file may grow and become complete after an empty read.
+            let is_complete = table.is_complete()?;
+            match table.file().read(buffer) {
+                Ok(0) if is_complete => table.check().map(|()| Some(0)),
+                Ok(0) => {
+                    std::thread::sleep(ARRIVAL_PAUSE);
+                    Ok(None)
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
+                read => Ok(Some(read?)),
             }
-            (_, Err(error)) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
-            (_, read) => Ok(Some(read?)),
         };
         self.read_rows(read, report)
     }
@@ -263,7 +268,7 @@ impl TableIndex {
         mut report: impl FnMut(IndexProgress),
     ) -> Result<(), TableError> {
         let known = {
-            let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+            let blocks = self.blocks.read();
             blocks.end.map(|_| blocks.rows)
         };
         if let Some(rows) = known {
@@ -277,7 +282,7 @@ impl TableIndex {
             let Some(len) = read(&mut buffer)? else { continue };
             if len == 0 {
                 let RecordIndex { blocks, records, bytes } = indexer.finish()?;
-                *self.blocks.write().unwrap_or_else(PoisonError::into_inner) =
+                *self.blocks.write() =
                     Blocks { starts: blocks.iter().map(exactly_at).collect(), end: Some(bytes), rows: records };
                 report(IndexProgress { rows: records, last: true });
                 return Ok(());
@@ -287,7 +292,7 @@ impl TableIndex {
             // The bytes of a block are known when the next one begins.
             let whole = (found.len() as u64).saturating_sub(1) * BLOCK_ROWS;
             if whole > known {
-                let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+                let mut blocks = self.blocks.write();
                 // Another pass may be further ahead: a new one starts after a hold, and with each new dispatcher.
                 if let Some(new) = found.get(blocks.starts.len()..) {
                     blocks.starts.extend(new.iter().map(exactly_at));
@@ -311,7 +316,7 @@ impl TableIndex {
 
     /// Returns the number of bytes that a worker pulls for `shard` if it can't open the file. The shard's rows must be
     /// aligned as for [`Self::range`].
-    pub fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
+    pub(crate) fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
         match self.file.get() {
             Some(file) => Some(shard.packing(file).bytes()),
             None => self.range(shard.first_row, shard.rows).map(|[start, end]| end.offset - start.offset),
@@ -320,7 +325,7 @@ impl TableIndex {
 
     /// Reads up to `len` bytes of the shard's input, starting at `offset`. Blocks. Fails if the file can't be read, or
     /// the rows' offset is not known.
-    pub fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         if let Some(file) = self.file.get() {
             return shard.packing(file).read(file.source(), offset, len);
         }
@@ -343,7 +348,7 @@ impl TableIndex {
             // The worker finds the rows in the file.
             return self.file.get().map(|file| [exactly_at(&0), exactly_at(&file.bytes())]);
         }
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        let blocks = self.blocks.read();
         let start = *blocks.starts.get(usize::try_from(first_row / BLOCK_ROWS).ok()?)?;
         let next_block = usize::try_from((first_row + rows).div_ceil(BLOCK_ROWS)).ok()?;
         let end = match blocks.starts.get(next_block) {
@@ -391,6 +396,6 @@ mod tests {
             told.len()
         };
         assert!(read(&|| assert!(read(&|| {}) > 1)) > 1, "two passes at once");
-        assert_eq!(read(&|| {}), 1, "all of it is known");
+        assert_eq!(read(&|| {}), 1, "a complete index is reported once");
     }
 }

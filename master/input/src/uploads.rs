@@ -10,6 +10,7 @@
 use crate::batches::UploadBatch;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError, Upload};
 use quipu_calc::budget::Charge;
 use quipu_master_store::files;
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
@@ -59,18 +60,18 @@ struct ArrivingUpload {
 pub struct ArrivingTable {
     upload: Arc<ArrivingUpload>,
     /// The path that the finished upload will have.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     mark: PathBuf,
 }
 
 impl ArrivingTable {
-    pub fn file(&self) -> &File {
+    pub(crate) fn file(&self) -> &File {
         &self.upload.file
     }
 
     /// Reads bytes at `offset`. Returns 0 at the end of the finished upload, and `None` if the bytes have not arrived
     /// yet.
-    pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<Option<usize>, ServiceError> {
+    pub(crate) fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<Option<usize>, ServiceError> {
         let is_whole = self.upload.end.get().cloned().transpose()?.is_some();
         let read = self.file().read_at(bytes, offset);
         let len = read.map_err(|error| ServiceError::new(Code::SpoolRead, format!("read the upload: {error}")))?;
@@ -94,7 +95,7 @@ impl Drop for Announcement<'_> {
         self.upload
             .end
             .get_or_init(|| Err(ServiceError::new(Code::UploadBroken, "the upload of the table was interrupted")));
-        self.uploads.arriving().remove(&self.key);
+        self.uploads.arriving.lock().remove(&self.key);
     }
 }
 
@@ -115,17 +116,9 @@ impl Uploads {
         Ok(Self { folder, bytes_max, ledger, owned: Mutex::new(owned), arriving: Mutex::default() })
     }
 
-    fn owned(&self) -> MutexGuard<'_, BTreeMap<(String, Namespace), Option<Charge>>> {
-        self.owned.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn arriving(&self) -> MutexGuard<'_, ArrivingUploads> {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the namespace is sending this upload, and no job has taken it yet.
     pub fn is_arriving(&self, digest: &str, namespace: &Namespace) -> bool {
-        self.arriving().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
+        self.arriving.lock().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
     }
 
     /// Takes an arriving upload for the one job that may read it. Blocks. Fails if the job was interrupted while
@@ -146,7 +139,7 @@ impl Uploads {
             return Ok(None);
         }
         let key = (digest.to_owned(), namespace.clone());
-        let upload = self.arriving().get_mut(&key).and_then(Option::take);
+        let upload = self.arriving.lock().get_mut(&key).and_then(Option::take);
         let Some(upload) = upload else { return Ok(None) };
         let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.folder));
         marked
@@ -156,7 +149,7 @@ impl Uploads {
 
     /// Lets a job read this file while it is written, unless too many uploads are already arriving.
     fn announce(&self, digest: &str, namespace: &Namespace, file: File) -> Option<Announcement<'_>> {
-        let (key, mut arriving) = ((digest.to_owned(), namespace.clone()), self.arriving());
+        let (key, mut arriving) = ((digest.to_owned(), namespace.clone()), self.arriving.lock());
         let own = arriving.keys().filter(|(_, sender)| sender == namespace).count();
         let has_room = arriving.len() < ARRIVING_MAX && own < NAMESPACE_ARRIVING_MAX;
         if !has_room || arriving.contains_key(&key) || !matches!(parse_name(digest), Some((_, None))) {
@@ -177,7 +170,7 @@ impl Uploads {
     /// on the disk.
     pub fn list(&self, namespace: Option<&Namespace>, max: usize) -> Vec<(u64, Namespace, Upload)> {
         let is_asked = |(_, owner): &&(String, Namespace)| namespace.is_none_or(|namespace| namespace == owner);
-        let owned: Vec<_> = self.owned().keys().filter(is_asked).take(max).cloned().collect();
+        let owned: Vec<_> = self.owned.lock().keys().filter(is_asked).take(max).cloned().collect();
         let described = |(digest, owner): (String, Namespace)| {
             let bytes = std::fs::metadata(self.folder.join(&digest)).ok()?.len();
             // Use the owner marker's time: the data file's would reveal when another namespace sent the same bytes.
@@ -195,7 +188,7 @@ impl Uploads {
 
     /// Whether a namespace has sent these bytes.
     pub fn is_owned(&self, digest: &str, namespace: &Namespace) -> bool {
-        self.owned().contains_key(&(digest.to_owned(), namespace.clone()))
+        self.owned.lock().contains_key(&(digest.to_owned(), namespace.clone()))
     }
 
     /// Removes unused uploads older than `kept_min`, and the remains of interrupted ones. `is_used` returns whether
@@ -208,7 +201,7 @@ impl Uploads {
         for name in names {
             let path = self.folder.join(&name);
             let age = std::fs::metadata(&path).and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
-            let mut owned = self.owned();
+            let mut owned = self.owned.lock();
             let is_kept = parse_name(&name).is_some_and(|(digest, owner)| {
                 // The owners of a digest are adjacent in the map, so one of them, if any, is next to this key.
                 let at = (digest.to_owned(), Namespace::default());
@@ -314,7 +307,7 @@ impl Uploads {
         let mark = self.folder.join(owner_name(&digest, namespace));
         {
             // The lock keeps a sweep from running between storing the data file and its owner marker.
-            let mut owned = self.owned();
+            let mut owned = self.owned.lock();
             part.persist(&target).map_err(|error| disk("name the upload", &target, &error.error))?;
             File::create(&mark).map_err(|error| disk("mark the upload's owner", &mark, &error))?;
             owned.insert((digest.clone(), namespace.clone()), charge);
@@ -356,19 +349,19 @@ mod tests {
 
     #[tokio::test]
     async fn upload_is_found_by_its_digest() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let uploads = open(&folder.path().join("uploads"), 100);
         let upload = uploads.receive(&Namespace::default(), chunks(&["a,b\n", "1,2\n"])).await.expect("received");
         assert_eq!(upload.bytes, 8);
         let path = uploads.path(&upload.digest).expect("found");
         assert_eq!(std::fs::read(path).expect("read"), b"a,b\n1,2\n");
         assert_eq!(uploads.path("../../etc/passwd"), None);
-        assert_eq!(uploads.path(&format!("{}.default", upload.digest)), None, "a mark is no table");
+        assert_eq!(uploads.path(&format!("{}.default", upload.digest)), None, "an owner marker is not an upload");
     }
 
     #[tokio::test]
     async fn digest_alone_grants_no_access() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
         let uploads = open(folder.path(), 100);
         let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
@@ -377,7 +370,7 @@ mod tests {
 
     #[tokio::test]
     async fn uploader_keeps_access_after_restart() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
         let uploads = open(folder.path(), 100);
         let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
@@ -388,21 +381,21 @@ mod tests {
         assert_eq!(uploads.ledger.stored(), [(one.clone(), [0, 4, 0]), (other.clone(), [0, 4, 0])]);
         uploads.sweep(Duration::ZERO, |_, owner| owner == Some(&other));
         assert_eq!([&one, &other].map(|name| uploads.is_owned(&digest, name)), [false, true]);
-        assert!(uploads.path(&digest).is_some(), "the other one has it still");
+        assert!(uploads.path(&digest).is_some(), "the other namespace still owns the upload");
         assert_eq!(uploads.ledger.stored(), [(one, [0; 3]), (other, [0, 4, 0])]);
         uploads.sweep(Duration::ZERO, |_, _| false);
-        assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+        assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
     }
 
     #[tokio::test]
     async fn sweep_removes_old_unused_uploads() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let uploads = open(folder.path(), 100);
         let namespace = Namespace::default();
         let used = uploads.receive(&namespace, chunks(&["1"])).await.expect("received").digest;
         let unused = uploads.receive(&namespace, chunks(&["2"])).await.expect("received").digest;
         uploads.sweep(Duration::from_secs(60), |_, _| false);
-        assert!(uploads.path(&unused).is_some(), "its job may be on its way");
+        assert!(uploads.path(&unused).is_some(), "a new upload may still get a job");
         uploads.sweep(Duration::ZERO, |digest, _| digest == used);
         assert_eq!((uploads.path(&used).is_some(), uploads.path(&unused)), (true, None));
     }
@@ -410,7 +403,7 @@ mod tests {
     #[tokio::test]
     async fn early_reader_sees_upload_outcome() {
         use futures_util::FutureExt;
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let (uploads, namespace) = (open(folder.path(), 100), Namespace::default());
         let (other, digest) = ("other".parse::<Namespace>().expect("a name"), blake3::hash(b"1234").to_string());
         let mut job = JobId(0);
@@ -426,8 +419,9 @@ mod tests {
                 matches!(uploads.take_arriving(&digest, &other, job), Ok(None))
                     && !uploads.is_owned(&digest, &namespace)
             );
-            let upload = uploads.take_arriving(&digest, &namespace, job).expect("marked").expect("it comes");
-            assert!(!uploads.is_arriving(&digest, &namespace), "it is taken");
+            let upload =
+                uploads.take_arriving(&digest, &namespace, job).expect("marked").expect("the upload is arriving");
+            assert!(!uploads.is_arriving(&digest, &namespace), "a job has taken the upload");
             assert_eq!(upload.read_at(&mut [0; 8], 0), Ok(None));
             drop(go_on);
             if is_finished {
@@ -445,25 +439,26 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_upload_leaves_no_trace() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let uploads = open(folder.path(), 5);
         let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("too large");
         assert_eq!(error.kind, ErrorKind::TooLarge);
-        assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+        assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
         assert_eq!(uploads.ledger.stored(), [(Namespace::default(), [0; 3])]);
     }
 
     #[tokio::test]
     async fn upload_fails_when_storage_runs_out() {
         use quipu_master_store::disk_space::DiskWatch;
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let limits = quipu_node::config::LimitsConfig { namespace_upload_bytes_max: 5, ..Default::default() };
         for (free_min, code) in [(0, "namespace_storage"), (u64::MAX, "disk_full")] {
             let ledger = ByteLedger::new(DiskWatch::new(folder.path().into(), free_min), &limits, &BTreeMap::new());
             let uploads = Uploads::open(folder.path().to_owned(), 100, Arc::new(ledger)).expect("open");
-            let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("no room");
+            let error =
+                uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("no disk space");
             assert_eq!((error.kind, error.code.as_str()), (ErrorKind::Busy, code));
-            assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+            assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
         }
     }
 }

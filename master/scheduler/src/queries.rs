@@ -5,7 +5,7 @@ use super::jobs::{Job, ShardState};
 use super::types::Millis;
 use super::workers::Worker;
 use super::{Scheduler, WorkerLoad, placement};
-use quipu_spec::ids::{Epoch, JobId, WorkerId};
+use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::scheduling::Lease;
 use quipu_spec::scheduling::{NO_WORKER, ShardCounts};
 
@@ -25,10 +25,6 @@ pub fn name_jobs(first: &[(JobId, i8)], count: usize) -> String {
 }
 
 impl Scheduler {
-    pub fn epoch(&self) -> Epoch {
-        self.epoch
-    }
-
     /// Returns whether a completion of this attempt would be recorded now: if not, its output need not be fetched.
     pub fn wants(&self, lease: &Lease) -> bool {
         lease.epoch == self.epoch
@@ -81,7 +77,8 @@ impl Scheduler {
     }
 
     /// Returns the rows done and the rows known so far, for a job that has not ended.
-    pub fn job_rows(&self, job: JobId) -> Option<(u64, u64)> {
+    #[cfg(test)]
+    pub(crate) fn job_rows(&self, job: JobId) -> Option<(u64, u64)> {
         self.jobs.get(job).map(|job| (job.rows_done, job.rows_known))
     }
 
@@ -209,7 +206,7 @@ impl Scheduler {
         vec![share, rate]
     }
 
-    /// Lists what keeps workers from getting work.
+    /// Describes the open breakers and host pressure that exclude workers.
     fn explain_fitness(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let breakers = || self.workers.iter().map(|(_, worker)| self.workers.breaker(worker));
@@ -237,10 +234,10 @@ impl Scheduler {
         let (shard, id) = (attempt.lease.shard, attempt.lease.attempt);
         let worker =
             self.workers.get(attempt.worker).map_or("a disconnected worker", |worker| worker.facts.node.as_str());
-        let progress = match (attempt.progress, attempt.accepted) {
-            (Some(rows), _) => format!("{rows} rows done"),
-            (None, true) => "accepted".to_owned(),
-            (None, false) => "not accepted yet".to_owned(),
+        let progress = match attempt.progress {
+            Some(rows) => format!("{rows} rows done"),
+            None if attempt.accepted => "accepted".to_owned(),
+            None => "not accepted yet".to_owned(),
         };
         format!("shard {shard} has been on {worker} for {age_ms} ms ({kind} {id}, {progress})")
     }

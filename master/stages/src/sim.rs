@@ -21,6 +21,7 @@ use quipu_spec::stage::{KeyRange, Stage, StageRun};
 use rand::prelude::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::LazyLock;
 
 const JOB: JobId = JobId(1);
 const ROWS: u64 = 24;
@@ -58,8 +59,10 @@ fn span(units: RowRange) -> Range<u64> {
     units.first_row..units.first_row + units.rows
 }
 
-fn keys(units: RowRange) -> impl Iterator<Item = [u8; 8]> {
-    (span(units).start * KEYS_PER_ROW..span(units).end * KEYS_PER_ROW).map(u64::to_be_bytes)
+/// Returns the keys of these rows, in ascending order.
+fn keys(units: RowRange) -> &'static [[u8; 8]] {
+    static ALL: LazyLock<Vec<[u8; 8]>> = LazyLock::new(|| (0..ROWS * KEYS_PER_ROW).map(u64::to_be_bytes).collect());
+    &ALL[(span(units).start * KEYS_PER_ROW) as usize..(span(units).end * KEYS_PER_ROW) as usize]
 }
 
 struct SimAttempt {
@@ -219,7 +222,7 @@ impl SimCluster {
         self.workers.clone().into_iter().for_each(|worker| self.join(worker));
     }
 
-    /// Takes attempts away from the leader. Their commits still happen later.
+    /// Removes the attempts of paused workers from the leader. Their commits still happen later.
     fn pause(&mut self, is_paused: impl Fn(&SimAttempt) -> bool) {
         let paused = self.leader.attempts.extract_if(.., |attempt| is_paused(attempt));
         let commits = paused.filter(|attempt| attempt.lease.job == Stage::Commit.id(JOB));
@@ -232,7 +235,7 @@ impl SimCluster {
         }
     }
 
-    /// Returns false if the run is fenced.
+    /// Commits the files. Returns false if the run is fenced.
     fn commit(&mut self, file_list: Bytes) -> bool {
         if self.run == SimRun::Uncommitted {
             self.run = SimRun::Committed(file_list);
@@ -274,7 +277,9 @@ impl SimCluster {
                 self.output_state = state;
             }
             SimRecord::End(end) => {
-                self.output_state.take_if(|_| end.is_ok());
+                if end.is_ok() {
+                    self.output_state = None;
+                }
                 assert_eq!(self.end.replace(end), None, "a job ends once");
             }
         }
@@ -360,7 +365,7 @@ impl SimCluster {
                 let (stage, units) = (Stage::of(lease.job).unwrap_or(Stage::Rows), RowRange { first_row, rows });
                 let ranges =
                     if stage == Stage::Merge { graph.key_ranges(units, &node(worker)).unwrap() } else { Vec::new() };
-                let sources = graph.sources(stage, units, &ranges).expect("its inputs are computed");
+                let sources = graph.sources(stage, units, &ranges).expect("the stage's inputs are computed");
                 if stage != Stage::Abort {
                     outputs.leased(lease.job);
                 }
@@ -467,8 +472,9 @@ impl SimCluster {
         }
         let mut entries = Vec::new();
         keys(units)
+            .iter()
             .step_by(if stage == Stage::Rows { 1 } else { KEYS_PER_ROW as usize })
-            .for_each(|key| write_entry(&mut entries, &key, &[]));
+            .for_each(|key| write_entry(&mut entries, key, &[]));
         let (_, summary) = row_file(entries, units.first_row).unwrap().unwrap();
         let holder = (attempt.lease.job != Stage::Rows.id(JOB)).then(|| node(attempt.worker));
         self.stored.extend(self.keeps_runs.then_some(((holder, stage, summary.file), units)));
@@ -477,10 +483,12 @@ impl SimCluster {
 
     fn merge(&self, ranges: &[KeyRange], inputs: &[(Stage, RowRange)]) -> StageOutput {
         let line = |range: &KeyRange| {
-            let is_inside =
-                |key: &[u8; 8]| *range.start <= key[..] && range.end.as_ref().is_none_or(|end| key[..] < **end);
+            let count_inside = |keys: &[[u8; 8]]| {
+                let start = keys.partition_point(|key| key[..] < *range.start);
+                keys[start..].partition_point(|key| range.end.as_ref().is_none_or(|end| key[..] < **end)) as u64
+            };
             let runs = inputs.iter().filter(|(_, units)| range.runs.contains(&units.first_row));
-            let rows = runs.flat_map(|(_, units)| keys(*units)).filter(is_inside).count() as u64;
+            let rows = runs.map(|(_, units)| count_inside(keys(*units))).sum::<u64>();
             let files = vec![DatasetFile { path: range.number.to_string(), rows, bytes: 0, blake3: String::new() }];
             serde_json::to_string(&ShardFiles { files, ..ShardFiles::default() }).unwrap() + "\n"
         };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 pub(super) struct ConnectedWorker {
     pub link: Arc<dyn WorkerConnection>,
-    /// Set once the worker was welcomed.
+    /// The worker's `Hello`, set once it was welcomed.
     pub hello: Option<Hello>,
     /// The worker's `Hello`, kept while another process with the same name is connected.
     pub waiting: Option<Hello>,
@@ -122,7 +122,7 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     #[derive(Default)]
     struct Sent(Mutex<Vec<JobId>>);
@@ -130,7 +130,7 @@ mod tests {
     impl WorkerConnection for Sent {
         fn send(&self, command: WorkerCommand) {
             match command {
-                WorkerCommand::CloseJob { job } => self.0.lock().expect("no panic").push(job),
+                WorkerCommand::CloseJob { job } => self.0.lock().push(job),
                 other => panic!("{other:?}"),
             }
         }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn close_job_reaches_only_its_workers() {
+    fn close_job_is_sent_only_where_announced() {
         let (mut peers, links) = (Peers::default(), (0..100).map(|_| Arc::new(Sent::default())).collect::<Vec<_>>());
         for (worker, link) in links.iter().enumerate() {
             peers.connect(WorkerId(worker as u64), Arc::clone(link) as Arc<dyn WorkerConnection>);
@@ -153,10 +153,10 @@ mod tests {
         assert_eq!(peers.close_job(JobId(7)), 0);
         for (worker, link) in links.iter().enumerate() {
             let expected = if worker == 7 || worker == 8 { vec![JobId(7)] } else { Vec::new() };
-            assert_eq!(*link.0.lock().expect("no panic"), expected, "worker {worker}");
+            assert_eq!(*link.0.lock(), expected, "worker {worker}");
         }
         assert!(peers.disconnect(WorkerId(9)).is_some());
-        assert_eq!(peers.close_job(JobId(9)), 0, "its only worker is gone");
+        assert_eq!(peers.close_job(JobId(9)), 0, "the job's only worker is gone");
         assert_eq!((peers.opened.len(), peers.jobs.len()), (1_000 - 1 - 10, 99));
     }
 }

@@ -28,14 +28,14 @@ use std::sync::Arc;
 
 /// The maximum size of a pass's initial state, which is sent to workers in one message.
 const START_BYTES_MAX: usize = 4 << 20;
-/// A record must fit into a message between masters.
+/// The maximum size of a replicated record, which must fit into one message between masters.
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
 
 pub(crate) enum PassEnd {
     Result(JobResult, Option<NamespacePermit>),
-    /// The end of a job whose rows the master sorts or limits.
+    /// The outcome of a job whose rows the master sorts or limits.
     Selected(SelectionEnd),
-    /// The digest of a result that is only compared.
+    /// The digest of a result that a verification job recomputed.
     Digest(blake3::Hash),
     /// The reducers that the next pass begins with, and their serialised bytes.
     Again(Box<JobReducers>, Bytes),
@@ -71,7 +71,7 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
     let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
     let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
     tasks::spawn(async move {
-        // The rows of groups may be far larger than their states, and no ledger counts them yet.
+        // Take a permit: the rows of groups may be far larger than their states, and no budget covers them.
         let permit = if has_groups { Some(permits.take(Some(&namespace)).await) } else { None };
         let Some(entry) = entry.upgrade() else { return };
         let died = |panic| Err(ServiceError::new(Code::BadPartial, format!("merge the partials: {panic}")));
@@ -87,12 +87,14 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
 pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
     let spec = &entry.admitted.spec;
-    let range_groups = match (spec.merges_serially(), spec.reduces()) {
-        (false, _) => spec.sink.as_ref().and_then(|sink| sink.file_rows),
+    let range_groups = if !spec.merges_serially() {
+        spec.sink.as_ref().and_then(|sink| sink.file_rows)
+    } else if spec.reduces() {
         // Ranges only bound the groups that are in memory at once.
-        (true, true) => None,
+        None
+    } else {
         // The first rows of each run are folded into the rows kept so far, so one range suffices.
-        (true, false) => Some(u64::MAX),
+        Some(u64::MAX)
     };
     let groups_max = if spec.reduces() { ctx.args.formula_limits.groups_max as u64 } else { u64::MAX };
     let prefers_few_files = spec.reduces() && spec.sink.as_ref().is_some_and(|sink| is_url(&sink.folder));

@@ -25,7 +25,7 @@ use quipu_spec::stage::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A pull renews its lease this many times in `lease_ttl_ms`.
+/// The number of times that a pull renews its lease within `lease_ttl_ms`.
 const RENEWALS_PER_LEASE: u64 = 10;
 
 impl DispatcherState {
@@ -75,7 +75,7 @@ impl DispatcherState {
             let message = format!("a shard made {len} bytes of output");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
-        // Every record needs disk space. Rows reserve theirs here, before they are fetched.
+        // Check that the disk has space for the record. Rows reserve their space before they are fetched.
         let (wanted, room) = if is_stage {
             (0, Ok(StorageReservation::default()))
         } else if !entry.admitted.has_row_results() {
@@ -89,11 +89,14 @@ impl DispatcherState {
             Ok(room) => room,
             Err(error) => return self.hold_or_fail(lease.job, wanted, error),
         };
-        let destination = match (&entry.admitted.reducers, output.errors.is_empty()) {
-            _ if is_stage || entry.admitted.ends_with_stage() => OutputDestination::Record,
-            (None, _) => OutputDestination::Rows(Arc::clone(&entry.results), room),
-            (Some(_), false) if entry.admitted.plan.fail_fast => OutputDestination::Nowhere,
-            (Some(_), _) => OutputDestination::Partial,
+        let destination = if is_stage || entry.admitted.ends_with_stage() {
+            OutputDestination::Record
+        } else if entry.admitted.reducers.is_none() {
+            OutputDestination::Rows(Arc::clone(&entry.results), room)
+        } else if entry.admitted.plan.fail_fast && !output.errors.is_empty() {
+            OutputDestination::Nowhere
+        } else {
+            OutputDestination::Partial
         };
         self.fetch(completed, destination, &entry.admitted.spec.queue.namespace);
     }
