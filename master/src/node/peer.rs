@@ -8,6 +8,17 @@ use quipu_node::config::{SLOTS_MAX, WEIGHT_MAX};
 use quipu_spec::ids::{NodeId, Role};
 use std::num::NonZeroU32;
 
+/// Why a worker's link is closed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PeerViolation {
+    #[error("it sends more messages than limits.worker_messages_per_s_max")]
+    RateExceeded,
+    #[error("it claims to be {claimed}, but is {certified}")]
+    WrongIdentity { claimed: NodeId, certified: String },
+    #[error("its version or zone is longer than {} bytes", LABEL_BYTES_MAX)]
+    LabelTooLong,
+}
+
 /// The identity of a link's peer, from its certificate.
 pub(super) struct CertifiedPeer {
     pub(super) name: NodeName,
@@ -30,9 +41,9 @@ impl CertifiedPeer {
     }
 
     /// Returns the event to forward, or the reason to close the link: too many messages, or an invalid `Hello`.
-    pub(super) fn admit(&self, event: WorkerEvent) -> Result<WorkerEvent, String> {
+    pub(super) fn admit(&self, event: WorkerEvent) -> Result<WorkerEvent, PeerViolation> {
         if self.rate.as_ref().is_some_and(|rate| rate.check().is_err()) {
-            return Err("it sends more messages than limits.worker_messages_per_s_max".into());
+            return Err(PeerViolation::RateExceeded);
         }
         match event {
             WorkerEvent::Joined(hello) => self.check_hello(hello).map(WorkerEvent::Joined),
@@ -42,16 +53,19 @@ impl CertifiedPeer {
 
     /// Checks a worker's `Hello` against its certificate. A worker that used a join token gets the token's zone, and
     /// its slots and weight are capped at the largest valid values.
-    fn check_hello(&self, mut hello: Hello) -> Result<Hello, String> {
+    fn check_hello(&self, mut hello: Hello) -> Result<Hello, PeerViolation> {
         if node_name(Role::Worker, &hello.node_id, hello.boot_id) != self.name {
-            return Err(format!("it claims to be {}, but is {}", hello.node_id, self.name));
+            return Err(PeerViolation::WrongIdentity { claimed: hello.node_id, certified: self.name.to_string() });
         }
         if hello.version.len().max(hello.zone.len()) > LABEL_BYTES_MAX {
-            return Err(format!("its version or zone is longer than {LABEL_BYTES_MAX} bytes"));
+            return Err(PeerViolation::LabelTooLong);
         }
         if let Some(joined) = &self.joined {
             if hello.node_id != joined.node_id {
-                return Err(format!("it claims to be {}, but is {}", hello.node_id, joined.node_id));
+                return Err(PeerViolation::WrongIdentity {
+                    claimed: hello.node_id,
+                    certified: joined.node_id.to_string(),
+                });
             }
             hello.zone.clone_from(&joined.zone);
             hello.slots = hello.slots.min(SLOTS_MAX);

@@ -109,7 +109,8 @@ pub(super) async fn pump(
                     }
                     (Ok(message), Some(dispatcher)) => dispatcher.worker_said(WorkerId(peer.0), message),
                     (Ok(_), None) => {}
-                    (Err(reason), _) => {
+                    (Err(violation), _) => {
+                        let reason = violation.to_string();
                         tracing::warn!(node = certified.name.as_str(), reason, "worker misbehaves, its link is closed");
                         peers.remove(&peer);
                         link.close(peer);

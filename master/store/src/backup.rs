@@ -363,7 +363,7 @@ fn read_frames(
     bad: &dyn Fn(String) -> StoreError,
 ) -> Result<(), StoreError> {
     let (mut writes, mut waiting) = (Writes::new(), 0);
-    while let Some((table, key, value)) = read_frame(reader).map_err(bad)? {
+    while let Some((table, key, value)) = read_frame(reader).map_err(|error| bad(error.to_string()))? {
         done.records += 1;
         done.bytes += (key.len() + value.len()) as u64;
         waiting += key.len() + value.len();

@@ -32,7 +32,7 @@ pub enum SnapshotData {
 pub fn receive(kv: Arc<dyn LogKv>, stream: impl Read) -> Result<SnapshotData, StoreError> {
     let (mut frames, mut jobs) = (Incoming::new(stream), BTreeSet::new());
     let state = kv.receive(&mut || {
-        let frame = read_frame(&mut frames).map_err(StoreError::Snapshot)?;
+        let frame = read_frame(&mut frames).map_err(|error| StoreError::Snapshot(error.to_string()))?;
         if let Some((Table::Jobs, key, _)) = &frame {
             jobs.insert(JobId(last_number(key)));
         }

@@ -247,35 +247,53 @@ async fn ready(State(api): ApiState) -> Response {
             count => format!("ok; warnings, which `quipu status` has: {count}\n").into_response(),
         },
         Err(reason) => {
-            let refusal = Refusal::new(Code::NotReady, reason);
+            let refusal = Refusal::new(Code::NotReady, reason.to_string());
             refusal.retry_after_s(BUSY_RETRY_AFTER_S).into_response()
         }
     }
 }
 
+/// Why a master does not accept jobs.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadinessError {
+    #[error("this master was removed from the cluster")]
+    Removed,
+    #[error("this master has not joined the others yet")]
+    Joining,
+    #[error("this master has not caught up with the leader yet")]
+    CatchingUp,
+    #[error("{}", NO_LEADER)]
+    NoLeader,
+    #[error("the master takes no jobs now")]
+    NotAccepting,
+    /// The job service is not ready, with the message of its error.
+    #[error("the master takes no jobs now: {0}")]
+    Service(String),
+}
+
 /// Returns the reason if the master does not currently accept jobs.
-pub(super) fn readiness(api: &Api) -> Result<(), String> {
+pub(super) fn readiness(api: &Api) -> Result<(), ReadinessError> {
     match api.relay.as_ref().map(Relay::replica) {
-        Some(ReplicaState::Removed) => return Err("this master was removed from the cluster".to_owned()),
-        Some(ReplicaState::Joining) => return Err("this master has not joined the others yet".to_owned()),
+        Some(ReplicaState::Removed) => return Err(ReadinessError::Removed),
+        Some(ReplicaState::Joining) => return Err(ReadinessError::Joining),
         _ => {}
     }
     match api.relay.as_ref().map(Relay::lead) {
         None | Some(Lead::Here { .. }) => {}
         Some(Lead::Elsewhere(_)) if api.relay.as_ref().map(Relay::replica) == Some(ReplicaState::CatchingUp) => {
-            return Err("this master has not caught up with the leader yet".to_owned());
+            return Err(ReadinessError::CatchingUp);
         }
         // A follower accepts jobs and relays them to the leader.
         Some(Lead::Elsewhere(_)) if !api.stop.is_cancelled() => return Ok(()),
-        Some(Lead::Elsewhere(_)) => return Err("the master takes no jobs now".to_owned()),
+        Some(Lead::Elsewhere(_)) => return Err(ReadinessError::NotAccepting),
         Some(Lead::Unknown) => {
-            return Err(NO_LEADER.to_owned());
+            return Err(ReadinessError::NoLeader);
         }
     }
     match api.service.ready() {
         Ok(()) if (api.ready)() && !api.stop.is_cancelled() => Ok(()),
-        Ok(()) => Err("the master takes no jobs now".to_owned()),
-        Err(error) => Err(format!("the master takes no jobs now: {}", error.message)),
+        Ok(()) => Err(ReadinessError::NotAccepting),
+        Err(error) => Err(ReadinessError::Service(error.message)),
     }
 }
 
