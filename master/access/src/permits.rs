@@ -1,11 +1,12 @@
 //! Permits for long work that cannot be interrupted. A namespace holds one permit at a time, so its backlog does not
 //! delay other namespaces.
 
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
 use quipu_net::tasks;
 use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The maximum number of namespaces that hold a permit at once. Each uses a CPU, and memory that no ledger counts.
@@ -36,7 +37,7 @@ impl NamespacePermits {
     /// namespace.
     pub async fn take(&self, namespace: Option<&Namespace>) -> NamespacePermit {
         let own = {
-            let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut own = self.own.lock();
             own.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
             Arc::clone(own.entry(namespace.cloned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
         };

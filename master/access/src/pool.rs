@@ -2,9 +2,10 @@
 //! permit as used is an atomic operation, so that requests do not contend.
 
 use super::shares::{Claim, Occupant, PermitId, Shares};
+use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -85,12 +86,8 @@ impl<T: Ord + Clone, C: Ord + Clone> PermitPool<T, C> {
         Arc::new(Self { begun: Instant::now(), shares, freed: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shares<T, C, Arc<PermitUsage>>> {
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn count(&self) -> usize {
-        self.lock().count()
+        self.shares.lock().count()
     }
 
     /// Acquires a permit and notifies the holder evicted for it, if any. Returns `None` if the pool is full and no
@@ -103,7 +100,7 @@ impl<T: Ord + Clone, C: Ord + Clone> PermitPool<T, C> {
             in_use: AtomicUsize::new(0),
             evicted: CancellationToken::new(),
         });
-        let (id, evicted) = self.lock().acquire(tenant, client, claim, Arc::clone(&usage), now_ns).ok()?;
+        let (id, evicted) = self.shares.lock().acquire(tenant, client, claim, Arc::clone(&usage), now_ns).ok()?;
         if let Some(usage) = evicted {
             usage.evicted.cancel();
         }
@@ -131,7 +128,7 @@ impl<T: Ord + Clone, C: Ord + Clone> Permit<T, C> {
 
 impl<T: Ord + Clone, C: Ord + Clone> Drop for Permit<T, C> {
     fn drop(&mut self) {
-        self.pool.lock().release(self.id);
+        self.pool.shares.lock().release(self.id);
         self.pool.freed.notify_one();
     }
 }

@@ -1,6 +1,7 @@
 //! API tokens. An operator creates a token and sees it once; the job log and the table in memory keep only its digest.
 
 use crate::rate::UnitRate;
+use parking_lot::RwLock;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_master_store::Store;
 use quipu_master_store::apply::Changes;
@@ -13,7 +14,7 @@ use quipu_spec::access::{Caller, IssuedToken, Namespace, NewToken, TOKEN_NAME_BY
 use quipu_spec::ids::TokenId;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -121,7 +122,7 @@ impl TokenTable {
 
     fn insert(&self, id: TokenId, record: &TokenRecord) {
         let token = Arc::new(Token::new(id, record, self.requests_per_s));
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.write();
         inner.by_digest.insert(token.digest, Arc::clone(&token));
         if let Some(namespace) = &record.namespace {
             *inner.namespaces.entry(namespace.clone()).or_default() += 1;
@@ -131,7 +132,7 @@ impl TokenTable {
 
     /// Removes a token and signals its revocation. Returns false if it did not exist.
     fn remove(&self, id: TokenId) -> bool {
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.write();
         let Some(token) = inner.by_id.remove(&id) else { return false };
         inner.by_digest.remove(&token.digest);
         token.revoked.cancel();
@@ -163,25 +164,25 @@ impl TokenTable {
             return None;
         }
         let digest = digest_of(text);
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.read();
         inner.by_digest.get(&digest).filter(|token| !token.has_expired()).cloned()
     }
 
     /// Returns the token with this id, unless it is revoked or expired.
     pub fn get(&self, id: TokenId) -> Option<Arc<Token>> {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.read();
         inner.by_id.get(&id).filter(|token| !token.has_expired()).cloned()
     }
 
     /// Returns whether any token is scoped to this namespace.
     pub fn names(&self, namespace: &Namespace) -> bool {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.read();
         inner.namespaces.contains_key(namespace)
     }
 
     /// Returns all tokens, ordered by id. Expired ones are listed until they are revoked.
     pub fn all(&self) -> Vec<TokenView> {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.read();
         inner.by_id.values().map(|token| token.view.clone()).collect()
     }
 
@@ -206,7 +207,7 @@ impl TokenTable {
                 format!("a token expires after 1 to {EXPIRES_MAX_MS} ms, or never"),
             ));
         }
-        let count = self.inner.read().unwrap_or_else(PoisonError::into_inner).by_id.len();
+        let count = self.inner.read().by_id.len();
         if count >= self.tokens_max {
             let message = format!("there are {count} tokens already (limits.tokens_max); revoke some");
             return Err(ServiceError::new(Code::TooManyTokens, message).of_kind(ErrorKind::TooLarge));

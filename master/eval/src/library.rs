@@ -2,6 +2,7 @@
 //! memory for admission. Admission copies the definitions that a job calls into its spec, so later changes do not
 //! affect the job.
 
+use parking_lot::RwLock;
 use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::formula::{Definitions, FunctionLibrary, add_needed, defined_name};
@@ -16,7 +17,7 @@ use quipu_node::config::LimitsConfig;
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::evaluation::FormulaLimits;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use tokio::sync::Mutex;
 
 /// The maximum length in bytes of a function's note.
@@ -59,7 +60,7 @@ impl LibraryTable {
     }
 
     fn change(&self, functions: Vec<(Namespace, String, Option<FunctionRecord>)>) {
-        let mut namespaces = self.namespaces.write().unwrap_or_else(PoisonError::into_inner);
+        let mut namespaces = self.namespaces.write();
         let mut changed = Vec::new();
         for (namespace, name, record) in functions {
             let own = namespaces.entry(namespace.clone()).or_default();
@@ -79,12 +80,8 @@ impl LibraryTable {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Namespace, Own>> {
-        self.namespaces.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn has_own(&self, namespace: &Namespace) -> bool {
-        self.read().contains_key(namespace)
+        self.namespaces.read().contains_key(namespace)
     }
 
     /// Adds to `definitions` the library functions that `formulas` call and that are not defined yet. The namespace's
@@ -95,13 +92,13 @@ impl LibraryTable {
         definitions: &mut Vec<String>,
         formulas: impl Iterator<Item = &'f str>,
     ) {
-        let own = self.read().get(namespace).map(|own| Arc::clone(&own.library)).unwrap_or_default();
+        let own = self.namespaces.read().get(namespace).map(|own| Arc::clone(&own.library)).unwrap_or_default();
         add_needed(definitions, &[&own, &self.of_all], formulas);
     }
 
     /// Returns the functions of a namespace, or of all namespaces, ordered by name.
     pub fn all(&self, namespace: Option<&Namespace>) -> Vec<FunctionView> {
-        let namespaces = self.read();
+        let namespaces = self.namespaces.read();
         let seen = namespaces.iter().filter(|(owner, _)| namespace.is_none_or(|wanted| wanted == *owner));
         seen.flat_map(|(_, own)| own.records.values().map(view_of)).collect()
     }
@@ -144,7 +141,7 @@ impl LibraryTable {
         let formula_limits = limits.formula.clone();
         self.check(texts.clone(), &formula_limits).await?;
         let is_known = |name: &String| {
-            let namespaces = self.read();
+            let namespaces = self.namespaces.read();
             let known = namespaces.get(&namespace).and_then(|own| own.records.get(name));
             known.is_some_and(|known| known.definition == texts[name] && known.note == note)
         };
@@ -162,7 +159,7 @@ impl LibraryTable {
         if !commands.is_empty() {
             store.decide(commands).await.map_err(store_error)?;
         }
-        let namespaces = self.read();
+        let namespaces = self.namespaces.read();
         let records = namespaces.get(&namespace).map(|own| &own.records);
         Ok(names.iter().filter_map(|name| records?.get(name).map(view_of)).collect())
     }
@@ -176,7 +173,7 @@ impl LibraryTable {
         name: &str,
     ) -> Result<FunctionView, ServiceError> {
         let _one = self.changing.lock().await;
-        let known = self.read().get(namespace).and_then(|own| own.records.get(name)).map(view_of);
+        let known = self.namespaces.read().get(namespace).and_then(|own| own.records.get(name)).map(view_of);
         let Some(known) = known else { return Err(unknown_function(namespace, name)) };
         let mut texts = self.texts(namespace);
         texts.remove(name);
@@ -193,7 +190,7 @@ impl LibraryTable {
 
     /// Returns the definitions of a namespace, keyed by name.
     fn texts(&self, namespace: &Namespace) -> BTreeMap<String, String> {
-        let namespaces = self.read();
+        let namespaces = self.namespaces.read();
         let records = namespaces.get(namespace).into_iter().flat_map(|own| &own.records);
         records.map(|(name, record)| (name.clone(), record.definition.clone())).collect()
     }
@@ -206,7 +203,7 @@ impl LibraryTable {
     ) -> Result<(), ServiceError> {
         let refuse = |message| Err(ServiceError::new(Code::TooManyFunctions, message));
         let (mut count, mut bytes) = (texts.len(), texts.values().map(String::len).sum::<usize>() as u64);
-        for (_, own) in self.read().iter().filter(|(owner, _)| *owner != namespace) {
+        for (_, own) in self.namespaces.read().iter().filter(|(owner, _)| *owner != namespace) {
             count += own.records.len();
             bytes += own.records.values().map(|record| record.definition.len() as u64).sum::<u64>();
         }

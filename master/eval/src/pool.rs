@@ -3,11 +3,12 @@
 //! The threads are separate from the async runtime, so a formula that takes 35 ms does not delay other requests. Work
 //! runs in time slices and is requeued between them, so a request with many rows delays others by at most one slice.
 
+use parking_lot::{Condvar, Mutex};
 use quipu_master_access::tokens::Token;
 use quipu_scheduler::fair_queue::FairQueue;
 use quipu_spec::ids::TokenId;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -57,7 +58,7 @@ impl Pool {
     pub(super) fn run(&self, token: Option<Arc<Token>>, task: Box<dyn PoolTask>) {
         self.started.get_or_init(|| self.start());
         let payer = token.as_ref().map(|token| token.id());
-        let refused = self.shared.lock().queue.push(&payer, Charged { token, task });
+        let refused = self.shared.state.lock().queue.push(&payer, Charged { token, task });
         self.shared.changed.notify_one();
         if let Some(charged) = refused {
             charged.task.refuse();
@@ -78,21 +79,17 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.shared.lock().is_closed = true;
+        self.shared.state.lock().is_closed = true;
         self.shared.changed.notify_all();
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn work(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while !state.is_closed {
             let Some((payer, mut charged)) = state.queue.take() else {
-                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.changed.wait(&mut state);
                 continue;
             };
             drop(state);
@@ -107,7 +104,7 @@ impl Shared {
                 token.charge_time(cost);
             }
             let rest = (!is_done).then_some(charged);
-            state = self.lock();
+            state = self.state.lock();
             state.queue.give_back(&payer, cost, rest);
         }
     }

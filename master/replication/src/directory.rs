@@ -2,12 +2,13 @@
 
 use crate::raft::MemberId;
 use openraft::BasicNode;
+use parking_lot::Mutex;
 use quipu_master_cluster::leadership::Leader;
 use quipu_net::membership::{GossipHandle, LogAddress, Member, MemberEvent, Membership};
 use quipu_spec::ids::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// A replicating master, as gossip last reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,14 +32,10 @@ impl KnownMaster {
 pub struct Directory(Arc<Mutex<BTreeMap<MemberId, KnownMaster>>>);
 
 impl Directory {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<MemberId, KnownMaster>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates the directory from gossip, until gossip ends.
     pub async fn follow(self, gossip: GossipHandle) {
         let told = |event| match event {
-            None => self.lock().values_mut().for_each(|known| known.leads = None),
+            None => self.0.lock().values_mut().for_each(|known| known.leads = None),
             Some(
                 MemberEvent::Up(member) | MemberEvent::NewGeneration { member, .. } | MemberEvent::Changed(member),
             ) => {
@@ -46,7 +43,8 @@ impl Directory {
             }
             // Keep the master's addresses: gossip is only a hint, and Raft may still reach it.
             Some(MemberEvent::Down(member, _)) => {
-                self.lock()
+                self.0
+                    .lock()
                     .values_mut()
                     .filter(|known| known.node_id == *member.id())
                     .for_each(|known| known.leads = None);
@@ -69,19 +67,19 @@ impl Directory {
             rpc: facts.rpc,
             leads: facts.leads,
         };
-        let mut masters = self.lock();
+        let mut masters = self.0.lock();
         // A node with a new data directory is a new member, so drop its old entry.
         masters.retain(|other, known| *other == member || known.node_id != facts.node_id);
         masters.insert(member, known);
     }
 
     pub fn get(&self, member: MemberId) -> Option<KnownMaster> {
-        self.lock().get(&member).cloned()
+        self.0.lock().get(&member).cloned()
     }
 
     /// Returns the master that claims to lead in the highest term.
     pub fn leading(&self) -> Option<(MemberId, KnownMaster)> {
-        let masters = self.lock();
+        let masters = self.0.lock();
         let leading = masters.iter().filter(|(_, known)| known.leads.is_some()).max_by_key(|(_, known)| known.leads);
         leading.map(|(member, known)| (*member, known.clone()))
     }

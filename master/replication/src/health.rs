@@ -1,11 +1,11 @@
 //! The health of each master. Every master polls every other, so each can report it even without a leader.
 
 use crate::raft::MemberId;
+use parking_lot::Mutex;
 use quipu_master_store::record::default_at_end;
 use quipu_spec::ids::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
@@ -98,24 +98,20 @@ struct Heard {
 pub struct HealthTable(Mutex<BTreeMap<MemberId, Heard>>);
 
 impl HealthTable {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<MemberId, Heard>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn heard(&self, member: MemberId, health: MasterHealth) {
-        let mut table = self.lock();
+        let mut table = self.0.lock();
         let before = table.get(&member).map(|heard| heard.witnessed).unwrap_or_default();
         let witnessed = health.replica.as_ref().map_or(before, |report| before.after(report));
         table.insert(member, Heard { at: Instant::now(), health, witnessed });
     }
 
     pub fn retain(&self, belongs: impl Fn(MemberId) -> bool) {
-        self.lock().retain(|member, _| belongs(*member));
+        self.0.lock().retain(|member, _| belongs(*member));
     }
 
     /// Returns a master's latest report, or `None` if it is unreachable.
     pub fn get(&self, member: MemberId) -> Option<MasterHealth> {
-        self.lock().get(&member).filter(|heard| heard.at.elapsed() < SILENCE_MAX).map(|heard| heard.health.clone())
+        self.0.lock().get(&member).filter(|heard| heard.at.elapsed() < SILENCE_MAX).map(|heard| heard.health.clone())
     }
 
     pub fn reachable(&self) -> Vec<PeerHealth> {
@@ -124,17 +120,17 @@ impl HealthTable {
             age: heard.at.elapsed(),
             health: heard.health.clone(),
         };
-        self.lock().iter().map(peer).filter(|peer| peer.age < SILENCE_MAX).collect()
+        self.0.lock().iter().map(peer).filter(|peer| peer.age < SILENCE_MAX).collect()
     }
 
     pub fn witnessed(&self) -> BTreeMap<MemberId, Witnessed> {
-        self.lock().iter().map(|(member, heard)| (*member, heard.witnessed)).collect()
+        self.0.lock().iter().map(|(member, heard)| (*member, heard.witnessed)).collect()
     }
 
     /// Returns the lowest feature level of all masters that have ever answered, since an unreachable one may return
     /// with its old version.
     pub fn feature_level(&self) -> Option<u32> {
-        self.lock().values().map(|heard| heard.health.feature_level).min()
+        self.0.lock().values().map(|heard| heard.health.feature_level).min()
     }
 }
 

@@ -9,6 +9,7 @@ use crate::raft::{LogMember, MemberChange, MemberId, Raft};
 use async_trait::async_trait;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use quipu_api::service::MasterChange;
 use quipu_api::service::{Code, MasterView, ServiceError};
 use quipu_master_core::service::MasterGroup;
@@ -20,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a joining master may take to receive the state, before it asks again.
@@ -153,11 +154,11 @@ impl Members {
     }
 
     pub fn heard_leader(&self) {
-        *self.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.leader_heard_at.lock() = Some(Instant::now());
     }
 
     pub fn leader_silence(&self) -> Duration {
-        self.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner).map_or(Duration::MAX, |at| at.elapsed())
+        self.leader_heard_at.lock().map_or(Duration::MAX, |at| at.elapsed())
     }
 
     pub fn me(&self) -> MemberId {

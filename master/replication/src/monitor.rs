@@ -7,13 +7,14 @@ use crate::network::LogCall;
 use crate::raft::{LogMember, MemberId};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use quipu_api::service::MasterView;
 use quipu_master_cluster::leadership::ReplicaState;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::wire::FEATURE_LEVEL;
 use quipu_spec::ids::NodeId;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
@@ -52,23 +53,19 @@ impl Monitor {
         Self { me, boot: Uuid::new_v4(), health: HealthTable::default(), own }
     }
 
-    fn own(&self) -> MutexGuard<'_, OwnState> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn set_obstacle(&self, obstacle: Option<String>) {
-        self.own().obstacle = obstacle;
+        self.own.lock().obstacle = obstacle;
     }
 
     /// Publishes the masters with which this one would found a log.
     pub(crate) fn set_candidates(&self, candidates: BTreeSet<MemberId>) {
-        self.own().candidates = candidates;
+        self.own.lock().candidates = candidates;
     }
 }
 
 impl Members {
     pub fn fitness(&self) -> Fitness {
-        self.monitor.own().fitness
+        self.monitor.own.lock().fitness
     }
 
     /// Updates this master's fitness, and enables its elections accordingly. `leads` is the term in which it is the
@@ -94,7 +91,7 @@ impl Members {
             has_lease: leads.is_some(),
             peers: monitor.health.reachable(),
         };
-        let mut own = monitor.own();
+        let mut own = monitor.own.lock();
         own.leads = leads;
         own.fitness.observe(&now);
         log.vitals.set_verified_start(own.fitness.verified_start_ms());
@@ -119,7 +116,7 @@ impl Members {
     pub fn own_health(&self) -> MasterHealth {
         let (log, monitor, store) = (self.log(), &self.monitor, &self.repair.replicas.local.store);
         let (fitness, leads, candidates) = {
-            let own = monitor.own();
+            let own = monitor.own.lock();
             (own.fitness, own.leads, own.candidates.clone())
         };
         let applied = self.raft().metrics().borrow_watched().last_applied.map(|last| last.index);
@@ -235,7 +232,7 @@ impl Members {
         let mut views: Vec<MasterView> = masters.into_iter().map(view).collect();
         if is_outside && let [own] = &mut views[..] {
             own.trouble =
-                Some(self.monitor.own().obstacle.clone().unwrap_or_else(|| "it is copying the job log".into()));
+                Some(self.monitor.own.lock().obstacle.clone().unwrap_or_else(|| "it is copying the job log".into()));
         }
         views.sort_by(|a, b| a.id.cmp(&b.id));
         views

@@ -20,6 +20,7 @@ use openraft::raft::{
 };
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use quipu_master_store::blobs::PIECE_BYTES;
 use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
@@ -28,7 +29,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -109,7 +110,7 @@ impl LogNetwork {
     }
 
     fn peer(&self, member: MemberId, entry: Option<&BasicNode>, purpose: Purpose) -> LogPeer {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         let slot = Arc::clone(slots.entry((member, purpose)).or_default());
         let fallback = entry.and_then(read_entry).map(|(_, address)| address);
         let (channel, directory, vitals) = (self.channel.clone(), self.directory.clone(), Arc::clone(&self.vitals));

@@ -5,6 +5,7 @@
 //! latter.
 
 use super::replicas::{ASKED_MAX, Replicas};
+use parking_lot::Mutex;
 use quipu_master_cluster::leadership::{Lead, Leadership};
 use quipu_master_core::jobs::entry::JobTable;
 use quipu_master_core::schedules::{ScheduledUploads, spec_of};
@@ -18,8 +19,8 @@ use quipu_net::tasks;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -51,12 +52,8 @@ impl Noted {
 pub struct RepairNotes(Arc<Mutex<Noted>>);
 
 impl RepairNotes {
-    fn lock(&self) -> MutexGuard<'_, Noted> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn apply(&self, changes: &Changes) {
-        let mut noted = self.lock();
+        let mut noted = self.0.lock();
         noted.outputs.extend(&changes.outputs);
         noted.uploads |= changes.schedules;
         for (job, record) in &changes.jobs {
@@ -80,7 +77,7 @@ pub struct Repair {
 
 impl Repair {
     pub fn new(replicas: Arc<Replicas>, jobs: Arc<JobTable>, notes: RepairNotes) -> Self {
-        notes.lock().everything = true;
+        notes.0.lock().everything = true;
         Self { replicas, jobs, notes, missing: tokio::sync::Mutex::default(), missing_count: AtomicU64::new(0) }
     }
 
@@ -92,7 +89,7 @@ impl Repair {
     /// Notes a received blob for collection, since it may have arrived after the tombstone of its job.
     pub fn received(&self, blob: &Blob) {
         if let Blob::Output(output) = blob {
-            self.notes.lock().jobs.insert(output.job);
+            self.notes.0.lock().jobs.insert(output.job);
         }
     }
 
@@ -100,7 +97,7 @@ impl Repair {
     pub async fn run(self: Arc<Self>, leadership: Leadership) {
         let (mut swept_at, mut has_failed) = (Instant::now(), false);
         loop {
-            let is_idle = self.missing() == 0 && self.notes.lock().is_empty();
+            let is_idle = self.missing() == 0 && self.notes.0.lock().is_empty();
             let passed = if is_idle { Ok(()) } else { self.pass().await };
             if let (Err(error), false) = (&passed, has_failed) {
                 tracing::warn!(%error, missing = self.missing(), "results and uploads are not repaired yet");
@@ -135,7 +132,7 @@ impl Repair {
                     let _ = self.replicas.fetch(blob).await;
                 }
             }
-            self.notes.lock().everything = true;
+            self.notes.0.lock().everything = true;
         }
     }
 
@@ -149,9 +146,9 @@ impl Repair {
 
     async fn compare_and_fetch(self: &Arc<Self>) -> io::Result<()> {
         let mut missing = self.missing.lock().await;
-        let (noted, before) = (std::mem::take(&mut *self.notes.lock()), std::mem::take(&mut *missing));
+        let (noted, before) = (std::mem::take(&mut *self.notes.0.lock()), std::mem::take(&mut *missing));
         let compared = self.blocking(move |repair| repair.compare(noted, before)).await;
-        *missing = compared.inspect_err(|_| self.notes.lock().everything = true)?;
+        *missing = compared.inspect_err(|_| self.notes.0.lock().everything = true)?;
         self.missing_count.store(missing.len() as u64, Ordering::Relaxed);
         let mut outcome = Ok(());
         for blobs in Vec::from_iter(missing.clone()).chunks(ASKED_MAX) {

@@ -5,6 +5,7 @@
 //! supervisor: if it ends early, the next watcher restarts it.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_api::detail::{ClusterView, JobTally, RUNNING_REPORTED_MAX, RunningJob, StorageView};
 use quipu_api::service::{JobService, ServiceError};
 use quipu_net::tasks;
@@ -12,7 +13,7 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -83,13 +84,9 @@ impl ClusterFeed {
         Arc::new(Self { service, stop, watched: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Watched> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Subscribes to snapshots of the cluster, now and at each change, filtered for `scope`.
     pub fn watch(self: &Arc<Self>, scope: Scope) -> watch::Receiver<Option<Arc<Snapshot>>> {
-        let mut watched = self.lock();
+        let mut watched = self.watched.lock();
         let snapshots = watched.scopes.entry(scope).or_insert_with(|| watch::channel(None).0);
         let mut receiver = snapshots.subscribe();
         // Send the current snapshot to a new watcher at once.
@@ -101,7 +98,7 @@ impl ClusterFeed {
     }
 
     fn watchers(&self) -> (Vec<Scope>, usize) {
-        let mut watched = self.lock();
+        let mut watched = self.watched.lock();
         watched.scopes.retain(|_, snapshots| snapshots.receiver_count() > 0);
         let count = watched.scopes.values().map(watch::Sender::receiver_count).sum();
         if count == 0 {
@@ -143,7 +140,7 @@ impl ClusterFeed {
 
     /// Sends a snapshot to the watchers of a scope, if it differs from the last one.
     fn tell(&self, scope: &Scope, number: u64, view: ClusterView) {
-        let watched = self.lock();
+        let watched = self.watched.lock();
         let Some(snapshots) = watched.scopes.get(scope) else { return };
         snapshots.send_if_modified(|last| {
             let news = last.as_ref().is_none_or(|last| last.view != view);
@@ -165,7 +162,7 @@ struct FeedTask<'a> {
 impl Drop for FeedTask<'_> {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.feed.lock().is_running = false;
+            self.feed.watched.lock().is_running = false;
         }
     }
 }

@@ -8,12 +8,13 @@ use super::{Layout, StoreError};
 use crate::disk_space::DiskWatch;
 use bytes::Bytes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Readable, Snapshot};
+use parking_lot::{Mutex, RwLock};
 use quipu_node::private::own_folder;
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::thread::JoinHandle;
 
 /// Bytes of a table that are kept in memory before they are written as a sorted file.
@@ -113,12 +114,8 @@ impl DiskKv {
         Ok(Self { database, keyspaces, last_generation, folder: folder.to_owned(), disk, collector })
     }
 
-    fn keyspaces(&self) -> RwLockReadGuard<'_, Keyspaces> {
-        self.keyspaces.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn keyspace(&self, table: Table) -> Keyspace {
-        self.keyspaces().of(table).clone()
+        self.keyspaces.read().of(table).clone()
     }
 
     fn error_mapper(&self, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
@@ -137,7 +134,7 @@ impl DiskKv {
 
     /// Rewrites the tables in order and drops overwritten values.
     pub fn compact(&self) -> Result<(), StoreError> {
-        for keyspace in &self.keyspaces().of_tables {
+        for keyspace in &self.keyspaces.read().of_tables {
             keyspace
                 .rotate_memtable_and_wait()
                 .and_then(|()| keyspace.major_compact())
@@ -172,7 +169,7 @@ impl LogKv for DiskKv {
     }
 
     fn view(&self) -> Arc<dyn View> {
-        let keyspaces = self.keyspaces();
+        let keyspaces = self.keyspaces.read();
         Arc::new(DiskView {
             snapshot: self.database.snapshot(),
             keyspaces: keyspaces.clone(),
@@ -213,7 +210,7 @@ struct DiskState {
 impl Received for DiskState {
     fn install(mut self: Box<Self>, writes: Writes) -> Result<(), StoreError> {
         let kv = Arc::clone(&self.kv);
-        let mut present = kv.keyspaces.write().unwrap_or_else(PoisonError::into_inner);
+        let mut present = kv.keyspaces.write();
         let mut batch = kv.database.batch().durability(Some(durability()));
         // Recreate the garbage counters, now that the files of the keyspaces exist.
         self.keyspaces = Keyspaces::new(self.keyspaces.generation, self.keyspaces.of_tables.clone());
@@ -238,7 +235,7 @@ impl Drop for DiskState {
 impl DiskKv {
     fn write_batch(&self, writes: Writes, durability: Option<PersistMode>) -> Result<(), StoreError> {
         let mut batch = self.database.batch().durability(durability);
-        let keyspaces = self.keyspaces();
+        let keyspaces = self.keyspaces.read();
         keyspaces.add(&mut batch, writes);
         batch.commit().map_err(self.error_mapper("write to the store"))?;
         drop(keyspaces);
@@ -248,8 +245,8 @@ impl DiskKv {
 
     /// Starts garbage collection if it is due and not running. `is_awaited` means that a writer is waiting for space.
     pub(super) fn collect_garbage(&self, is_awaited: bool) {
-        let garbage = Arc::clone(&self.keyspaces().garbage);
-        let mut collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner);
+        let garbage = Arc::clone(&self.keyspaces.read().garbage);
+        let mut collector = self.collector.lock();
         if collector.as_ref().is_none_or(JoinHandle::is_finished) {
             *collector = garbage.iter().find_map(|(_, garbage)| garbage.collect(&self.disk, is_awaited));
         }
@@ -257,7 +254,7 @@ impl DiskKv {
 
     /// Waits for a running garbage collection to finish.
     pub(super) fn finish_collecting(&self) {
-        let collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let collector = self.collector.lock().take();
         // A panic of the thread was logged where it happened.
         let _ = collector.map(JoinHandle::join);
     }

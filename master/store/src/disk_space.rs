@@ -8,9 +8,10 @@
 //!
 //! A job that fills the disk with results is therefore held back while the job log keeps working.
 
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// New jobs are refused once the free space is below the reserve divided by this.
 const RECORDS_PART: u64 = 2;
@@ -51,7 +52,7 @@ pub struct DiskReservation {
 impl Drop for DiskReservation {
     fn drop(&mut self) {
         if let Some(disk) = &self.on {
-            *disk.promised.lock().unwrap_or_else(PoisonError::into_inner) -= self.bytes;
+            *disk.promised.lock() -= self.bytes;
         }
     }
 }
@@ -92,7 +93,7 @@ impl DiskWatch {
     /// [`Code::DiskFull`] until space is freed.
     pub fn promise(&self, bytes: u64, held: u64) -> Result<DiskReservation, ServiceError> {
         let Some(disk) = &self.watched else { return Ok(DiskReservation::default()) };
-        let mut promised = disk.promised.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut promised = disk.promised.lock();
         if let Some(Room { free_bytes, free_min_bytes }) = self.room() {
             let taken = promised.saturating_add(free_min_bytes).saturating_add(bytes);
             let Some(left) = free_bytes.checked_sub(taken) else {
@@ -114,7 +115,7 @@ impl DiskWatch {
     /// Reserves `bytes` unconditionally, even if they are not free, so that results and uploads cannot use them.
     pub fn set_aside(&self, bytes: u64) -> DiskReservation {
         let Some(disk) = &self.watched else { return DiskReservation::default() };
-        *disk.promised.lock().unwrap_or_else(PoisonError::into_inner) += bytes;
+        *disk.promised.lock() += bytes;
         DiskReservation { on: Some(Arc::clone(disk)), bytes }
     }
 }

@@ -4,8 +4,9 @@ use super::StoreError;
 use super::frames::Frame;
 use super::record::Table;
 use bytes::Bytes;
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// Writes of one atomic commit, by table and key; `None` removes.
 pub type Writes = BTreeMap<(Table, Vec<u8>), Option<Bytes>>;
@@ -84,12 +85,12 @@ pub struct MemoryKv {
 
 impl Kv for MemoryKv {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let pairs = self.pairs.read().unwrap_or_else(PoisonError::into_inner);
+        let pairs = self.pairs.read();
         Ok(pairs.get(&(table, key.to_vec())).cloned())
     }
 
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
-        let pairs = self.pairs.read().unwrap_or_else(PoisonError::into_inner);
+        let pairs = self.pairs.read();
         for ((_, key), value) in pairs.range((table, from.to_vec())..(table, to.to_vec())) {
             if !each(key, value)? {
                 break;
@@ -99,7 +100,7 @@ impl Kv for MemoryKv {
     }
 
     fn commit(&self, writes: Writes) -> Result<(), StoreError> {
-        let mut pairs = self.pairs.write().unwrap_or_else(PoisonError::into_inner);
+        let mut pairs = self.pairs.write();
         for (key, value) in writes {
             match value {
                 Some(value) => pairs.insert(key, value),

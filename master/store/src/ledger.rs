@@ -3,6 +3,7 @@
 
 use crate::disk_space::{DiskReservation, DiskWatch};
 use crate::memory::MemoryLedger;
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::{ByteBudget, Charge};
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
@@ -10,7 +11,7 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::{JobId, ScheduleId};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Copies of a record on disk: the job log writes it to its journal and to its tables.
 pub const RECORD_COPIES: u64 = 2;
@@ -142,10 +143,6 @@ impl ByteLedger {
         ledger
     }
 
-    fn lock(&self) -> MutexGuard<'_, LedgerState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn disk(&self) -> &DiskWatch {
         &self.disk
     }
@@ -156,7 +153,7 @@ impl ByteLedger {
 
     /// Sets the quotas of all namespaces. Bytes already stored stay, even beyond a new quota.
     pub fn set_quotas(&self, limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>) {
-        let LedgerState { quotas, accounts, .. } = &mut *self.lock();
+        let LedgerState { quotas, accounts, .. } = &mut *self.inner.lock();
         let unnamed =
             [limits.namespace_result_bytes_max, limits.namespace_upload_bytes_max, limits.namespace_schedule_bytes_max];
         *quotas = Quotas { unnamed, named: namespaces.clone() };
@@ -176,7 +173,7 @@ impl ByteLedger {
         kind: StoredKind,
         bytes: u64,
     ) -> Result<StorageReservation, ServiceError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let account = inner.account(namespace);
         let held = account.all.used();
         let charge = account.kinds[kind as usize].charge(bytes).map_err(|over| {
@@ -196,7 +193,7 @@ impl ByteLedger {
 
     /// Charges bytes that are already stored, such as those found at start-up, regardless of the quota.
     pub fn found(&self, namespace: &Namespace, kind: StoredKind, bytes: u64) -> Option<Charge> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let budget = &inner.account(namespace).kinds[kind as usize];
         let max = budget.max();
         budget.set_max(u64::MAX);
@@ -207,7 +204,7 @@ impl ByteLedger {
 
     /// Adds a charge for bytes written to a job's result file. It lasts until the file is removed.
     pub fn results_written(&self, job: JobId, charge: Charge) {
-        match self.lock().results.entry(job) {
+        match self.inner.lock().results.entry(job) {
             Entry::Occupied(mut file) => file.get_mut().absorb(charge),
             Entry::Vacant(none) => drop(none.insert(charge)),
         }
@@ -215,7 +212,7 @@ impl ByteLedger {
 
     /// Shrinks the charge of a job's result file, which was truncated to `bytes`.
     pub fn results_cut(&self, job: JobId, bytes: u64) {
-        if let Some(file) = self.lock().results.get_mut(&job) {
+        if let Some(file) = self.inner.lock().results.get_mut(&job) {
             file.shrink_to(bytes);
         }
     }
@@ -230,7 +227,7 @@ impl ByteLedger {
 
     /// Releases the charge of a job's removed result file.
     pub fn results_removed(&self, job: JobId) {
-        self.lock().results.remove(&job);
+        self.inner.lock().results.remove(&job);
     }
 
     /// Checks that there is space for a large record of the job log. Fails like [`Self::room`].
@@ -244,41 +241,41 @@ impl ByteLedger {
     pub fn document_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
         self.document_removed(job);
         let charge = self.found(namespace, StoredKind::Results, bytes);
-        self.lock().documents.insert(job, StorageReservation { _promise: self.disk.set_aside(bytes), charge });
+        self.inner.lock().documents.insert(job, StorageReservation { _promise: self.disk.set_aside(bytes), charge });
     }
 
     /// Returns the bytes charged for a job's records in the job log, or 0 if they are too small to count.
     pub fn document_bytes(&self, job: JobId) -> u64 {
-        self.lock().documents.get(&job).and_then(|room| room.charge.as_ref()).map_or(0, Charge::bytes)
+        self.inner.lock().documents.get(&job).and_then(|room| room.charge.as_ref()).map_or(0, Charge::bytes)
     }
 
     pub fn document_removed(&self, job: JobId) {
-        self.lock().documents.remove(&job);
+        self.inner.lock().documents.remove(&job);
     }
 
     /// Returns the jobs whose records in the job log are charged.
     pub fn documents(&self) -> Vec<JobId> {
-        self.lock().documents.keys().copied().collect()
+        self.inner.lock().documents.keys().copied().collect()
     }
 
     /// Keeps the charge of a recorded schedule until the schedule is removed.
     pub fn schedule_added(&self, schedule: ScheduleId, namespace: Namespace, charge: Charge) {
-        self.lock().schedules.entry(schedule).or_insert((namespace, charge));
+        self.inner.lock().schedules.entry(schedule).or_insert((namespace, charge));
     }
 
     pub fn schedule_removed(&self, schedule: ScheduleId) {
-        self.lock().schedules.remove(&schedule);
+        self.inner.lock().schedules.remove(&schedule);
     }
 
     pub fn schedules(&self, namespace: Option<&Namespace>) -> Vec<ScheduleId> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let seen = inner.schedules.iter().filter(|(_, (owner, _))| namespace.is_none_or(|wanted| wanted == owner));
         seen.map(|(schedule, _)| *schedule).collect()
     }
 
     /// Returns the bytes that each namespace stores, in the order of [`StoredKind::ALL`].
     pub fn stored(&self) -> Vec<(Namespace, [u64; StoredKind::ALL.len()])> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let accounts = inner.accounts.iter();
         accounts.map(|(name, account)| (name.clone(), account.kinds.each_ref().map(|kind| kind.used()))).collect()
     }

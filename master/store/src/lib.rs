@@ -53,11 +53,12 @@ use command::{Command, CommandOutcome};
 use disk::{DirLock, DiskKv};
 use files::HighWater;
 use kv::{Kv, MemoryKv};
+use parking_lot::Mutex;
 use reads::Reads;
 use record::{META_KEY, Meta, Table};
 use sequencer::{Decided, GroupCommit, Immediate, Observer, Sequencer, State, unix_ms};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Limit on the bytes of commands waiting to be written. Beyond it, clients must retry.
 const WAITING_BYTES_MAX: usize = 64 << 20;

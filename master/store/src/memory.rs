@@ -9,11 +9,12 @@
 //! Bytes are charged before they are allocated. Caches have their own limits, and each result stream holds one chunk.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_calc::budget::{ByteBudget, Charge, OverBudget};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A namespace gets at most the memory for bodies and jobs divided by this, so that some is left for others.
@@ -87,13 +88,9 @@ impl MemoryLedger {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<Namespace>, Account>> {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the budget of a namespace or, for `None`, that of callers with access to all namespaces.
     pub fn budget(&self, kind: HeldKind, namespace: Option<&Namespace>) -> Arc<ByteBudget> {
-        let mut accounts = self.lock();
+        let mut accounts = self.accounts.lock();
         let owner = namespace.cloned();
         if let Some(account) = accounts.get(&owner) {
             return Arc::clone(&account[kind as usize]);
@@ -131,7 +128,7 @@ impl MemoryLedger {
     /// Returns the bytes that each namespace holds, in the order of [`HeldKind::ALL`]. `None` stands for callers with
     /// access to all namespaces.
     pub fn held(&self) -> Vec<(Option<Namespace>, [u64; HeldKind::ALL.len()])> {
-        let accounts = self.lock();
+        let accounts = self.accounts.lock();
         accounts.iter().map(|(name, account)| (name.clone(), account.each_ref().map(|budget| budget.used()))).collect()
     }
 }

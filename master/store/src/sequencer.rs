@@ -10,9 +10,10 @@ use super::record::Meta;
 use crate::disk_space::DiskWatch;
 use crate::metrics::StoreMetrics;
 use futures_util::future::BoxFuture;
+use parking_lot::{Condvar, Mutex};
 use quipu_spec::ids::JobId;
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -101,7 +102,7 @@ pub(super) struct Immediate {
 
 impl Sequencer for Immediate {
     fn propose(&self, commands: Vec<Command>, decided: Decided) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         decided(state.decide(vec![commands]).map(|mut outcomes| outcomes.pop().unwrap_or_default()));
     }
 
@@ -135,12 +136,6 @@ struct Queue {
     failure: Option<StoreError>,
 }
 
-impl CommitQueue {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl GroupCommit {
     pub fn start(state: State) -> std::io::Result<Self> {
         let shared = Arc::new(CommitQueue::default());
@@ -152,7 +147,7 @@ impl GroupCommit {
 
 impl Drop for GroupCommit {
     fn drop(&mut self) {
-        self.shared.lock().closed = true;
+        self.shared.queue.lock().closed = true;
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             // A panic of the thread was logged where it happened.
@@ -164,7 +159,7 @@ impl Drop for GroupCommit {
 impl Sequencer for GroupCommit {
     fn propose(&self, commands: Vec<Command>, decided: Decided) {
         let bytes = commands.iter().map(bytes_of).sum();
-        let mut queue = self.shared.lock();
+        let mut queue = self.shared.queue.lock();
         if let Some(failure) = &queue.failure {
             let failure = failure.clone();
             drop(queue);
@@ -177,11 +172,11 @@ impl Sequencer for GroupCommit {
     }
 
     fn waiting_bytes(&self) -> usize {
-        self.shared.lock().bytes
+        self.shared.queue.lock().bytes
     }
 
     fn failure(&self) -> Option<StoreError> {
-        self.shared.lock().failure.clone()
+        self.shared.queue.lock().failure.clone()
     }
 }
 
@@ -198,7 +193,7 @@ fn run(shared: &CommitQueue, mut state: State) {
             .unwrap_or_else(|_| Err(StoreError::Stopped("an internal error; see the log".into())));
         match outcome {
             Ok(outcomes) => {
-                shared.lock().bytes -= bytes;
+                shared.queue.lock().bytes -= bytes;
                 for (decided, outcomes) in waiting.into_iter().zip(outcomes) {
                     decided(Ok(outcomes));
                 }
@@ -206,7 +201,7 @@ fn run(shared: &CommitQueue, mut state: State) {
             Err(error) => {
                 tracing::error!(error = %error, "the store has failed; nothing more is accepted");
                 let stopped = StoreError::Stopped(error.to_string());
-                let mut queue = shared.lock();
+                let mut queue = shared.queue.lock();
                 queue.failure = Some(stopped.clone());
                 queue.bytes = 0;
                 let rest = std::mem::take(&mut queue.proposals);
@@ -226,9 +221,9 @@ fn wait_for_room(shared: &CommitQueue, disk: &DiskWatch) {
         return;
     }
     tracing::error!("the disk of the data directory is full: the job log waits for space");
-    let mut queue = shared.lock();
+    let mut queue = shared.queue.lock();
     while !queue.closed && !disk.has_log_room() {
-        (queue, _) = shared.changed.wait_timeout(queue, ROOM_PERIOD).unwrap_or_else(PoisonError::into_inner);
+        shared.changed.wait_for(&mut queue, ROOM_PERIOD);
     }
     tracing::info!("the job log has resumed");
 }
@@ -237,12 +232,12 @@ type CommitGroup = Vec<(Vec<Command>, usize, Decided)>;
 
 /// Takes the next commands that fit one commit. Returns `None` when the store is closed and the queue is empty.
 fn next_group(shared: &CommitQueue) -> Option<CommitGroup> {
-    let mut queue = shared.lock();
+    let mut queue = shared.queue.lock();
     while queue.proposals.is_empty() {
         if queue.closed {
             return None;
         }
-        queue = shared.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
+        shared.changed.wait(&mut queue);
     }
     let (mut group, mut commands, mut bytes) = (CommitGroup::new(), 0, 0);
     while let Some((proposed, proposed_bytes, _)) = queue.proposals.front() {

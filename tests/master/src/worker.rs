@@ -1,6 +1,7 @@
 //! A worker connection that accepts every lease, and holds it until the test reports an outcome.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{JobProgram, ProgramInput};
@@ -11,8 +12,8 @@ use quipu_spec::evaluation::EvalTier;
 use quipu_spec::ids::{Generation, JobId, NodeId, WorkerId};
 use quipu_spec::job::JobSpec;
 use quipu_spec::scheduling::HostLoad;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 const CONNECTION: WorkerId = WorkerId(1);
 /// More shards than a test holds at once.
@@ -57,7 +58,7 @@ impl ScriptedWorker {
 
     /// Removes and returns the lease of the shard of `job` that begins at `first_row`, if it has arrived.
     pub fn take(&self, job: JobId, first_row: u64) -> Option<HeldLease> {
-        let mut held = self.held.lock().unwrap();
+        let mut held = self.held.lock();
         let index = held.iter().position(|shard| shard.lease.job == job && shard.first_row == first_row)?;
         Some(held.remove(index))
     }
@@ -115,10 +116,10 @@ impl WorkerConnection for ScriptedWorker {
         match command {
             WorkerCommand::LeaseShard { lease, first_row, rows, input, .. } => {
                 self.say(WorkerEvent::ShardAccepted(lease));
-                self.held.lock().unwrap().push(HeldLease { lease, first_row, rows, input });
+                self.held.lock().push(HeldLease { lease, first_row, rows, input });
             }
             WorkerCommand::CancelAttempt { lease } => {
-                self.held.lock().unwrap().retain(|shard| shard.lease != lease);
+                self.held.lock().retain(|shard| shard.lease != lease);
                 self.say(WorkerEvent::ShardRejected { lease, reason: "cancelled".into() });
             }
             // The master answers `DrainStarted` with this command again.

@@ -1,8 +1,8 @@
 //! The state of this master's disk and clock. It is readable while the log's own threads are blocked.
 
+use parking_lot::Mutex;
 use quipu_master_store::sequencer::unix_ms;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum difference between two clocks that still agree. Gossip refuses a node at twice this difference.
@@ -20,10 +20,6 @@ pub struct Vitals {
     verified_start_ms: Mutex<Option<u64>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Vitals {
     pub fn new(election: Duration) -> Self {
         let (sync_started, promises_synced, verified_start_ms) = Default::default();
@@ -37,14 +33,14 @@ impl Vitals {
 
     /// Times a sync of the disk.
     pub(super) fn while_syncing<T>(&self, sync: impl FnOnce() -> T) -> T {
-        *lock(&self.sync_started) = Some(Instant::now());
+        *self.sync_started.lock() = Some(Instant::now());
         let synced = sync();
-        *lock(&self.sync_started) = None;
+        *self.sync_started.lock() = None;
         synced
     }
 
     pub fn is_disk_hung(&self) -> bool {
-        lock(&self.sync_started).is_some_and(|started| started.elapsed() > self.stall)
+        self.sync_started.lock().is_some_and(|started| started.elapsed() > self.stall)
     }
 
     pub(super) fn synced(&self, promises: u64) {
@@ -59,12 +55,12 @@ impl Vitals {
 
     /// Records the result of comparing clocks, for [`Self::has_clock_jumped`].
     pub fn set_verified_start(&self, unix_ms: Option<u64>) {
-        *lock(&self.verified_start_ms) = unix_ms;
+        *self.verified_start_ms.lock() = unix_ms;
     }
 
     /// Returns whether the clock has been set since a quorum last agreed with it.
     pub fn has_clock_jumped(&self) -> bool {
-        lock(&self.verified_start_ms).is_some_and(|start_ms| has_jumped(start_ms, self.uptime(), unix_ms()))
+        self.verified_start_ms.lock().is_some_and(|start_ms| has_jumped(start_ms, self.uptime(), unix_ms()))
     }
 }
 

@@ -6,9 +6,10 @@ use super::ProtocolLimits;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -52,18 +53,14 @@ impl Clocks {
         Self { begun, inner: Mutex::new(inner) }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, ConnectionActivity> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ends the checks: HTTP/1.1 has its own timeouts.
     pub(super) fn note_http1(&self) {
-        self.lock().is_http1 = true;
+        self.inner.lock().is_http1 = true;
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> Arc<Clock> {
         let clock = Arc::new(Clock { clocks: Arc::clone(self), waits_since_ms: AtomicU64::new(0) });
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         (inner.asked, inner.active) = (true, inner.active + 1);
         if inner.requests.len() >= 2 * inner.active {
             inner.requests.retain(|request| request.strong_count() > 0);
@@ -74,7 +71,7 @@ impl Clocks {
 
     /// Returns whether no request is being answered, and the protocol is HTTP/2 or not known yet.
     pub(super) fn is_idle(&self) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         !inner.is_http1 && inner.active == 0
     }
 
@@ -83,7 +80,7 @@ impl Clocks {
     }
 
     pub(super) fn look(&self, protocol: &ProtocolLimits, idle_timeout: Duration, now: Instant) -> Liveness {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if inner.is_http1 {
             return Liveness::Well;
         }
@@ -112,7 +109,7 @@ impl Clocks {
 
 impl Drop for Clock {
     fn drop(&mut self) {
-        let mut inner = self.clocks.lock();
+        let mut inner = self.clocks.inner.lock();
         inner.active -= 1;
         inner.idle_since = Instant::now();
     }
@@ -192,6 +189,6 @@ mod tests {
         for _ in 0..1000 {
             drop(clocks.begin());
         }
-        assert!(clocks.lock().requests.len() < 10, "requests that are over are forgotten");
+        assert!(clocks.inner.lock().requests.len() < 10, "requests that are over are forgotten");
     }
 }

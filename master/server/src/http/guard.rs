@@ -15,6 +15,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use quipu_api::service::Code;
 use quipu_master_access::audit::{AuditEntry, AuditedSelection};
 use quipu_master_access::pool::{Permit, PermitUsage, client_of};
@@ -23,7 +24,7 @@ use quipu_spec::access::{AccessRole, Caller};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of a path's characters that go into the audit log.
@@ -172,7 +173,7 @@ impl Clients {
     /// Counts another request of this client. Returns `None` if the client already has `max`.
     fn enter(&self, peer: IpAddr, max: usize) -> Option<ClientPermit<'_>> {
         let client = client_of(peer);
-        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.0.lock();
         let count = clients.entry(client).or_default();
         if *count >= max {
             return None;
@@ -189,7 +190,7 @@ struct ClientPermit<'a> {
 
 impl Drop for ClientPermit<'_> {
     fn drop(&mut self) {
-        let mut clients = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.0.lock();
         if let Some(count) = clients.get_mut(&self.client) {
             *count -= 1;
             if *count == 0 {
@@ -360,7 +361,7 @@ mod tests {
         assert!(clients.enter(ip("192.0.2.2"), 1).is_some());
         drop(first);
         assert!(clients.enter(ip("192.0.2.1"), 1).is_some());
-        assert!(clients.0.lock().unwrap().is_empty());
+        assert!(clients.0.lock().is_empty());
     }
 
     #[test]

@@ -35,7 +35,7 @@ use quipu_spec::access::Caller;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -97,7 +97,7 @@ pub(super) struct Relay {
     peers: MasterPeers,
     connections: Mutex<Connections>,
     /// When the first and the latest request found no leader; `None` if a request has found one since.
-    leaderless: std::sync::Mutex<Option<(Instant, Instant)>>,
+    leaderless: parking_lot::Mutex<Option<(Instant, Instant)>>,
     places: Arc<PermitPool<Option<IpAddr>, ()>>,
     /// Whether this master serves clients over TLS, in which case the others do too.
     is_secure: bool,
@@ -277,7 +277,7 @@ impl Relay {
     /// leader.
     fn may_be_electing(&self, has_leader: bool) -> bool {
         let (now, time_limit) = (Instant::now(), self.peers.time_limit);
-        let mut leaderless = self.leaderless.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leaderless = self.leaderless.lock();
         let since = leaderless.filter(|(_, last)| now - *last < time_limit).map_or(now, |(since, _)| since);
         *leaderless = (!has_leader).then_some((since, now));
         !has_leader && now - since < time_limit

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
+use parking_lot::Mutex;
 use quipu_api::api::{UPLOADS_PATH, result_media_type};
 use quipu_api::client_rows;
 use quipu_api::service::{Code, JobView, ServiceError, Upload};
@@ -27,7 +28,7 @@ use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::ResultFormat;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use utoipa::PartialSchema;
@@ -337,11 +338,11 @@ struct UploadFault(Arc<Mutex<Option<Refusal>>>);
 
 impl UploadFault {
     fn set(&self, refusal: Refusal) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
+        *self.0.lock() = Some(refusal);
     }
 
     fn take(&self) -> Option<Refusal> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

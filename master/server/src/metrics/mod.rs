@@ -12,6 +12,7 @@ mod process;
 
 pub use http::{HttpMetrics, Open, StreamsCollector, UNMATCHED_ROUTE};
 
+use parking_lot::RwLock;
 use process::ProcessCollector;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{prometheus_text, text};
@@ -19,7 +20,6 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use quipu_master_core::metrics::DispatchMetrics;
 use quipu_master_store::metrics::StoreMetrics;
-use std::sync::{PoisonError, RwLock};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exposition {
@@ -50,7 +50,7 @@ impl Default for Metrics {
         let (dispatch, store, http) = Default::default();
         let metrics = Self { dispatch, store, http, registry: RwLock::default() };
         {
-            let mut registry = metrics.registry.write().unwrap_or_else(PoisonError::into_inner);
+            let mut registry = metrics.registry.write();
             let build = [
                 ("version", env!("CARGO_PKG_VERSION").to_owned()),
                 ("protocol", quipu_net::PROTOCOL_VERSION.to_string()),
@@ -69,12 +69,12 @@ impl Default for Metrics {
 impl Metrics {
     /// Adds a collector that runs at each scrape. It must not block for long, and must not scrape.
     pub fn add(&self, collector: impl Collector) {
-        self.registry.write().unwrap_or_else(PoisonError::into_inner).register_collector(Box::new(collector));
+        self.registry.write().register_collector(Box::new(collector));
     }
 
     /// Encodes all metrics as text. Returns `None` if a collector failed.
     pub fn encode(&self, exposition: Exposition) -> Option<String> {
-        let registry = self.registry.read().unwrap_or_else(PoisonError::into_inner);
+        let registry = self.registry.read();
         let mut out = String::new();
         let written = match exposition {
             Exposition::OpenMetrics => text::encode(&mut out, &registry),

@@ -10,7 +10,7 @@ use quipu_spec::ids::NodeId;
 #[async_trait]
 impl ClusterService for ServiceSpy {
     fn ready(&self) -> Result<(), ServiceError> {
-        self.faults().unready.clone().map_or_else(|| self.real.ready(), Err)
+        self.faults.lock().unready.clone().map_or_else(|| self.real.ready(), Err)
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -18,7 +18,7 @@ impl ClusterService for ServiceSpy {
     }
 
     async fn cluster(&self) -> Result<ClusterView, ServiceError> {
-        self.record().cluster_reads += 1;
+        self.calls.lock().cluster_reads += 1;
         self.service()?.cluster().await
     }
 

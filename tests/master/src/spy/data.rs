@@ -16,8 +16,8 @@ impl DataService for ServiceSpy {
 
     async fn results_from(&self, job: JobId, offset: u64) -> Result<ResultChunks, ServiceError> {
         let chunks = self.service()?.results_from(job, offset).await?;
-        let alteration = self.faults().alterations.pop_front();
-        self.record().result_reads += 1;
+        let alteration = self.faults.lock().alterations.pop_front();
+        self.calls.lock().result_reads += 1;
         Ok(match alteration {
             Some(alter) => alter(chunks),
             None => chunks,

@@ -11,12 +11,12 @@ use quipu_spec::access::Caller;
 #[async_trait]
 impl EvalService for ServiceSpy {
     async fn evaluate_with_notes(&self, caller: &Caller, request: EvalRequest) -> Result<Evaluated, ServiceError> {
-        self.record().evaluations.push((caller.clone(), request.namespace.clone()));
+        self.calls.lock().evaluations.push((caller.clone(), request.namespace.clone()));
         self.service()?.evaluate_with_notes(caller, request).await
     }
 
     async fn check(&self, caller: &Caller, request: CheckRequest) -> Result<CheckAnswer, ServiceError> {
-        self.record().evaluations.push((caller.clone(), request.namespace.clone()));
+        self.calls.lock().evaluations.push((caller.clone(), request.namespace.clone()));
         self.service()?.check(caller, request).await
     }
 

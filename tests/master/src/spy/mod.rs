@@ -12,10 +12,11 @@ mod tokens;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
 use quipu_api::service::{Code, JobService, ServiceError, SubmitRequest};
 use quipu_spec::access::{Caller, Namespace};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// A stream of a job's results.
@@ -67,7 +68,7 @@ impl ServiceSpy {
 
     /// Returns a copy of the calls so far.
     pub fn calls(&self) -> RecordedCalls {
-        self.record().clone()
+        self.calls.lock().clone()
     }
 
     /// Returns the number of streams from `watch` that have not been dropped.
@@ -77,32 +78,32 @@ impl ServiceSpy {
 
     /// Sets or clears the error that every asynchronous method returns.
     pub fn set_error(&self, error: Option<ServiceError>) {
-        self.faults().error = error;
+        self.faults.lock().error = error;
     }
 
     /// Sets or clears the error that `job` returns.
     pub fn set_job_error(&self, error: Option<ServiceError>) {
-        self.faults().job_error = error;
+        self.faults.lock().job_error = error;
     }
 
     /// Sets or clears the error that `ready` returns.
     pub fn set_unready(&self, error: Option<ServiceError>) {
-        self.faults().unready = error;
+        self.faults.lock().unready = error;
     }
 
     /// Refuses the next `count` submitted jobs or calls of `job` as busy, with a retry delay of 0 s.
     pub fn set_busy(&self, count: usize) {
-        self.faults().busy = count;
+        self.faults.lock().busy = count;
     }
 
     /// Returns how many refusals from [`Self::set_busy`] are left.
     pub fn busy_left(&self) -> usize {
-        self.faults().busy
+        self.faults.lock().busy
     }
 
     /// Makes the next call of `submit` panic.
     pub fn panic_once(&self) {
-        self.faults().panics = true;
+        self.faults.lock().panics = true;
     }
 
     /// Makes calls of `submit` wait after they are recorded, or releases them.
@@ -112,7 +113,7 @@ impl ServiceSpy {
 
     /// Passes one result stream through `alter`. Alterations apply in order, one to each stream that is opened.
     pub fn alter_results(&self, alter: impl FnOnce(ResultChunks) -> ResultChunks + Send + 'static) {
-        self.faults().alterations.push_back(Box::new(alter));
+        self.faults.lock().alterations.push_back(Box::new(alter));
     }
 
     /// Breaks one result stream with an I/O error after `bytes` bytes of its first chunk.
@@ -128,21 +129,13 @@ impl ServiceSpy {
         });
     }
 
-    fn record(&self) -> MutexGuard<'_, RecordedCalls> {
-        self.calls.lock().unwrap()
-    }
-
-    fn faults(&self) -> MutexGuard<'_, InjectedFaults> {
-        self.faults.lock().unwrap()
-    }
-
     /// Returns the real service, or the injected error.
     fn service(&self) -> Result<&dyn JobService, ServiceError> {
-        self.faults().error.clone().map_or(Ok(&*self.real), Err)
+        self.faults.lock().error.clone().map_or(Ok(&*self.real), Err)
     }
 
     fn take_busy(&self) -> Result<(), ServiceError> {
-        let mut faults = self.faults();
+        let mut faults = self.faults.lock();
         if faults.busy == 0 {
             return Ok(());
         }

@@ -10,8 +10,8 @@ use quipu_spec::ids::JobId;
 #[async_trait]
 impl QueueService for ServiceSpy {
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {
-        self.record().submissions.push(request.clone());
-        let panics = std::mem::take(&mut self.faults().panics);
+        self.calls.lock().submissions.push(request.clone());
+        let panics = std::mem::take(&mut self.faults.lock().panics);
         assert!(!panics, "told to panic");
         self.take_busy()?;
         self.holds_submissions.subscribe().wait_for(|holds| !holds).await.expect("the spy has the sender");
@@ -22,8 +22,8 @@ impl QueueService for ServiceSpy {
         &self,
         requests: Vec<SubmitRequest>,
     ) -> Result<Vec<Result<JobId, ServiceError>>, ServiceError> {
-        self.record().batches.push(requests.len());
-        self.record().submissions.extend_from_slice(&requests);
+        self.calls.lock().batches.push(requests.len());
+        self.calls.lock().submissions.extend_from_slice(&requests);
         let service = self.service()?;
         let mut answers: Vec<_> = requests.iter().map_while(|_| self.take_busy().err()).map(Err).collect();
         let rest = requests[answers.len()..].to_vec();

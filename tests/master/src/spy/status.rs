@@ -14,7 +14,7 @@ use std::sync::Arc;
 impl StatusService for ServiceSpy {
     async fn job(&self, job: JobId) -> Result<JobView, ServiceError> {
         self.take_busy()?;
-        if let Some(error) = self.faults().job_error.clone() {
+        if let Some(error) = self.faults.lock().job_error.clone() {
             return Err(error);
         }
         self.service()?.job(job).await

@@ -6,6 +6,7 @@ use crate::raft::{LogMember, Types, recover};
 use bytes::Bytes;
 use openraft::BasicNode;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use quipu_api::service::JobState;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::kv::{Draft, LogKv};
@@ -17,7 +18,7 @@ use quipu_master_store::{Layout, Store, StoreError};
 use quipu_spec::ids::{Epoch, JobId};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -45,7 +46,7 @@ impl Masters {
         let jobs: Arc<Mutex<BTreeMap<JobId, JobState>>> = Arc::default();
         let observed = Arc::clone(&jobs);
         let observer = move |changes: &quipu_master_store::apply::Changes| {
-            let mut jobs = observed.lock().expect("no panic");
+            let mut jobs = observed.lock();
             for (job, record) in &changes.jobs {
                 match record {
                     Some(record) => jobs.insert(*job, record.state),
@@ -136,7 +137,7 @@ async fn jobs_survive_loss_of_founding_master() {
     for other in [&second, &third] {
         caught_up(other, &first).await;
         assert_eq!(records(&other.store), records(&first.store));
-        assert_eq!(other.jobs.lock().expect("no panic").len(), 2, "observers know what came as a snapshot");
+        assert_eq!(other.jobs.lock().len(), 2, "observers know what came as a snapshot");
     }
     assert_eq!(quipu_master_store::blobs::outputs(&second.store, JobId(1)).expect("read").len(), 1);
 

@@ -7,7 +7,8 @@ mod sim;
 mod suite;
 mod wire;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A seeded random number generator. Clones share one sequence.
@@ -21,7 +22,7 @@ impl Chance {
 
     /// Returns a number in `0..end`, from SplitMix64.
     fn below(&self, end: u64) -> u64 {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = *state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

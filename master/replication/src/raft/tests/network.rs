@@ -16,10 +16,11 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft::type_config::TypeConfigExt;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use quipu_master_store::kv::LogKv;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 type Raft<C> = openraft::Raft<C, Machine>;
@@ -44,33 +45,29 @@ impl<C: LogTypes> Rafts<C> {
         Self(Arc::new(Mutex::new(Running { members: BTreeMap::new(), deaths: BTreeMap::new() })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Running<C>> {
-        self.0.lock().expect("no panic")
-    }
-
     pub fn insert(&self, id: MemberId, raft: Raft<C>, kv: Arc<dyn LogKv>) {
-        self.lock().members.insert(id, (raft, kv));
+        self.0.lock().members.insert(id, (raft, kv));
     }
 
     pub fn remove(&self, id: MemberId) -> Option<Raft<C>> {
-        let mut running = self.lock();
+        let mut running = self.0.lock();
         *running.deaths.entry(id).or_default() += 1;
         running.members.remove(&id).map(|(raft, _)| raft)
     }
 
     pub fn get(&self, id: MemberId) -> Option<Raft<C>> {
-        self.lock().members.get(&id).map(|(raft, _)| raft.clone())
+        self.0.lock().members.get(&id).map(|(raft, _)| raft.clone())
     }
 
     /// Returns a master that believes itself to be the leader.
     pub fn leader(&self) -> Option<(MemberId, Raft<C>)> {
-        let running = self.lock();
+        let running = self.0.lock();
         let leader = running.members.iter().find(|(_, (raft, _))| raft.is_leader());
         leader.map(|(id, (raft, _))| (*id, raft.clone()))
     }
 
     fn deaths(&self, id: MemberId) -> u64 {
-        self.lock().deaths.get(&id).copied().unwrap_or(0)
+        self.0.lock().deaths.get(&id).copied().unwrap_or(0)
     }
 }
 
@@ -118,7 +115,7 @@ impl<C: LogTypes> Network<C> {
 
     /// Drops the messages from `lone` to `others` and, if `is_deaf`, also those in the other direction.
     pub fn cut(&self, lone: MemberId, others: &[MemberId], is_deaf: bool) {
-        let mut cuts = self.cuts.lock().expect("no panic");
+        let mut cuts = self.cuts.lock();
         for other in others.iter().filter(|other| **other != lone) {
             cuts.insert((lone, *other));
             if is_deaf {
@@ -128,7 +125,7 @@ impl<C: LogTypes> Network<C> {
     }
 
     pub fn mend(&self) {
-        self.cuts.lock().expect("no panic").clear();
+        self.cuts.lock().clear();
     }
 
     async fn hop(&self, from: MemberId, to: MemberId) -> Result<(), Unreachable<C>> {
@@ -140,15 +137,11 @@ impl<C: LogTypes> Network<C> {
             }
         }
         let is_gone = self.rafts.deaths(self.from) != self.deaths;
-        if is_gone || self.cuts.lock().expect("no panic").contains(&(from, to)) {
-            Err(lost("the network is cut"))
-        } else {
-            Ok(())
-        }
+        if is_gone || self.cuts.lock().contains(&(from, to)) { Err(lost("the network is cut")) } else { Ok(()) }
     }
 
     fn check_voter(&self) -> Result<(), RPCError<C>> {
-        if self.abstainers.lock().expect("no panic").contains(&self.to) {
+        if self.abstainers.lock().contains(&self.to) {
             Err(RPCError::Unreachable(lost("it does not vote")))
         } else {
             Ok(())
@@ -157,7 +150,7 @@ impl<C: LogTypes> Network<C> {
 
     async fn peer(&self) -> Result<(Raft<C>, Arc<dyn LogKv>), Unreachable<C>> {
         self.hop(self.from, self.to).await?;
-        self.rafts.lock().members.get(&self.to).cloned().ok_or_else(|| lost("nobody is there"))
+        self.rafts.0.lock().members.get(&self.to).cloned().ok_or_else(|| lost("nobody is there"))
     }
 
     async fn ask<T: Send, F: Future<Output = Result<T, String>> + Send>(

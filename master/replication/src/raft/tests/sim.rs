@@ -21,6 +21,7 @@ use disk::{Broken, Disk, Fault, Handle, SimSyncs, States};
 use openraft::async_runtime::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, Config, SnapshotPolicy};
+use parking_lot::Mutex;
 use quipu_api::service::JobState;
 use quipu_master_store::apply::{Changes, apply};
 use quipu_master_store::command::LogEntry;
@@ -31,7 +32,7 @@ use quipu_spec::ids::JobId;
 use runtime::{SimRuntime, simulate};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 openraft::declare_raft_types!(
@@ -100,9 +101,9 @@ impl World {
         let handle = Handle::open(&self.disks[id as usize], self.fault, id);
         let kv: Arc<dyn LogKv> = handle.clone();
         let observed = Arc::clone(&self.observed[id as usize]);
-        *observed.lock().expect("alone") = states(&*kv);
+        *observed.lock() = states(&*kv);
         let observer = move |changes: &Changes| {
-            let mut observed = observed.lock().expect("alone");
+            let mut observed = observed.lock();
             for (job, record) in &changes.jobs {
                 match record {
                     Some(record) => observed.insert(*job, record.state),
@@ -121,7 +122,7 @@ impl World {
     /// Kills a master immediately. It may lose its unsynced writes.
     fn crash(&self, id: MemberId) {
         let raft = self.rafts.remove(id);
-        self.disks[id as usize].lock().expect("alone").lose_power(&self.chance);
+        self.disks[id as usize].lock().lose_power(&self.chance);
         if let Some(raft) = raft {
             SimRuntime::spawn(async move { drop(raft.shutdown().await) });
         }
@@ -202,9 +203,9 @@ impl World {
             }
             4 => {
                 let disk = &self.disks[chance.below(MASTERS) as usize];
-                disk.lock().expect("alone").is_slow = true;
+                disk.lock().is_slow = true;
                 pause(chance, seconds(4)).await;
-                disk.lock().expect("alone").is_slow = false;
+                disk.lock().is_slow = false;
             }
             5 => {
                 if let Some((_, leader)) = self.rafts.leader() {
@@ -214,10 +215,10 @@ impl World {
             6 => {
                 let id = chance.below(MASTERS);
                 let broken = if chance.one_in(2) { Broken::All } else { Broken::State };
-                self.disks[id as usize].lock().expect("alone").broken = Some(broken);
+                self.disks[id as usize].lock().broken = Some(broken);
                 pause(chance, seconds(3)).await;
                 self.crash(id);
-                self.disks[id as usize].lock().expect("alone").broken = None;
+                self.disks[id as usize].lock().broken = None;
                 self.start(id).await;
             }
             _ => self.change_members().await,
@@ -258,7 +259,7 @@ async fn run(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
     let world = World::new(seed, fault);
     let ran = live(&world).await;
     // Report diverged states first, since they cause any other failure.
-    let problem = world.states.lock().expect("alone").problem.take();
+    let problem = world.states.lock().problem.take();
     problem.map_or(ran, Err)
 }
 
@@ -288,7 +289,7 @@ async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
         let wait = raft.wait(Some(seconds(30)));
         wait.applied_index_at_least(Some(last.index), "all of it").await.map_err(|error| format!("{id}: {error}"))?;
     }
-    let tables: Vec<_> = world.disks.iter().map(|disk| disk.lock().expect("alone").shared_records()).collect();
+    let tables: Vec<_> = world.disks.iter().map(|disk| disk.lock().shared_records()).collect();
     for id in 1..MASTERS as usize {
         if let Some(((table, key), _)) = tables[0].iter().find(|(key, value)| tables[id].get(*key) != Some(*value)) {
             return Err(format!("master {id} has another state: table {}, key {key:?}", table.name()));
@@ -299,7 +300,7 @@ async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
     }
     for id in 0..MASTERS {
         let kv = Handle::open(&world.disks[id as usize], None, id);
-        if *world.observed[id as usize].lock().expect("alone") != states(&*kv) {
+        if *world.observed[id as usize].lock() != states(&*kv) {
             return Err(format!("the observer of master {id} knows other jobs than its tables"));
         }
     }
@@ -333,18 +334,18 @@ fn sim_masters_keep_acknowledged_commands() {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                    if seed >= first + seeds || !failures.lock().expect("alone").is_empty() {
+                    if seed >= first + seeds || !failures.lock().is_empty() {
                         break;
                     }
                     match outcome(seed, None) {
                         Ok(count) => drop(acknowledged.fetch_add(count, std::sync::atomic::Ordering::Relaxed)),
-                        Err(problem) => failures.lock().expect("alone").push(format!("seed {seed}: {problem}")),
+                        Err(problem) => failures.lock().push(format!("seed {seed}: {problem}")),
                     }
                 }
             });
         }
     });
-    let failures = failures.into_inner().expect("alone");
+    let failures = failures.into_inner();
     assert!(
         failures.is_empty(),
         "{failures:?}; replay one: QUIPU_SIM_SEED=N cargo nextest run -p quipu-master-replication sim_masters"
@@ -391,7 +392,7 @@ fn sim_broken_disk_stops_only_its_master() {
             let world = World::new(seed, None);
             world.begin().await?;
             let leader = accepted(&world, 0).await?;
-            world.disks[leader as usize].lock().expect("alone").broken = Some(broken);
+            world.disks[leader as usize].lock().broken = Some(broken);
             let asked = accepted(&world, 1).await?;
             let next = accepted(&world, 2).await?;
             let has_stopped = |id: MemberId| {

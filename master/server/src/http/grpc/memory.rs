@@ -12,9 +12,10 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::{ByteBudget, Charge};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Parsed size of a message with evaluations, as a multiple of its encoded size: an empty one grows from 2 bytes to 100.
 const EVALUATIONS_FACTOR: u64 = 64;
@@ -79,13 +80,9 @@ impl CallCharge {
 }
 
 impl CallMemory {
-    fn lock(&self) -> MutexGuard<'_, CallCharge> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Charges a chunk of the request.
     fn receive(&self, piece: Bytes) -> Result<Bytes, axum::Error> {
-        let mut call = self.lock();
+        let mut call = self.0.lock();
         match call.receive(&piece) {
             Ok(()) => Ok(piece),
             Err(refusal) => Err(axum::Error::new(call.refused.insert(refusal.into_error()).clone())),
@@ -94,12 +91,12 @@ impl CallMemory {
 
     /// Charges memory for the response.
     pub(super) fn grow(&self, bytes: usize) -> Result<(), Refusal> {
-        self.lock().charge.grow(bytes as u64).map_err(no_memory)
+        self.0.lock().charge.grow(bytes as u64).map_err(no_memory)
     }
 
     /// Takes the charge for the bytes received since the last call. A stream holds it until that message is answered.
     pub(super) fn take(&self) -> Result<Charge, Refusal> {
-        let mut call = self.lock();
+        let mut call = self.0.lock();
         call.message_bytes = 0;
         let next = call.budget.charge(0).map_err(no_memory)?;
         Ok(std::mem::replace(&mut call.charge, next))
@@ -107,6 +104,6 @@ impl CallMemory {
 
     /// Returns the error that stopped the reading of the request, if any.
     pub(super) fn refused(&self) -> Option<ServiceError> {
-        self.lock().refused.clone()
+        self.0.lock().refused.clone()
     }
 }

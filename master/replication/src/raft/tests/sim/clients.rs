@@ -7,6 +7,7 @@ use super::{SimTypes, pause, records, seconds, states};
 use crate::raft::Proposal;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::type_config::alias::JoinHandleOf;
+use parking_lot::Mutex;
 use quipu_api::service::JobState;
 use quipu_master_store::command::{Command, CommandOutcome, LogEntry};
 use quipu_master_store::kv::Kv;
@@ -15,7 +16,7 @@ use quipu_master_store::testing::{complete, conclude, new_job, submit, waiting_j
 use quipu_spec::ids::{Epoch, JobId};
 use quipu_spec::job::DependencyEnd;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -67,23 +68,23 @@ impl Clients {
     /// Lets the clients finish their requests without faults, and returns their responses.
     pub async fn stop(self) -> Result<Said, String> {
         SimRuntime::sleep(seconds(3)).await;
-        let before = self.client.said.lock().expect("alone").acknowledged;
+        let before = self.client.said.lock().acknowledged;
         SimRuntime::sleep(seconds(5)).await;
-        *self.client.is_over.lock().expect("alone") = true;
+        *self.client.is_over.lock() = true;
         for task in self.tasks {
             SimRuntime::timeout(seconds(30), task)
                 .await
                 .map_err(|_| "a client waits for ever")?
                 .map_err(|_| "a panic")?;
         }
-        let said = std::mem::take(&mut *self.client.said.lock().expect("alone"));
+        let said = std::mem::take(&mut *self.client.said.lock());
         if said.acknowledged == before { Err("nothing is accepted, without any fault".into()) } else { Ok(said) }
     }
 }
 
 impl Client {
     fn is_over(&self) -> bool {
-        *self.is_over.lock().expect("alone")
+        *self.is_over.lock()
     }
 
     /// Proposes a command once. Returns `None` if no leader accepted it, or its outcome is unknown.
@@ -107,7 +108,7 @@ impl Client {
             outcome = outcome.or(response.data.outcomes.into_iter().next());
             commands = response.data.to_settle.into_iter().map(|job| Command::Settle { job }).collect();
         }
-        self.said.lock().expect("alone").acknowledged += u64::from(outcome.is_some());
+        self.said.lock().acknowledged += u64::from(outcome.is_some());
         outcome
     }
 
@@ -137,17 +138,17 @@ impl Client {
                 CommandOutcome::Known(job) => Some(JobId(job)),
                 // The job's dependency was forgotten.
                 CommandOutcome::Unknown => None,
-                other => return self.said.lock().expect("alone").problems.push(format!("{key}: {other:?}")),
+                other => return self.said.lock().problems.push(format!("{key}: {other:?}")),
             };
             if let Some(job) = accepted {
-                self.said.lock().expect("alone").submitted.insert(key.clone(), job);
+                self.said.lock().submitted.insert(key.clone(), job);
                 last = accepted;
             }
             if let Some(job) = accepted
                 && self.chance.one_in(8)
             {
                 let Some(again) = self.ask(&submit(new_job(Some(&key)))).await else { return };
-                let mut said = self.said.lock().expect("alone");
+                let mut said = self.said.lock();
                 if again != CommandOutcome::Known(job.0) && !said.forgotten.contains(&job) {
                     said.problems.push(format!("{key} was job {job}, and then {again:?}"));
                 }
@@ -168,7 +169,7 @@ impl Client {
                     let Some(CommandOutcome::Leading(epoch)) = self.try_ask(Command::BeginLeader).await else {
                         continue;
                     };
-                    let mut said = self.said.lock().expect("alone");
+                    let mut said = self.said.lock();
                     if let Some(last) = said.last_epoch.replace(epoch).filter(|last| *last >= epoch) {
                         said.problems.push(format!("epoch {epoch} comes after {last}"));
                     }
@@ -177,15 +178,15 @@ impl Client {
                     epoch
                 }
             };
-            let jobs: Vec<JobId> = self.said.lock().expect("alone").submitted.values().copied().collect();
+            let jobs: Vec<JobId> = self.said.lock().submitted.values().copied().collect();
             if jobs.is_empty() {
                 continue;
             }
             let job = jobs[self.chance.below(jobs.len() as u64) as usize];
-            let ended = self.said.lock().expect("alone").ended.get(&job).copied();
+            let ended = self.said.lock().ended.get(&job).copied();
             if ended.is_some() {
                 if self.chance.one_in(8) {
-                    self.said.lock().expect("alone").forgotten.insert(job);
+                    self.said.lock().forgotten.insert(job);
                     self.try_ask(Command::Forget { job }).await;
                 }
                 continue;
@@ -195,7 +196,7 @@ impl Client {
             if self.chance.one_in(3) {
                 let state = if self.chance.one_in(3) { JobState::Failed } else { JobState::Succeeded };
                 if self.try_ask(conclude(job.0, epoch, state)).await == Some(CommandOutcome::Done) {
-                    self.said.lock().expect("alone").ended.insert(job, state);
+                    self.said.lock().ended.insert(job, state);
                 }
             }
         }

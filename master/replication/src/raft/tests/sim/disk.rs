@@ -8,12 +8,13 @@ use crate::raft::machine::{APPLIED_KEY, AppliedRecord};
 use bytes::Bytes;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::storage::IOFlushed;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_master_store::StoreError;
 use quipu_master_store::frames::Frame;
 use quipu_master_store::kv::{Each, FrameOrder, Kv, LogKv, Received, View, Writes};
 use quipu_master_store::record::{META_KEY, Meta, Table, decode, encode};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 type Records = BTreeMap<(Table, Vec<u8>), Bytes>;
@@ -110,7 +111,7 @@ impl Disk {
         let Some(Some(applied)) = writes.get(&(Table::Member, APPLIED_KEY.to_vec())) else { return Ok(()) };
         let applied: AppliedRecord = decode(Table::Member, applied)?;
         if let Some(last) = applied.last {
-            self.states.lock().expect("alone").reached(last.index, self.now.digest, master);
+            self.states.lock().reached(last.index, self.now.digest, master);
         }
         Ok(())
     }
@@ -160,12 +161,12 @@ pub struct Handle {
 
 impl Handle {
     pub fn open(disk: &Arc<Mutex<Disk>>, fault: Option<Fault>, id: u64) -> Arc<Self> {
-        let process = disk.lock().expect("alone").process;
+        let process = disk.lock().process;
         Arc::new(Self { disk: Arc::clone(disk), process, fault, id })
     }
 
     fn lock(&self) -> Result<MutexGuard<'_, Disk>, StoreError> {
-        let disk = self.disk.lock().expect("alone");
+        let disk = self.disk.lock();
         if disk.process == self.process { Ok(disk) } else { Err(StoreError::Stopped("a power cut".into())) }
     }
 }
@@ -224,7 +225,7 @@ impl LogKv for Handle {
     }
 
     fn view(&self) -> Arc<dyn View> {
-        Arc::new(Copied(self.disk.lock().expect("alone").now.records.clone()))
+        Arc::new(Copied(self.disk.lock().now.records.clone()))
     }
 
     fn receive(

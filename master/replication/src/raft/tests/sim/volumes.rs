@@ -10,9 +10,10 @@ use crate::raft::MemberId;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, Instant};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -39,21 +40,21 @@ struct Orchestrated {
 impl Orchestrated {
     async fn start(&self, id: MemberId) {
         let boot = Uuid::from_u128(self.world.chance.below(u64::MAX).into());
-        let promises_at_start = self.world.disks[id as usize].lock().expect("alone").promises();
+        let promises_at_start = self.world.disks[id as usize].lock().promises();
         self.world.start(id).await;
         let process = SimProcess { boot, promises_at_start, ..SimProcess::default() };
-        self.processes.lock().expect("alone").insert(id, process);
+        self.processes.lock().insert(id, process);
         self.poll(Duration::ZERO);
     }
 
     fn crash(&self, id: MemberId) {
         self.world.crash(id);
-        self.processes.lock().expect("alone").remove(&id);
+        self.processes.lock().remove(&id);
     }
 
     /// Lets all running masters exchange reports, and applies their verdicts.
     fn poll(&self, elapsed: Duration) {
-        let mut processes = self.processes.lock().expect("alone");
+        let mut processes = self.processes.lock();
         let (mut reports, mut observations) = (Vec::new(), Vec::new());
         for (&id, process) in processes.iter() {
             let raft = self.world.rafts.get(id).expect("it runs");
@@ -64,7 +65,7 @@ impl Orchestrated {
             let applied = now.last_applied.map(|last| last.index);
             let replica = ReplicaReport {
                 boot: process.boot,
-                promises: self.world.disks[id as usize].lock().expect("alone").promises(),
+                promises: self.world.disks[id as usize].lock().promises(),
                 is_current: process.fitness.is_current(),
                 applied,
                 leads: has_lease.then_some(now.current_term),
@@ -77,7 +78,7 @@ impl Orchestrated {
             let voters = now.membership_config.membership().get_joint_config().clone();
             observations.push((raft, Observation { me: id, voters, applied, has_lease, ..Observation::default() }));
         }
-        let mut abstainers = self.world.network.abstainers.lock().expect("alone");
+        let mut abstainers = self.world.network.abstainers.lock();
         abstainers.clear();
         for (process, (raft, now)) in processes.values_mut().zip(observations) {
             let peers: Vec<PeerHealth> = reports.iter().filter(|peer| peer.member != now.me).cloned().collect();
@@ -103,13 +104,13 @@ impl Orchestrated {
     async fn restore_old_snapshot(&self) -> Result<(), String> {
         let (leader, followers) = self.leader_and_followers().await?;
         let (restored, disk) = (followers[0], &self.world.disks[followers[0] as usize]);
-        let mut copy = disk.lock().expect("alone").clone();
+        let mut copy = disk.lock().clone();
         copy.lose_power(&self.world.chance);
         self.world.network.cut(followers[1], &[leader], true);
         SimRuntime::sleep(seconds(1)).await;
         self.crash(leader);
         self.crash(restored);
-        disk.lock().expect("alone").restore(copy);
+        disk.lock().restore(copy);
         self.world.network.mend();
         self.start(restored).await;
         SimRuntime::sleep(seconds(5)).await;
@@ -120,12 +121,12 @@ impl Orchestrated {
     async fn hang_disk(&self) -> Result<(), String> {
         let (leader, followers) = self.leader_and_followers().await?;
         let disk = &self.world.disks[leader as usize];
-        disk.lock().expect("alone").is_hung = true;
+        disk.lock().is_hung = true;
         SimRuntime::sleep(seconds(4)).await;
         // The leader stops sending once it notices the hung disk.
         self.world.network.cut(leader, &followers, false);
         pause(&self.world.chance, seconds(4)).await;
-        disk.lock().expect("alone").is_hung = false;
+        disk.lock().is_hung = false;
         self.world.network.mend();
         Ok(())
     }
@@ -135,7 +136,7 @@ impl Orchestrated {
         let (leader, followers) = self.leader_and_followers().await?;
         let raft = self.world.rafts.get(leader).ok_or("it runs")?;
         self.crash(followers[0]);
-        self.world.disks[followers[0] as usize].lock().expect("alone").restore(Disk::new(&self.world.states));
+        self.world.disks[followers[0] as usize].lock().restore(Disk::new(&self.world.states));
         raft.add_learner(spare, BasicNode::default(), true).await.map_err(|error| error.to_string())?;
         let voters = ChangeMembers::ReplaceAllVoters(BTreeSet::from([leader, followers[1], spare]));
         raft.change_membership(voters, false).await.map_err(|error| error.to_string())?;
@@ -150,7 +151,7 @@ fn outcome(seed: u64, obeys_fitness: bool) -> Result<u64, String> {
             Arc::new(Orchestrated { world: World::new(seed, None), processes: Mutex::default(), obeys_fitness });
         cluster.world.begin().await?;
         let first = |id| (id, SimProcess { boot: Uuid::max(), ..SimProcess::default() });
-        cluster.processes.lock().expect("alone").extend((0..3).map(first));
+        cluster.processes.lock().extend((0..3).map(first));
         let polled = Arc::downgrade(&cluster);
         SimRuntime::spawn(async move {
             while polled.upgrade().map(|cluster| cluster.poll(POLL_PERIOD)).is_some() {
@@ -162,7 +163,7 @@ fn outcome(seed: u64, obeys_fitness: bool) -> Result<u64, String> {
         cluster.hang_disk().await?;
         cluster.lose_volume(3).await?;
         let settled = settle(&cluster.world, clients).await;
-        let problem = cluster.world.states.lock().expect("alone").problem.take();
+        let problem = cluster.world.states.lock().problem.take();
         problem.map_or(settled, Err)
     };
     catch_unwind(AssertUnwindSafe(|| simulate(seed, run))).unwrap_or_else(|_| Err("a panic".into()))
