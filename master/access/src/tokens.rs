@@ -236,13 +236,11 @@ impl TokenTable {
     pub async fn revoke(&self, store: &Store, id: TokenId) -> Result<(), ServiceError> {
         let was_there = self.remove(id);
         let outcome = store.decide(vec![Command::RevokeToken(id)]).await.map_err(store_error)?;
-        match (was_there, &outcome[..]) {
-            (false, [CommandOutcome::Unknown]) => {
-                let message = format!("there is no token {id}; `quipu token list` lists them");
-                Err(ServiceError::new(Code::UnknownToken, message))
-            }
-            _ => Ok(()),
+        if !was_there && matches!(outcome[..], [CommandOutcome::Unknown]) {
+            let message = format!("there is no token {id}; `quipu token list` lists them");
+            return Err(ServiceError::new(Code::UnknownToken, message));
         }
+        Ok(())
     }
 }
 

@@ -82,14 +82,15 @@ impl Resolve for WebhookHosts {
         Box::pin(async move {
             let found: Vec<SocketAddr> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
             let good: Vec<SocketAddr> = found.iter().filter(|address| hosts.may_call(address.ip())).copied().collect();
-            match (good.is_empty(), found.first()) {
-                (true, Some(private)) => {
-                    let (name, private) = (name.as_str(), private.ip());
-                    Err(format!("{name} resolves to {private}, which is not public and not in master.webhook_hosts")
-                        .into())
-                }
-                _ => Ok(Box::new(good.into_iter()) as Addrs),
+            if good.is_empty()
+                && let Some(private) = found.first()
+            {
+                let (name, private) = (name.as_str(), private.ip());
+                let message =
+                    format!("{name} resolves to {private}, which is not public and not in master.webhook_hosts");
+                return Err(message.into());
             }
+            Ok(Box::new(good.into_iter()) as Addrs)
         })
     }
 }

@@ -386,11 +386,13 @@ impl EvalEngine {
                         }
                     }
                     let own = &*one.variables.0;
-                    let variables = match (shared.is_empty(), own.is_empty()) {
-                        (true, _) => Cow::Borrowed(own),
-                        (_, true) => Cow::Borrowed(shared),
+                    let variables = if shared.is_empty() {
+                        Cow::Borrowed(own)
+                    } else if own.is_empty() {
+                        Cow::Borrowed(shared)
+                    } else {
                         // If a name occurs twice, the last one counts.
-                        _ => Cow::Owned([shared, own].concat()),
+                        Cow::Owned([shared, own].concat())
                     };
                     let names = Names::of(shared, own);
                     let Some(one) = self.one(&one.formula, parsed.next(), &variables, names, request) else { return };
@@ -414,7 +416,9 @@ impl EvalEngine {
                     }
                     for ((_, value), (_, values)) in variables[shared.len()..].iter_mut().zip(columns) {
                         // The formula is checked for the types of each row, as if that were sent alone.
-                        formula.take_if(|_| !is_alike(value, &values[row]));
+                        if !is_alike(value, &values[row]) {
+                            formula = None;
+                        }
                         value.clone_from(&values[row]);
                     }
                     let names = Names { shared, own: &[], columns, row };

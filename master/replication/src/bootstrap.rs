@@ -155,9 +155,11 @@ pub(crate) async fn enter(members: &Members, gossip: &GossipHandle, me: &Candida
         };
         members.monitor.set_obstacle(problem.clone());
         if let Some(now) = problem.map(|problem| (problem, begun.elapsed() > QUIET_WAIT)).filter(|now| *now != logged) {
-            match &now {
-                (problem, true) => tracing::warn!(problem, "this master has not joined the others yet"),
-                (problem, false) => tracing::info!(problem, "this master has not joined the others yet"),
+            let (problem, is_overdue) = &now;
+            if *is_overdue {
+                tracing::warn!(problem, "this master has not joined the others yet");
+            } else {
+                tracing::info!(problem, "this master has not joined the others yet");
             }
             logged = now;
         }

@@ -173,10 +173,11 @@ impl Members {
             table.retain(|member| others.contains(&member));
             self.repair.replicas.local.store.limit_features(table.feature_level().unwrap_or(FEATURE_LEVEL));
             let trouble = self.own_trouble();
-            match (std::mem::replace(&mut logged, trouble) != trouble, trouble) {
-                (true, Some(trouble)) => tracing::warn!(trouble, "this master is degraded"),
-                (true, None) => tracing::info!("this master is healthy again"),
-                (false, _) => {}
+            if std::mem::replace(&mut logged, trouble) != trouble {
+                match trouble {
+                    Some(trouble) => tracing::warn!(trouble, "this master is degraded"),
+                    None => tracing::info!("this master is healthy again"),
+                }
             }
             // With a hung disk, Raft may not answer.
             if self.log().leading_term().is_some() && !self.log().vitals.is_disk_hung() {

@@ -73,10 +73,10 @@ impl HeadLines {
                 return;
             }
             // A blank line has only the carriage return.
-            match (self.line + length > 1, self.begun) {
-                (true, _) => self.begun = true,
-                (false, true) => self.phase = Phase::Rest,
-                (false, false) => {}
+            if self.line + length > 1 {
+                self.begun = true;
+            } else if self.begun {
+                self.phase = Phase::Rest;
             }
             (self.last, self.line, at) = (b'\n', 0, end + 1);
         }

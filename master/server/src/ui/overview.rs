@@ -168,12 +168,14 @@ fn tiles(view: &ClusterView) -> Markup {
 
 /// Describes what is paused, in a few words.
 fn paused(view: &PausedView) -> Option<String> {
-    match (view.queue, view.namespaces.len(), view.jobs) {
-        (true, ..) => Some("the queue is paused".into()),
-        (_, 0, 0) => None,
-        (_, 0, jobs) => Some(format!("{} paused", format::count(jobs))),
-        (_, 1, _) => Some(format!("namespace {} is paused", view.namespaces[0])),
-        (_, namespaces, _) => Some(format!("{namespaces} namespaces are paused")),
+    if view.queue {
+        return Some("the queue is paused".into());
+    }
+    match (view.namespaces.len(), view.jobs) {
+        (0, 0) => None,
+        (0, jobs) => Some(format!("{} paused", format::count(jobs))),
+        (1, _) => Some(format!("namespace {} is paused", view.namespaces[0])),
+        (namespaces, _) => Some(format!("{namespaces} namespaces are paused")),
     }
 }
 

@@ -145,7 +145,9 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
         applier.draft.put(Table::Results, &key, encode(&result));
     }
     let succeeded = end.state == JobState::Succeeded;
-    record.output.take_if(|_| succeeded);
+    if succeeded {
+        record.output = None;
+    }
     if let Some(verified) = end.verified {
         let count = |record: &mut JobRecord| {
             let counts = record.verified.get_or_insert_default();
