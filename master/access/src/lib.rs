@@ -6,7 +6,7 @@
 pub mod audit;
 pub mod permits;
 pub mod pool;
-pub mod rate;
+mod rate;
 pub mod sessions;
 pub mod shares;
 pub mod tokens;

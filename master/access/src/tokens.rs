@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// The prefix of every token, by which people and secret scanners recognise it.
-pub const TOKEN_PREFIX: &str = "qp_";
+const TOKEN_PREFIX: &str = "qp_";
 /// The maximum lifetime in milliseconds of a token that expires.
 const EXPIRES_MAX_MS: u64 = 100 * 365 * 24 * 3_600_000;
 /// The thread time of expensive formulas that counts as one request. At the default rate, a token can keep one thread

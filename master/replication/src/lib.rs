@@ -15,16 +15,16 @@
 //!
 //! The meaning of commands belongs in `quipu-master-store`, not here.
 
-pub mod bootstrap;
-pub mod directory;
-pub mod fitness;
-pub mod health;
-pub mod lead;
+mod bootstrap;
+mod directory;
+mod fitness;
+mod health;
+mod lead;
 pub mod members;
 pub mod metrics;
-pub mod monitor;
+mod monitor;
 pub mod network;
-pub mod port;
+mod port;
 pub mod raft;
 pub mod repair;
 pub mod replicas;

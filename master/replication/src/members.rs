@@ -153,11 +153,11 @@ impl Members {
         Self { log: repair.replicas.log.clone(), directory, repair, monitor, leader_heard_at, changing }
     }
 
-    pub fn heard_leader(&self) {
+    pub(crate) fn heard_leader(&self) {
         *self.leader_heard_at.lock() = Some(Instant::now());
     }
 
-    pub fn leader_silence(&self) -> Duration {
+    pub(crate) fn leader_silence(&self) -> Duration {
         self.leader_heard_at.lock().map_or(Duration::MAX, |at| at.elapsed())
     }
 
@@ -179,7 +179,7 @@ impl Members {
     }
 
     /// Returns whether there is no log yet, or its only master has not finished its first snapshot.
-    pub fn is_founding(&self) -> bool {
+    pub(crate) fn is_founding(&self) -> bool {
         let metrics = self.raft().metrics();
         let now = metrics.borrow_watched();
         now.purged.is_none() && now.membership_config.nodes().all(|(member, _)| *member == self.me())
@@ -273,7 +273,7 @@ impl Members {
     }
 
     /// Waits until this master has applied entry `index`, and fetches its missing blobs. Serves [`LogCall::CatchUp`].
-    pub async fn catch_up(&self, index: Option<u64>) -> io::Result<()> {
+    pub(crate) async fn catch_up(&self, index: Option<u64>) -> io::Result<()> {
         self.raft()
             .wait(Some(JOIN_TIMEOUT))
             .applied_index_at_least(index, "the leader's entries")
@@ -423,7 +423,7 @@ pub fn votes(log: &LogMember) -> bool {
 
 impl Candidate {
     /// Returns whether this master has the role that it asked for: voter or standby.
-    pub fn is_taken_in(&self, log: &LogMember) -> bool {
+    pub(crate) fn is_taken_in(&self, log: &LogMember) -> bool {
         votes(log) || self.standby && log.members().membership().get_node(&self.member).is_some()
     }
 }

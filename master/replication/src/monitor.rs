@@ -64,7 +64,7 @@ impl Monitor {
 }
 
 impl Members {
-    pub fn fitness(&self) -> Fitness {
+    pub(crate) fn fitness(&self) -> Fitness {
         self.monitor.own.lock().fitness
     }
 
@@ -113,7 +113,7 @@ impl Members {
         }
     }
 
-    pub fn own_health(&self) -> MasterHealth {
+    pub(crate) fn own_health(&self) -> MasterHealth {
         let (log, monitor, store) = (self.log(), &self.monitor, &self.repair.replicas.local.store);
         let (fitness, leads, candidates) = {
             let own = monitor.own.lock();

@@ -331,13 +331,13 @@ impl RaftNetworkV2<Types> for LogPeer {
 }
 
 /// Returns a body of a length-prefixed `head`, followed by `bytes` as [`read_body`] streams them.
-pub fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
+pub(crate) fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
     let head = postcard::to_stdvec(head).map_err(io::Error::other)?;
     Ok(read_body(io::Cursor::new([&(head.len() as u32).to_le_bytes()[..], &head].concat()).chain(bytes)))
 }
 
 /// Returns a body that reads `bytes` as they are sent. No thread waits for a slow receiver.
-pub fn read_body(bytes: impl Read + Send + 'static) -> Body {
+pub(crate) fn read_body(bytes: impl Read + Send + 'static) -> Body {
     Body::from_stream(stream::try_unfold(bytes, |mut bytes| async move {
         let read = move || {
             let mut piece = Vec::with_capacity(PIECE_BYTES);

@@ -115,7 +115,7 @@ impl Repair {
     }
 
     /// Verifies every blob against its digest once per `period`, until the task is aborted.
-    pub async fn scrub(self: Arc<Self>, period: Duration) {
+    pub(crate) async fn scrub(self: Arc<Self>, period: Duration) {
         loop {
             sleep(period).await;
             let named = self.blocking(|repair| {

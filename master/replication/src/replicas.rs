@@ -36,7 +36,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Base timeout of a transfer, which gets one more second per MiB.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of blobs per query.
-pub const ASKED_MAX: usize = 1_024;
+pub(crate) const ASKED_MAX: usize = 1_024;
 
 /// A master's local storage of blobs.
 #[derive(Clone)]
@@ -196,7 +196,7 @@ impl Replicas {
     }
 
     /// Copies a blob from `holder`. Fails with [`io::ErrorKind::NotFound`] if that master has no intact copy.
-    pub async fn fetch_from(&self, holder: MemberId, blob: &Blob) -> io::Result<()> {
+    pub(crate) async fn fetch_from(&self, holder: MemberId, blob: &Blob) -> io::Result<()> {
         let len = match blob {
             Blob::Output(output) => output.len,
             Blob::Upload { .. } => self.local.uploads.bytes_max(),

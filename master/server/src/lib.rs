@@ -6,7 +6,7 @@
 mod feed;
 pub mod http;
 pub mod metrics;
-pub mod profile;
+mod profile;
 mod ui;
 mod web;
 pub mod webhooks;

@@ -123,7 +123,7 @@ impl DiskKv {
     }
 
     /// Returns the bytes on disk, including the journals.
-    pub fn disk_bytes(&self) -> Result<u64, StoreError> {
+    pub(crate) fn disk_bytes(&self) -> Result<u64, StoreError> {
         self.database.disk_space().map_err(self.error_mapper("measure the store"))
     }
 
@@ -372,7 +372,7 @@ fn problem(error: &fjall::Error) -> String {
 
 /// The lock on a data directory. It is released on drop, or when the process ends.
 #[derive(Debug)]
-pub struct DirLock {
+pub(crate) struct DirLock {
     _file: File,
 }
 

@@ -113,7 +113,7 @@ impl DiskWatch {
     }
 
     /// Reserves `bytes` unconditionally, even if they are not free, so that results and uploads cannot use them.
-    pub fn set_aside(&self, bytes: u64) -> DiskReservation {
+    pub(crate) fn set_aside(&self, bytes: u64) -> DiskReservation {
         let Some(disk) = &self.watched else { return DiskReservation::default() };
         *disk.promised.lock() += bytes;
         DiskReservation { on: Some(Arc::clone(disk)), bytes }

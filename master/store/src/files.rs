@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Writes a file so that after a crash it has either the old or the new content.
-pub fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let folder = path.parent().unwrap_or(Path::new("."));
     let written = (|| {
         let mut file = tempfile::NamedTempFile::new_in(folder)?;
@@ -25,7 +25,7 @@ pub fn sync_folder(folder: &Path) -> std::io::Result<()> {
 }
 
 /// A reader that keeps the digest of what was read.
-pub struct Hashing<R> {
+pub(crate) struct Hashing<R> {
     inner: R,
     hasher: blake3::Hasher,
 }

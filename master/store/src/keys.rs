@@ -17,7 +17,7 @@ quipu_spec::named!(KeyOwner { Job = "job", Schedule = "schedule" });
 /// text is the key in [`super::record::Table::Keys`]: owner, namespace and key with a space between them. Neither an
 /// owner nor a namespace has a space, so that two different keys never have the same text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScopedKey<'a> {
+pub(crate) struct ScopedKey<'a> {
     pub owner: KeyOwner,
     pub namespace: &'a str,
     pub key: &'a str,
@@ -45,7 +45,7 @@ impl<'a> ScopedKey<'a> {
 
     /// Returns the text under which earlier versions stored the same key. It is ambiguous, because a key may contain a
     /// slash: an entry found there belongs to this key only if its owner's record confirms it.
-    pub fn earlier_text(&self) -> String {
+    pub(crate) fn earlier_text(&self) -> String {
         match self.owner {
             KeyOwner::Job if self.namespace != quipu_spec::access::DEFAULT_NAMESPACE => {
                 format!("{}/{}", self.namespace, self.key)

@@ -122,7 +122,7 @@ impl<'a> Draft<'a> {
         Self { base, writes: Writes::new() }
     }
 
-    pub fn into_writes(self) -> Writes {
+    pub(crate) fn into_writes(self) -> Writes {
         self.writes
     }
 

@@ -34,7 +34,7 @@ pub mod progress;
 pub mod reads;
 pub mod record;
 pub mod sequencer;
-pub mod shard_key;
+mod shard_key;
 pub mod shared;
 #[doc(hidden)]
 pub mod testing;

@@ -69,11 +69,11 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    pub fn without_pieces(rows: u64, first_piece: PieceId) -> Self {
+    pub(crate) fn without_pieces(rows: u64, first_piece: PieceId) -> Self {
         Self { rows, pieces: first_piece..first_piece }
     }
 
-    pub fn piece_count(&self) -> u64 {
+    pub(crate) fn piece_count(&self) -> u64 {
         self.pieces.end.0 - self.pieces.start.0
     }
 }
@@ -130,7 +130,7 @@ impl Progress {
     }
 
     /// Reverts the completion of a shard whose output is lost. The shard must have no failed rows.
-    pub fn take_back(&mut self, first_row: u64, end_row: u64) {
+    pub(crate) fn take_back(&mut self, first_row: u64, end_row: u64) {
         let left = |&(first, end): &(u64, u64)| [(first, end.min(first_row)), (first.max(end_row), end)];
         self.ranges = self.ranges.iter().flat_map(left).filter(|(first, end)| first < end).collect();
         self.shards = self.shards.saturating_sub(1);
@@ -153,7 +153,7 @@ impl Progress {
 
 /// Merges one more serialised partial into `merged`. Merging is exact, so the order does not matter. Fails if the bytes
 /// are not a partial, or belong to other reductions.
-pub fn merge_partial(merged: &mut Option<JobReducers>, bytes: &[u8]) -> Result<(), ReduceError> {
+pub(crate) fn merge_partial(merged: &mut Option<JobReducers>, bytes: &[u8]) -> Result<(), ReduceError> {
     let partial = JobReducers::from_bytes(bytes)?;
     match merged {
         Some(merged) => merged.merge(partial),

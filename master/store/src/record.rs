@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 
 /// Version of the record format. Opening a store with another version fails.
-pub const FORMAT_VERSION: u8 = 2;
+pub(crate) const FORMAT_VERSION: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
@@ -67,7 +67,7 @@ impl Table {
     }
 
     /// Returns true if the table belongs to the Raft log, and not to the state machine.
-    pub fn is_raft_log(self) -> bool {
+    pub(crate) fn is_raft_log(self) -> bool {
         matches!(self, Self::Log | Self::Member)
     }
 }
@@ -98,11 +98,11 @@ quipu_spec::named!(Table {
 pub const META_KEY: &[u8] = b"meta";
 
 /// The key of [`Table::Pauses`] under which the whole queue is paused; no namespace can have this name.
-pub const PAUSED_QUEUE_KEY: &[u8] = b"*";
+pub(crate) const PAUSED_QUEUE_KEY: &[u8] = b"*";
 
 /// The key of [`Table::Pauses`] that holds all [`MountRecord`]s. Older masters skip this key, which names no namespace,
 /// but would refuse a snapshot or a backup with another table.
-pub const MOUNTS_KEY: &[u8] = b"*mounts";
+pub(crate) const MOUNTS_KEY: &[u8] = b"*mounts";
 
 /// The stored representation of [`UsedMount`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,7 +130,7 @@ pub fn job_key(job: JobId) -> [u8; 8] {
 }
 
 /// Returns a key made of a job and a second number, such as a shard's first row or the id of a dependent job.
-pub fn pair_key(job: JobId, second: u64) -> [u8; 16] {
+pub(crate) fn pair_key(job: JobId, second: u64) -> [u8; 16] {
     let mut key = [0; 16];
     key[..8].copy_from_slice(&job.0.to_be_bytes());
     key[8..].copy_from_slice(&second.to_be_bytes());
@@ -138,7 +138,7 @@ pub fn pair_key(job: JobId, second: u64) -> [u8; 16] {
 }
 
 /// Returns the key of the spec of a job that was planned at its start.
-pub fn planned_spec_key(job: JobId) -> [u8; 16] {
+pub(crate) fn planned_spec_key(job: JobId) -> [u8; 16] {
     pair_key(job, 0)
 }
 
@@ -321,7 +321,7 @@ pub struct JobFacts {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoticeRecord {
+pub(crate) struct NoticeRecord {
     /// The webhook to call when the job ends.
     pub url: String,
 }
@@ -569,7 +569,7 @@ impl SessionId {
 
 /// A logged-out session whose cookie has not expired yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogoutRecord {
+pub(crate) struct LogoutRecord {
     /// Unix time at which the session's last cookie expires.
     pub ends_at_ms: u64,
 }

@@ -122,7 +122,7 @@ pub fn decide(store: &Store, commands: Vec<Command>) -> Vec<CommandOutcome> {
     try_decide(store, commands).expect("decided")
 }
 
-pub fn try_decide(store: &Store, commands: Vec<Command>) -> Result<Vec<CommandOutcome>, super::StoreError> {
+fn try_decide(store: &Store, commands: Vec<Command>) -> Result<Vec<CommandOutcome>, super::StoreError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     store.propose(commands, Box::new(move |decided| drop(sender.send(decided))));
     receiver.recv().expect("an answer")

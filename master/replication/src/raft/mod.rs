@@ -13,14 +13,14 @@
 //!
 //! A log starts on one master, with that master's state ([`LogMember::found`]). All others start from a snapshot.
 
-pub mod log;
-pub mod machine;
-pub mod replicated;
-pub mod snapshot;
+mod log;
+mod machine;
+mod replicated;
+pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod vitals;
-pub mod wire;
+pub(crate) mod wire;
 
 use bytes::Bytes;
 use log::{LogStore, SyncThread};
@@ -211,7 +211,7 @@ impl LogMember {
     }
 
     /// Returns the term in which this master leads, as far as it knows.
-    pub fn leading_term(&self) -> Option<u64> {
+    pub(crate) fn leading_term(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
         (now.current_leader == Some(self.id)).then_some(now.current_term)
@@ -228,7 +228,7 @@ impl LogMember {
 
     /// Returns whether `masters` are a quorum. During a membership change, that takes a majority of both the old and
     /// the new voters.
-    pub fn is_quorum(&self, masters: &BTreeSet<MemberId>) -> bool {
+    pub(crate) fn is_quorum(&self, masters: &BTreeSet<MemberId>) -> bool {
         is_quorum(self.members().membership().get_joint_config(), masters)
     }
 
@@ -239,7 +239,7 @@ impl LogMember {
 }
 
 /// Returns whether `masters` are a majority of each set of voters.
-pub fn is_quorum(voters: &[BTreeSet<MemberId>], masters: &BTreeSet<MemberId>) -> bool {
+pub(crate) fn is_quorum(voters: &[BTreeSet<MemberId>], masters: &BTreeSet<MemberId>) -> bool {
     voters.iter().all(|voters| voters.intersection(masters).count() * 2 > voters.len())
 }
 

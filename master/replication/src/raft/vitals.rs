@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Maximum difference between two clocks that still agree. Gossip refuses a node at twice this difference.
-pub const SKEW_MAX_MS: u64 = 30_000;
+pub(crate) const SKEW_MAX_MS: u64 = 30_000;
 /// A disk hangs once a sync has lasted this many election timeouts, and at least [`STALL_MIN`].
 const STALL_ELECTIONS: u32 = 2;
 const STALL_MIN: Duration = Duration::from_secs(4);
@@ -27,7 +27,7 @@ impl Vitals {
         Self { started: Instant::now(), stall, sync_started, promises_synced, verified_start_ms }
     }
 
-    pub fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
 
@@ -39,7 +39,7 @@ impl Vitals {
         synced
     }
 
-    pub fn is_disk_hung(&self) -> bool {
+    pub(crate) fn is_disk_hung(&self) -> bool {
         self.sync_started.lock().is_some_and(|started| started.elapsed() > self.stall)
     }
 
@@ -54,17 +54,17 @@ impl Vitals {
     }
 
     /// Records the result of comparing clocks, for [`Self::has_clock_jumped`].
-    pub fn set_verified_start(&self, unix_ms: Option<u64>) {
+    pub(crate) fn set_verified_start(&self, unix_ms: Option<u64>) {
         *self.verified_start_ms.lock() = unix_ms;
     }
 
     /// Returns whether the clock has been set since a quorum last agreed with it.
-    pub fn has_clock_jumped(&self) -> bool {
+    pub(crate) fn has_clock_jumped(&self) -> bool {
         self.verified_start_ms.lock().is_some_and(|start_ms| has_jumped(start_ms, self.uptime(), unix_ms()))
     }
 }
 
 /// Returns whether a clock that showed `start_ms` at the start of the process has been set since.
-pub fn has_jumped(start_ms: u64, uptime: Duration, now_ms: u64) -> bool {
+pub(crate) fn has_jumped(start_ms: u64, uptime: Duration, now_ms: u64) -> bool {
     now_ms.abs_diff(start_ms.saturating_add(uptime.as_millis() as u64)) > SKEW_MAX_MS
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The route label of requests that no route matches.
-pub const UNMATCHED_ROUTE: &str = "unmatched";
+pub(crate) const UNMATCHED_ROUTE: &str = "unmatched";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct RouteLabels {
@@ -105,11 +105,11 @@ impl HttpMetrics {
         Open::new(&self.connections)
     }
 
-    pub fn event_stream(&self) -> Open {
+    pub(crate) fn event_stream(&self) -> Open {
         Open::new(&self.event_streams)
     }
 
-    pub fn result_stream(&self) -> Open {
+    pub(crate) fn result_stream(&self) -> Open {
         Open::new(&self.result_streams)
     }
 
@@ -133,7 +133,7 @@ impl HttpMetrics {
 
 /// Reports how many stream permits are in use.
 #[derive(Debug)]
-pub struct StreamsCollector(pub(crate) Arc<StreamLimiter>);
+pub(crate) struct StreamsCollector(pub(crate) Arc<StreamLimiter>);
 
 impl Collector for StreamsCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {

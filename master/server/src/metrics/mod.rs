@@ -10,7 +10,8 @@
 mod http;
 mod process;
 
-pub use http::{HttpMetrics, Open, StreamsCollector, UNMATCHED_ROUTE};
+pub use http::{HttpMetrics, Open};
+pub(crate) use http::{StreamsCollector, UNMATCHED_ROUTE};
 
 use parking_lot::RwLock;
 use process::ProcessCollector;
@@ -22,14 +23,14 @@ use quipu_master_core::metrics::DispatchMetrics;
 use quipu_master_store::metrics::StoreMetrics;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exposition {
+pub(crate) enum Exposition {
     OpenMetrics,
     /// The Prometheus text format 0.0.4.
     Prometheus,
 }
 
 impl Exposition {
-    pub fn media_type(self) -> &'static str {
+    pub(crate) fn media_type(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
             Self::Prometheus => prometheus_text::CONTENT_TYPE,
@@ -73,7 +74,7 @@ impl Metrics {
     }
 
     /// Encodes all metrics as text. Returns `None` if a collector failed.
-    pub fn encode(&self, exposition: Exposition) -> Option<String> {
+    pub(crate) fn encode(&self, exposition: Exposition) -> Option<String> {
         let registry = self.registry.read();
         let mut out = String::new();
         let written = match exposition {

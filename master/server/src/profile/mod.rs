@@ -7,7 +7,7 @@ mod message;
 mod threads;
 
 pub use heap::HeapReport;
-pub use threads::{ThreadReport, ThreadView};
+pub use threads::ThreadReport;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
