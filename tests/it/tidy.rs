@@ -453,7 +453,7 @@ fn pure_modules_use_no_impure_apis() {
         "master/stages/src/merge.rs",
         "master/stages/src/partials.rs",
         "master/store/src/apply/",
-        "master/store/src/record.rs",
+        "master/store/src/record/",
         "master/store/src/shard_key.rs",
         "master/store/src/command.rs",
         "master/store/src/index/mod.rs",

@@ -8,7 +8,7 @@ use super::compress::CompressingRouter;
 use super::repoll::repolled;
 use super::stall::StallTimeout;
 use super::strict_lines::StrictLines;
-use super::{ProtocolLimits, relay};
+use super::{ProtocolLimits, leader_pool};
 use crate::metrics::Metrics;
 use crate::web::limiter::Connection;
 use crate::web::refusal::Refusal;
@@ -228,7 +228,7 @@ fn builder(protocol: &ProtocolLimits, is_master: bool) -> auto::Builder<TokioExe
         (protocol.h2_streams_max, CONNECTION_WINDOW_BYTES, protocol.head_bytes_max);
     if is_master {
         // A relaying master multiplexes many clients, none of which may block the others.
-        (streams_max, window_bytes) = (relay::STREAMS_MAX, relay::STREAMS_MAX * STREAM_WINDOW_BYTES);
+        (streams_max, window_bytes) = (leader_pool::STREAMS_MAX, leader_pool::STREAMS_MAX * STREAM_WINDOW_BYTES);
         head_bytes_max += HEADER_BYTES_ADDED_MAX;
     }
     builder

@@ -26,6 +26,7 @@ mod extract;
 pub mod grpc;
 mod guard;
 mod jobs;
+mod leader_pool;
 mod library;
 mod memory;
 mod metrics;

@@ -5,6 +5,7 @@
 //! latest tokens. Masters authenticate each other with the cluster secret ([`PeerChannel`]), so the leader trusts the
 //! client address that the follower reports.
 
+use super::leader_pool::{DIAL_PAUSE, LeaderPool};
 use super::{ApiState, Declared, streams};
 use crate::ui;
 use crate::web::headers::{BUSY_RETRY_AFTER_S, accepts_html, request_host};
@@ -20,8 +21,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::{Frame, Incoming, SizeHint};
-use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use quipu_api::api::{APPLIED_HEADER, BATCH_PATH, JOBS_PATH, LEADER_HEADER, QUERIES_PATH};
 use quipu_api::service::Code;
 use quipu_master_access::pool::{PermitPool, PermitUsage, client_of};
@@ -30,7 +30,6 @@ use quipu_master_cluster::leadership::{Lead, Leader, Leadership, ReplicaState};
 use quipu_master_core::errors::store_error;
 use quipu_master_store::{Store, StoreError};
 use quipu_net::link::PeerChannel;
-use quipu_net::tasks;
 use quipu_spec::access::Caller;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +37,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The ALPN protocol between masters: HTTP/2, on the port that serves clients.
@@ -48,19 +47,10 @@ pub const PROTOCOL: &[u8] = b"quipu-masters/1";
 const HOPS_HEADER: &str = "quipu-hops";
 /// Maximum number of relays, so that a request does not loop while the masters disagree about the leader.
 const HOPS_MAX: u64 = 2;
-/// Maximum number of streams on one connection to the leader. Further streams open another connection.
-pub(super) const STREAMS_MAX: u32 = 100;
-/// Bytes of a response that are buffered for a client that does not read.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a failed dial is remembered. Requests that waited for it, or that arrive in this time, fail with it.
-const DIAL_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum attempts to send a request over connections that turn out to be closed.
 const TRIES_MAX: u32 = 3;
 /// How long a deposed leader may take to finish a response, such as that to the request which deposed it.
 const LAST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Headers that are not relayed: hop-by-hop headers, and those of proxies, since this master names the client itself.
 const NOT_PASSED_ON: [&str; 12] = [
@@ -95,26 +85,12 @@ pub(super) struct PassedOn;
 
 pub(super) struct Relay {
     peers: MasterPeers,
-    connections: Mutex<Connections>,
+    connections: LeaderPool,
     /// When the first and the latest request found no leader; `None` if a request has found one since.
-    leaderless: parking_lot::Mutex<Option<(Instant, Instant)>>,
+    leaderless: Mutex<Option<(Instant, Instant)>>,
     places: Arc<PermitPool<Option<IpAddr>, ()>>,
     /// Whether this master serves clients over TLS, in which case the others do too.
     is_secure: bool,
-}
-
-/// Connections to the leader.
-#[derive(Default)]
-struct Connections {
-    open: Vec<LeaderConnection>,
-    failed: Option<(SocketAddr, Instant, String)>,
-}
-
-struct LeaderConnection {
-    address: SocketAddr,
-    requests: SendRequest<Body>,
-    /// Each stream holds a clone, so the reference count gives the number of streams.
-    streams: Arc<()>,
 }
 
 /// Why the leader has not answered.
@@ -236,7 +212,8 @@ fn no_leader(why: &str) -> Refusal {
 impl Relay {
     pub(super) fn new(peers: MasterPeers, passed_on_max: usize, is_secure: bool) -> Self {
         let places = PermitPool::new(passed_on_max);
-        Self { peers, connections: Mutex::default(), leaderless: Default::default(), places, is_secure }
+        let connections = LeaderPool::new(peers.channel.clone());
+        Self { peers, connections, leaderless: Default::default(), places, is_secure }
     }
 
     pub(super) fn lead(&self) -> Lead {
@@ -258,7 +235,7 @@ impl Relay {
                 Answerer::Us | Answerer::NoLeader => (Answerer::NoLeader, false),
                 Answerer::Leader(leader) => {
                     let is_there = tokio::select! {
-                        connection = self.connection(leader.http) => connection.is_ok(),
+                        connection = self.connections.get(leader.http) => connection.is_ok(),
                         () = self.peers.leadership.over(&lead) => false,
                     };
                     (Answerer::Leader(leader), is_there)
@@ -400,7 +377,9 @@ impl Relay {
         let mut deposed = pin!(self.peers.leadership.over(lead));
         for _ in 0..TRIES_MAX {
             let (mut requests, stream) = tokio::select! {
-                connection = self.connection(leader) => connection.map_err(Unanswered::NotAsked)?,
+                connection = self.connections.get(leader) => {
+                    connection.map_err(|error| Unanswered::NotAsked(error.to_string()))?
+                }
                 () = &mut deposed => return Err(Unanswered::NotAsked("another master leads now".into())),
             };
             let answer = tokio::select! {
@@ -416,57 +395,6 @@ impl Relay {
             }
         }
         Err(Unanswered::NotAsked("its connections end as soon as they are made".into()))
-    }
-
-    /// Returns a connection to the leader with capacity for another stream.
-    async fn connection(&self, leader: SocketAddr) -> Result<(SendRequest<Body>, Arc<()>), String> {
-        let mut connections = self.connections.lock().await;
-        // Connections to earlier leaders close with their last stream.
-        connections.open.retain(|open| open.address == leader && !open.requests.is_closed());
-        let has_room = |open: &&LeaderConnection| Arc::strong_count(&open.streams) <= STREAMS_MAX as usize;
-        if let Some(open) = connections.open.iter().find(has_room) {
-            return Ok((open.requests.clone(), Arc::clone(&open.streams)));
-        }
-        if let Some((address, at, problem)) = &connections.failed
-            && *address == leader
-            && at.elapsed() < DIAL_PAUSE
-        {
-            return Err(problem.clone());
-        }
-        let dialed = timeout(DIAL_TIMEOUT, self.dial(leader)).await;
-        match dialed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(requests) => {
-                let streams = Arc::new(());
-                let open =
-                    LeaderConnection { address: leader, requests: requests.clone(), streams: Arc::clone(&streams) };
-                connections.open.push(open);
-                Ok((requests, streams))
-            }
-            Err(error) => {
-                tracing::debug!(%leader, %error, "connect to the leader");
-                connections.failed = Some((leader, Instant::now(), error.to_string()));
-                Err(error.to_string())
-            }
-        }
-    }
-
-    async fn dial(&self, leader: SocketAddr) -> io::Result<SendRequest<Body>> {
-        let (stream, _) = self.peers.channel.connect(leader).await?;
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder
-            .timer(TokioTimer::new())
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            // The connection's window covers all streams, so a client that does not read blocks no other.
-            .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT);
-        let (requests, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        tasks::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%leader, %error, "connection to the leader ended");
-            }
-        });
-        Ok(requests)
     }
 }
 

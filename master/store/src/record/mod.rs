@@ -2,6 +2,12 @@
 //! representation in [`form`], so a change to such a type does not compile until that is updated. Ids are stored as
 //! numbers and namespaces as names. Each record starts with its format version; `tests/golden.txt` pins the bytes.
 
+pub(super) mod form;
+mod tables;
+
+pub use tables::{META_KEY, Table, job_key, last_number};
+pub(crate) use tables::{MOUNTS_KEY, PAUSED_QUEUE_KEY, pair_key, planned_spec_key};
+
 use super::StoreError;
 pub use super::progress::Progress;
 pub use crate::appended::default_at_end;
@@ -17,92 +23,6 @@ use std::collections::BTreeMap;
 
 /// Version of the record format. Opening a store with another version fails.
 pub(crate) const FORMAT_VERSION: u8 = 2;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Table {
-    /// One record under [`META_KEY`]: [`Meta`].
-    Meta,
-    /// [`JobRecord`] by job.
-    Jobs,
-    /// The spec as JSON, by job, and the planned one by [`planned_spec_key`]. JSON outlives changes of the spec's type.
-    Specs,
-    /// [`KeyRecord`] by idempotency key.
-    Keys,
-    /// [`Progress`] by job, from its first completed shard to its end.
-    Progress,
-    /// [`ShardRecord`] by job and [`ShardKey`](crate::shard_key::ShardKey).
-    Shards,
-    /// [`ResultHead`] by job.
-    Results,
-    /// An empty value, by job and a job that waits for it.
-    Waits,
-    /// [`ScheduleRecord`] by schedule.
-    Schedules,
-    /// [`TokenRecord`] by token.
-    Tokens,
-    /// [`JoinTokenRecord`] by token. Join tokens and client tokens share one counter.
-    JoinTokens,
-    /// [`JoinedRecord`] by the worker's node id.
-    JoinedWorkers,
-    /// An empty value by the name of a paused namespace, or under [`PAUSED_QUEUE_KEY`]. Also [`MOUNTS_KEY`].
-    Pauses,
-    /// [`NoticeRecord`] by job, until its webhook was delivered.
-    Notices,
-    /// [`LogoutRecord`] by [`SessionId::key`].
-    Logouts,
-    /// [`PlaceRecord`] by job and first row.
-    Places,
-    /// [`FunctionRecord`] by [`FunctionRecord::key`].
-    Functions,
-    /// Entries of the replicated log, by index.
-    Log,
-    /// This master's Raft state, such as its vote. The replication crate defines the keys.
-    Member,
-}
-
-impl Table {
-    /// Returns true if the table is local to this master. All other tables are identical on every master.
-    pub fn is_own(self) -> bool {
-        self == Self::Places || self.is_raft_log()
-    }
-
-    /// Returns true if the table belongs to the Raft log, and not to the state machine.
-    pub(crate) fn is_raft_log(self) -> bool {
-        matches!(self, Self::Log | Self::Member)
-    }
-}
-
-quipu_spec::named!(Table {
-    Meta = "meta",
-    Jobs = "jobs",
-    Specs = "specs",
-    Keys = "keys",
-    Progress = "progress",
-    Shards = "shards",
-    Results = "results",
-    Waits = "waits",
-    Schedules = "schedules",
-    Tokens = "tokens",
-    JoinTokens = "join-tokens",
-    JoinedWorkers = "joined-workers",
-    Pauses = "pauses",
-    Notices = "notices",
-    Logouts = "logouts",
-    Places = "places",
-    Functions = "functions",
-    Log = "log",
-    Member = "member",
-});
-
-/// The only key of [`Table::Meta`].
-pub const META_KEY: &[u8] = b"meta";
-
-/// The key of [`Table::Pauses`] under which the whole queue is paused; no namespace can have this name.
-pub(crate) const PAUSED_QUEUE_KEY: &[u8] = b"*";
-
-/// The key of [`Table::Pauses`] that holds all [`MountRecord`]s. Older masters skip this key, which names no namespace,
-/// but would refuse a snapshot or a backup with another table.
-pub(crate) const MOUNTS_KEY: &[u8] = b"*mounts";
 
 /// The stored representation of [`UsedMount`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,28 +43,6 @@ impl From<MountRecord> for UsedMount {
     fn from(MountRecord { folder, point, source, is_network }: MountRecord) -> Self {
         Self { folder, mount: Mount { point, source, is_network } }
     }
-}
-
-pub fn job_key(job: JobId) -> [u8; 8] {
-    job.0.to_be_bytes()
-}
-
-/// Returns a key made of a job and a second number, such as a shard's first row or the id of a dependent job.
-pub(crate) fn pair_key(job: JobId, second: u64) -> [u8; 16] {
-    let mut key = [0; 16];
-    key[..8].copy_from_slice(&job.0.to_be_bytes());
-    key[8..].copy_from_slice(&second.to_be_bytes());
-    key
-}
-
-/// Returns the key of the spec of a job that was planned at its start.
-pub(crate) fn planned_spec_key(job: JobId) -> [u8; 16] {
-    pair_key(job, 0)
-}
-
-/// Returns the number in the last eight bytes of a key.
-pub fn last_number(key: &[u8]) -> u64 {
-    key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// The head of the store.
@@ -630,121 +528,6 @@ impl From<ErrorRecord> for ServiceError {
             retry_after_s: None,
         }
     }
-}
-
-/// The stored representations of other crates' types. A variant is stored as its position in these lists, so add new
-/// ones at the end, and never remove one.
-pub(super) mod form {
-    use quipu_api::service::{CodeText, ErrorKind, JobState, ScheduleChange};
-    use quipu_spec::access::AccessRole;
-    use quipu_spec::block::RowError;
-    use quipu_spec::ids::JobId;
-    use quipu_spec::job::{Dependency, DependencyEnd, ResultFormat};
-    use serde::{Deserialize, Serialize};
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "JobState")]
-    pub enum StateForm {
-        Scheduled,
-        Waiting,
-        Queued,
-        Running,
-        Succeeded,
-        Failed,
-        Cancelled,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "ScheduleChange")]
-    pub enum ScheduleChangeForm {
-        Pause,
-        Resume,
-        Remove,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "ResultFormat")]
-    pub enum FormatForm {
-        Csv,
-        Ndjson,
-        Plain,
-        Parquet,
-        Arrow,
-        Json,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "AccessRole")]
-    pub enum RoleForm {
-        Read,
-        Submit,
-        Operate,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "ErrorKind")]
-    pub enum KindForm {
-        Usage,
-        Invalid,
-        NotFound,
-        Conflict,
-        Evaluation,
-        Cancelled,
-        Deadline,
-        Busy,
-        TooLarge,
-        Unauthenticated,
-        Forbidden,
-        Unreachable,
-        Internal,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "DependencyEnd")]
-    enum DependencyEndForm {
-        Success,
-        Any,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "Dependency")]
-    struct DependencyForm {
-        job: JobId,
-        #[serde(with = "DependencyEndForm")]
-        on: DependencyEnd,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "RowError")]
-    struct RowErrorForm {
-        row: u64,
-        code: CodeText,
-        message: String,
-    }
-
-    /// Declares a serde module for a list of items that have a stored representation here.
-    macro_rules! list {
-        ($name:ident, $item:ident, $form:literal) => {
-            pub mod $name {
-                use super::*;
-                use serde::{Deserializer, Serializer};
-
-                pub fn serialize<S: Serializer>(items: &[$item], to: S) -> Result<S::Ok, S::Error> {
-                    #[derive(Serialize)]
-                    struct Written<'a>(#[serde(with = $form)] &'a $item);
-                    to.collect_seq(items.iter().map(Written))
-                }
-
-                pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<$item>, D::Error> {
-                    #[derive(Deserialize)]
-                    struct Read(#[serde(with = $form)] $item);
-                    Ok(Vec::<Read>::deserialize(from)?.into_iter().map(|Read(item)| item).collect())
-                }
-            }
-        };
-    }
-    list!(dependencies, Dependency, "DependencyForm");
-    list!(row_errors, RowError, "RowErrorForm");
 }
 
 pub fn encode<T: Serialize>(record: &T) -> Vec<u8> {
