@@ -155,7 +155,7 @@ mod tests {
             (&last["caller"], &last["role"], &last["status"]),
             (&"cluster".into(), &"operate".into(), &202.into())
         );
-        assert!(folder.path().join("audit.ndjson.1").exists(), "full files are put aside");
+        assert!(folder.path().join("audit.ndjson.1").exists(), "full files are rotated");
         // Every entry is written by now.
         let files = std::fs::read_dir(folder.path()).unwrap().count();
         assert!(files <= FILES_KEPT + 1, "{files} files");

@@ -74,7 +74,7 @@ mod tests {
         let mut later = Box::pin(permits.take(Some(&third)));
         assert!((&mut later).now_or_never().is_none());
         drop(first);
-        assert!((&mut again).now_or_never().is_none(), "who had none comes first");
+        assert!((&mut again).now_or_never().is_none(), "a namespace without a permit goes first");
         drop(later.now_or_never().expect("its turn"));
         assert!(again.now_or_never().is_some());
     }

@@ -11,7 +11,7 @@ const DEBT_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct UnitRate {
     begun: Instant,
-    /// Time for one unit.
+    /// Nanoseconds in which the budget regains one unit.
     interval_ns: u64,
     /// Time since `begun` up to which all used units are paid for. The budget is spent when this is one second ahead of
     /// the clock.
@@ -85,6 +85,6 @@ mod tests {
         let wait = rate.take_one_at(0).expect_err("used up");
         assert!(wait > DEBT_MAX && wait < DEBT_MAX + Duration::from_secs(1), "{wait:?}");
         rate.charge_at(1, 0);
-        assert_eq!(rate.take_one_at(0), Err(wait), "it gets no worse");
+        assert_eq!(rate.take_one_at(0), Err(wait), "the debt is capped");
     }
 }

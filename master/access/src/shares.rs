@@ -124,8 +124,8 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         self.permits.len()
     }
 
-    /// Returns the new permit and the holder evicted for it, if any. Errors: Returns `newcomer` if the pool is full and
-    /// no permit can be evicted.
+    /// Returns the new permit and the holder evicted for it, if any. Returns `newcomer` as the error if the pool is full
+    /// and no permit can be evicted.
     pub fn acquire(
         &mut self,
         tenant: &T,
@@ -209,7 +209,7 @@ mod tests {
     use std::cell::Cell;
     use std::rc::Rc;
 
-    /// A guest with a name, the time of its last use, and whether it is in use.
+    /// A permit holder with a name, the time of its last use, and whether it is in use.
     #[derive(Clone, Debug, PartialEq)]
     struct Guest(u32, Rc<Cell<u64>>, Rc<Cell<bool>>);
 
@@ -248,8 +248,8 @@ mod tests {
         many[1].2.set(true);
         let evicted = acquire(&mut shares, ("few", 1), Claim::Share, 4, 20);
         assert_eq!(evicted, Some(Some(2)), "not the one that was used since, nor the one that is in use");
-        assert_eq!(acquire(&mut shares, ("few", 1), Claim::Share, 5, 21), None, "three and one would be no better");
-        assert_eq!(acquire(&mut shares, ("new", 1), Claim::Share, 5, 22), Some(Some(3)), "of equal ones the oldest");
+        assert_eq!(acquire(&mut shares, ("few", 1), Claim::Share, 5, 21), None, "eviction would not improve fairness");
+        assert_eq!(acquire(&mut shares, ("new", 1), Claim::Share, 5, 22), Some(Some(3)), "ties evict the longest idle");
         assert_eq!(acquire(&mut shares, ("newer", 1), Claim::Share, 6, 23), Some(Some(0)));
         assert_eq!(acquire(&mut shares, ("newest", 1), Claim::Share, 7, 24), None, "every tenant has one");
         assert_eq!(shares.count(), 4);
@@ -342,7 +342,7 @@ mod tests {
                                 if let Some(most) = idle.iter().map(|permit| count(permit.1)).max()
                                     && most > own + 1
                                 {
-                                    prop_assert_eq!(count(of), most, "the largest gives");
+                                    prop_assert_eq!(count(of), most, "the largest holder is evicted");
                                 }
                                 if claim == Claim::Share && of != tenant {
                                     prop_assert!(count(of) > own + 1);

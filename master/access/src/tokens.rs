@@ -273,6 +273,6 @@ mod tests {
         assert!(table.names(&Namespace::default()) && !token.revoked().is_cancelled());
         store.decide(vec![Command::RevokeToken(token.id())]).await.expect("decided");
         assert!(table.find("qp_text").is_none() && !table.names(&Namespace::default()));
-        assert!(token.revoked().is_cancelled(), "what was opened with it ends");
+        assert!(token.revoked().is_cancelled(), "revocation is signalled");
     }
 }

@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 
 /// The maximum length in bytes of a function's note.
 const NOTE_BYTES_MAX: usize = 1024;
-/// A namespace may use at most one part in this many of the limit on functions, so that it leaves some to others.
+/// A namespace may have at most the limit on functions divided by this, so that some remain for other namespaces.
 const NAMESPACE_PART: usize = 2;
 
 /// The functions of each namespace, and the cluster-wide ones.
@@ -269,7 +269,7 @@ mod tests {
 
     async fn with_table() -> (Arc<LibraryTable>, tempfile::TempDir, Store) {
         let table = Arc::new(LibraryTable::new(FunctionLibrary::read("half(x) = x / 2"), Vec::new()));
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let observer = Arc::clone(&table);
         let store =
             Opened::on_disk(folder.path()).expect("opens").start(Arc::new(move |changes| observer.apply(changes)));
@@ -291,12 +291,16 @@ mod tests {
                 .map_err(|error| error.code)
         };
         assert_eq!(add(&["f(x) = g(x) + half(x)", "g(x) = 1"]).await, Ok(vec![1, 1]));
-        assert_eq!(add(&["g(x) = 1", "f(x) = g(x)"]).await, Ok(vec![1, 2]), "what is the same stays");
+        assert_eq!(add(&["g(x) = 1", "f(x) = g(x)"]).await, Ok(vec![1, 2]), "an unchanged function keeps its version");
         assert_eq!(add(&["g(x, y) = 1"]).await, Err(Code::WrongArgumentCount.into()), "f calls it with one");
         assert_eq!(add(&["g(x) = f(x)"]).await, Err(Code::BadFunction.into()), "they would call each other");
         assert_eq!(add(&["h(x) = none(x)"]).await, Err(Code::UnknownFunction.into()));
         assert_eq!(add(&["/* h */ h(x) = 1"]).await, Err(Code::BadFunction.into()));
-        assert_eq!(add(&["a(x) = 1", "b(x) = 1"]).await, Err(Code::TooManyFunctions.into()), "half is for others");
+        assert_eq!(
+            add(&["a(x) = 1", "b(x) = 1"]).await,
+            Err(Code::TooManyFunctions.into()),
+            "a namespace gets half of the limit"
+        );
         let namespace = Namespace::default();
         let remove = async |name: &str| {
             table.remove(&store, &limits, &namespace, name).await.map(|old| old.version).map_err(|error| error.code)

@@ -291,7 +291,7 @@ struct Panics;
 
 impl PoolTask for Panics {
     fn run(&mut self, _: Instant) -> bool {
-        panic!("told to panic")
+        panic!("injected panic")
     }
 
     fn refuse(self: Box<Self>) {}

@@ -1,4 +1,4 @@
-//! How a master without a log founds one or joins one, and how an unused log gives way to another.
+//! How a master without a log founds one or joins one, and when it abandons an unused log for another.
 //!
 //! With `--expect N`, a log is founded only when N masters without one all report that they see the same masters. The
 //! founder accepts no job before N masters vote ([`crate::lead`]).
@@ -62,7 +62,7 @@ fn candidates(me: MemberId, seen: &[SeenMaster]) -> BTreeSet<MemberId> {
 /// Decides the next step of a master that has no vote. `expects` is `None` if it may not found a log.
 fn decide(me: MemberId, expects: Option<u16>, has_own_store: bool, seen: &[SeenMaster]) -> BootstrapStep {
     if let Some(member) = seen.iter().find(|master| master.has_log()) {
-        // Among rival logs, the one with data wins.
+        // If several logs exist, prefer one that has data.
         let rank = |master: &SeenMaster| match &master.report {
             Some(report) => Some((report.is_used, report.members.len(), report.leads?, master.member?)),
             None => Some((true, 0, master.leads?, master.member?)),

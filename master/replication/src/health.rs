@@ -57,7 +57,7 @@ pub struct ReplicaReport {
     pub witnessed: BTreeMap<MemberId, Witnessed>,
 }
 
-/// The promises that another master has reported.
+/// The counts of synced votes and appends (promises) that another master has reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witnessed {
     boot: Uuid,

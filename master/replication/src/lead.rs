@@ -209,11 +209,7 @@ mod tests {
         let directory = Directory::default();
         let view = LogView { me: 1, term: 7, leader: Some(1), has_lease: true, votes: true };
         assert_eq!(view.lead(&directory), Lead::Here { term: 7 });
-        assert_eq!(
-            LogView { has_lease: false, ..view }.lead(&directory),
-            Lead::Unknown,
-            "nobody has answered it lately"
-        );
+        assert_eq!(LogView { has_lease: false, ..view }.lead(&directory), Lead::Unknown, "the lease has expired");
 
         let follower = LogView { me: 1, term: 7, leader: Some(2), has_lease: false, votes: true };
         assert_eq!(follower.lead(&directory), Lead::Unknown, "gossip does not know it yet");
@@ -223,10 +219,6 @@ mod tests {
 
         let lone = LogView { leader: None, ..follower };
         assert_eq!(lone.lead(&directory), Lead::Unknown, "a voter does not believe gossip");
-        assert_eq!(
-            LogView { votes: false, ..lone }.lead(&directory),
-            elsewhere(3),
-            "who does not vote has nobody else to ask"
-        );
+        assert_eq!(LogView { votes: false, ..lone }.lead(&directory), elsewhere(3), "a learner relies on gossip");
     }
 }

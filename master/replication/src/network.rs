@@ -84,7 +84,7 @@ quipu_spec::named!(LogCall {
 /// The traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// Only Raft dials it, so its task runs on Raft's runtime, and a heartbeat waits for no other work.
+    /// Heartbeats. Only Raft dials this connection, so its task runs on Raft's runtime and waits for no other work.
     Heartbeats,
     /// Entries, votes and other small requests.
     Entries,

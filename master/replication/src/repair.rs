@@ -230,7 +230,7 @@ impl Repair {
             None => blobs::remove(&local.results, job).map(|()| local.ledger.results_removed(job)),
             Some(record) => {
                 let files = std::fs::read_dir(blobs::folder(&local.results, job)).into_iter().flatten().flatten();
-                // Files with other names are being written.
+                // A file that is not named by a digest is still being written.
                 let whole = files.filter(|file| blake3::Hash::from_hex(file.file_name().as_encoded_bytes()).is_ok());
                 let removed = whole
                     .map(|file| file.path())

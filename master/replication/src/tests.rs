@@ -37,7 +37,7 @@ async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, PeersErr
     let peers = LogPeers::bind(config, &Arc::new(trust))?;
     let (store, member) = LogMember::start(folder, peers.network.clone(), Arc::new(|_| {}))?;
     let (store, layout) = (Arc::new(store), Layout::new(folder));
-    let uploads = Arc::new(Uploads::open(layout.uploads(), 1 << 20, Arc::default()).expect("a folder"));
+    let uploads = Arc::new(Uploads::open(layout.uploads(), 1 << 20, Arc::default()).expect("a directory"));
     let local = LocalBlobs { store: Arc::clone(&store), results: layout.results(), uploads, ledger: Arc::default() };
     let log =
         peers.take_part(member, &node_id, local, Arc::new(JobTable::new(1, false)), RepairNotes::default()).await?;
@@ -100,7 +100,7 @@ impl Master {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_keep_jobs() {
-    let folders: [TempDir; 3] = std::array::from_fn(|_| tempfile::tempdir().expect("folder"));
+    let folders: [TempDir; 3] = std::array::from_fn(|_| tempfile::tempdir().expect("a directory"));
     {
         // Start from a standalone store with one job.
         let store = open(folders[0].path());
@@ -117,7 +117,7 @@ async fn membership_changes_keep_jobs() {
     for other in [&second, &third] {
         other.has_job(1).await;
         other.has_job(2).await;
-        assert_eq!(other.store.id(), first.store.id(), "masters of one log are no rivals");
+        assert_eq!(other.store.id(), first.store.id(), "masters of one log share a store id");
     }
 
     first.log.members.transfer("master-2").await.expect("asked");
@@ -140,7 +140,7 @@ async fn membership_changes_keep_jobs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn used_store_founds_log_but_cannot_join() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     lead(&open(folder.path()));
     let refused = start(folder.path(), "master-1", true).await.err().expect("refused").to_string();
     assert!(refused.contains("a store of its own"), "{refused}");
@@ -151,12 +151,12 @@ async fn used_store_founds_log_but_cannot_join() {
     // Recovery makes the store standalone, for when the other masters are gone permanently.
     crate::raft::recover(folder.path()).expect("recovers");
     assert!(!is_shared());
-    assert_eq!(lead(&open(folder.path())).0, 2, "it goes on with what it had");
+    assert_eq!(lead(&open(folder.path())).0, 2, "the store keeps its commands");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deposed_leader_is_refused() {
-    let folders: [TempDir; 2] = std::array::from_fn(|_| tempfile::tempdir().expect("folder"));
+    let folders: [TempDir; 2] = std::array::from_fn(|_| tempfile::tempdir().expect("a directory"));
     let first = start(folders[0].path(), "master-1", false).await.expect("starts");
     let second = start(folders[1].path(), "master-2", true).await.expect("starts");
     second.join(&first).await;
@@ -164,7 +164,7 @@ async fn deposed_leader_is_refused() {
     let bytes = futures_util::stream::iter([Ok("x\n1\n".into())]).boxed();
     let digest = replicas.local.uploads.receive(&owner, bytes).await.expect("stored").digest;
     let head = replicas::BlobHead { term, blob: Blob::Upload { digest, owner } };
-    let range = replicas.local.locate(&head.blob).expect("there");
+    let range = replicas.local.locate(&head.blob).expect("exists");
     replicas.send(second.log.me.member, &head, &range).await.expect("taken from the leader");
 
     first.log.members.transfer("master-2").await.expect("handed over");
@@ -177,7 +177,7 @@ async fn deposed_leader_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn command_above_agreed_level_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let master = start(folder.path(), "master-1", false).await.expect("starts");
     let newer = Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() };
     master.store.limit_features(1);

@@ -38,7 +38,7 @@ pub struct MasterNode {
     directory: DataDirectory,
 }
 
-/// What is needed to clean up after a conflict with another store.
+/// The store and the initial directory listing, for cleaning up after a conflict with another store.
 struct DataDirectory {
     before: DirectoryBefore,
     store: Arc<Store>,

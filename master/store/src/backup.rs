@@ -155,7 +155,7 @@ fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<
 }
 
 fn each_record(view: &dyn View, mut each: impl FnMut(Table, &[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
-    // Skip the Raft log: an imported store is new, and has made no promises.
+    // Skip the Raft log: an imported store belongs to no Raft group.
     for table in Table::ALL.into_iter().filter(|table| !table.is_raft_log()) {
         let mut outcome = Ok(());
         let scanned = view.scan(table, &[], &[0xff; 300], &mut |key, value| {

@@ -1,4 +1,4 @@
-//! Helpers for collectors: each writes one line for each value.
+//! Helpers that encode constant gauges and counters for Prometheus collectors.
 
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeLabelSet, EncodeMetric,

@@ -36,7 +36,7 @@ pub enum Command {
     /// Schedule a retry of a job that failed for an external reason.
     Postpone {
         job: JobId,
-        /// The proposer's epoch; commands of earlier ones are refused.
+        /// The proposer's epoch. Commands of earlier epochs are refused.
         epoch: Epoch,
         /// Unix time before which the job does not run.
         not_before_ms: u64,
@@ -46,7 +46,7 @@ pub enum Command {
     Release {
         job: JobId,
     },
-    /// Let the jobs that wait for an ended one continue, or fail with it.
+    /// Queue or fail the dependents of an ended job.
     Settle {
         job: JobId,
     },
@@ -84,7 +84,7 @@ pub enum Command {
     },
     ChangeSchedule {
         schedule: ScheduleId,
-        /// When a schedule is resumed, the runs since its pause are missed.
+        /// The change to apply. Resuming counts the runs that were due during the pause as missed.
         #[serde(with = "form::ScheduleChangeForm")]
         change: ScheduleChange,
     },
@@ -118,10 +118,10 @@ pub enum Command {
         namespace: Namespace,
         name: String,
     },
-    /// Run the rows of shards again whose outputs no master has any more.
+    /// Rerun the shards whose outputs are lost on every master.
     RunAgain {
         job: JobId,
-        /// The proposer's epoch; commands of earlier ones are refused.
+        /// The proposer's epoch. Commands of earlier epochs are refused.
         epoch: Epoch,
         /// The first rows of the lost shards.
         shards: Vec<u64>,
@@ -132,7 +132,7 @@ pub enum Command {
     /// Set [`JobRecord::output`](super::record::JobRecord::output). For an ended job, it can only be cleared.
     SetOutput {
         job: JobId,
-        /// The proposer's epoch; commands of earlier ones are refused.
+        /// The proposer's epoch. Commands of earlier epochs are refused.
         epoch: Epoch,
         state: Option<OutputState>,
     },
@@ -143,7 +143,7 @@ pub enum Command {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlanStep {
     pub job: JobId,
-    /// The proposer's epoch; commands of earlier ones are refused.
+    /// The proposer's epoch. Commands of earlier epochs are refused.
     pub epoch: Epoch,
     /// The job's spec as JSON, with its inputs resolved and the totals so far bound.
     pub spec: Bytes,
@@ -151,11 +151,11 @@ pub struct PlanStep {
     pub totals: Option<NewJob>,
 }
 
-/// A range of keys of a checkpoint: see [`StoredRuns`](super::progress::StoredRuns).
+/// One chunk of a checkpoint, covering a range of keys: see [`StoredRuns`](super::progress::StoredRuns).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CheckpointPiece {
     pub job: JobId,
-    /// The proposer's epoch; commands of earlier ones are refused.
+    /// The proposer's epoch. Commands of earlier epochs are refused.
     pub epoch: Epoch,
     /// The rows whose groups the checkpoint has, as in [`Progress::ranges`](super::progress::Progress::ranges).
     pub ranges: Vec<(u64, u64)>,
@@ -168,7 +168,7 @@ pub struct CheckpointPiece {
 /// Why runs of a schedule are skipped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeftOut {
-    /// No master ran when they were due, or the schedule was paused.
+    /// No master was running when the runs were due, or the schedule was paused.
     Missed,
     /// An earlier run had not ended.
     Overlap,
@@ -187,7 +187,7 @@ pub struct NewJob {
     pub digest: [u8; 32],
     /// When the run was due, if a schedule submits the job.
     pub due_ms: Option<u64>,
-    /// Largest number of jobs that may wait for the same one.
+    /// Maximum number of dependents of one job.
     pub dependents_max: u32,
     /// Set if this job verifies another job by running its shards again.
     pub recheck: Option<RecheckRecord>,
@@ -196,7 +196,7 @@ pub struct NewJob {
     pub opened_by: Option<u64>,
     /// The webhook to call when the job ends.
     pub notify: Option<String>,
-    /// As in [`JobRecord::owner`](super::record::JobRecord::owner). Older entries end before it.
+    /// As in [`JobRecord::owner`](super::record::JobRecord::owner). Older entries lack this field.
     #[serde(deserialize_with = "crate::appended::default_at_end")]
     pub owner: Option<TokenId>,
 }
@@ -246,7 +246,7 @@ pub struct Completion {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Conclusion {
     pub job: JobId,
-    /// The proposer's epoch; commands of earlier ones are refused.
+    /// The proposer's epoch. Commands of earlier epochs are refused.
     pub epoch: Epoch,
     #[serde(with = "form::StateForm")]
     pub state: JobState,
@@ -255,9 +255,9 @@ pub struct Conclusion {
     /// is reported.
     pub only_row: Option<u64>,
     pub result: Option<super::record::ResultHead>,
-    /// Shards that were verified meanwhile, of this job or of another one.
+    /// Counts of verified shards, of this job or of the job that it verifies.
     pub verified: Option<VerifiedCounts>,
-    /// The results that are estimates, if any. Older commands end before it.
+    /// The results that are estimates, if any. Older commands lack this field.
     #[serde(deserialize_with = "super::record::default_at_end")]
     pub estimates: Option<ResultEstimates>,
 }

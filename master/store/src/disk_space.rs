@@ -2,7 +2,7 @@
 //! writes are allowed:
 //!
 //! ```text
-//!   free  |--- results and uploads ---|--- new jobs ---|--- ends, cancellations, what is forgotten ---|
+//!   free  |--- results and uploads ---|--- new jobs ---|--- job ends, cancellations, job deletions ---|
 //!                    limits.disk_free_min_bytes      half of it                                       0
 //! ```
 //!
@@ -84,7 +84,7 @@ impl DiskWatch {
         }
     }
 
-    /// Returns whether the job log has enough free space to write. Otherwise it waits.
+    /// Returns whether there is enough free space for the job log to commit.
     pub fn has_log_room(&self) -> bool {
         self.room().is_none_or(|room| room.free_bytes >= room.free_min_bytes / LOG_PART)
     }
@@ -131,26 +131,27 @@ mod tests {
 
     #[test]
     fn full_disk_rejects_new_work() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         assert!(DiskWatch::default().check().is_ok());
         assert!(DiskWatch::new(folder.path().to_owned(), 1).check().is_ok());
-        let full = DiskWatch::new(folder.path().to_owned(), u64::MAX).check().expect_err("never so much room");
+        let full =
+            DiskWatch::new(folder.path().to_owned(), u64::MAX).check().expect_err("the reserve exceeds any disk");
         assert_eq!((full.kind, full.code.as_str()), (ErrorKind::Busy, "disk_full"));
         assert!(full.message.contains("limits.disk_free_min_bytes"), "{}", full.message);
     }
 
     #[test]
     fn reservations_leave_space_for_others() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let free = DiskWatch::new(folder.path().to_owned(), 1).room().expect("a disk").free_bytes;
         let disk = DiskWatch::new(folder.path().to_owned(), free / 2);
         // Other processes write to this disk too, so leave a margin of a tenth of its free space.
-        let first = disk.promise(free / 10 * 3, 0).expect("room");
-        assert!(disk.promise(free / 10 * 3, 0).is_err(), "it is promised already");
-        assert!(disk.promise(free / 100, free * 4).is_err(), "who has so much gets nothing");
-        assert!(disk.promise(free / 100, 0).is_ok(), "who has nothing gets some");
+        let first = disk.promise(free / 10 * 3, 0).expect("within the limit");
+        assert!(disk.promise(free / 10 * 3, 0).is_err(), "the space is already reserved");
+        assert!(disk.promise(free / 100, free * 4).is_err(), "a namespace over its share is refused");
+        assert!(disk.promise(free / 100, 0).is_ok(), "an empty namespace gets space");
         drop(first);
         assert!(disk.promise(free / 10 * 3, 0).is_ok());
-        assert!(disk.check().is_ok(), "records may take of what results may not");
+        assert!(disk.check().is_ok(), "job records may use the reserve");
     }
 }

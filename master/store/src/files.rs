@@ -107,27 +107,27 @@ mod tests {
 
     #[test]
     fn mark_survives_torn_write() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("mark");
         let (mut mark, found) = HighWater::open(path.clone()).expect("opens");
         assert_eq!(found, 0);
         mark.set(7).expect("written");
         mark.set(8).expect("written");
         assert_eq!(HighWater::open(path.clone()).expect("opens").1, 8);
-        File::options().write(true).open(&path).expect("there").write_all_at(&[0xff; 3], SLOT_BYTES).expect("torn");
-        assert_eq!(HighWater::open(path.clone()).expect("opens").1, 7, "the other slot is whole");
+        File::options().write(true).open(&path).expect("exists").write_all_at(&[0xff; 3], SLOT_BYTES).expect("torn");
+        assert_eq!(HighWater::open(path.clone()).expect("opens").1, 7, "the other slot is intact");
         HighWater::reset(&path).expect("removed");
         assert_eq!(HighWater::open(path).expect("opens").1, 0);
     }
 
     #[test]
     fn file_is_replaced_atomically() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("file");
         for text in ["old", "new"] {
             write_durably(&path, text.as_bytes()).expect("written");
-            assert_eq!(fs::read_to_string(&path).expect("there"), text);
+            assert_eq!(fs::read_to_string(&path).expect("exists"), text);
         }
-        assert_eq!(fs::read_dir(folder.path()).expect("folder").count(), 1, "no temporary file is left");
+        assert_eq!(fs::read_dir(folder.path()).expect("a directory").count(), 1, "no temporary file is left");
     }
 }

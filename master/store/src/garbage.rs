@@ -100,20 +100,20 @@ mod tests {
 
     #[test]
     fn only_removed_values_are_reclaimed() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let kv = DiskKv::open(folder.path()).expect("opens");
         let value = Bytes::from(vec![7; VALUE_BYTES]);
         let write = |(job, value): (u64, Option<Bytes>)| ((Table::Results, job.to_be_bytes().to_vec()), value);
         for job in 0..8 {
             kv.commit([write((job, Some(value.clone())))].into()).expect("written");
         }
-        kv.compact().expect("all is in files");
+        kv.compact().expect("compacted");
         kv.commit((1..8).map(|job| write((job, None))).collect()).expect("removed");
         kv.finish_collecting();
         let left = bytes_below(&folder.path().join("tables/keyspaces"));
         assert!(left / VALUE_BYTES as u64 == 1, "{left} bytes are left");
         kv.commit([write((9, Some(value.clone())))].into()).expect("written");
-        kv.compact().expect("all is in files");
+        kv.compact().expect("compacted");
         kv.commit([write((9, None))].into()).expect("removed");
         for (is_awaited, values) in [(false, 2), (true, 1)] {
             kv.collect_garbage(is_awaited);

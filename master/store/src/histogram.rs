@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Nanoseconds of a second; durations are exported in seconds.
+/// Nanoseconds per second; durations are exported in seconds.
 const NS_PER_S: u64 = 1_000_000_000;
 
 /// Upper bounds of buckets in the observed unit, and the number of observed units per exported unit.
@@ -20,7 +20,7 @@ pub struct Buckets {
 }
 
 impl Buckets {
-    /// 10 us to 10 s: requests, commits, round trips.
+    /// Buckets from 10 us to 10 s, for requests, commits and round trips.
     pub const LATENCY: Self = Self {
         bounds: &[
             10_000,
@@ -44,7 +44,7 @@ impl Buckets {
         ],
         per_unit: NS_PER_S,
     };
-    /// 1 ms to a day: jobs.
+    /// Buckets from 1 ms to a day, for job durations.
     pub const JOB_TIME: Self = Self {
         bounds: &[
             1_000_000,
@@ -65,7 +65,7 @@ impl Buckets {
         ],
         per_unit: NS_PER_S,
     };
-    /// 1 to 20,000: commands of a commit.
+    /// Buckets from 1 to 20,000, for commands per commit.
     pub const COUNT: Self = Self { bounds: &[1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000, 20_000], per_unit: 1 };
 }
 

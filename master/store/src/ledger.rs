@@ -21,7 +21,7 @@ pub const RECORD_COPIES: u64 = 2;
 pub enum StoredKind {
     /// Results, for as long as their jobs are kept.
     Results,
-    /// Tables, counted for each namespace that has sent them.
+    /// Uploaded tables, counted once for each namespace that uploaded them.
     Uploads,
     /// Specs of recurring jobs: they are in the job log, and in memory.
     Schedules,
@@ -300,15 +300,15 @@ mod tests {
         let limits = LimitsConfig { namespace_upload_bytes_max: 50, ..LimitsConfig::default() };
         let ledger = ByteLedger::new(DiskWatch::default(), &limits, &BTreeMap::from([(small.clone(), quota(100))]));
         let results = |namespace, bytes| ledger.room(namespace, StoredKind::Results, bytes);
-        let first = results(&small, 80).expect("room").written().expect("charged");
+        let first = results(&small, 80).expect("within the limit").written().expect("charged");
         ledger.results_written(JobId(1), first);
         let refused = results(&small, 30).expect_err("over its quota");
         assert_eq!(refused.code, "namespace_storage");
         assert!(refused.message.contains("quota of 100"), "{}", refused.message);
-        assert!(results(&other, 1 << 30).is_ok(), "another one has its own");
+        assert!(results(&other, 1 << 30).is_ok(), "quotas are per namespace");
         assert!(ledger.room(&other, StoredKind::Uploads, 51).is_err());
         ledger.results_cut(JobId(1), 60);
-        assert!(results(&small, 30).is_ok(), "room that is not written to comes back");
+        assert!(results(&small, 30).is_ok(), "truncation releases quota");
         let found = ledger.found(&small, StoredKind::Results, 70).expect("it is there");
         ledger.results_written(JobId(2), found);
         assert_eq!(ledger.stored(), [(other.clone(), [0; 3]), (small.clone(), [130, 0, 0])]);
@@ -318,7 +318,7 @@ mod tests {
         assert_eq!(
             ledger.stored(),
             [(small.clone(), [60, 0, 0]), (third.clone(), [0; 3])],
-            "who stores nothing is forgotten"
+            "empty accounts are dropped"
         );
         ledger.set_quotas(&limits, &BTreeMap::from([(small.clone(), quota(61))]));
         assert!(results(&small, 1).is_ok() && results(&small, 2).is_err(), "a quota may change");

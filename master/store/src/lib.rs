@@ -63,7 +63,7 @@ use std::sync::{Arc, OnceLock, Weak};
 /// Limit on the bytes of commands waiting to be written. Beyond it, clients must retry.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// Name prefix of the data directories of additional masters, which `quipu up` numbers and keeps in the first one's.
+/// Name prefix of the data directories of additional masters, which `quipu up` creates inside the first master's.
 pub const FURTHER_MASTER: &str = "master-";
 
 /// The paths in a data directory.
@@ -93,7 +93,7 @@ impl Layout {
         self.store().join("acknowledged")
     }
 
-    /// Returns the file beside [`Self::mark`] that counts this master's promises to other masters.
+    /// Returns the file that counts this master's promises: the Raft votes and appends that it has synced.
     pub fn promises(&self) -> PathBuf {
         self.store().join("promised")
     }

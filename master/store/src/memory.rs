@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(ledger.held(), [(None, [0; 3]), (Some(greedy.clone()), [50, 0, 0]), (Some(other.clone()), [0; 3])]);
         drop(held);
         let third = "third".parse::<Namespace>().expect("a name");
-        drop(bodies(Some(&third), 1).expect("room"));
+        drop(bodies(Some(&third), 1).expect("within the limit"));
         assert_eq!(ledger.held(), [(Some(third), [0; 3])]);
     }
 
@@ -186,9 +186,12 @@ mod tests {
         let ledger = MemoryLedger::new([0, 10 * PERMIT_BYTES, 0]);
         let namespace = Namespace::default();
         let output = |permits| ledger.output(&namespace, permits * PERMIT_BYTES);
-        let first = output(6).now_or_never().expect("room");
+        let first = output(6).now_or_never().expect("within the limit");
         let (mut huge, mut small) = (Box::pin(output(99)), Box::pin(output(1)));
-        assert!((&mut huge).now_or_never().is_none() && (&mut small).now_or_never().is_none(), "small ones don't pass");
+        assert!(
+            (&mut huge).now_or_never().is_none() && (&mut small).now_or_never().is_none(),
+            "a small output cannot overtake"
+        );
         drop(first);
         let huge = huge.now_or_never().expect("all of it");
         assert!((&mut small).now_or_never().is_none());

@@ -1,6 +1,5 @@
 //! The progress of a job. The store counts completions into its record, the dispatcher into its copy while the job
-//! runs; both use [`Progress::complete`] and [`merge_partial`], so that a job looks the same before and after a
-//! restart.
+//! runs; both use [`Progress::complete`], so that a job looks the same before and after a restart.
 
 use super::command::Completion;
 use super::record::OutputRecord;
@@ -31,7 +30,7 @@ pub struct Progress {
     pub partial: Option<Bytes>,
     /// Shards whose partials are in [`Table::Shards`] until they are merged.
     pub unmerged: u32,
-    /// Set from the first [`OutputRecord::Run`] of a pass onwards. If `None`, the field is not stored.
+    /// The job's checkpoints, from the first [`OutputRecord::Run`] of a pass onwards. `None` is not stored.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "runs_at_end")]
     pub runs: Option<StoredRuns>,
 }

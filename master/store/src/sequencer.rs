@@ -281,7 +281,7 @@ pub fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Ends the process here in crash tests.
+/// A failpoint, at which crash tests abort the process.
 #[inline]
 fn failpoint(_name: &str) {
     #[cfg(test)]

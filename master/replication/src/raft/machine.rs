@@ -171,7 +171,7 @@ impl Machine {
     }
 }
 
-/// The part of a state that observers know.
+/// The ids that observers track, used to compute the changes that a snapshot brings.
 struct Known {
     jobs: BTreeSet<JobId>,
     tokens: BTreeSet<TokenId>,

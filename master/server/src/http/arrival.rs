@@ -112,6 +112,6 @@ mod tests {
         assert!(whole.look(at(10)).is_ok());
         whole.note(1 << 20);
         assert_eq!(whole.next_look(), at(15));
-        assert!(whole.look(at(15)).is_err(), "however fast it came");
+        assert!(whole.look(at(15)).is_err(), "the deadline applies at any rate");
     }
 }

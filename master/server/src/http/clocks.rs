@@ -53,7 +53,7 @@ impl Clocks {
         Self { begun, inner: Mutex::new(inner) }
     }
 
-    /// Ends the checks: HTTP/1.1 has its own timeouts.
+    /// Marks the connection as HTTP/1.1, which has its own timeouts and is not checked here.
     pub(super) fn note_http1(&self) {
         self.inner.lock().is_http1 = true;
     }
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(
             clocks.look(&protocol, protocol.h2_idle_timeout, at(10_000)),
             Liveness::Well,
-            "the answer is waited for"
+            "a pending response has no timeout"
         );
         clock.waits_since_ms.store(1_000, Ordering::Relaxed);
         assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(600)), Liveness::Well);
@@ -189,6 +189,6 @@ mod tests {
         for _ in 0..1000 {
             drop(clocks.begin());
         }
-        assert!(clocks.inner.lock().requests.len() < 10, "requests that are over are forgotten");
+        assert!(clocks.inner.lock().requests.len() < 10, "finished requests are dropped");
     }
 }

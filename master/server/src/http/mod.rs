@@ -226,7 +226,7 @@ struct Api {
     /// The job log, if there is one.
     store: Option<Arc<Store>>,
     relay: Option<Relay>,
-    /// Whether cookies may travel over TLS only.
+    /// Whether cookies get the `Secure` attribute.
     secure: bool,
     data_dir: Option<String>,
     audit: Option<AuditLog>,
@@ -357,7 +357,7 @@ fn router(state: HttpState) -> Router {
     }
 }
 
-/// The stages that a request has yet to pass, with its handler.
+/// The remaining middleware stages of a request, followed by its handler.
 trait NextStage: Send {
     fn run(self, request: Request) -> impl Future<Output = Response> + Send;
 }

@@ -235,7 +235,7 @@ async fn results(
     } else {
         streamed(media_type, rows)
     };
-    // The job's own client reads these rows, so they cannot be refused.
+    // Warn instead of refusing, because the client that submitted the job reads its rows here.
     if let Some(warning) = warning.and_then(|text| HeaderValue::from_str(&text).ok()) {
         response.headers_mut().insert(HeaderName::from_static("quipu-warning"), warning);
     }

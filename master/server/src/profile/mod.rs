@@ -125,7 +125,7 @@ mod tests {
         GzDecoder::new(&first.expect("a profile")[..]).read_to_end(&mut bytes).expect("gzip");
         let profile = Profile::decode(&bytes[..]).expect("a profile");
         let text = |index: i64| profile.string_table[usize::try_from(index).expect("an index")].as_str();
-        assert_eq!(text(0), "", "as the format asks for");
+        assert_eq!(text(0), "", "the format requires an empty first string");
         let types: Vec<_> = profile.sample_type.iter().map(|of| (text(of.r#type), text(of.unit))).collect();
         assert_eq!(types, [("samples", "count"), ("cpu", "nanoseconds")]);
         assert_eq!(profile.period, 5_000_000);

@@ -1,4 +1,4 @@
-//! The page of a node: its facts, its attempts, and a button to drain it.
+//! The page of a node: its properties, its attempts, and a button to drain it.
 
 use super::layout::{self, Frame, Section};
 use super::{Ui, UiState, Who, format, icons, overview, timeline, words};

@@ -1,4 +1,4 @@
-//! A job's stages: when each ran, what it moved, and the spread of its shard times.
+//! A job's stages: when each ran, the bytes that it wrote and exchanged, and the spread of its shard times.
 
 use super::{format, words};
 use maud::{Markup, html};

@@ -1,4 +1,4 @@
-//! The page to try formulas: checked while typing, evaluated, swept or sampled. The script does the work.
+//! The page on which users check, evaluate, sweep or sample a formula. `try.js` makes the API calls.
 
 use super::UiState;
 use super::Who;

@@ -1,4 +1,4 @@
-//! The page of a workbook: its cells as a graph, checked while typing, and their progress while it runs. The script does the work.
+//! The page on which users check and run a workbook, and see its cells as a graph. `workbook.js` makes the API calls.
 
 use super::Who;
 use super::layout::{self, Frame, Section};

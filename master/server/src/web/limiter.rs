@@ -196,7 +196,7 @@ fn token_ended() -> ServiceError {
     ServiceError::new(Code::WrongToken, "the token of this stream is no longer valid")
 }
 
-/// The right to keep one stream open. Dropping it releases the permit.
+/// A permit to keep one stream open, released on drop.
 pub(crate) struct StreamPermit {
     slot: Permit<Tenant, Option<IpAddr>>,
     code: Code,

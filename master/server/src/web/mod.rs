@@ -1,5 +1,5 @@
-//! Shared by the HTTP API and the dashboard: the declaration of endpoints, refusals, headers, streams of events, and
-//! the filter by namespace. Nothing here depends on either of them.
+//! Code that the HTTP API and the dashboard share: endpoint declarations, refusals, headers, event streams, and the
+//! namespace filter. It depends on neither the API nor the dashboard.
 
 pub(crate) mod endpoint;
 pub(crate) mod events;

@@ -17,7 +17,7 @@ async fn answer(listener: &TcpListener, status: &str) -> String {
     let (mut socket, _) = timeout(DEADLINE, listener.accept()).await.expect("a call comes").unwrap();
     let (mut text, mut whole) = (Vec::new(), None);
     while whole.is_none_or(|whole| text.len() < whole) {
-        assert_ne!(socket.read_buf(&mut text).await.unwrap(), 0, "it is whole");
+        assert_ne!(socket.read_buf(&mut text).await.unwrap(), 0, "it is complete");
         let said = String::from_utf8_lossy(&text);
         whole = said.split_once("\r\n\r\n").map(|(head, _)| {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
@@ -60,7 +60,7 @@ async fn webhook_is_retried_until_delivered() {
     };
     let counts = Arc::clone(&notifier.counts);
     let running = tokio::spawn(notifier.run());
-    assert!(timeout(2 * PERIOD, listener.accept()).await.is_err(), "who does not lead calls nobody");
+    assert!(timeout(2 * PERIOD, listener.accept()).await.is_err(), "a follower calls no webhook");
     lead.send_replace(Lead::Here { term: 7 });
     // A redirect is not followed, and a failure is tried again.
     answer(&listener, "307 Temporary Redirect").await;
@@ -80,7 +80,7 @@ async fn webhook_is_retried_until_delivered() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, dropped).await.expect("it is told once");
+    timeout(DEADLINE, dropped).await.expect("the notice is dropped");
     assert_eq!((counts.failed.load(Ordering::Relaxed), counts.delivered.load(Ordering::Relaxed)), (1, 1));
     running.abort();
 }

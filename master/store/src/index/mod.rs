@@ -33,7 +33,7 @@ struct IndexedJob {
     is_stage: bool,
 }
 
-/// The facts of an active job that its namespace counts.
+/// The attributes of an active job that enter its namespace's counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ActiveJob {
     priority: i8,
@@ -93,7 +93,7 @@ struct IndexedNamespace {
     queue: NamespaceQueue,
     /// Jobs that are being submitted.
     arriving: usize,
-    /// The opener whose limit the open namespace counts against, if any.
+    /// The token whose limit on open namespaces this namespace counts against, if any.
     opened_by: Option<Opener>,
 }
 
@@ -103,7 +103,7 @@ impl IndexedNamespace {
     }
 }
 
-/// The opener of a namespace that is not named in the configuration.
+/// The token that is charged for opening a namespace that the configuration does not name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Opener {
     /// The cluster's own token, schedules and retries together.
@@ -174,7 +174,7 @@ const ACTIVE_BYTES_MAX: u64 = 32 << 20;
 /// further job is activated.
 const ACTIVE_PAUSED_MIN: usize = 16;
 
-/// The facts of every job, and the orders in which they are needed.
+/// A summary of every job, with indexes by priority, due time, deadline and retention.
 #[derive(Debug, Default)]
 pub struct Index {
     jobs: BTreeMap<JobId, IndexedJob>,
@@ -199,7 +199,7 @@ pub struct Index {
     uploads: BTreeMap<JobId, Arc<str>>,
     /// Jobs whose record has an [`OutputState`].
     with_output: BTreeSet<JobId>,
-    /// Maps a job to the job whose results it has yet to bind.
+    /// Maps a waiting job to the job that computes its totals.
     awaited_totals: BTreeMap<JobId, JobId>,
     /// Jobs of schedules that have not ended.
     unfinished_runs: BTreeSet<(ScheduleId, JobId)>,
@@ -572,7 +572,7 @@ impl Index {
         self.with_output.iter().copied().collect()
     }
 
-    /// Returns the job whose results this one has yet to bind.
+    /// Returns the job that computes the totals for which `job` waits.
     pub fn awaited_totals(&self, job: JobId) -> Option<JobId> {
         self.awaited_totals.get(&job).copied()
     }
@@ -592,7 +592,7 @@ impl Index {
         self.active.len()
     }
 
-    /// Returns how many jobs of its namespace precede this one, and the first `named_max` of them with their
+    /// Returns how many queued jobs of the same namespace precede `job`, and the first `named_max` of them with their
     /// priorities.
     pub fn ahead_of(&self, job: JobId, named_max: usize) -> (usize, Vec<(JobId, i8)>) {
         let Some(indexed) = self.jobs.get(&job) else { return (0, Vec::new()) };
@@ -824,7 +824,7 @@ mod tests {
         );
         index.apply(JobId(4), Some(&record(JobState::Queued, 1)));
         assert_eq!(index.activate_next(2), Some(JobId(4)));
-        assert_eq!(index.activate_next(2), None, "the places of the others are taken still");
+        assert_eq!(index.activate_next(2), None, "the other jobs are still active");
         index.apply(JobId(1), Some(&record(JobState::Succeeded, 0)));
         index.apply(JobId(4), Some(&record(JobState::Failed, 1)));
         assert_eq!(index.activate_next(2), Some(JobId(3)));
@@ -855,7 +855,7 @@ mod tests {
         }
         assert_eq!(index.active_count(), ACTIVE_PAUSED_MIN);
         pause(&mut index, 1, false);
-        assert_eq!(index.activate_next(1), None, "the first one has its place again");
+        assert_eq!(index.activate_next(1), None, "the resumed job counts as active again");
         index.apply(JobId(1), Some(&record(JobState::Succeeded, 0)));
         assert!(index.activate_next(1).is_some());
     }
@@ -899,7 +899,7 @@ mod tests {
         for job in [5, 6, 8, 10] {
             put(&mut index, job, JobState::Succeeded, 0, &[]);
         }
-        assert!(index.named_limits.is_empty(), "nothing is left of them");
+        assert!(index.named_limits.is_empty(), "no limit is left");
     }
 
     #[test]
@@ -930,7 +930,7 @@ mod tests {
             add(&mut index, job, JobState::Queued, 12 << 20, "large");
         }
         assert_eq!([index.activate_next(10), index.activate_next(10)], [Some(JobId(1)), Some(JobId(2))]);
-        assert_eq!(index.activate_next(10), None, "a third one would take too much");
+        assert_eq!(index.activate_next(10), None, "a third spec exceeds the byte limit");
         add(&mut index, 4, JobState::Queued, 100, "small");
         assert_eq!([index.activate_next(10), index.activate_next(10)], [Some(JobId(4)), None]);
         for job in [1, 2] {
@@ -954,9 +954,9 @@ mod tests {
             std::iter::from_fn(|| index.activate_next(10)).map(|job| job.0).collect()
         };
         queue(&mut index, 0..1_000, &greedy, 100);
-        assert_eq!(served(&mut index).len(), 10, "one that is alone has all of it");
+        assert_eq!(served(&mut index).len(), 10, "a lone namespace gets the whole limit");
         queue(&mut index, 1_000..1_020, &small, 0);
-        assert_eq!(served(&mut index), (1_000..1_005).collect::<Vec<_>>(), "equal parts");
+        assert_eq!(served(&mut index), (1_000..1_005).collect::<Vec<_>>(), "namespaces get equal shares");
         // Even after one of its jobs ends, the greedy namespace is over its share.
         index.apply(JobId(1_000), Some(&record(JobState::Succeeded, 0)));
         index.apply(JobId(0), Some(&record(JobState::Succeeded, 100)));
@@ -989,7 +989,7 @@ mod tests {
         ended.ended_at_ms = Some(100);
         index.apply(JobId(1), Some(&ended));
         assert_eq!((index.outdated(1_099, 9, 9).len(), index.outdated(1_100, 9, 9)), (0, vec![JobId(1)]));
-        assert_eq!(index.outdated(0, 0, 9), [JobId(1)], "over the number");
+        assert_eq!(index.outdated(0, 0, 9), [JobId(1)], "over the limit on kept jobs");
         index.apply(JobId(1), None);
         assert_eq!((index.pending_count(), index.pending_bytes(), index.next_due_ms()), (0, 0, None));
     }
@@ -1052,7 +1052,7 @@ mod tests {
         index.apply(JobId(1), Some(&job));
         assert_eq!((index.opened(token), index.is_open(&name), index.counts().count()), ((0, 0), false, 1));
         index.expect(&name, 1, None);
-        assert_eq!(index.opened(token), (0, 0), "one that has a name counts against nobody");
+        assert_eq!(index.opened(token), (0, 0), "a configured namespace is not charged");
         let found = JobRecord { opened_by: Some(token.number()), ..job.clone() };
         let mut later = Index::new(1_000);
         later.apply(JobId(1), Some(&found));
@@ -1068,7 +1068,7 @@ mod tests {
             index.expect(&name, 1, Some(token));
             index.arrived(&name, 1);
         }
-        assert_eq!((index.namespaces.len(), index.namespace_numbers.len()), (1, 0), "places are used again");
+        assert_eq!((index.namespaces.len(), index.namespace_numbers.len()), (1, 0), "namespace numbers are reused");
     }
 
     #[test]
@@ -1091,7 +1091,7 @@ mod tests {
             index.move_to_last_tries(&mut after);
             after.iter().map(|other| other.job.0).collect::<Vec<_>>()
         };
-        assert_eq!(after(&index, &[1, 2, 99]), [6, 2], "what is forgotten counts as ended");
+        assert_eq!(after(&index, &[1, 2, 99]), [6, 2], "a forgotten job counts as ended");
         retry(&mut index, 7, 2, &[3]);
         for (job, of) in [(8, 6), (9, 7)] {
             let recheck = Some(RecheckRecord { job: JobId(of), permille: None, key: 0 });
@@ -1100,7 +1100,7 @@ mod tests {
             verification.fixed.retry_of = Some(JobId(of));
             index.apply(JobId(job), Some(&verification));
         }
-        assert_eq!(after(&index, &[1]), [6], "a verification is no try");
+        assert_eq!(after(&index, &[1]), [6], "a verification is not a retry");
         assert_eq!(index.waiters_after(JobId(5)), [(JobId(2), JobId(7))]);
         index.apply(JobId(6), None);
         assert_eq!(after(&index, &[3]), [5]);

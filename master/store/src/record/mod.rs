@@ -45,7 +45,7 @@ impl From<MountRecord> for UsedMount {
     }
 }
 
-/// The head of the store.
+/// The store's metadata record, called its head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     /// Identifies this store. An imported copy gets a new one.
@@ -57,7 +57,7 @@ pub struct Meta {
     pub last_job: u64,
     pub last_schedule: u64,
     pub last_token: u64,
-    /// The time of the last entry. Older records end before it.
+    /// Unix time of the last entry. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub last_ms: u64,
 }
@@ -103,7 +103,7 @@ pub struct JobRecord {
     #[serde(with = "form::row_errors")]
     pub row_errors: Vec<RowError>,
     pub shards_done: u64,
-    /// A paused job gets no leases. Older records end here.
+    /// A paused job gets no leases. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub paused: bool,
     #[serde(deserialize_with = "default_at_end")]
@@ -128,7 +128,7 @@ pub struct JobRecord {
     pub totals: Option<TotalsLink>,
 }
 
-/// Ties a job to the one that computes a pass of its totals.
+/// Links a job with the job that computes a pass of its totals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TotalsLink {
     /// This job waits for the given job, whose results it has not bound yet.
@@ -149,7 +149,7 @@ pub enum OutputState {
 }
 
 impl JobRecord {
-    /// Returns the job whose results this one binds next.
+    /// Returns the job that computes the totals for which this job waits.
     pub fn awaited_totals(&self) -> Option<JobId> {
         if let Some(TotalsLink::Awaits(job)) = self.totals { Some(job) } else { None }
     }
@@ -165,7 +165,7 @@ impl JobRecord {
 pub struct VerifiedRecord {
     /// Shards that ran twice with the same result: the largest count of any one verification.
     pub shards: u64,
-    /// How many of those ran twice on the same worker.
+    /// How many of `shards` ran twice on the same worker.
     pub alone: u64,
     /// Set if this job verifies another job by running its shards again.
     pub recheck: Option<RecheckRecord>,
@@ -182,7 +182,7 @@ pub struct RecheckRecord {
     pub key: u64,
 }
 
-/// The facts that are fixed when a job is submitted.
+/// The attributes that are fixed when a job is submitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobFacts {
     /// `eval`, `map`, `sweep` or `sample`.
@@ -236,7 +236,7 @@ pub struct ShardRecord {
     pub shard: ShardId,
     pub rows: u64,
     pub output: OutputRecord,
-    /// The node that computed the shard. Older records end here.
+    /// The node that computed the shard. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub made_by: Option<NodeId>,
 }
@@ -325,7 +325,7 @@ pub struct ScheduleRecord {
     /// Unix time at which the schedule was accepted.
     pub created_at_ms: u64,
     pub paused: bool,
-    /// The last time up to which its runs are decided: submitted, or skipped.
+    /// Unix time up to which every run has been submitted or skipped.
     pub decided_ms: u64,
     /// When the last submitted run was due.
     pub last_at_ms: Option<u64>,
@@ -334,17 +334,17 @@ pub struct ScheduleRecord {
     /// Runs skipped.
     pub missed: u64,
     pub idempotency_key: Option<String>,
-    /// The due time and error of the last refused run, until a later run is submitted. Older records end before it.
+    /// The due time and error of the last refused run, until a later run is submitted. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub refused: Option<(u64, ErrorRecord)>,
-    /// The outcomes of past runs. Older records end before it.
+    /// The outcomes of past runs. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub history: RunHistory,
 }
 
 /// How far `decided_ms` may be in the future before the clock that set it is taken to have been wrong.
 const CLOCK_OFF_MS: u64 = 86_400_000;
-/// A run that is due is decided within this time.
+/// Maximum delay between the due time of a run and its submission or skip.
 const DECIDED_WITHIN_MS: u64 = 60_000;
 
 impl ScheduleRecord {
@@ -472,7 +472,7 @@ pub(crate) struct LogoutRecord {
     pub ends_at_ms: u64,
 }
 
-/// The right to join as a worker without the cluster's secret.
+/// A token that lets workers join without the cluster's secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinTokenRecord {
     /// BLAKE3 of the token's secret, which has 256 random bits.

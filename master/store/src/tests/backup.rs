@@ -21,7 +21,7 @@ fn real_job(key: Option<&str>) -> NewJob {
 /// Returns a data directory with every kind of record. Job 1 has its rows in a file, job 2 in the store, job 3 is
 /// running with a partial and reads an upload, job 4 waits for it, and job 5 was cancelled. There is also a schedule.
 fn full() -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let data_dir = folder.path().join("data");
     let store = open(&data_dir);
     let epoch = lead(&store);
@@ -75,7 +75,7 @@ fn everything(data_dir: &Path) -> Everything {
     }
     let layout = Layout::new(data_dir);
     for (name, folder) in [("results of", layout.results()), ("uploads of", layout.uploads())] {
-        for file in fs::read_dir(folder).expect("folder") {
+        for file in fs::read_dir(folder).expect("a directory") {
             let path = file.expect("entry").path();
             let key = path.file_name().expect("a name").to_string_lossy().into_owned().into_bytes();
             all.insert((name, key), fs::read(path).expect("read"));
@@ -107,7 +107,7 @@ fn intact_store_has_no_problems() {
     assert_eq!((report.schedules, report.shards, report.keys, report.uploads), (1, 4, 3, 1));
     assert_eq!((report.result_bytes, report.lost), (14_000, 0));
     assert_eq!((report.last_applied, report.epoch), (report.acknowledged, 1));
-    assert_eq!(stats(&data_dir).expect("read"), report, "counting is part of it");
+    assert_eq!(stats(&data_dir).expect("read"), report, "stats match the verification");
 }
 
 #[test]
@@ -195,11 +195,11 @@ fn restore_keeps_contents_under_new_id() {
     assert_eq!(import(&file, &restored).expect("imported"), exported);
     assert_eq!((exported.files, everything(&restored)), (2, everything(&data_dir)));
     let (old, new) = (verify(&data_dir, false).expect("read"), verify(&restored, false).expect("read"));
-    assert_ne!(old.store, new.store, "leases of the one are not leases of the other");
+    assert_ne!(old.store, new.store, "the new id invalidates old leases");
     assert_eq!((new.problem_count, new.last_applied, new.acknowledged), (0, old.last_applied, old.last_applied));
     assert!(matches!(export(&data_dir, &file), Err(StoreError::Exists { .. })), "nothing is overwritten");
     let left: Vec<_> =
-        fs::read_dir(folder.path()).expect("folder").map(|file| file.expect("entry").file_name()).collect();
+        fs::read_dir(folder.path()).expect("a directory").map(|file| file.expect("entry").file_name()).collect();
     assert_eq!(left.len(), 3, "no temporary file is left: {left:?}");
 }
 
@@ -253,12 +253,12 @@ fn import_refuses_used_directory() {
     }
     assert_eq!(everything(&data_dir), before);
     let results = folder.path().join("left").join("results");
-    fs::create_dir_all(&results).expect("folder");
+    fs::create_dir_all(&results).expect("a directory");
     fs::write(results.join("1"), b"of another store").expect("written");
     assert!(
         matches!(import(&file, &folder.path().join("left")), Err(StoreError::Exists { path, .. }) if path == results)
     );
-    assert_eq!(fs::read(results.join("1")).expect("there"), b"of another store");
+    assert_eq!(fs::read(results.join("1")).expect("exists"), b"of another store");
 }
 
 #[test]
@@ -270,14 +270,14 @@ fn import_removes_leftovers_of_killed_import() {
     assert!(matches!(verify(&target, false), Err(StoreError::Missing { .. })));
     import(&file, &target).expect("imported");
     let mut left: Vec<_> =
-        fs::read_dir(&target).expect("folder").map(|file| file.expect("entry").file_name()).collect();
+        fs::read_dir(&target).expect("a directory").map(|file| file.expect("entry").file_name()).collect();
     left.sort();
     assert_eq!(left, ["lock", "results", "store", "uploads"]);
 }
 
 #[test]
 fn missing_store_is_not_created() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let target = folder.path().join("backup.tar");
     for missing in [folder.path().to_owned(), folder.path().join("missing")] {
         assert!(matches!(stats(&missing), Err(StoreError::Missing { .. })));
@@ -285,7 +285,7 @@ fn missing_store_is_not_created() {
         assert!(matches!(compact(&missing), Err(StoreError::Missing { .. })));
         assert!(matches!(export(&missing, &target), Err(StoreError::Missing { .. })));
     }
-    assert_eq!(fs::read_dir(folder.path()).expect("folder").count(), 0);
+    assert_eq!(fs::read_dir(folder.path()).expect("a directory").count(), 0);
 }
 
 #[test]
@@ -296,10 +296,10 @@ fn accepted_loss_gives_store_new_id() {
     let report = verify(&data_dir, false).expect("read");
     assert!(report.lost > 0 && report.problems[0].contains("--accept-loss"), "{report:?}");
     assert!(matches!(export(&data_dir, &folder.path().join("backup.tar")), Err(StoreError::Truncated { .. })));
-    assert!(verify(&data_dir, false).expect("read").lost > 0, "looking accepts nothing");
+    assert!(verify(&data_dir, false).expect("read").lost > 0, "verifying does not accept the loss");
     let accepted = verify(&data_dir, true).expect("read");
     assert_eq!((accepted.lost, accepted.acknowledged), (report.lost, report.last_applied));
-    assert_ne!(accepted.store, id, "numbers may be given a second time");
+    assert_ne!(accepted.store, id, "epochs may be reused");
     let opened = Opened::on_disk(&data_dir).expect("opens again");
     assert_eq!(opened.meta.id.to_string(), accepted.store);
     assert!(opened.kv().get(Table::Meta, META_KEY).expect("read").is_some());

@@ -33,7 +33,7 @@ fn waits(store: &Store) -> usize {
 }
 
 fn state(store: &Store, job: u64) -> JobState {
-    store.job(JobId(job)).expect("read").expect("there").state
+    store.job(JobId(job)).expect("read").expect("exists").state
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn webhook_stays_until_dropped_or_forgotten() {
 fn only_success_clears_output_state() {
     let (store, epoch) = memory();
     let set = |job, state| Command::SetOutput { job: JobId(job), epoch, state };
-    let outputs = || [1, 2].map(|job| store.job(JobId(job)).expect("read").expect("there").output);
+    let outputs = || [1, 2].map(|job| store.job(JobId(job)).expect("read").expect("exists").output);
     decide(&store, vec![submit(new_job(None)), submit(new_job(None))]);
     decide(&store, vec![set(1, Some(OutputState::Committing)), set(2, Some(OutputState::Staged))]);
     decide(&store, vec![conclude(1, epoch, JobState::Succeeded), conclude(2, epoch, JobState::Failed)]);
@@ -141,7 +141,7 @@ fn rows_with_lost_output_run_again() {
     assert_eq!(decide(&store, vec![again(1, Epoch(99), &[0]), again(9, epoch, &[0])])[0], CommandOutcome::Stale);
     assert_eq!(decide(&store, vec![again(1, epoch, &[0, 77])]), [CommandOutcome::Done]);
     let progress = store.progress(JobId(1)).expect("read");
-    assert_eq!((progress.ranges, progress.shards), (vec![(5, 10)], 1), "what is in the log stays");
+    assert_eq!((progress.ranges, progress.shards), (vec![(5, 10)], 1), "the inline output stays");
     assert_eq!(decide(&store, vec![complete(1, epoch, 0, 5, filed())]), [CommandOutcome::Done], "it counts again");
 
     // Failed rows are not recorded per shard, so all shards run again.
@@ -203,7 +203,7 @@ fn partials_are_merged_in_batches() {
     decide(&store, vec![conclude(1, epoch, JobState::Succeeded)]);
     count(&store, &mut kept);
     assert_eq!((kept, store.progress(JobId(1)).expect("read").shards), (0, 0));
-    assert_eq!(store.job(JobId(1)).expect("read").expect("there").shards_done, 200);
+    assert_eq!(store.job(JobId(1)).expect("read").expect("exists").shards_done, 200);
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn lowest_failed_rows_are_kept() {
         decide(&store, vec![Command::Complete(done)]);
     }
     decide(&store, vec![conclude(1, epoch, JobState::Succeeded)]);
-    let record = store.job(JobId(1)).expect("read").expect("there");
+    let record = store.job(JobId(1)).expect("read").expect("exists");
     assert_eq!(record.rows_failed, 30);
     assert_eq!(record.row_errors.iter().map(|error| error.row).collect::<Vec<_>>(), (0..10).collect::<Vec<_>>());
 }
@@ -282,7 +282,7 @@ fn dependents_follow_dependency_outcome() {
         [3, 4, 5, 6].map(|job| state(&store, job)),
         [JobState::Queued, JobState::Failed, JobState::Failed, JobState::Queued]
     );
-    let error = store.job(JobId(5)).expect("read").expect("there").error.expect("why");
+    let error = store.job(JobId(5)).expect("read").expect("exists").error.expect("why");
     assert_eq!((error.code.as_str(), error.message.contains("job 4")), ("dependency_failed", true));
     // An ended dependency takes effect immediately, and an unknown one is refused, so there are no cycles.
     let outcomes = decide(
@@ -344,9 +344,9 @@ fn scheduled_job_is_released_when_due() {
     };
     decide(&store, vec![complete(1, epoch, 0, 5, OutputRecord::None)]);
     decide(&store, vec![Command::Postpone { job: JobId(1), epoch, not_before_ms: 9_000, error }]);
-    let record = store.job(JobId(1)).expect("read").expect("there");
+    let record = store.job(JobId(1)).expect("read").expect("exists");
     assert_eq!((record.state, record.retries), (JobState::Scheduled, 1));
-    assert_eq!(store.progress(JobId(1)).expect("read").rows(), 5, "what is done stays done");
+    assert_eq!(store.progress(JobId(1)).expect("read").rows(), 5, "completed rows are kept");
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn forgotten_job_leaves_no_records() {
     assert_eq!(
         decide(&store, vec![submit(new_job(Some("k")))]),
         [CommandOutcome::Accepted(JobId(2))],
-        "no number comes twice"
+        "job ids are not reused"
     );
 }
 
@@ -407,7 +407,7 @@ fn scheduled_run_is_submitted_once() {
         decide(&store, vec![change(ScheduleChange::Resume), run(500)]),
         [CommandOutcome::Done, CommandOutcome::Accepted(JobId(2))]
     );
-    let record = store.schedule(ScheduleId(1)).expect("read").expect("there");
+    let record = store.schedule(ScheduleId(1)).expect("read").expect("exists");
     assert_eq!((record.runs, record.missed, record.last_job, record.last_at_ms), (2, 2, Some(JobId(2)), Some(500)));
     assert_eq!(
         decide(&store, vec![change(ScheduleChange::Remove), run(600)]),
@@ -438,7 +438,7 @@ fn run_history_outlives_forgotten_jobs() {
             Command::Forget { job: JobId(3) },
         ],
     );
-    let history = || store.schedule(schedule).expect("read").expect("there").history;
+    let history = || store.schedule(schedule).expect("read").expect("exists").history;
     let RunHistory { succeeded, failed, cancelled, refused, failures_in_a_row, last_end, .. } = history();
     assert_eq!((succeeded, failed, cancelled, refused, failures_in_a_row), (1, 1, 1, 1, 2));
     assert_eq!(last_end.map(|end| (end.job, end.state)), Some((JobId(3), JobState::Cancelled)));
@@ -456,7 +456,7 @@ fn manual_run_keeps_decided_time() {
         (job.facts.schedule, job.due_ms) = (Some(schedule), due_ms);
         submit(job)
     };
-    let record = || store.schedule(schedule).expect("read").expect("there");
+    let record = || store.schedule(schedule).expect("read").expect("exists");
     decide(&store, vec![Command::ChangeSchedule { schedule, change: ScheduleChange::Pause }]);
     assert_eq!(decide(&store, vec![run(None)]), [CommandOutcome::Accepted(JobId(1))], "also while it is paused");
     assert_eq!((record().decided_ms, record().last_job, record().runs), (100, Some(JobId(1)), 1));
@@ -479,12 +479,12 @@ fn wrong_clock_does_not_block_schedule() {
     clock.store(DAY, Ordering::Relaxed);
     let skip = |up_to_ms| vec![Command::SkipRuns { schedule, up_to_ms, runs: 1, reason: LeftOut::Missed }];
     assert_eq!(decide(&store, skip(DAY)), [CommandOutcome::Done]);
-    assert_eq!(store.schedule(schedule).expect("read").expect("there").decided_ms, DAY);
+    assert_eq!(store.schedule(schedule).expect("read").expect("exists").decided_ms, DAY);
     assert_eq!(decide(&store, skip(DAY)), [CommandOutcome::Ignored], "once");
 }
 
 #[test]
-fn same_commands_give_same_state() {
+fn state_ignores_batching_and_storage() {
     let bytes = |store: &Store| {
         let mut all = Vec::new();
         for table in crate::record::Table::ALL {
@@ -518,12 +518,12 @@ fn same_commands_give_same_state() {
     for command in commands(epoch) {
         decide(&other, vec![command]);
     }
-    assert_eq!(bytes(&one), bytes(&other), "however they were grouped");
-    let folder = tempfile::tempdir().expect("folder");
+    assert_eq!(bytes(&one), bytes(&other), "batching does not affect the state");
+    let folder = tempfile::tempdir().expect("a directory");
     let disk = start(Opened::on_disk(folder.path()).expect("opens").by_clock(|| 100));
     let epoch = lead(&disk);
     decide(&disk, commands(epoch));
-    assert_eq!(bytes(&one), bytes(&disk), "wherever they are kept");
+    assert_eq!(bytes(&one), bytes(&disk), "disk and memory agree");
 }
 
 fn job_in(namespace: &str, key: &str, digest: u8) -> Command {
@@ -657,7 +657,7 @@ fn join_token_limits_are_enforced() {
     };
     let outcomes = at(50, vec![join(1, "a", 1), join(1, "a", 1), join(1, "b", 2), join(4, "b", 2)]);
     assert_eq!(joined(&outcomes[0]), joined(&outcomes[1]), "the same request again, whose answer was lost");
-    assert_eq!(outcomes[2..], [CommandOutcome::Unknown, CommandOutcome::Unknown], "it is used up; there is none");
+    assert_eq!(outcomes[2..], [CommandOutcome::Unknown, CommandOutcome::Unknown], "exhausted token; unknown token");
     let taken = at(99, vec![join(2, "a", 3), join(2, "b", 3)]);
     assert_eq!(taken[0], CommandOutcome::NodeTaken);
     joined(&taken[1]);
@@ -668,10 +668,7 @@ fn join_token_limits_are_enforced() {
         "expired; full"
     );
     let later = at(1_100, vec![join(3, "d", 3)]);
-    assert!(
-        joined(&later[0]) > joined(&outcomes[1]),
-        "the certificates of the others have ended, and their places are free"
-    );
+    assert!(joined(&later[0]) > joined(&outcomes[1]), "expired workers do not count against the limit");
 }
 
 #[test]
@@ -691,12 +688,12 @@ fn revoking_worker_revokes_its_token() {
         [CommandOutcome::Done, CommandOutcome::Unknown, CommandOutcome::Unknown, CommandOutcome::Unknown]
     );
     assert!(store.joined_worker(&node("a")).expect("reads").is_none());
-    assert!(store.joined_worker(&node("b")).expect("reads").is_some(), "who joined with the same token stays");
+    assert!(store.joined_worker(&node("b")).expect("reads").is_some(), "other workers of the token stay");
 }
 
 #[test]
 fn queue_changes_survive_restart() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let team: Namespace = "team".parse().expect("a name");
     {
         let store = open(folder.path());
@@ -717,7 +714,7 @@ fn queue_changes_survive_restart() {
         assert_eq!(outcomes[1..4], [CommandOutcome::Done, CommandOutcome::Ignored, CommandOutcome::Unknown]);
     }
     let store = open(folder.path());
-    let record = store.job(JobId(1)).expect("read").expect("there");
+    let record = store.job(JobId(1)).expect("read").expect("exists");
     assert_eq!((record.paused, record.fixed.priority), (true, 9));
     assert_eq!(store.pauses().expect("read"), ([team].into(), true));
     let epoch = lead(&store);
@@ -741,7 +738,7 @@ fn reverified_shards_are_counted_once() {
         [(1, (2, 1), (2, 1)), (2, (9, 9), (9, 9)), (3, (9, 0), (9, 0)), (4, (3, 0), (9, 0))]
     {
         assert_eq!(decide(&store, vec![verify(job, shards, alone)]), [CommandOutcome::Done]);
-        let verified = store.job(JobId(1)).expect("read").expect("there").verified.expect("counts");
+        let verified = store.job(JobId(1)).expect("read").expect("exists").verified.expect("counts");
         assert_eq!((verified.shards, verified.alone), kept);
     }
 }
@@ -754,7 +751,7 @@ fn new_leader_settles_waiting_dependents() {
     decide(&store, vec![conclude(1, epoch, JobState::Succeeded)]);
     assert_eq!(waits_for(&store), JobState::Queued);
     // Recreate the state of a leader that died before settling the job.
-    let mut waiting = store.job(JobId(2)).expect("read").expect("there");
+    let mut waiting = store.job(JobId(2)).expect("read").expect("exists");
     waiting.state = JobState::Waiting;
     let writes = [
         ((Table::Waits, waits_key.to_vec()), Some(Bytes::new())),
@@ -769,7 +766,7 @@ fn new_leader_settles_waiting_dependents() {
 fn lagging_clock_does_not_rewind_log_time() {
     const NOW_MS: u64 = 1_800_000_000_000;
     const MINUTE_MS: u64 = 60_000;
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let lead_by = |clock_ms| {
         let store = start(Opened::on_disk(folder.path()).expect("opens").by_clock(move || clock_ms));
         let epoch = lead(&store);
@@ -780,14 +777,18 @@ fn lagging_clock_does_not_rewind_log_time() {
     drop(store);
     let (store, epoch) = lead_by(NOW_MS - 10 * MINUTE_MS);
     decide(&store, vec![conclude(1, epoch, JobState::Failed)]);
-    let ended = [1, 2].map(|job| store.job(JobId(job)).expect("read").expect("there").ended_at_ms);
+    let ended = [1, 2].map(|job| store.job(JobId(job)).expect("read").expect("exists").ended_at_ms);
     assert_eq!(ended, [Some(NOW_MS); 2]);
-    assert_eq!(store.meta().expect("read").expect("there").last_ms, NOW_MS);
+    assert_eq!(store.meta().expect("read").expect("exists").last_ms, NOW_MS);
     drop(store);
     for (clock_ms, last_ms) in [(2, 2), (1, 2), (-24 * 60, -24 * 60)] {
         let at = |minutes: i64| NOW_MS.saturating_add_signed(minutes * 60_000);
         let (store, _) = lead_by(at(clock_ms));
-        assert_eq!(store.meta().expect("read").expect("there").last_ms, at(last_ms), "a day ahead was wrong");
+        assert_eq!(
+            store.meta().expect("read").expect("exists").last_ms,
+            at(last_ms),
+            "a time a day ahead is discarded"
+        );
     }
 }
 

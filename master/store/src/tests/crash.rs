@@ -82,7 +82,7 @@ fn run_child(folder: &Path, point: &str) -> Vec<String> {
 
 #[test]
 fn acknowledged_commands_survive_crashes() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let mut said: Vec<String> = Vec::new();
     for round in 1..=12_usize {
         let point = format!("{}:{}", POINTS[round % POINTS.len()], 1 + round * 7 % 40);

@@ -224,7 +224,7 @@ fn records_match_golden_bytes() {
     golden.check("logout", LogoutRecord { ends_at_ms: 300 });
     golden.check("function", function());
     assert!(golden.differences.is_empty(), "version {FORMAT_VERSION} has other bytes:\n{}", golden.differences);
-    assert_eq!(golden.lines.next(), None, "a record that is not written any more");
+    assert_eq!(golden.lines.next(), None, "a line without a record");
 }
 
 fn function() -> FunctionRecord {
@@ -377,7 +377,7 @@ fn entries_match_golden_bytes() {
         assert_eq!(LogEntry::from_bytes(&bytes).expect("reads"), entry);
     }
     assert!(differences.is_empty(), "entries have other bytes:\n{differences}");
-    assert_eq!(lines.next(), None, "a command that there is no more");
+    assert_eq!(lines.next(), None, "a line without a command");
     let next = postcard::from_bytes::<Command>(&[commands().len() as u8]);
     assert!(matches!(next, Err(postcard::Error::SerdeDeCustom)), "a command without a line: {next:?}");
     let all = LogEntry { now_ms: 300, commands: commands() };

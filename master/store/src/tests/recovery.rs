@@ -6,7 +6,7 @@ use crate::{Layout, StoreError};
 use std::fs;
 
 fn filled(jobs: usize) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let store = open(folder.path());
     lead(&store);
     for _ in 0..jobs {
@@ -31,7 +31,7 @@ fn committed_commands_survive_restart() {
         })
         .expect("read");
     assert_eq!(jobs, [1, 2, 3].map(|job| (job, JobState::Queued)));
-    assert_eq!(lead(&store), Epoch(5), "the number of its own command");
+    assert_eq!(lead(&store), Epoch(5), "the epoch is the number of its command");
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn truncated_journal_is_detected() {
     let text = refused.to_string();
     assert!(matches!(refused, StoreError::Truncated { acknowledged: 21, .. }), "{refused:?}");
     assert!(text.contains("21 were acknowledged") && text.contains("--accept-loss"), "{text}");
-    assert!(matches!(refusal(folder.path()), StoreError::Truncated { .. }), "and stays so until somebody decides");
+    assert!(matches!(refusal(folder.path()), StoreError::Truncated { .. }), "the refusal persists");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn missing_files_are_detected() {
 
 #[test]
 fn queued_proposals_are_answered_in_order() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let store = open(folder.path());
     lead(&store);
     let (sender, receiver) = std::sync::mpsc::channel();

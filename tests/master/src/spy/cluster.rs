@@ -1,4 +1,4 @@
-//! Passes on the calls for the health, nodes and masters of a cluster.
+//! Forwards the calls for the health, nodes and masters of a cluster.
 
 use super::{ResultChunks, ServiceSpy};
 use async_trait::async_trait;

@@ -1,4 +1,4 @@
-//! Passes on the calls for the tables that jobs read, and their results.
+//! Forwards the calls for the tables that jobs read, and their results.
 
 use super::{ResultChunks, ServiceSpy};
 use async_trait::async_trait;

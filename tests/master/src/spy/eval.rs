@@ -1,4 +1,4 @@
-//! Passes on the calls for formulas and workbooks, without a job.
+//! Forwards the calls for formulas and workbooks, without a job.
 
 use super::ServiceSpy;
 use async_trait::async_trait;

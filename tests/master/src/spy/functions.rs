@@ -1,4 +1,4 @@
-//! Passes on the calls for the functions that formulas may call.
+//! Forwards the calls for the functions that formulas may call.
 
 use super::ServiceSpy;
 use async_trait::async_trait;

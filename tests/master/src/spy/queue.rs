@@ -1,4 +1,4 @@
-//! Passes on the calls for submissions of jobs, and changes to them.
+//! Forwards the calls for submissions of jobs, and changes to them.
 
 use super::ServiceSpy;
 use async_trait::async_trait;
@@ -12,7 +12,7 @@ impl QueueService for ServiceSpy {
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {
         self.calls.lock().submissions.push(request.clone());
         let panics = std::mem::take(&mut self.faults.lock().panics);
-        assert!(!panics, "told to panic");
+        assert!(!panics, "injected panic");
         self.take_busy()?;
         self.holds_submissions.subscribe().wait_for(|holds| !holds).await.expect("the spy has the sender");
         self.service()?.submit(request).await

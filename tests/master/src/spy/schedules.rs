@@ -1,4 +1,4 @@
-//! Passes on the calls for recurring jobs.
+//! Forwards the calls for recurring jobs.
 
 use super::ServiceSpy;
 use async_trait::async_trait;

@@ -1,4 +1,4 @@
-//! Passes on the calls for the state and progress of jobs.
+//! Forwards the calls for the state and progress of jobs.
 
 use super::ServiceSpy;
 use async_trait::async_trait;

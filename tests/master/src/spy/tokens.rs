@@ -1,4 +1,4 @@
-//! Passes on the calls for the tokens of clients and of joining workers.
+//! Forwards the calls for the tokens of clients and of joining workers.
 
 use super::ServiceSpy;
 use async_trait::async_trait;

@@ -55,7 +55,7 @@ impl Masters {
             }
         };
         let (store, member) = LogMember::start(folder, self.network.clone(), Arc::new(observer))?;
-        let kv: Arc<dyn LogKv> = store.disk().expect("it is on the disk");
+        let kv: Arc<dyn LogKv> = store.disk().expect("an on-disk store");
         self.rafts.insert(member.id, member.raft.clone(), kv);
         Ok(Master { store, member, jobs })
     }
@@ -98,7 +98,7 @@ async fn decide(master: &Master, commands: Vec<Command>) -> Vec<CommandOutcome> 
             }
         }
     };
-    tokio::time::timeout(LONG, decided).await.expect("somebody leads")
+    tokio::time::timeout(LONG, decided).await.expect("a leader is elected")
 }
 
 fn records(store: &Store) -> Vec<(Table, BTreeMap<Vec<u8>, Bytes>)> {
@@ -108,7 +108,7 @@ fn records(store: &Store) -> Vec<(Table, BTreeMap<Vec<u8>, Bytes>)> {
 }
 
 fn folders<const N: usize>() -> [TempDir; N] {
-    std::array::from_fn(|_| tempfile::tempdir().expect("folder"))
+    std::array::from_fn(|_| tempfile::tempdir().expect("a directory"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,7 +159,7 @@ async fn jobs_survive_loss_of_founding_master() {
     caught_up(&first, leader).await;
     caught_up(other, leader).await;
     assert_eq!(records(&first.store), records(&leader.store));
-    assert_eq!(first.store.job(JobId(1)).expect("read").expect("there").state, JobState::Succeeded);
+    assert_eq!(first.store.job(JobId(1)).expect("read").expect("exists").state, JobState::Succeeded);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,7 +177,7 @@ async fn leader_settles_dependent_jobs() {
         decide(&master, vec![submit(waiting)]).await;
     }
     decide(&master, vec![conclude(1, epoch, JobState::Failed)]).await;
-    assert_eq!(master.store.job(JobId(20)).expect("read").expect("there").state, JobState::Failed);
+    assert_eq!(master.store.job(JobId(20)).expect("read").expect("exists").state, JobState::Failed);
     assert_eq!(master.store.waiting_bytes(), 0);
 }
 
@@ -190,7 +190,7 @@ async fn ended_log_gives_retryable_error() {
     master.member.raft.shutdown().await.expect("it ends");
     let refused = master.store.decide(vec![submit(new_job(None))]).await;
     assert!(matches!(refused, Err(StoreError::Undecided)), "{refused:?}");
-    master.store.check_room().expect("the next one is told the same");
+    master.store.check_room().expect("the next proposal is admitted too");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -213,7 +213,7 @@ async fn master_with_lost_promises_must_be_replaced() {
         "{refused}"
     );
     let accepted = verify(lost.path(), true);
-    assert!(matches!(accepted, Err(StoreError::Forgotten { .. })), "it is not this master's loss to accept");
+    assert!(matches!(accepted, Err(StoreError::Forgotten { .. })), "lost promises cannot be accepted");
     let report = verify(lost.path(), false).expect("read");
     assert!(report.problems.contains(&refused), "{report:?}");
 
@@ -262,9 +262,9 @@ async fn unapplied_removal_allows_running_alone() {
     masters.stop(first);
     masters.stop(second);
     let mut opened = quipu_master_store::Opened::on_disk(one.path()).expect("opens");
-    let disk: Arc<dyn LogKv> = opened.disk().expect("it is on the disk");
+    let disk: Arc<dyn LogKv> = opened.disk().expect("an on-disk store");
     disk.commit([((Table::Member, APPLIED_KEY.to_vec()), before)].into()).expect("written");
-    crate::raft::go_on_alone(&mut opened, one.path()).expect("nobody else belongs to the log");
+    crate::raft::go_on_alone(&mut opened, one.path()).expect("the log has no other member");
     assert!(!opened.is_shared().expect("read"));
 }
 
@@ -296,17 +296,17 @@ async fn leader_with_purged_log_adds_master() {
 fn snapshot_omits_only_local_tables() {
     let [from, to] = folders();
     let (sender, receiver) = (open(from.path()), open(to.path()));
-    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("it is on the disk") };
+    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("an on-disk store") };
     for (store, text) in [(&sender, "theirs"), (&receiver, "ours")] {
         let one_each = Table::ALL.map(|table| ((table, b"key".to_vec()), Some(Bytes::from_static(text.as_bytes()))));
         disk(store).commit(one_each.into()).expect("written");
     }
     let Ok(SnapshotData::Received { state, .. }) = receive(disk(&receiver), Outgoing::new(disk(&sender).view())) else {
-        panic!("it is whole")
+        panic!("it is complete")
     };
     state.install(Default::default()).expect("installed");
     for table in Table::ALL {
-        let found = disk(&receiver).get(table, b"key").expect("read").expect("there");
+        let found = disk(&receiver).get(table, b"key").expect("read").expect("exists");
         assert_eq!(found, if table.is_own() { "ours" } else { "theirs" }, "{}", table.name());
     }
 }
@@ -325,7 +325,7 @@ async fn snapshot_installs_atomically() {
         submit(job)
     });
     sender.decide(jobs.collect()).await.expect("decided");
-    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("it is on the disk") };
+    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("an on-disk store") };
     let mut bytes = Vec::new();
     Outgoing::new(disk(&sender).view()).read_to_end(&mut bytes).expect("read");
     let before = records(&receiver);
@@ -339,7 +339,7 @@ async fn snapshot_installs_atomically() {
         assert!(receive(disk(&receiver), &damaged[..]).is_err(), "damaged at {place}");
     }
     let Ok(SnapshotData::Received { state, jobs }) = receive(disk(&receiver), &bytes[..]) else {
-        panic!("it is whole")
+        panic!("it is complete")
     };
     assert_eq!((jobs.len(), records(&receiver) == before), (3_000, true), "until it is installed");
     let view = disk(&receiver).view();
@@ -351,7 +351,7 @@ async fn snapshot_installs_atomically() {
         Ok(true)
     };
     view.scan(Table::Jobs, &[], &job_key(JobId(u64::MAX)), count).expect("read");
-    assert_eq!(seen, 0, "who has begun to read the old one goes on");
+    assert_eq!(seen, 0, "an open view keeps the old state");
     drop((view, receiver));
     assert_eq!(records(&open(to.path())), records(&sender), "after a restart, too");
     assert!(Layout::new(to.path()).store().exists());

@@ -90,7 +90,7 @@ fn lost<C: LogTypes>(problem: &str) -> Unreachable<C> {
     Unreachable::new(&io::Error::other(problem.to_owned()))
 }
 
-/// Returns a request as `raft` gets it from the wire.
+/// Returns a vote request after a round trip through its wire format.
 fn received<C: LogTypes>(raft: &Raft<C>, request: VoteRequest<C>) -> VoteRequest<C> {
     let own = raft.metrics().borrow_watched().vote;
     VoteMessage::new(request).into_request(own)
@@ -150,7 +150,7 @@ impl<C: LogTypes> Network<C> {
 
     async fn peer(&self) -> Result<(Raft<C>, Arc<dyn LogKv>), Unreachable<C>> {
         self.hop(self.from, self.to).await?;
-        self.rafts.0.lock().members.get(&self.to).cloned().ok_or_else(|| lost("nobody is there"))
+        self.rafts.0.lock().members.get(&self.to).cloned().ok_or_else(|| lost("the master is not running"))
     }
 
     async fn ask<T: Send, F: Future<Output = Result<T, String>> + Send>(
@@ -236,7 +236,7 @@ impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
         if let Some(chance) = self.chance.as_ref().filter(|chance| chance.one_in(4)) {
             // The connection breaks during the transfer.
             let cut = stream.take(chance.below(2_000));
-            return Err(failed(receive(kv, cut).err().map_or("it is whole".into(), |error| error.to_string())));
+            return Err(failed(receive(kv, cut).err().map_or("it is complete".into(), |error| error.to_string())));
         }
         let received = receive(kv, &mut stream).map_err(|error| failed(error.to_string()))?;
         self.hop(self.from, self.to).await.map_err(StreamingError::Unreachable)?;

@@ -115,7 +115,7 @@ impl World {
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs)).expect("a log");
         let machine = Machine::open(Arc::clone(&kv), head(&*kv), Arc::new(observer)).expect("a machine");
         let network = self.network.of(id);
-        let raft = Raft::new(id, Arc::new(config), network, log, machine).await.expect("a part in the log");
+        let raft = Raft::new(id, Arc::new(config), network, log, machine).await.expect("a Raft node");
         self.rafts.insert(id, raft, kv);
     }
 
@@ -278,7 +278,7 @@ async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
     let said = clients.stop().await?;
     // Wait for a stable leader, and then add the removed masters back as learners.
     SimRuntime::sleep(seconds(5)).await;
-    let (_, leader) = world.rafts.leader().ok_or("nobody leads, without any fault")?;
+    let (_, leader) = world.rafts.leader().ok_or("no leader after the faults ended")?;
     for id in 0..MASTERS {
         let joined = leader.add_learner(id, BasicNode::default(), false);
         SimRuntime::timeout(seconds(5), joined).await.map_err(|_| "no answer")?.map_err(|error| error.to_string())?;
@@ -317,7 +317,7 @@ fn from_env(name: &str) -> Option<u64> {
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "what a person reads of a run")]
+#[expect(clippy::print_stderr, reason = "prints a summary of the run")]
 fn sim_masters_keep_acknowledged_commands() {
     let (first, seeds) = match from_env("QUIPU_SIM_SEED") {
         Some(seed) => (seed, 1),

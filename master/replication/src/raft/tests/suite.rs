@@ -18,9 +18,9 @@ struct Folders;
 
 impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for Folders {
     async fn build(&self) -> Result<(TempDir, LogStore<Types>, Machine), StorageError<Types>> {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let opened = Opened::on_disk(folder.path()).expect("opens");
-        let disk = opened.disk().expect("it is on the disk");
+        let disk = opened.disk().expect("an on-disk store");
         let meta = opened.head();
         let kv: Arc<dyn LogKv> = disk;
         let (mark, _) = HighWater::open(folder.path().join("promised")).expect("a mark");

@@ -14,7 +14,7 @@ mod quipu;
 pub mod proto {
     tonic::include_proto!("quipu.v1");
 
-    /// The definitions, for reflection.
+    /// The protobuf descriptors, for gRPC reflection.
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/quipu.bin"));
 }
 
@@ -65,7 +65,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
         Endpoint::call(EVALUATE_PATH, Access::SUBMIT).anywhere().limited(BodyLimit::Eval).not_audited(),
         Endpoint::call("/quipu.v1.Quipu/Eval", Access::SUBMIT).anywhere().limited(BodyLimit::Eval).not_audited(),
         Endpoint::call("/quipu.v1.Quipu/Check", Access::READ).anywhere().limited(BodyLimit::Eval).not_audited(),
-        // Like `/readyz`.
+        // The health check needs no token, like `/readyz`.
         Endpoint::call(CHECK_HEALTH_PATH, Access::Probe)
             .anywhere()
             .limited(BodyLimit::Bytes(HEALTH_BYTES_MAX))

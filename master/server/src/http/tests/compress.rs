@@ -72,8 +72,8 @@ async fn compressed_results_stream_incrementally() {
     let mut decoder = GzDecoder::new(Vec::new());
     let mut taken = None;
     for count in 1..=3 {
-        server.master.emit(job, &format!("{count},piece\n")).await;
-        let wanted: String = (1..=count).map(|count| format!("{count},piece\n")).collect();
+        server.master.emit(job, &format!("{count},chunk\n")).await;
+        let wanted: String = (1..=count).map(|count| format!("{count},chunk\n")).collect();
         timeout(DEADLINE, async {
             while decoder.get_ref() != wanted.as_bytes() {
                 assert!(socket.read_buf(&mut received).await.unwrap() > 0, "closed after {:?}", decoder.get_ref());
@@ -92,7 +92,7 @@ async fn compressed_results_stream_incrementally() {
             }
         })
         .await
-        .expect("each piece comes while the next is not made yet");
+        .expect("each chunk arrives before the next is produced");
     }
     let head = String::from_utf8_lossy(&received);
     assert!(head.contains("content-encoding: gzip"), "{head}");
@@ -102,7 +102,7 @@ async fn compressed_results_stream_incrementally() {
 async fn compression_is_skipped_without_permit() {
     let server = start(|_| ()).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
-    server.master.emit(job, "1,piece\n").await;
+    server.master.emit(job, "1,chunk\n").await;
     let get = request("GET", &format!("/v1/jobs/{job}/results"), &GZIP, "");
     let mut sockets = Vec::new();
     let is_compressed = loop {

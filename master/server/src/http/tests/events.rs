@@ -28,7 +28,7 @@ async fn watchers_share_one_snapshot() {
         assert!(text.contains("text/event-stream") && text.contains("\ndata: {\"nodes\":["), "{text}");
     }
     let looks = server.master.spy.calls().cluster_reads;
-    assert!(looks < WATCHERS / 2, "{looks} looks for {WATCHERS} watchers");
+    assert!(looks < WATCHERS / 2, "{looks} snapshots for {WATCHERS} watchers");
     // Nothing has changed, so only keep-alive comments arrive.
     let quiet = read_until(&mut sockets[0], ":\n\n").await;
     assert!(!quiet.contains("data:"), "{quiet}");
@@ -81,7 +81,7 @@ async fn detail_endpoints_describe_running_job() {
     for path in ["/v1/jobs/9/detail", "/v1/jobs/9/shards", "/v1/jobs/9/attempts"] {
         assert_eq!(server.get(path).await.status, 404, "{path}");
     }
-    assert_eq!(server.get("/v1/nodes/NOBODY/attempts").await.problem(), "bad_node_id");
+    assert_eq!(server.get("/v1/nodes/INVALID/attempts").await.problem(), "bad_node_id");
     server.master.spy.set_error(Some(error(ErrorKind::Busy, "starting")));
     assert_eq!(server.get("/v1/cluster").await.status, 429);
 }

@@ -370,7 +370,7 @@ async fn health_service_follows_readiness() {
         let answer = health.check(of(service)).await.unwrap().into_inner();
         assert_eq!(answer.status(), ServingStatus::Serving, "{service:?}");
     }
-    assert_eq!(health.check(of("nobody")).await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(health.check(of("unknown")).await.unwrap_err().code(), Code::NotFound);
     assert_eq!(health.watch(of("")).await.unwrap_err().code(), Code::Unauthenticated);
     let mut watched = health.watch(ours(of(""))).await.unwrap().into_inner();
     assert_eq!(watched.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
@@ -384,7 +384,7 @@ async fn health_service_follows_readiness() {
 async fn unknown_method_is_unimplemented() {
     let server = start(|_| {}).await;
     let mut grpc = tonic::client::Grpc::new(channel(&server).await);
-    for (path, expected) in [("/quipu.v1.Quipu/Nothing", Code::Unimplemented), ("/nobody.v1/X", Code::Unimplemented)] {
+    for (path, expected) in [("/quipu.v1.Quipu/Nothing", Code::Unimplemented), ("/unknown.v1/X", Code::Unimplemented)] {
         grpc.ready().await.unwrap();
         let codec = tonic_prost::ProstCodec::<GetJobRequest, GetJobRequest>::default();
         let answer =
@@ -523,7 +523,7 @@ async fn messages_count_against_body_memory() {
     client.submit(of_length(100)).await.expect("it fits");
     let refused = client.submit(of_length(2_000)).await.expect_err("parsed, it takes four times as much");
     assert_eq!((refused.code(), code(&refused)), (Code::ResourceExhausted, "request_too_large"));
-    client.submit(of_length(100)).await.expect("the memory came back");
+    client.submit(of_length(100)).await.expect("the memory is released");
 }
 
 #[tokio::test]

@@ -137,7 +137,7 @@ async fn api_is_served_over_http2() {
         assert_eq!(answer.unwrap().status(), 200);
     }
     drop(events);
-    wait_until("a stream that is reset is given up", || server.master.spy.open_watches() == 0).await;
+    wait_until("a reset stream is dropped", || server.master.spy.open_watches() == 0).await;
 }
 
 #[tokio::test]
@@ -169,7 +169,7 @@ async fn idle_connection_is_closed_after_goaway() {
     let mut socket = begun(&server).await;
     socket.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &head("GET", "/healthz"))).await.unwrap();
     let kinds = frames_until_closed(&mut socket).await;
-    assert!(kinds.contains(&HEADERS) && kinds.contains(&GOAWAY), "answered, then told: {kinds:?}");
+    assert!(kinds.contains(&HEADERS) && kinds.contains(&GOAWAY), "a response, then GOAWAY: {kinds:?}");
 }
 
 #[tokio::test]
@@ -276,7 +276,7 @@ async fn unread_response_releases_its_permit() {
     assert!(first.unwrap().is_ok());
     // The connection stays open and answers pings; only the window is never opened again.
     let freed = async { while server.get("/v1/jobs/1/results").await.status != 200 {} };
-    timeout(DEADLINE, freed).await.expect("the place is free again");
+    timeout(DEADLINE, freed).await.expect("the permit is released");
     drop(answer);
 }
 
@@ -311,6 +311,6 @@ async fn health_check_bodies_are_bounded() {
     let answer = timeout(DEADLINE, client.send_request(whole)).await.expect("in time").unwrap();
     assert!(answer.headers().get("grpc-status").is_none(), "{answer:?}");
     for hung in hanging {
-        timeout(DEADLINE, hung).await.expect("each has an end").unwrap().unwrap();
+        timeout(DEADLINE, hung).await.expect("each request ends").unwrap().unwrap();
     }
 }

@@ -59,9 +59,9 @@ async fn concurrent_bodies_share_memory_budget() {
         }
         tokio::task::yield_now().await;
     };
-    timeout(DEADLINE, answered(Some("body_memory"))).await.expect("the slow one has all of it");
+    timeout(DEADLINE, answered(Some("body_memory"))).await.expect("the slow body holds the whole budget");
     drop(slow);
-    timeout(DEADLINE, answered(None)).await.expect("it comes back");
+    timeout(DEADLINE, answered(None)).await.expect("the memory is released");
 }
 
 #[tokio::test]
@@ -148,7 +148,7 @@ async fn excess_requests_get_retry_after() {
     wait_until("the first is submitted", || server.master.spy.calls().submissions.len() == 1).await;
     let post = request("POST", "/v1/jobs", &[("Content-Type", "application/json")], EVAL);
     let beyond = tokio::spawn(async move { exchange(address, &post).await });
-    wait_until("an operator has a place of its own", || server.master.spy.calls().submissions.len() > 1).await;
+    wait_until("an operator gets a reserve permit", || server.master.spy.calls().submissions.len() > 1).await;
     let second = server.get("/v1/jobs").await;
     assert_eq!((second.status, second.problem().as_str()), (429, "too_many_requests"));
     assert_eq!(second.header("retry-after"), Some("1"));
@@ -173,7 +173,7 @@ async fn excess_event_streams_are_refused() {
     timeout(DEADLINE, socket.read_exact(&mut byte)).await.unwrap().unwrap();
     let answer = server.get("/v1/jobs/1/events").await;
     assert_eq!((answer.status, answer.problem().as_str()), (429, "too_many_streams"));
-    assert_eq!(server.get("/v1/jobs/2/results").await.status, 200, "results have places of their own");
+    assert_eq!(server.get("/v1/jobs/2/results").await.status, 200, "results have separate permits");
     drop(socket);
     let again = async { while server.get("/v1/jobs/1/events").await.status != 200 {} };
     server.master.succeed(job).await;

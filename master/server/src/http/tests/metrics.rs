@@ -1,4 +1,4 @@
-//! `/metrics` and `/debug` from outside.
+//! Black-box tests of `/metrics` and `/debug`.
 
 use super::raw::{DEADLINE, exchange, request};
 use super::start;

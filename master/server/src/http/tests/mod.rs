@@ -1,4 +1,4 @@
-//! The API from outside: real sockets, and a real master with a scripted worker.
+//! Black-box tests of the API: real sockets, and a real master with a scripted worker.
 
 mod access;
 mod batch;

@@ -105,7 +105,7 @@ async fn streams_are_relayed_until_client_leaves() {
     read_until(&mut events, "\"rows_done\":1").await;
     assert_eq!(leader.server.master.spy.open_watches(), 1);
     drop(events);
-    wait_until("the leader hears that the client has gone", || leader.server.master.spy.open_watches() == 0).await;
+    wait_until("the leader drops the watch", || leader.server.master.spy.open_watches() == 0).await;
 
     let mut results = open(&follower.server, "/v1/jobs/1/results").await;
     read_until(&mut results, "first").await;
@@ -257,7 +257,7 @@ async fn leadership_loss_aborts_open_requests() {
     assert_eq!((undecided.status, undecided.problem().as_str()), (503, "undecided"));
     for (mut socket, mut bytes) in streams {
         let _ = timeout(DEADLINE, socket.read_to_end(&mut bytes)).await.expect("an end");
-        assert!(!parse(&bytes).complete, "it never looks whole");
+        assert!(!parse(&bytes).complete, "a truncated response never looks complete");
     }
 }
 
@@ -288,5 +288,5 @@ async fn concurrent_relays_are_limited() {
     assert!(refused.text().contains("limits.passed_on_max"), "{refused:?}");
     drop(events);
     let freed = async { while follower.server.get("/v1/jobs").await.status != 200 {} };
-    timeout(DEADLINE, freed).await.expect("its place is free again");
+    timeout(DEADLINE, freed).await.expect("the permit is released");
 }

@@ -73,7 +73,7 @@ async fn invalid_requests_return_problem_documents() {
         ("GET", "/v1/jobs/9/results", 404, "unknown_job"),
         ("POST", "/v1/jobs/9:cancel", 404, "unknown_job"),
         ("POST", "/v1/jobs/1:explode", 404, "no_such_action"),
-        ("POST", "/v1/nodes/nobody:drain", 404, "unknown_node"),
+        ("POST", "/v1/nodes/unknown:drain", 404, "unknown_node"),
         ("POST", "/v1/nodes/worker-1:forget", 409, "node_is_there"),
         ("POST", "/v1/masters/master-1:remove", 409, "masters_stay"),
         ("POST", "/v1/masters/master-1:lead", 409, "masters_stay"),
@@ -377,7 +377,7 @@ async fn panic_fails_only_its_request() {
     server.master.spy.panic_once();
     let answer = server.submit(EVAL).await;
     assert_eq!((answer.status, answer.problem().as_str()), (500, "panic"));
-    assert!(!answer.text().contains("told to"), "{}", answer.text());
+    assert!(!answer.text().contains("injected"), "{}", answer.text());
     assert_eq!(server.submit(EVAL).await.status, 202);
     assert!(!server.task.is_finished());
 }

@@ -87,7 +87,7 @@ async fn only_operators_exceed_connection_limit() {
     drop(held);
     let freed =
         async { while server.ask("GET", "/v1/jobs", &[("Authorization", "Bearer qp_r")], "").await.status != 200 {} };
-    timeout(DEADLINE, freed).await.expect("there is room again");
+    timeout(DEADLINE, freed).await.expect("a connection permit is free");
 }
 
 #[tokio::test]
@@ -113,12 +113,12 @@ async fn tenants_get_fair_shares_of_streams() {
             many.push(open(connect().await, "qp_a", path_a).await);
         }
         let more = server.ask("GET", path_a, &[("Authorization", "Bearer qp_a")], "").await;
-        assert_eq!((more.status, more.problem().as_str()), (429, code), "who has most is refused");
+        assert_eq!((more.status, more.problem().as_str()), (429, code), "the largest holder is refused");
         let _two = [open(connect().await, "qp_b", path_b).await, open(connect().await, "qp_b", path_b).await];
         is_closed(&mut many[0]).await;
         is_closed(&mut many[1]).await;
         let third = server.ask("GET", path_b, &[("Authorization", "Bearer qp_b")], "").await;
-        assert_eq!(third.status, 429, "two and two");
+        assert_eq!(third.status, 429, "both tenants hold equal shares");
         // An operator gets a permit regardless of what others hold.
         let _operator = open(connect().await, TOKEN, path_b).await;
     }
@@ -163,7 +163,7 @@ async fn stalled_anonymous_bodies_do_not_block_login() {
         socket.write_all(half.as_bytes()).await.unwrap();
         held.push(socket);
     }
-    assert_eq!(read_answer(&mut held[0]).await.status, 429, "it made room");
+    assert_eq!(read_answer(&mut held[0]).await.status, 429, "the oldest request is evicted");
     assert_eq!(server.get("/v1/jobs").await.status, 200, "they are not among the requests in flight");
     let body = format!("token={TOKEN}");
     assert_eq!(server.ask("POST", "/login", &[form[0], form[2]], &body).await.status, 303);

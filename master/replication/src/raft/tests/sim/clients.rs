@@ -72,13 +72,10 @@ impl Clients {
         SimRuntime::sleep(seconds(5)).await;
         *self.client.is_over.lock() = true;
         for task in self.tasks {
-            SimRuntime::timeout(seconds(30), task)
-                .await
-                .map_err(|_| "a client waits for ever")?
-                .map_err(|_| "a panic")?;
+            SimRuntime::timeout(seconds(30), task).await.map_err(|_| "a client hangs")?.map_err(|_| "a panic")?;
         }
         let said = std::mem::take(&mut *self.client.said.lock());
-        if said.acknowledged == before { Err("nothing is accepted, without any fault".into()) } else { Ok(said) }
+        if said.acknowledged == before { Err("no command is accepted after the faults ended".into()) } else { Ok(said) }
     }
 }
 
