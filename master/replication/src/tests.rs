@@ -6,7 +6,7 @@ use quipu_master_input::uploads::Uploads;
 use quipu_master_store::blobs::Blob;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::reads::Reads;
-use quipu_master_store::testing::{lead, new_job, open, submit};
+use quipu_master_store::testing::{lead, new_job, open, submit, tmpfs_dir};
 use quipu_master_store::{Layout, Store, StoreError};
 use quipu_net::membership::{Identity, Member};
 use quipu_net::trust::{ClusterSecret, Pki, node_name};
@@ -100,7 +100,7 @@ impl Master {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_keep_jobs() {
-    let folders: [TempDir; 3] = std::array::from_fn(|_| tempfile::tempdir().expect("a directory"));
+    let folders: [TempDir; 3] = std::array::from_fn(|_| tmpfs_dir());
     {
         // Start from a standalone store with one job.
         let store = open(folders[0].path());
@@ -140,7 +140,7 @@ async fn membership_changes_keep_jobs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn used_store_founds_log_but_cannot_join() {
-    let folder = tempfile::tempdir().expect("a directory");
+    let folder = tmpfs_dir();
     lead(&open(folder.path()));
     let refused = start(folder.path(), "master-1", true).await.err().expect("refused").to_string();
     assert!(refused.contains("a store of its own"), "{refused}");
@@ -156,7 +156,7 @@ async fn used_store_founds_log_but_cannot_join() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deposed_leader_is_refused() {
-    let folders: [TempDir; 2] = std::array::from_fn(|_| tempfile::tempdir().expect("a directory"));
+    let folders: [TempDir; 2] = std::array::from_fn(|_| tmpfs_dir());
     let first = start(folders[0].path(), "master-1", false).await.expect("starts");
     let second = start(folders[1].path(), "master-2", true).await.expect("starts");
     second.join(&first).await;
@@ -177,7 +177,7 @@ async fn deposed_leader_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn command_above_agreed_level_is_refused() {
-    let folder = tempfile::tempdir().expect("a directory");
+    let folder = tmpfs_dir();
     let master = start(folder.path(), "master-1", false).await.expect("starts");
     let newer = Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() };
     master.store.limit_features(1);

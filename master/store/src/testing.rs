@@ -139,6 +139,12 @@ pub fn start(opened: Opened) -> Store {
     opened.start(Arc::new(|_| {})).expect("starts")
 }
 
+/// Returns a temporary directory on tmpfs if the system has one. Creating a store syncs dozens of files, which is slow
+/// on a disk and has no effect that a test without a power failure can observe.
+pub fn tmpfs_dir() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory")
+}
+
 pub fn open(data_dir: &Path) -> Store {
     start(Opened::on_disk(data_dir).expect("opens"))
 }
@@ -151,7 +157,11 @@ pub fn journal(folder: &Path) -> std::path::PathBuf {
 
 /// Returns the written length of a journal, without its preallocated zeros.
 pub fn written_len(bytes: &[u8]) -> usize {
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
+    // Skip whole blocks first: an unoptimised loop over 64 MiB of zeros takes most of a second.
+    let zeros = [0_u8; 4096];
+    let blocks = bytes.chunks(zeros.len()).rposition(|block| *block != zeros[..block.len()]).map_or(0, |at| at + 1);
+    let written = &bytes[..bytes.len().min(blocks * zeros.len())];
+    written.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 
 /// Truncates the journal to the first half of its written bytes.

@@ -21,7 +21,7 @@ fn real_job(key: Option<&str>) -> NewJob {
 /// Returns a data directory with every kind of record. Job 1 has its rows in a file, job 2 in the store, job 3 is
 /// running with a partial and reads an upload, job 4 waits for it, and job 5 was cancelled. There is also a schedule.
 fn full() -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().expect("a directory");
+    let folder = tmpfs_dir();
     let data_dir = folder.path().join("data");
     let store = open(&data_dir);
     let epoch = lead(&store);
@@ -277,7 +277,7 @@ fn import_removes_leftovers_of_killed_import() {
 
 #[test]
 fn missing_store_is_not_created() {
-    let folder = tempfile::tempdir().expect("a directory");
+    let folder = tmpfs_dir();
     let target = folder.path().join("backup.tar");
     for missing in [folder.path().to_owned(), folder.path().join("missing")] {
         assert!(matches!(stats(&missing), Err(StoreError::Missing { .. })));

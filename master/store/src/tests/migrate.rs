@@ -12,7 +12,7 @@ const DIGEST: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789
 
 /// Returns a data directory with one ownerless upload, after applying `commands`.
 fn directory_after(commands: Vec<Command>) -> tempfile::TempDir {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tmpfs_dir();
     let store = open(directory.path());
     lead(&store);
     if !commands.is_empty() {

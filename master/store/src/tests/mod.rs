@@ -10,7 +10,7 @@ mod recovery;
 
 use super::testing::{
     complete, conclude, cut_journal, decide, job_facts, job_record, journal, lead, new_job, open, start, submit,
-    waiting_job, written_len,
+    tmpfs_dir, waiting_job, written_len,
 };
 
 use super::command::{Command, CommandOutcome, Completion, Conclusion, NewJob};

@@ -12,7 +12,7 @@ use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::kv::{Draft, LogKv};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{OutputRecord, Table, job_key};
-use quipu_master_store::testing::{complete, conclude, cut_journal, lead, new_job, open, submit};
+use quipu_master_store::testing::{complete, conclude, cut_journal, lead, new_job, open, submit, tmpfs_dir};
 use quipu_master_store::verify::verify;
 use quipu_master_store::{Layout, Store, StoreError};
 use quipu_spec::ids::{Epoch, JobId};
@@ -108,7 +108,7 @@ fn records(store: &Store) -> Vec<(Table, BTreeMap<Vec<u8>, Bytes>)> {
 }
 
 fn folders<const N: usize>() -> [TempDir; N] {
-    std::array::from_fn(|_| tempfile::tempdir().expect("a directory"))
+    std::array::from_fn(|_| tmpfs_dir())
 }
 
 #[tokio::test(flavor = "multi_thread")]

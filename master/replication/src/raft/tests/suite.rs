@@ -11,6 +11,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use quipu_master_store::Opened;
 use quipu_master_store::files::HighWater;
 use quipu_master_store::kv::LogKv;
+use quipu_master_store::testing::tmpfs_dir;
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -18,7 +19,7 @@ struct Folders;
 
 impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for Folders {
     async fn build(&self) -> Result<(TempDir, LogStore<Types>, Machine), StorageError<Types>> {
-        let folder = tempfile::tempdir().expect("a directory");
+        let folder = tmpfs_dir();
         let opened = Opened::on_disk(folder.path()).expect("opens");
         let disk = opened.disk().expect("an on-disk store");
         let meta = opened.head();
@@ -32,7 +33,8 @@ impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for Folders {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// The suite sleeps for a second after each purge. Purging is synchronous here, so the clock is paused.
+#[tokio::test(start_paused = true)]
 async fn storage_passes_openraft_suite() {
     Suite::test_all(Folders).await.expect("all of it");
 }

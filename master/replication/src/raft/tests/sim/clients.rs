@@ -84,6 +84,14 @@ impl Client {
         *self.is_over.lock()
     }
 
+    fn random_job(&self) -> Option<JobId> {
+        let said = self.said.lock();
+        if said.submitted.is_empty() {
+            return None;
+        }
+        said.submitted.values().nth(self.chance.below(said.submitted.len() as u64) as usize).copied()
+    }
+
     /// Proposes a command once. Returns `None` if no leader accepted it, or its outcome is unknown.
     async fn try_ask(&self, command: Command) -> Option<CommandOutcome> {
         let Some((_, leader)) = self.rafts.leader() else {
@@ -175,11 +183,7 @@ impl Client {
                     epoch
                 }
             };
-            let jobs: Vec<JobId> = self.said.lock().submitted.values().copied().collect();
-            if jobs.is_empty() {
-                continue;
-            }
-            let job = jobs[self.chance.below(jobs.len() as u64) as usize];
+            let Some(job) = self.random_job() else { continue };
             let ended = self.said.lock().ended.get(&job).copied();
             if ended.is_some() {
                 if self.chance.one_in(8) {

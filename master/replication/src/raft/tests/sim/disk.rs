@@ -57,22 +57,26 @@ impl States {
 
 #[derive(Clone, Default)]
 struct Tables {
-    records: Records,
+    /// Shared with views, and copied only if a write happens while a view is alive.
+    records: Arc<Records>,
     /// The sum of the digests of all replicated records. It does not depend on the order of writes.
     digest: u128,
 }
 
 impl Tables {
-    fn write(&mut self, writes: Writes) {
-        for ((table, key), value) in writes {
-            let new = value.as_ref().map_or(0, |value| digest(table, &key, value));
-            let old = match value {
-                Some(value) => self.records.insert((table, key.clone()), value),
-                None => self.records.remove(&(table, key.clone())),
+    /// Applies `writes`, and returns the writes that undo them.
+    fn write(&mut self, mut writes: Writes) -> Writes {
+        let records = Arc::make_mut(&mut self.records);
+        for (key, value) in &mut writes {
+            let digest_of = |value: &Option<Bytes>| value.as_ref().map_or(0, |value| digest(key.0, &key.1, value));
+            let added = digest_of(value);
+            *value = match value.take() {
+                Some(new) => records.insert(key.clone(), new),
+                None => records.remove(key),
             };
-            let old = old.map_or(0, |value| digest(table, &key, &value));
-            self.digest = self.digest.wrapping_add(new).wrapping_sub(old);
+            self.digest = self.digest.wrapping_add(added).wrapping_sub(digest_of(value));
         }
+        writes
     }
 }
 
@@ -88,8 +92,7 @@ fn digest(table: Table, key: &[u8], value: &[u8]) -> u128 {
 #[derive(Clone, Default)]
 pub struct Disk {
     now: Tables,
-    durable: Tables,
-    /// Writes since the last sync, by their numbers.
+    /// The undo log: for each write since the last sync, its number and the values that it replaced.
     unsynced: VecDeque<(u64, Writes)>,
     written: u64,
     /// Incremented by each power failure, so that late writes of an earlier process are refused.
@@ -106,27 +109,32 @@ impl Disk {
         Self { states: Arc::clone(states), ..Self::default() }
     }
 
-    /// Reports the state's digest, if `writes` record a newly applied entry.
-    fn report(&self, writes: &Writes, master: u64) -> Result<(), StoreError> {
-        let Some(Some(applied)) = writes.get(&(Table::Member, APPLIED_KEY.to_vec())) else { return Ok(()) };
-        let applied: AppliedRecord = decode(Table::Member, applied)?;
-        if let Some(last) = applied.last {
+    /// Applies `writes`, and returns the writes that undo them. If they record a newly applied entry, reports the
+    /// state's digest.
+    fn apply(&mut self, writes: Writes, master: u64) -> Result<Writes, StoreError> {
+        let last = match writes.get(&(Table::Member, APPLIED_KEY.to_vec())) {
+            Some(Some(applied)) => decode::<AppliedRecord>(Table::Member, applied)?.last,
+            _ => None,
+        };
+        let undo = self.now.write(writes);
+        if let Some(last) = last {
             self.states.lock().reached(last.index, self.now.digest, master);
         }
-        Ok(())
+        Ok(undo)
     }
 
     fn sync(&mut self, up_to: u64) {
-        while let Some((_, writes)) = self.unsynced.pop_front_if(|(number, _)| *number <= up_to) {
-            self.durable.write(writes);
-        }
+        let synced = self.unsynced.partition_point(|(number, _)| *number <= up_to);
+        self.unsynced.drain(..synced);
     }
 
     pub fn lose_power(&mut self, chance: &Chance) {
         self.process += 1;
         let left = chance.below(self.unsynced.len() as u64 + 1) as usize;
-        self.unsynced.drain(..).take(left).for_each(|(_, writes)| self.durable.write(writes));
-        self.now = self.durable.clone();
+        for (_, undo) in self.unsynced.drain(left..).rev() {
+            self.now.write(undo);
+        }
+        self.unsynced.clear();
     }
 
     /// Replaces the contents with those of another disk. No process may be using this one.
@@ -136,7 +144,9 @@ impl Disk {
 
     /// Returns the number of synced votes and appends.
     pub fn promises(&self) -> u64 {
-        let tail = self.durable.records.get(&(Table::Member, quipu_master_store::shared::TAIL_KEY.to_vec()));
+        let key = (Table::Member, quipu_master_store::shared::TAIL_KEY.to_vec());
+        let replaced = self.unsynced.iter().find_map(|(_, undo)| undo.get(&key));
+        let tail = replaced.map_or_else(|| self.now.records.get(&key), Option::as_ref);
         tail.map_or(0, |bytes| decode(Table::Member, bytes).expect("a tail"))
     }
 
@@ -186,10 +196,8 @@ impl Kv for Handle {
     }
 
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
-        let range = (table, from.to_vec())..(table, to.to_vec());
-        let found: Records =
-            self.lock()?.now.records.range(range).map(|(key, value)| (key.clone(), value.clone())).collect();
-        scan(&found, table, from, to, each)
+        let records = Arc::clone(&self.lock()?.now.records);
+        scan(&records, table, from, to, each)
     }
 
     fn commit(&self, writes: Writes) -> Result<(), StoreError> {
@@ -211,11 +219,10 @@ impl LogKv for Handle {
         if disk.broken == Some(Broken::All) || disk.broken == Some(Broken::State) && is_of_state {
             return Err(StoreError::io("write to the store", "", "the disk is broken"));
         }
-        disk.now.write(writes.clone());
-        disk.report(&writes, self.id)?;
+        let undo = disk.apply(writes, self.id)?;
         disk.written += 1;
         let number = disk.written;
-        disk.unsynced.push_back((number, writes));
+        disk.unsynced.push_back((number, undo));
         Ok(())
     }
 
@@ -225,7 +232,7 @@ impl LogKv for Handle {
     }
 
     fn view(&self) -> Arc<dyn View> {
-        Arc::new(Copied(self.disk.lock().now.records.clone()))
+        Arc::new(Copied(Arc::clone(&self.disk.lock().now.records)))
     }
 
     fn receive(
@@ -244,7 +251,7 @@ impl LogKv for Handle {
     }
 }
 
-struct Copied(Records);
+struct Copied(Arc<Records>);
 
 impl View for Copied {
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
@@ -265,9 +272,8 @@ impl Received for Aside {
         let mut all: Writes = gone.collect();
         all.extend(self.records.into_iter().map(|(key, value)| (key, Some(value))));
         all.extend(writes);
-        disk.now.write(all.clone());
-        disk.durable = disk.now.clone();
-        disk.report(&all, self.handle.id)
+        // An installation is durable at once, so it has no entry in the undo log.
+        disk.apply(all, self.handle.id).map(drop)
     }
 }
 
