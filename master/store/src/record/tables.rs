@@ -84,8 +84,8 @@ pub const META_KEY: &[u8] = b"meta";
 /// The key of [`Table::Pauses`] under which the whole queue is paused; no namespace can have this name.
 pub(crate) const PAUSED_QUEUE_KEY: &[u8] = b"*";
 
-/// The key of [`Table::Pauses`] that holds all [`MountRecord`](super::MountRecord)s. Older masters skip this key, which names no namespace,
-/// but would refuse a snapshot or a backup with another table.
+/// The key of [`Table::Pauses`] that holds all [`MountRecord`](super::MountRecord)s. Older masters skip this key,
+/// which names no namespace, but would refuse a snapshot or a backup with another table.
 pub(crate) const MOUNTS_KEY: &[u8] = b"*mounts";
 
 pub fn job_key(job: JobId) -> [u8; 8] {
