@@ -1,11 +1,12 @@
 //! Permits for long work that cannot be interrupted. A namespace holds one permit at a time, so its backlog does not
 //! delay other namespaces.
 
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
 use quipu_net::tasks;
 use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The maximum number of namespaces that hold a permit at once. Each uses a CPU, and memory that no ledger counts.
@@ -36,7 +37,7 @@ impl NamespacePermits {
     /// namespace.
     pub async fn take(&self, namespace: Option<&Namespace>) -> NamespacePermit {
         let own = {
-            let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut own = self.own.lock();
             own.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
             Arc::clone(own.entry(namespace.cloned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
         };
@@ -73,7 +74,7 @@ mod tests {
         let mut later = Box::pin(permits.take(Some(&third)));
         assert!((&mut later).now_or_never().is_none());
         drop(first);
-        assert!((&mut again).now_or_never().is_none(), "who had none comes first");
+        assert!((&mut again).now_or_never().is_none(), "a namespace without a permit goes first");
         drop(later.now_or_never().expect("its turn"));
         assert!(again.now_or_never().is_some());
     }

@@ -20,6 +20,7 @@ use openraft::raft::{
 };
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use quipu_master_store::blobs::PIECE_BYTES;
 use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
@@ -28,7 +29,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -83,7 +84,7 @@ quipu_spec::named!(LogCall {
 /// The traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// Only Raft dials it, so its task runs on Raft's runtime, and a heartbeat waits for no other work.
+    /// Heartbeats. Only Raft dials this connection, so its task runs on Raft's runtime and waits for no other work.
     Heartbeats,
     /// Entries, votes and other small requests.
     Entries,
@@ -109,7 +110,7 @@ impl LogNetwork {
     }
 
     fn peer(&self, member: MemberId, entry: Option<&BasicNode>, purpose: Purpose) -> LogPeer {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         let slot = Arc::clone(slots.entry((member, purpose)).or_default());
         let fallback = entry.and_then(read_entry).map(|(_, address)| address);
         let (channel, directory, vitals) = (self.channel.clone(), self.directory.clone(), Arc::clone(&self.vitals));
@@ -330,13 +331,13 @@ impl RaftNetworkV2<Types> for LogPeer {
 }
 
 /// Returns a body of a length-prefixed `head`, followed by `bytes` as [`read_body`] streams them.
-pub fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
+pub(crate) fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
     let head = postcard::to_stdvec(head).map_err(io::Error::other)?;
     Ok(read_body(io::Cursor::new([&(head.len() as u32).to_le_bytes()[..], &head].concat()).chain(bytes)))
 }
 
 /// Returns a body that reads `bytes` as they are sent. No thread waits for a slow receiver.
-pub fn read_body(bytes: impl Read + Send + 'static) -> Body {
+pub(crate) fn read_body(bytes: impl Read + Send + 'static) -> Body {
     Body::from_stream(stream::try_unfold(bytes, |mut bytes| async move {
         let read = move || {
             let mut piece = Vec::with_capacity(PIECE_BYTES);

@@ -2,15 +2,16 @@
 //! writes are allowed:
 //!
 //! ```text
-//!   free  |--- results and uploads ---|--- new jobs ---|--- ends, cancellations, what is forgotten ---|
+//!   free  |--- results and uploads ---|--- new jobs ---|--- job ends, cancellations, job deletions ---|
 //!                    limits.disk_free_min_bytes      half of it                                       0
 //! ```
 //!
 //! A job that fills the disk with results is therefore held back while the job log keeps working.
 
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// New jobs are refused once the free space is below the reserve divided by this.
 const RECORDS_PART: u64 = 2;
@@ -51,7 +52,7 @@ pub struct DiskReservation {
 impl Drop for DiskReservation {
     fn drop(&mut self) {
         if let Some(disk) = &self.on {
-            *disk.promised.lock().unwrap_or_else(PoisonError::into_inner) -= self.bytes;
+            *disk.promised.lock() -= self.bytes;
         }
     }
 }
@@ -83,7 +84,7 @@ impl DiskWatch {
         }
     }
 
-    /// Returns whether the job log has enough free space to write. Otherwise it waits.
+    /// Returns whether there is enough free space for the job log to commit.
     pub fn has_log_room(&self) -> bool {
         self.room().is_none_or(|room| room.free_bytes >= room.free_min_bytes / LOG_PART)
     }
@@ -92,7 +93,7 @@ impl DiskWatch {
     /// [`Code::DiskFull`] until space is freed.
     pub fn promise(&self, bytes: u64, held: u64) -> Result<DiskReservation, ServiceError> {
         let Some(disk) = &self.watched else { return Ok(DiskReservation::default()) };
-        let mut promised = disk.promised.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut promised = disk.promised.lock();
         if let Some(Room { free_bytes, free_min_bytes }) = self.room() {
             let taken = promised.saturating_add(free_min_bytes).saturating_add(bytes);
             let Some(left) = free_bytes.checked_sub(taken) else {
@@ -112,9 +113,9 @@ impl DiskWatch {
     }
 
     /// Reserves `bytes` unconditionally, even if they are not free, so that results and uploads cannot use them.
-    pub fn set_aside(&self, bytes: u64) -> DiskReservation {
+    pub(crate) fn set_aside(&self, bytes: u64) -> DiskReservation {
         let Some(disk) = &self.watched else { return DiskReservation::default() };
-        *disk.promised.lock().unwrap_or_else(PoisonError::into_inner) += bytes;
+        *disk.promised.lock() += bytes;
         DiskReservation { on: Some(Arc::clone(disk)), bytes }
     }
 }
@@ -130,26 +131,27 @@ mod tests {
 
     #[test]
     fn full_disk_rejects_new_work() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         assert!(DiskWatch::default().check().is_ok());
         assert!(DiskWatch::new(folder.path().to_owned(), 1).check().is_ok());
-        let full = DiskWatch::new(folder.path().to_owned(), u64::MAX).check().expect_err("never so much room");
+        let full =
+            DiskWatch::new(folder.path().to_owned(), u64::MAX).check().expect_err("the reserve exceeds any disk");
         assert_eq!((full.kind, full.code.as_str()), (ErrorKind::Busy, "disk_full"));
         assert!(full.message.contains("limits.disk_free_min_bytes"), "{}", full.message);
     }
 
     #[test]
     fn reservations_leave_space_for_others() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let free = DiskWatch::new(folder.path().to_owned(), 1).room().expect("a disk").free_bytes;
         let disk = DiskWatch::new(folder.path().to_owned(), free / 2);
         // Other processes write to this disk too, so leave a margin of a tenth of its free space.
-        let first = disk.promise(free / 10 * 3, 0).expect("room");
-        assert!(disk.promise(free / 10 * 3, 0).is_err(), "it is promised already");
-        assert!(disk.promise(free / 100, free * 4).is_err(), "who has so much gets nothing");
-        assert!(disk.promise(free / 100, 0).is_ok(), "who has nothing gets some");
+        let first = disk.promise(free / 10 * 3, 0).expect("within the limit");
+        assert!(disk.promise(free / 10 * 3, 0).is_err(), "the space is already reserved");
+        assert!(disk.promise(free / 100, free * 4).is_err(), "a namespace over its share is refused");
+        assert!(disk.promise(free / 100, 0).is_ok(), "an empty namespace gets space");
         drop(first);
         assert!(disk.promise(free / 10 * 3, 0).is_ok());
-        assert!(disk.check().is_ok(), "records may take of what results may not");
+        assert!(disk.check().is_ok(), "job records may use the reserve");
     }
 }

@@ -34,7 +34,7 @@ pub mod progress;
 pub mod reads;
 pub mod record;
 pub mod sequencer;
-pub mod shard_key;
+mod shard_key;
 pub mod shared;
 #[doc(hidden)]
 pub mod testing;
@@ -53,16 +53,17 @@ use command::{Command, CommandOutcome};
 use disk::{DirLock, DiskKv};
 use files::HighWater;
 use kv::{Kv, MemoryKv};
+use parking_lot::Mutex;
 use reads::Reads;
 use record::{META_KEY, Meta, Table};
 use sequencer::{Decided, GroupCommit, Immediate, Observer, Sequencer, State, unix_ms};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Limit on the bytes of commands waiting to be written. Beyond it, clients must retry.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// Name prefix of the data directories of additional masters, which `quipu up` numbers and keeps in the first one's.
+/// Name prefix of the data directories of additional masters, which `quipu up` creates inside the first master's.
 pub const FURTHER_MASTER: &str = "master-";
 
 /// The paths in a data directory.
@@ -92,7 +93,7 @@ impl Layout {
         self.store().join("acknowledged")
     }
 
-    /// Returns the file beside [`Self::mark`] that counts this master's promises to other masters.
+    /// Returns the file that counts this master's promises: the Raft votes and appends that it has synced.
     pub fn promises(&self) -> PathBuf {
         self.store().join("promised")
     }

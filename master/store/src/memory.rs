@@ -9,11 +9,12 @@
 //! Bytes are charged before they are allocated. Caches have their own limits, and each result stream holds one chunk.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_calc::budget::{ByteBudget, Charge, OverBudget};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A namespace gets at most the memory for bodies and jobs divided by this, so that some is left for others.
@@ -87,13 +88,9 @@ impl MemoryLedger {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<Namespace>, Account>> {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the budget of a namespace or, for `None`, that of callers with access to all namespaces.
     pub fn budget(&self, kind: HeldKind, namespace: Option<&Namespace>) -> Arc<ByteBudget> {
-        let mut accounts = self.lock();
+        let mut accounts = self.accounts.lock();
         let owner = namespace.cloned();
         if let Some(account) = accounts.get(&owner) {
             return Arc::clone(&account[kind as usize]);
@@ -131,7 +128,7 @@ impl MemoryLedger {
     /// Returns the bytes that each namespace holds, in the order of [`HeldKind::ALL`]. `None` stands for callers with
     /// access to all namespaces.
     pub fn held(&self) -> Vec<(Option<Namespace>, [u64; HeldKind::ALL.len()])> {
-        let accounts = self.lock();
+        let accounts = self.accounts.lock();
         accounts.iter().map(|(name, account)| (name.clone(), account.each_ref().map(|budget| budget.used()))).collect()
     }
 }
@@ -180,7 +177,7 @@ mod tests {
         assert_eq!(ledger.held(), [(None, [0; 3]), (Some(greedy.clone()), [50, 0, 0]), (Some(other.clone()), [0; 3])]);
         drop(held);
         let third = "third".parse::<Namespace>().expect("a name");
-        drop(bodies(Some(&third), 1).expect("room"));
+        drop(bodies(Some(&third), 1).expect("within the limit"));
         assert_eq!(ledger.held(), [(Some(third), [0; 3])]);
     }
 
@@ -189,9 +186,12 @@ mod tests {
         let ledger = MemoryLedger::new([0, 10 * PERMIT_BYTES, 0]);
         let namespace = Namespace::default();
         let output = |permits| ledger.output(&namespace, permits * PERMIT_BYTES);
-        let first = output(6).now_or_never().expect("room");
+        let first = output(6).now_or_never().expect("within the limit");
         let (mut huge, mut small) = (Box::pin(output(99)), Box::pin(output(1)));
-        assert!((&mut huge).now_or_never().is_none() && (&mut small).now_or_never().is_none(), "small ones don't pass");
+        assert!(
+            (&mut huge).now_or_never().is_none() && (&mut small).now_or_never().is_none(),
+            "a small output cannot overtake"
+        );
         drop(first);
         let huge = huge.now_or_never().expect("all of it");
         assert!((&mut small).now_or_never().is_none());

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
+use parking_lot::Mutex;
 use quipu_api::api::{UPLOADS_PATH, result_media_type};
 use quipu_api::client_rows;
 use quipu_api::service::{Code, JobView, ServiceError, Upload};
@@ -27,7 +28,7 @@ use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::ResultFormat;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use utoipa::PartialSchema;
@@ -234,7 +235,7 @@ async fn results(
     } else {
         streamed(media_type, rows)
     };
-    // The job's own client reads these rows, so they cannot be refused.
+    // Warn instead of refusing, because the client that submitted the job reads its rows here.
     if let Some(warning) = warning.and_then(|text| HeaderValue::from_str(&text).ok()) {
         response.headers_mut().insert(HeaderName::from_static("quipu-warning"), warning);
     }
@@ -337,11 +338,11 @@ struct UploadFault(Arc<Mutex<Option<Refusal>>>);
 
 impl UploadFault {
     fn set(&self, refusal: Refusal) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
+        *self.0.lock() = Some(refusal);
     }
 
     fn take(&self) -> Option<Refusal> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Passes on the calls for submissions of jobs, and changes to them.
+//! Forwards the calls for submissions of jobs, and changes to them.
 
 use super::ServiceSpy;
 use async_trait::async_trait;
@@ -10,9 +10,9 @@ use quipu_spec::ids::JobId;
 #[async_trait]
 impl QueueService for ServiceSpy {
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {
-        self.record().submissions.push(request.clone());
-        let panics = std::mem::take(&mut self.faults().panics);
-        assert!(!panics, "told to panic");
+        self.calls.lock().submissions.push(request.clone());
+        let panics = std::mem::take(&mut self.faults.lock().panics);
+        assert!(!panics, "injected panic");
         self.take_busy()?;
         self.holds_submissions.subscribe().wait_for(|holds| !holds).await.expect("the spy has the sender");
         self.service()?.submit(request).await
@@ -22,8 +22,8 @@ impl QueueService for ServiceSpy {
         &self,
         requests: Vec<SubmitRequest>,
     ) -> Result<Vec<Result<JobId, ServiceError>>, ServiceError> {
-        self.record().batches.push(requests.len());
-        self.record().submissions.extend_from_slice(&requests);
+        self.calls.lock().batches.push(requests.len());
+        self.calls.lock().submissions.extend_from_slice(&requests);
         let service = self.service()?;
         let mut answers: Vec<_> = requests.iter().map_while(|_| self.take_busy().err()).map(Err).collect();
         let rest = requests[answers.len()..].to_vec();

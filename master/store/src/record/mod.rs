@@ -2,6 +2,12 @@
 //! representation in [`form`], so a change to such a type does not compile until that is updated. Ids are stored as
 //! numbers and namespaces as names. Each record starts with its format version; `tests/golden.txt` pins the bytes.
 
+pub(super) mod form;
+mod tables;
+
+pub use tables::{META_KEY, Table, job_key, last_number};
+pub(crate) use tables::{MOUNTS_KEY, PAUSED_QUEUE_KEY, pair_key, planned_spec_key};
+
 use super::StoreError;
 pub use super::progress::Progress;
 pub use crate::appended::default_at_end;
@@ -16,93 +22,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 
 /// Version of the record format. Opening a store with another version fails.
-pub const FORMAT_VERSION: u8 = 2;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Table {
-    /// One record under [`META_KEY`]: [`Meta`].
-    Meta,
-    /// [`JobRecord`] by job.
-    Jobs,
-    /// The spec as JSON, by job, and the planned one by [`planned_spec_key`]. JSON outlives changes of the spec's type.
-    Specs,
-    /// [`KeyRecord`] by idempotency key.
-    Keys,
-    /// [`Progress`] by job, from its first completed shard to its end.
-    Progress,
-    /// [`ShardRecord`] by job and [`ShardKey`](crate::shard_key::ShardKey).
-    Shards,
-    /// [`ResultHead`] by job.
-    Results,
-    /// An empty value, by job and a job that waits for it.
-    Waits,
-    /// [`ScheduleRecord`] by schedule.
-    Schedules,
-    /// [`TokenRecord`] by token.
-    Tokens,
-    /// [`JoinTokenRecord`] by token. Join tokens and client tokens share one counter.
-    JoinTokens,
-    /// [`JoinedRecord`] by the worker's node id.
-    JoinedWorkers,
-    /// An empty value by the name of a paused namespace, or under [`PAUSED_QUEUE_KEY`]. Also [`MOUNTS_KEY`].
-    Pauses,
-    /// [`NoticeRecord`] by job, until its webhook was delivered.
-    Notices,
-    /// [`LogoutRecord`] by [`SessionId::key`].
-    Logouts,
-    /// [`PlaceRecord`] by job and first row.
-    Places,
-    /// [`FunctionRecord`] by [`FunctionRecord::key`].
-    Functions,
-    /// Entries of the replicated log, by index.
-    Log,
-    /// This master's Raft state, such as its vote. The replication crate defines the keys.
-    Member,
-}
-
-impl Table {
-    /// Returns true if the table is local to this master. All other tables are identical on every master.
-    pub fn is_own(self) -> bool {
-        self == Self::Places || self.is_raft_log()
-    }
-
-    /// Returns true if the table belongs to the Raft log, and not to the state machine.
-    pub fn is_raft_log(self) -> bool {
-        matches!(self, Self::Log | Self::Member)
-    }
-}
-
-quipu_spec::named!(Table {
-    Meta = "meta",
-    Jobs = "jobs",
-    Specs = "specs",
-    Keys = "keys",
-    Progress = "progress",
-    Shards = "shards",
-    Results = "results",
-    Waits = "waits",
-    Schedules = "schedules",
-    Tokens = "tokens",
-    JoinTokens = "join-tokens",
-    JoinedWorkers = "joined-workers",
-    Pauses = "pauses",
-    Notices = "notices",
-    Logouts = "logouts",
-    Places = "places",
-    Functions = "functions",
-    Log = "log",
-    Member = "member",
-});
-
-/// The only key of [`Table::Meta`].
-pub const META_KEY: &[u8] = b"meta";
-
-/// The key of [`Table::Pauses`] under which the whole queue is paused; no namespace can have this name.
-pub const PAUSED_QUEUE_KEY: &[u8] = b"*";
-
-/// The key of [`Table::Pauses`] that holds all [`MountRecord`]s. Older masters skip this key, which names no namespace,
-/// but would refuse a snapshot or a backup with another table.
-pub const MOUNTS_KEY: &[u8] = b"*mounts";
+pub(crate) const FORMAT_VERSION: u8 = 2;
 
 /// The stored representation of [`UsedMount`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,29 +45,7 @@ impl From<MountRecord> for UsedMount {
     }
 }
 
-pub fn job_key(job: JobId) -> [u8; 8] {
-    job.0.to_be_bytes()
-}
-
-/// Returns a key made of a job and a second number, such as a shard's first row or the id of a dependent job.
-pub fn pair_key(job: JobId, second: u64) -> [u8; 16] {
-    let mut key = [0; 16];
-    key[..8].copy_from_slice(&job.0.to_be_bytes());
-    key[8..].copy_from_slice(&second.to_be_bytes());
-    key
-}
-
-/// Returns the key of the spec of a job that was planned at its start.
-pub fn planned_spec_key(job: JobId) -> [u8; 16] {
-    pair_key(job, 0)
-}
-
-/// Returns the number in the last eight bytes of a key.
-pub fn last_number(key: &[u8]) -> u64 {
-    key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
-}
-
-/// The head of the store.
+/// The store's metadata record, called its head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     /// Identifies this store. An imported copy gets a new one.
@@ -159,7 +57,7 @@ pub struct Meta {
     pub last_job: u64,
     pub last_schedule: u64,
     pub last_token: u64,
-    /// The time of the last entry. Older records end before it.
+    /// Unix time of the last entry. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub last_ms: u64,
 }
@@ -205,7 +103,7 @@ pub struct JobRecord {
     #[serde(with = "form::row_errors")]
     pub row_errors: Vec<RowError>,
     pub shards_done: u64,
-    /// A paused job gets no leases. Older records end here.
+    /// A paused job gets no leases. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub paused: bool,
     #[serde(deserialize_with = "default_at_end")]
@@ -230,7 +128,7 @@ pub struct JobRecord {
     pub totals: Option<TotalsLink>,
 }
 
-/// Ties a job to the one that computes a pass of its totals.
+/// Links a job with the job that computes a pass of its totals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TotalsLink {
     /// This job waits for the given job, whose results it has not bound yet.
@@ -251,7 +149,7 @@ pub enum OutputState {
 }
 
 impl JobRecord {
-    /// Returns the job whose results this one binds next.
+    /// Returns the job that computes the totals for which this job waits.
     pub fn awaited_totals(&self) -> Option<JobId> {
         if let Some(TotalsLink::Awaits(job)) = self.totals { Some(job) } else { None }
     }
@@ -267,7 +165,7 @@ impl JobRecord {
 pub struct VerifiedRecord {
     /// Shards that ran twice with the same result: the largest count of any one verification.
     pub shards: u64,
-    /// How many of those ran twice on the same worker.
+    /// How many of `shards` ran twice on the same worker.
     pub alone: u64,
     /// Set if this job verifies another job by running its shards again.
     pub recheck: Option<RecheckRecord>,
@@ -284,7 +182,7 @@ pub struct RecheckRecord {
     pub key: u64,
 }
 
-/// The facts that are fixed when a job is submitted.
+/// The attributes that are fixed when a job is submitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobFacts {
     /// `eval`, `map`, `sweep` or `sample`.
@@ -321,7 +219,7 @@ pub struct JobFacts {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoticeRecord {
+pub(crate) struct NoticeRecord {
     /// The webhook to call when the job ends.
     pub url: String,
 }
@@ -338,7 +236,7 @@ pub struct ShardRecord {
     pub shard: ShardId,
     pub rows: u64,
     pub output: OutputRecord,
-    /// The node that computed the shard. Older records end here.
+    /// The node that computed the shard. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub made_by: Option<NodeId>,
 }
@@ -427,7 +325,7 @@ pub struct ScheduleRecord {
     /// Unix time at which the schedule was accepted.
     pub created_at_ms: u64,
     pub paused: bool,
-    /// The last time up to which its runs are decided: submitted, or skipped.
+    /// Unix time up to which every run has been submitted or skipped.
     pub decided_ms: u64,
     /// When the last submitted run was due.
     pub last_at_ms: Option<u64>,
@@ -436,17 +334,17 @@ pub struct ScheduleRecord {
     /// Runs skipped.
     pub missed: u64,
     pub idempotency_key: Option<String>,
-    /// The due time and error of the last refused run, until a later run is submitted. Older records end before it.
+    /// The due time and error of the last refused run, until a later run is submitted. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub refused: Option<(u64, ErrorRecord)>,
-    /// The outcomes of past runs. Older records end before it.
+    /// The outcomes of past runs. Older records lack this field.
     #[serde(deserialize_with = "default_at_end")]
     pub history: RunHistory,
 }
 
 /// How far `decided_ms` may be in the future before the clock that set it is taken to have been wrong.
 const CLOCK_OFF_MS: u64 = 86_400_000;
-/// A run that is due is decided within this time.
+/// Maximum delay between the due time of a run and its submission or skip.
 const DECIDED_WITHIN_MS: u64 = 60_000;
 
 impl ScheduleRecord {
@@ -569,12 +467,12 @@ impl SessionId {
 
 /// A logged-out session whose cookie has not expired yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogoutRecord {
+pub(crate) struct LogoutRecord {
     /// Unix time at which the session's last cookie expires.
     pub ends_at_ms: u64,
 }
 
-/// The right to join as a worker without the cluster's secret.
+/// A token that lets workers join without the cluster's secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinTokenRecord {
     /// BLAKE3 of the token's secret, which has 256 random bits.
@@ -630,121 +528,6 @@ impl From<ErrorRecord> for ServiceError {
             retry_after_s: None,
         }
     }
-}
-
-/// The stored representations of other crates' types. A variant is stored as its position in these lists, so add new
-/// ones at the end, and never remove one.
-pub(super) mod form {
-    use quipu_api::service::{CodeText, ErrorKind, JobState, ScheduleChange};
-    use quipu_spec::access::AccessRole;
-    use quipu_spec::block::RowError;
-    use quipu_spec::ids::JobId;
-    use quipu_spec::job::{Dependency, DependencyEnd, ResultFormat};
-    use serde::{Deserialize, Serialize};
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "JobState")]
-    pub enum StateForm {
-        Scheduled,
-        Waiting,
-        Queued,
-        Running,
-        Succeeded,
-        Failed,
-        Cancelled,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "ScheduleChange")]
-    pub enum ScheduleChangeForm {
-        Pause,
-        Resume,
-        Remove,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "ResultFormat")]
-    pub enum FormatForm {
-        Csv,
-        Ndjson,
-        Plain,
-        Parquet,
-        Arrow,
-        Json,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "AccessRole")]
-    pub enum RoleForm {
-        Read,
-        Submit,
-        Operate,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "ErrorKind")]
-    pub enum KindForm {
-        Usage,
-        Invalid,
-        NotFound,
-        Conflict,
-        Evaluation,
-        Cancelled,
-        Deadline,
-        Busy,
-        TooLarge,
-        Unauthenticated,
-        Forbidden,
-        Unreachable,
-        Internal,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "DependencyEnd")]
-    enum DependencyEndForm {
-        Success,
-        Any,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "Dependency")]
-    struct DependencyForm {
-        job: JobId,
-        #[serde(with = "DependencyEndForm")]
-        on: DependencyEnd,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(remote = "RowError")]
-    struct RowErrorForm {
-        row: u64,
-        code: CodeText,
-        message: String,
-    }
-
-    /// Declares a serde module for a list of items that have a stored representation here.
-    macro_rules! list {
-        ($name:ident, $item:ident, $form:literal) => {
-            pub mod $name {
-                use super::*;
-                use serde::{Deserializer, Serializer};
-
-                pub fn serialize<S: Serializer>(items: &[$item], to: S) -> Result<S::Ok, S::Error> {
-                    #[derive(Serialize)]
-                    struct Written<'a>(#[serde(with = $form)] &'a $item);
-                    to.collect_seq(items.iter().map(Written))
-                }
-
-                pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<$item>, D::Error> {
-                    #[derive(Deserialize)]
-                    struct Read(#[serde(with = $form)] $item);
-                    Ok(Vec::<Read>::deserialize(from)?.into_iter().map(|Read(item)| item).collect())
-                }
-            }
-        };
-    }
-    list!(dependencies, Dependency, "DependencyForm");
-    list!(row_errors, RowError, "RowErrorForm");
 }
 
 pub fn encode<T: Serialize>(record: &T) -> Vec<u8> {
