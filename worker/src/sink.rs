@@ -87,7 +87,7 @@ pub(crate) fn write_rows(
     estimates: ResultEstimates,
     memory: &RunMemory,
 ) -> Result<Bytes, AttemptFailure> {
-    let (spec, JobSink { dataset: sink, only_compares, .. }) = (&files.task.job.spec, files.sink);
+    let (spec, JobSink { dataset: sink, only_compares, enums, .. }) = (&files.task.job.spec, files.sink);
     let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
     let bytes = if is_decoded { split::decoded_bytes(&rows).map_err(bad_rows)? } else { 0 };
@@ -116,6 +116,11 @@ pub(crate) fn write_rows(
         if rows == 0 {
             return Ok(());
         }
+        let file = enums.conform_on_worker(bytes, spec, sink, files.storage).map_err(|error| {
+            failure = Some(AttemptFailure::from(error));
+            io::ErrorKind::Other
+        })?;
+        let bytes: &[u8] = &file;
         if spec.format == RowFormat::Parquet && written.files.is_empty() {
             written.types = types_of(bytes)?;
         }

@@ -23,6 +23,7 @@ pub struct JobSink {
     /// Set if the job verifies an earlier one, and so must not write: the dataset may have been replaced since.
     pub only_compares: bool,
     pub watch: quipu_dataset::RunWatch,
+    pub enums: quipu_dataset::EnumColumns,
 }
 
 #[derive(Debug)]

@@ -46,7 +46,7 @@ pub use file::{ColumnarFile, Decode, RowsRequest, unfolded_bytes};
 pub use guard::name as format_name;
 pub use in_memory::MemoryTable;
 pub use ipc_file::is_arrow_stream;
-pub use logical::{parquet_schemas, with_parquet_units};
+pub use logical::{enums_as_bytes, parquet_schemas, with_parquet_units};
 pub use metadata::{drop_row_metadata, output_losses, output_types, period_columns, united_types, with_categoricals};
 pub use nested::nested_variables;
 pub use packed::{Packing, ShardColumns, unpack};

@@ -164,6 +164,22 @@ pub(super) fn with_logical_types(types: &Schema, stored: &SchemaDescriptor, meta
     }))
 }
 
+/// Returns the column with plain bytes in place of each ENUM.
+pub fn enums_as_bytes(column: &FieldRef) -> FieldRef {
+    let types = map_leaves(&Schema::new([Arc::clone(column)]), &mut |mut field| {
+        let bytes = match field.data_type() {
+            _ if logical_name(&field) != Some(ENUM) => return field,
+            DataType::Utf8 => DataType::Binary,
+            DataType::LargeUtf8 => DataType::LargeBinary,
+            DataType::Utf8View => DataType::BinaryView,
+            _ => return field,
+        };
+        field.metadata_mut().retain(|key, _| key != LOGICAL_TYPE);
+        field.with_data_type(bytes)
+    });
+    Arc::clone(&types.fields()[0])
+}
+
 /// Returns the field metadata that stands for a node's logical type, unless Arrow or [`annotated`] has that type.
 fn annotation_of(node: &Type, metadata: &Metadata) -> Option<Vec<(&'static str, String)>> {
     let info = node.get_basic_info();

@@ -35,6 +35,6 @@ pub use read::{
 pub use storage::SharedStorage;
 pub use temporary::temporary_table;
 pub use write::{
-    DatasetWriter, OutputTarget, PendingCommit, RunWatch, WorkerRun, WriteOptions, copied_group_rows, is_folder,
-    output_file_warning, split,
+    DatasetWriter, EnumColumns, OutputTarget, PendingCommit, RunWatch, WorkerRun, WriteOptions, copied_group_rows,
+    is_folder, output_file_warning, split,
 };

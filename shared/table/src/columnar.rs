@@ -5,7 +5,7 @@ pub use quipu_columnar::{
     BATCH_BYTES_MAX, ChunkCopy, Codec, ColumnBound, ColumnarFile, ColumnarReader, CopyTarget, Decode, FOOTER_BYTES_MAX,
     KeptPages, MemoryTable, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MAX, PAGE_BYTES_MAX, PAGE_HEADER_BYTES_MAX,
     PIECE_BYTES, Packing, RowsRequest, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX, ShardColumns, Source, StoredTime,
-    arrow_schema, check_formula_inputs, check_text_output, default_type, drop_row_metadata, fill,
+    arrow_schema, check_formula_inputs, check_text_output, default_type, drop_row_metadata, enums_as_bytes, fill,
     has_whole_microseconds, is_arrow_stream, nested_variables, output_losses, part_of_block, period_columns, reads_as,
     unfolded_bytes, unpack,
 };

@@ -323,7 +323,8 @@ impl WorkerCore {
             }
             WorkerCommand::WriteFiles { job, sink, only_compares } => {
                 if let Some(job) = self.jobs.get(&job) {
-                    job.sink.get_or_init(|| JobSink { dataset: *sink, only_compares, watch: Default::default() });
+                    let (watch, enums) = Default::default();
+                    job.sink.get_or_init(|| JobSink { dataset: *sink, only_compares, watch, enums });
                 }
             }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),

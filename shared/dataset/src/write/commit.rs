@@ -1,6 +1,7 @@
 //! Commits a run: decides the next manifest, swaps it in, and publishes the run's files.
 
 use super::DatasetWriter;
+use super::enums::keeps_rows;
 use crate::error::DatasetError;
 use crate::folder::layout::{PRIVATE_FOLDER, commit_marker, partition_key, staged_path};
 use crate::folder::{COMMIT_TRIES_MAX, Manifest, Selection, StoredFile, back_off, marked_runs};
@@ -52,8 +53,7 @@ impl DatasetWriter {
     /// Warns if the run's columns or partition values differ from those of the latest run, whose rows readers will get
     /// together with the new ones.
     fn column_warning(&self, manifest: &Manifest) -> Option<String> {
-        let keeps_rows = matches!(self.mode, CommitMode::Append | CommitMode::OverwritePartitions);
-        if !keeps_rows || self.is_on_worker {
+        if !keeps_rows(self.mode) || self.is_on_worker {
             return None;
         }
         let latest = manifest.runs.iter().rfind(|run| !run.files.is_empty())?;
@@ -62,7 +62,10 @@ impl DatasetWriter {
             return None;
         }
         let is_in = |name: &str, columns: &BTreeMap<String, String>| columns.keys().any(|own| same_name(own, name));
-        if let Some(name) = old.keys().chain(new.keys()).find(|name| !is_in(name, old) || !is_in(name, &new)) {
+        // `columns` omits columns of bytes, to which the run may append an `ENUM` column.
+        let has_bytes = |name: &str| latest.types.iter().any(|(own, ty)| same_name(own, name) && ty.contains("Binary"));
+        let is_in_both = |name: &str| is_in(name, &new) && (is_in(name, old) || has_bytes(name));
+        if let Some(name) = old.keys().chain(new.keys()).find(|name| !is_in_both(name)) {
             return Some(format!(
                 "the column {name:?} is missing either from the new rows or from {root}; Quipu reads null there, but other \
                  readers may fail; give both the same columns"
@@ -124,6 +127,9 @@ impl DatasetWriter {
             CommitMode::Append | CommitMode::OverwritePartitions => new.remove_files(|file| replaces(&file.path)),
         }
         let mut run = self.run.clone();
+        // Formulas see no type in an `ENUM` column that was written as bytes.
+        let is_bytes = |ty: &String| matches!(ty.as_str(), "Binary" | "LargeBinary" | "BinaryView");
+        run.columns.retain(|name, _| !self.run.types.get(name).is_some_and(is_bytes));
         match self.check_types(&new) {
             // The types of an input without rows may be guesses, so they are dropped together with its empty file.
             Err(_) if run.files.iter().all(|file| file.rows == 0) => {
@@ -284,6 +290,6 @@ impl DatasetWriter {
 }
 
 /// Returns whether a column of the Arrow type `other` may be appended to one of the type `one`.
-fn are_read_together(one: &str, other: &str) -> bool {
+pub(super) fn are_read_together(one: &str, other: &str) -> bool {
     one == other || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| may_append(&one, &other))
 }

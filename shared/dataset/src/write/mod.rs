@@ -5,6 +5,7 @@
 mod commit;
 mod direct;
 pub(crate) mod encode;
+mod enums;
 mod late;
 mod overlap;
 mod repeat;
@@ -12,6 +13,7 @@ pub mod split;
 mod text_types;
 
 pub use direct::{WorkerRun, copied_group_rows};
+pub use enums::EnumColumns;
 pub use late::RunWatch;
 pub use overlap::output_file_warning;
 
@@ -29,6 +31,7 @@ use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, FILE_ROWS};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
 use split::{Splitter, column_types, file_name, read_header, types_of};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -323,8 +326,18 @@ impl DatasetWriter {
     }
 
     fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {
-        let mut failure = None;
+        let (mut failure, enum_columns) = (None, EnumColumns::default());
+        let extends_parquet = self.splitter.format == RowFormat::Parquet && enums::keeps_rows(self.mode);
         let split = self.splitter.split(results, &mut |folders, bytes, rows| {
+            let file = if extends_parquet {
+                enum_columns.conform(bytes, || enums::stored_types(&self.folder, None)).map_err(|error| {
+                    failure = Some(error);
+                    io::ErrorKind::Other
+                })?
+            } else {
+                Cow::Borrowed(bytes)
+            };
+            let bytes: &[u8] = &file;
             let place = format!("{:08}", self.run.files.len());
             let path = format!("{folders}{}", file_name(&self.run.id, &place, self.splitter.format));
             if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {

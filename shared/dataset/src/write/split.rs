@@ -5,7 +5,7 @@
 use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
 use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
-use arrow_schema::DataType;
+use arrow_schema::{DataType, SchemaRef};
 use bytes::{Buf, Bytes};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use percent_encoding::percent_encode_byte;
@@ -266,15 +266,23 @@ pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
 
 /// Returns the Arrow type of each column of a Parquet file.
 pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
+    Ok(schema_of(file)?.fields().iter().map(|field| (field.name().clone(), type_name(field.data_type()))).collect())
+}
+
+/// Returns the Arrow schema of a Parquet file.
+pub(super) fn schema_of(file: &[u8]) -> io::Result<SchemaRef> {
     // A file ends with its footer, the footer's length and four magic bytes.
     let (rest, &[a, b, c, d, ..]) = file.split_last_chunk::<8>().ok_or(io::ErrorKind::UnexpectedEof)?;
     let footer = &file[rest.len().saturating_sub(u32::from_le_bytes([a, b, c, d]) as usize)..];
-    let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(footer))?.schema().clone();
-    let name_of = |ty: &DataType| match ty {
+    Ok(ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(footer))?.schema().clone())
+}
+
+/// Returns the name of a type in the manifest.
+pub(super) fn type_name(ty: &DataType) -> String {
+    match ty {
         DataType::Dictionary(_, values) => values.to_string(),
         ty => ty.to_string(),
-    };
-    Ok(schema.fields().iter().map(|field| (field.name().clone(), name_of(field.data_type()))).collect())
+    }
 }
 
 /// Returns the type that formulas see for each column of results in Parquet, by its name in `--types`.

@@ -331,6 +331,37 @@ impl ParquetJoiner {
         encode().map_err(broken)?;
         joiner.finish()
     }
+
+    /// Returns a file with the pages of `file` and another schema, whose columns have the same physical types.
+    ///
+    /// # Errors
+    /// If the file is damaged, or has other columns.
+    pub fn relabel(file: &[u8], schema: &Schema) -> io::Result<Vec<u8>> {
+        let (file, mut joiner) = (Bytes::copy_from_slice(file), Self::default());
+        let mut copy = || -> Result<()> {
+            let header = writer(schema, properties(Codec::Snappy))?.into_inner()?;
+            append(&mut joiner.file, &joiner.written, header.into(), None)?;
+            let out = joiner.file.as_mut().expect("the header begins the file");
+            let leaves = out.schema_descr().columns().to_vec();
+            let metadata = ParquetMetaDataReader::new().parse_and_finish(&file)?;
+            for group in metadata.row_groups() {
+                let physical_types = group.columns().iter().map(ColumnChunkMetaData::column_type);
+                if !physical_types.eq(leaves.iter().map(|leaf| leaf.physical_type())) {
+                    return Err(ParquetError::General("the file has other columns than the schema".into()));
+                }
+                let mut next = out.next_row_group()?;
+                for (chunk, leaf) in group.columns().iter().zip(&leaves) {
+                    let (start, len) = chunk.byte_range();
+                    let pages = file.slice(start as usize..(start + len) as usize);
+                    append_chunk(&mut next, &pages, chunk, leaf, group.num_rows().cast_unsigned())?;
+                }
+                next.close()?;
+            }
+            Ok(())
+        };
+        copy().map_err(broken)?;
+        joiner.finish()
+    }
 }
 
 fn broken(error: ParquetError) -> io::Error {

@@ -1,4 +1,4 @@
-"""Writes the dataset `released` beside this script with the binary of an earlier release: generate.py QUIPU"""
+"""Writes the datasets `released` and `released-enum` here with an earlier release's binary: generate.py QUIPU"""
 
 import shutil
 import subprocess
@@ -21,4 +21,10 @@ if __name__ == "__main__":
             file.write_table(table)
         options = ["--select", "city,day,at,t", "--partition-by", "city", "-o", f"{target}/"]
         subprocess.run([sys.argv[1], "map", source.name, *options], check=True)
+    (target / "_quipu/lock").unlink()
+
+    target = target.with_name("released-enum")
+    shutil.rmtree(target, ignore_errors=True)
+    enum = Path(__file__).parent / "../columnar/types/enum.parquet"
+    subprocess.run([sys.argv[1], "map", str(enum), "--set", "z=1", "-o", f"{target}/"], check=True)
     (target / "_quipu/lock").unlink()
