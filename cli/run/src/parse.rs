@@ -136,7 +136,7 @@ pub fn named_formulas(
 
 /// Parses an address to listen on. The port defaults to `PORT`.
 pub fn address<const PORT: u16>(text: &str) -> Result<SocketAddr, String> {
-    parse_address(text, PORT)
+    parse_address(text, PORT).map_err(|error| error.to_string())
 }
 
 /// Parses an IP address, with or without brackets.

@@ -149,7 +149,7 @@ impl WorkerArgs {
             0 => std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1)),
             slots => slots,
         };
-        RunStore::check_directory(&config.worker).map_err(|message| Failure::new(Exit::Config, message))?;
+        RunStore::check_directory(&config.worker).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         let joining = config.worker.join.as_ref().map(|token| Joining::new(config, token)).transpose()?;
         let mut masters = MasterSearch::Dial(config.worker.masters.clone());
         let mut advertise = None;

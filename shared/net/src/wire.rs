@@ -31,9 +31,18 @@ pub const CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum concurrent chunks of one transfer.
 pub const CHUNKS_IN_FLIGHT: usize = 2;
 
+/// Why received bytes are not a message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WireDecodeError {
+    #[error("{0}")]
+    Malformed(postcard::Error),
+    #[error("a bulk frame has a message without a chunk")]
+    NoChunk,
+}
+
 /// Carries any serde value as postcard; bytes that do not decode are an error value, not a panic.
 #[derive(Debug, Clone)]
-pub struct Wire<T>(pub Result<T, String>);
+pub struct Wire<T>(pub Result<T, WireDecodeError>);
 
 impl<T> Wire<T> {
     pub fn new(value: T) -> Self {
@@ -73,7 +82,7 @@ impl<T: Serialize + DeserializeOwned> BytesConvertable for Wire<T> {
         self.0.ok().and_then(|value| postcard::to_stdvec(&value).ok()).unwrap_or_default()
     }
     fn from_bytes(bytes: Vec<u8>) -> Self {
-        Self(postcard::from_bytes(&bytes).map_err(|error| error.to_string()))
+        Self(postcard::from_bytes(&bytes).map_err(WireDecodeError::Malformed))
     }
 }
 

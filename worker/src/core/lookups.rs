@@ -21,6 +21,17 @@ const KEPT_MAX: usize = 256;
 /// The lengths of files in bytes, keyed by namespace and digest.
 type Files = BTreeMap<(Namespace, String), u64>;
 
+/// A job's lookup files would not fit even into an empty cache.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the files of the job's lookups have {bytes} bytes, and a worker's limit is {max} (a quarter of \
+     worker.memory_bytes_max)"
+)]
+pub(super) struct LookupsTooLarge {
+    bytes: u64,
+    max: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct LookupCache {
     bytes_max: u64,
@@ -69,16 +80,10 @@ impl LookupCache {
         Self { bytes_max, is_embedded, kept: VecDeque::new(), fetches: Vec::new() }
     }
 
-    /// Fails with the reason if a job's lookup files would not fit even into an empty cache.
-    pub(super) fn check(&self, spec: &JobSpec) -> Result<(), String> {
+    /// Checks that a job's lookup files fit into an empty cache.
+    pub(super) fn check(&self, spec: &JobSpec) -> Result<(), LookupsTooLarge> {
         let (bytes, max) = (total(&files_of(spec)), self.bytes_max);
-        if bytes <= max {
-            return Ok(());
-        }
-        Err(format!(
-            "the files of the job's lookups have {bytes} bytes, and a worker's limit is {max} (a quarter of \
-             worker.memory_bytes_max)"
-        ))
+        if bytes <= max { Ok(()) } else { Err(LookupsTooLarge { bytes, max }) }
     }
 
     /// Gives queued tasks their tables, in order, while their files fit. Returns the requests for missing tables.

@@ -342,9 +342,9 @@ impl WorkerCore {
             }
             WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, proof } => {
                 let deadline = deadline_ms.map(|ms| now + Duration::from_millis(ms));
-                if let Some(Err(reason)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
+                if let Some(Err(error)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
                     self.send(WorkerEvent::ShardAccepted(lease), effects);
-                    let code = Some(Code::WorkerMemory.into());
+                    let (reason, code) = (error.to_string(), Some(Code::WorkerMemory.into()));
                     return self.send(WorkerEvent::ShardFailed { lease, reason, code }, effects);
                 }
                 match self.accept(lease, first_row, rows, input, deadline) {

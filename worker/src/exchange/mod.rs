@@ -5,7 +5,7 @@ mod store;
 
 pub(crate) use reader::RunReader;
 pub(crate) use store::NewRun;
-pub use store::RunStore;
+pub use store::{RunStore, SpillDirError};
 
 use crate::message::SendToMaster;
 use bytes::Bytes;

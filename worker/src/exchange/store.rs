@@ -22,6 +22,14 @@ const MEMORY_PART: u64 = 8;
 /// Spilling leaves this much of a disk free, or a tenth of a smaller one.
 const DISK_RESERVE_BYTES: u64 = 1 << 30;
 
+/// No file can be created in `worker.spill_dir`.
+#[derive(Debug, thiserror::Error)]
+#[error("create a file in {} (worker.spill_dir): {kind}", .path.display())]
+pub struct SpillDirError {
+    path: PathBuf,
+    kind: io::ErrorKind,
+}
+
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -91,10 +99,10 @@ impl RunStore {
     }
 
     /// Refuses a `worker.spill_dir` in which no file can be created. A full disk may recover, and so is accepted.
-    pub fn check_directory(config: &WorkerConfig) -> Result<(), String> {
+    pub fn check_directory(config: &WorkerConfig) -> Result<(), SpillDirError> {
         match config.spill_dir.as_ref().map(|path| (path, tempfile::tempfile_in(path))) {
             Some((path, Err(error))) if error.kind() != io::ErrorKind::StorageFull => {
-                Err(format!("create a file in {} (worker.spill_dir): {}", path.display(), error.kind()))
+                Err(SpillDirError { path: path.clone(), kind: error.kind() })
             }
             _ => Ok(()),
         }

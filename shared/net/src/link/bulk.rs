@@ -6,7 +6,7 @@
 
 use super::frames::{FrameWalk, HEADER_BYTES};
 use super::guard::Gate;
-use crate::wire::WireMessage;
+use crate::wire::{WireDecodeError, WireMessage};
 use bytes::buf::Chain;
 use bytes::{Buf, BufMut, Bytes};
 use std::io::{ErrorKind, Result};
@@ -33,9 +33,9 @@ pub(super) fn encode(message: &[u8], chunk: Bytes) -> BulkFrame {
 }
 
 /// Decodes a bulk frame without its length prefix.
-pub(super) fn decode<T: WireMessage>(body: &Bytes) -> std::result::Result<T, String> {
-    let (mut message, chunk) = postcard::take_from_bytes::<T>(body).map_err(|error| error.to_string())?;
-    *message.chunk_mut().ok_or("a bulk frame has a message without a chunk")? = body.slice_ref(chunk);
+pub(super) fn decode<T: WireMessage>(body: &Bytes) -> std::result::Result<T, WireDecodeError> {
+    let (mut message, chunk) = postcard::take_from_bytes::<T>(body).map_err(WireDecodeError::Malformed)?;
+    *message.chunk_mut().ok_or(WireDecodeError::NoChunk)? = body.slice_ref(chunk);
     Ok(message)
 }
 

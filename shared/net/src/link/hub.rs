@@ -482,6 +482,7 @@ impl<In: WireMessage, Out: WireMessage> Inbox for Hub<In, Out> {
             Ok(message) => message,
             Err(error) => {
                 bump(&self.counters.frames_undecodable);
+                let error = error.to_string();
                 tracing::warn!(node_name = %session.name, bytes, error, "dropped a message that does not decode");
                 return;
             }

@@ -3,6 +3,14 @@
 use serde::{Deserialize, Deserializer, de::Error};
 use std::net::{IpAddr, SocketAddr};
 
+/// Text that is not a socket address. The message shows valid examples.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not an address such as 10.0.0.7:{usual_port} or [::1]:{usual_port}")]
+pub struct InvalidSocketAddress {
+    text: String,
+    usual_port: u16,
+}
+
 /// Parses an IP address. IPv6 may be in brackets.
 pub fn parse_ip(text: &str) -> Option<IpAddr> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -12,10 +20,10 @@ pub fn parse_ip(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// Parses `IP:PORT`, or a bare `IP` with `usual_port`. The error shows valid examples.
-pub fn parse_address(text: &str, usual_port: u16) -> Result<SocketAddr, String> {
+/// Parses `IP:PORT`, or a bare `IP` with `usual_port`.
+pub fn parse_address(text: &str, usual_port: u16) -> Result<SocketAddr, InvalidSocketAddress> {
     let address = text.parse().ok().or_else(|| Some(SocketAddr::new(parse_ip(text)?, usual_port)));
-    address.ok_or_else(|| format!("{text:?} is not an address such as 10.0.0.7:{usual_port} or [::1]:{usual_port}"))
+    address.ok_or_else(|| InvalidSocketAddress { text: text.to_owned(), usual_port })
 }
 
 pub(super) fn listen_address<'de, D: Deserializer<'de>, const PORT: u16>(from: D) -> Result<SocketAddr, D::Error> {
@@ -45,7 +53,7 @@ mod tests {
             assert_eq!(parse_address(text, 7400).map(|address| address.to_string()).as_deref(), Ok(wanted), "{text}");
         }
         for text in ["", "[]", "[::1", "[10.0.0.7]", "localhost", "::1]:7400", "10.0.0.7:"] {
-            assert!(parse_address(text, 7400).is_err_and(|problem| problem.contains("[::1]:7400")), "{text}");
+            assert!(parse_address(text, 7400).is_err_and(|error| error.to_string().contains("[::1]:7400")), "{text}");
         }
         assert_eq!(parse_ip("[fd00::1]"), parse_ip("fd00::1"));
     }

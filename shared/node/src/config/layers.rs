@@ -2,6 +2,7 @@
 
 use super::context::{self, CONTEXT_VARIABLE, Contexts};
 use super::profile::{BUILT_IN, PROFILE_VARIABLE, built_in, take_profiles};
+use super::validate::InvalidSetting;
 use super::{Config, NamespaceQuota};
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
@@ -347,7 +348,7 @@ fn resolve(layers: Figment) -> Result<(Config, BTreeMap<String, String>), Config
     let figment = layers.join(Layer::new(DEFAULT_SOURCE, figment_dict(&Config::default())));
     let config: Config = figment.extract().map_err(|error| bad_value(&error))?;
     let source = |key: &str| Some(figment.get_metadata(given.find_ref(key)?.tag())?.name.to_string());
-    config.validate().map_err(|(key, problem)| {
+    config.validate().map_err(|InvalidSetting { key, problem }| {
         let place = source(&key).unwrap_or_else(|| DEFAULT_SOURCE.into());
         ConfigError::BadValue { place, key, problem }
     })?;
@@ -436,7 +437,7 @@ fn file_layers(path: &Path, text: &str) -> Result<(Layer, Vec<(String, Layer)>),
         .unwrap_or_default();
     let place = path.display().to_string();
     let bad = |problem| ConfigError::BadValue { key: super::profile::PROFILES.into(), place: place.clone(), problem };
-    let profiles = take_profiles(&mut values).map_err(bad)?;
+    let profiles = take_profiles(&mut values).map_err(|error| bad(error.to_string()))?;
     let layer = |place: String, mut values: Dict| {
         remove_retired(&mut values);
         start_paths_at(path.parent().unwrap_or(Path::new("")), &mut values);

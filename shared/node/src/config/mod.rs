@@ -13,9 +13,9 @@ mod profile;
 mod reload;
 mod validate;
 
-pub use address::{parse_address, parse_ip};
+pub use address::{InvalidSocketAddress, parse_address, parse_ip};
 pub use context::{Contexts, LOCAL as LOCAL_CONTEXT};
-pub use network::Network;
+pub use network::{InvalidNetwork, Network};
 pub use profile::BUILT_IN as PROFILES_BUILT_IN;
 pub use reload::{Change, LIVE_KEYS, changes, is_live};
 pub use validate::{SLOTS_MAX, WEIGHT_MAX};

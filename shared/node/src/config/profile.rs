@@ -23,14 +23,18 @@ pub(super) fn built_in(profile: &str) -> Vec<(&'static str, Value)> {
     }
 }
 
+/// The section [`PROFILES`], or one of its profiles, is not a table.
+#[derive(Debug, thiserror::Error)]
+#[error("it holds tables; write the keys of one under [{}.NAME.SECTION]", PROFILES)]
+pub(super) struct MalformedProfiles;
+
 /// Removes the profiles from a file's values, and returns them.
-pub(super) fn take_profiles(values: &mut Dict) -> Result<Vec<(String, Dict)>, String> {
+pub(super) fn take_profiles(values: &mut Dict) -> Result<Vec<(String, Dict)>, MalformedProfiles> {
     let Some(profiles) = values.remove(PROFILES) else { return Ok(Vec::new()) };
-    let wrong = |key: &str| format!("it holds tables; write the keys of one under [{key}.NAME.SECTION]");
-    let profiles = profiles.into_dict().ok_or_else(|| wrong(PROFILES))?;
+    let profiles = profiles.into_dict().ok_or(MalformedProfiles)?;
     let table = |(name, table): (String, Value)| match table.into_dict() {
         Some(table) => Ok((name, table)),
-        None => Err(wrong(PROFILES)),
+        None => Err(MalformedProfiles),
     };
     profiles.into_iter().map(table).collect()
 }

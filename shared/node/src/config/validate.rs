@@ -33,8 +33,18 @@ const QUEUE_SPANS_CEILING: usize = 1 << 20;
 const LIMITS_ZERO: [&str; 6] =
     ["jobs_kept_max", "retention_ms", "catch_up_max", "disk_free_min_bytes", "disk_wait_ms", "eval_inline_cost_ns_max"];
 
-/// The error is the invalid key and its problem.
-type Checked = Result<(), (String, String)>;
+/// A key whose value has the right type, but is not valid.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct InvalidSetting {
+    pub(super) key: String,
+    pub(super) problem: String,
+}
+
+type Checked = Result<(), InvalidSetting>;
+
+fn invalid(key: &str, problem: String) -> Checked {
+    Err(InvalidSetting { key: key.to_owned(), problem })
+}
 
 impl Config {
     /// Fails with the first invalid key and its problem.
@@ -44,7 +54,7 @@ impl Config {
         check_gossip(&self.gossip)?;
         if let Some(bad) = self.worker.masters.iter().find(|master| !is_seed(master)) {
             let problem = format!("{bad:?} is not HOST:PORT, such as master.example:{}", super::RPC_PORT);
-            return Err(("worker.masters".into(), problem));
+            return invalid("worker.masters", problem);
         }
         require((100..=60_000).contains(&self.master.election_ms), "master.election_ms", || {
             "must be 100 to 60000".into()
@@ -147,7 +157,7 @@ impl Config {
             })?;
             let met = own.into_iter().flatten().find(|own| own.starts_with(folder) || folder.starts_with(own));
             met.map_or(Ok(()), |met| {
-                Err((key.to_owned(), format!("{folder:?} holds {met:?} or is within it, which no job may access")))
+                invalid(key, format!("{folder:?} holds {met:?} or is within it, which no job may access"))
             })
         })
     }
@@ -180,7 +190,7 @@ impl Config {
         if let Some(bad) = self.master.cors_origins.iter().find(|origin| !is_origin(origin)) {
             let problem =
                 format!("{bad:?} is not an origin such as https://app.example: scheme and host, no path, no *");
-            return Err(("master.cors_origins".into(), problem));
+            return invalid("master.cors_origins", problem);
         }
         let is_host = |host: &str| {
             let name = host.strip_prefix("*.").unwrap_or(host);
@@ -189,7 +199,7 @@ impl Config {
         };
         if let Some(bad) = self.master.webhook_hosts.iter().find(|host| !is_host(host)) {
             let problem = format!("{bad:?} is not a host such as hooks.example.com, *.example.com or 10.0.0.0/8");
-            return Err(("master.webhook_hosts".into(), problem));
+            return invalid("master.webhook_hosts", problem);
         }
         let both = self.master.http_cert.is_some() == self.master.http_key.is_some();
         let lonely = if self.master.http_cert.is_some() { "master.http_cert" } else { "master.http_key" };
@@ -208,10 +218,10 @@ fn is_base_path(path: &str) -> bool {
 
 fn check_gossip(gossip: &GossipSettings) -> Checked {
     if let Some(bad) = gossip.seeds.iter().find(|seed| !is_seed(seed)) {
-        return Err((
-            "gossip.seeds".into(),
+        return invalid(
+            "gossip.seeds",
             format!("{bad:?} is not HOST:PORT, such as worker-1.example:{}", super::GOSSIP_PORT),
-        ));
+        );
     }
     if let Some(text) = &gossip.advertise {
         let is_reached = |address: SocketAddr| !address.ip().is_unspecified();
@@ -294,10 +304,10 @@ fn check_telemetry(telemetry: &TelemetryConfig) -> Checked {
 }
 
 fn require(holds: bool, key: &str, problem: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err((key.to_owned(), problem())) }
+    if holds { Ok(()) } else { invalid(key, problem()) }
 }
 
 fn check_prefixes<'a>(key: &str, mut prefixes: impl Iterator<Item = &'a String>) -> Checked {
     let wrong = prefixes.find_map(|prefix| crate::object_url::ObjectUrl::parse(prefix).err());
-    wrong.map_or(Ok(()), |error| Err((key.to_owned(), format!("{error}; write prefixes such as s3://lake/sales"))))
+    wrong.map_or(Ok(()), |error| invalid(key, format!("{error}; write prefixes such as s3://lake/sales")))
 }
