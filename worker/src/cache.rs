@@ -5,6 +5,7 @@
 
 use blake3::{Hash, OUT_LEN};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::ProgramOutput;
 use quipu_node::config::WorkerConfig;
@@ -12,7 +13,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 /// The file extension of entries. Other files in the directory are left alone.
@@ -82,7 +83,7 @@ impl ShardCache {
 
     /// Evicts the least recently used entries until `bytes` fit. Returns false if the entry is larger than the cache.
     fn make_room(&self, bytes: u64) -> io::Result<bool> {
-        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut room = self.room.lock();
         if bytes > self.bytes_max {
             return Ok(false);
         }

@@ -10,7 +10,6 @@ use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::error::Code;
 use std::io::ErrorKind;
-use std::sync::PoisonError;
 
 fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFailure> {
     let sink = job.sink.get().ok_or_else(|| RunError::Input("a commit came for a job without a sink".into()))?;
@@ -23,7 +22,7 @@ pub(crate) fn check(job: &OpenJob, storage: &SharedStorage) -> Result<(), Attemp
         return Ok(());
     }
     // The other executors wait for the result, instead of sending the same requests.
-    let mut has_passed = job.sink_checked.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut has_passed = job.sink_checked.lock();
     if !*has_passed {
         run_of(job, storage)?.check()?;
         *has_passed = true;

@@ -1,6 +1,7 @@
 //! The work of an executor: one attempt at one shard.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
 use quipu_calc::reduce::RunIndex;
@@ -15,7 +16,7 @@ use quipu_spec::stage::{KeyRange, Stage};
 use quipu_spec::storage::StorageFault;
 use quipu_spec::trace::{TraceParent, trace_id_of};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 #[derive(Debug)]
 pub struct JobSink {
@@ -140,11 +141,11 @@ pub struct RunByteCounter(Mutex<RunBytes>);
 
 impl RunByteCounter {
     pub(crate) fn add(&self, more: RunBytes) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).add(more);
+        self.0.lock().add(more);
     }
 
     pub(crate) fn total(&self) -> RunBytes {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

@@ -16,6 +16,7 @@ use crate::exchange::RunExchange;
 use crate::executor::{BeforeTask, Executor, ExecutorArgs};
 use crate::message::{AgentMessage, ExecutorMessage};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_dataset::SharedStorage;
@@ -24,7 +25,7 @@ use quipu_net::wire::SPARE_SLOTS;
 use quipu_spec::evaluation::FormulaLimits;
 use ractor::thread_local::{ThreadLocalActor, ThreadLocalActorSpawner};
 use ractor::{Actor, ActorRef, SpawnErr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -133,7 +134,7 @@ fn agent_child(
         async move {
             let (agent, _) = Actor::spawn_linked(None, Agent, args, supervisor).await?;
             sender.send_replace(Some(agent.clone()));
-            for executor in executors.lock().unwrap_or_else(PoisonError::into_inner).iter().flatten() {
+            for executor in executors.lock().iter().flatten() {
                 // If the executor has stopped, its successor finds the new agent by itself.
                 let _ = executor.cast(ExecutorMessage::ServeAgent(agent.clone()));
             }
@@ -158,7 +159,7 @@ fn executor_child(
             let args = args(slot, agent);
             let spawner = ThreadLocalActorSpawner::new();
             let (executor, _) = Executor::spawn_linked(None, args, supervisor, spawner).await?;
-            executors.lock().unwrap_or_else(PoisonError::into_inner)[slot] = Some(executor.clone());
+            executors.lock()[slot] = Some(executor.clone());
             Ok(executor.get_cell())
         }
         .boxed()

@@ -1,8 +1,10 @@
 //! Cancellation of blocking work from another thread.
 
+use parking_lot::Mutex;
+use std::panic::RefUnwindSafe;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// Cancels [`open`](crate::open) and removes temporary files. Clones share their state.
 ///
@@ -16,12 +18,15 @@ struct State {
     temporary_files: Mutex<Vec<PathBuf>>,
 }
 
+// A panic cannot leave the list of files inconsistent, so callers may pass a `Cancel` into `catch_unwind`.
+impl RefUnwindSafe for State {}
+
 impl Cancel {
     /// Asks the work to stop, and removes the registered files. These include the temporary copies of every dataset that was
     /// opened with this handle.
     pub fn cancel(&self) {
         self.0.is_cancelled.store(true, Ordering::SeqCst);
-        for path in self.0.temporary_files.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for path in self.0.temporary_files.lock().drain(..) {
             let _ = std::fs::remove_file(path);
         }
     }
@@ -33,6 +38,6 @@ impl Cancel {
 
     /// Registers a temporary file for removal. Its name must be random, because it stays registered after the file is gone.
     pub fn remove_on_cancel(&self, path: PathBuf) {
-        self.0.temporary_files.lock().unwrap_or_else(PoisonError::into_inner).push(path);
+        self.0.temporary_files.lock().push(path);
     }
 }

@@ -1,6 +1,6 @@
 //! Rate-limits log lines that unauthenticated peers can cause, and counts the suppressed ones.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// A limit on log lines per second.
@@ -24,7 +24,7 @@ impl LogRateLimiter {
 
     /// Returns `None` if a line must be suppressed now, or else the number suppressed since the last line.
     pub fn pass(&self, now: Instant) -> Option<u64> {
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.window.lock();
         if window.begun.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {
             (window.begun, window.lines) = (Some(now), 0);
         }

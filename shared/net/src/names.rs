@@ -3,10 +3,10 @@
 
 use crate::tasks;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -37,7 +37,7 @@ async fn resolve<Found: Future<Output = io::Result<Vec<SocketAddr>>>>(
 ) {
     let found = Mutex::new(vec![Vec::new(); names.len()]);
     let tell = |place: usize, addresses: Vec<SocketAddr>| {
-        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = found.lock();
         found[place] = addresses;
         let all: BTreeSet<SocketAddr> = found.iter().flatten().copied().collect();
         sender.send_if_modified(|known| std::mem::replace(known, all.clone()) != all || place == 0 && is_urgent());

@@ -1,6 +1,7 @@
 //! A value that may be replaced while others read it.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use parking_lot::RwLock;
+use std::sync::Arc;
 
 /// Settings that may change while a node runs. Clones share the value, and a reader keeps the snapshot that it got.
 #[derive(Debug, Default)]
@@ -19,11 +20,11 @@ impl<T> Live<T> {
 
     pub fn get(&self) -> Arc<T> {
         // Code under this lock does not panic.
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     pub fn set(&self, value: T) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(value);
+        *self.0.write() = Arc::new(value);
     }
 }
 

@@ -25,10 +25,11 @@ pub mod spans;
 
 use crate::config::{LogConfig, LogFormat};
 use file::LogFile;
+use parking_lot::Mutex;
 use quipu_spec::trace::TraceParent;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
@@ -66,7 +67,7 @@ struct LogWriter;
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         match FILE.get() {
-            Some(file) => file.lock().unwrap_or_else(PoisonError::into_inner).write(line),
+            Some(file) => file.lock().write(line),
             None => io::stderr().write(line),
         }
     }
@@ -108,7 +109,7 @@ pub fn init(config: &LogConfig, level: &str) -> Result<(), TelemetryError> {
 
 /// Reopens the log file, which may have been moved. Does nothing if logs go to stderr.
 pub fn reopen_file() -> io::Result<()> {
-    FILE.get().map_or(Ok(()), |file| file.lock().unwrap_or_else(PoisonError::into_inner).reopen())
+    FILE.get().map_or(Ok(()), |file| file.lock().reopen())
 }
 
 /// Changes the level of the log that [`init`] started. Fails if `level` does not parse, or logging was not started.
@@ -149,14 +150,14 @@ pub fn new_trace(sample_ratio: f64) -> TraceParent {
 mod tests {
     use super::*;
     use std::io::Write;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     #[derive(Clone, Default)]
     struct Captured(Arc<Mutex<Vec<u8>>>);
 
     impl Write for Captured {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            self.0.lock().unwrap().extend_from_slice(bytes);
+            self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
         fn flush(&mut self) -> std::io::Result<()> {
@@ -166,7 +167,7 @@ mod tests {
 
     impl Captured {
         fn text(&self) -> String {
-            String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
+            String::from_utf8(self.0.lock().clone()).unwrap()
         }
     }
 

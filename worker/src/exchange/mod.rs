@@ -9,6 +9,7 @@ pub use store::{RunStore, SpillDirError};
 
 use crate::message::SendToMaster;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_net::exchange::{ExchangeClient, ExchangeServer};
 use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
@@ -16,10 +17,9 @@ use quipu_net::wire::{ExchangeCommand, ExchangeEvent, Lease, PeerAccess, RunAnsw
 use quipu_spec::ids::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use store::lock;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use uuid::Uuid;
@@ -73,12 +73,12 @@ impl RunExchange {
 
     /// Returns whether other workers are expected to fetch this worker's runs without a relay.
     pub(crate) fn is_reachable(&self) -> bool {
-        let was_relayed = lock(&self.master).relayed_at.is_some_and(|at| at.elapsed() < UNREACHABLE_FOR);
+        let was_relayed = self.master.lock().relayed_at.is_some_and(|at| at.elapsed() < UNREACHABLE_FOR);
         self.client.is_none() || (self.server.is_some() && !was_relayed)
     }
 
     pub(crate) fn welcomed(&self, store: Uuid, send: Option<SendToMaster>) {
-        let mut master = lock(&self.master);
+        let mut master = self.master.lock();
         if master.store.replace(store) != Some(store) {
             // Equal ids name other jobs in another store.
             drop(self.store.take_jobs(&self.store.jobs()));
@@ -91,7 +91,7 @@ impl RunExchange {
     }
 
     pub(crate) fn disconnected(&self) {
-        let mut master = lock(&self.master);
+        let mut master = self.master.lock();
         master.send = None;
         master.requests.clear();
     }
@@ -99,7 +99,7 @@ impl RunExchange {
     /// Does the periodic chores. Returns whether a linked master may still need runs of this worker.
     pub(crate) fn tick(&self) -> bool {
         self.client.iter().for_each(|(client, _)| client.sweep());
-        let (jobs, master) = (self.store.jobs(), lock(&self.master));
+        let (jobs, master) = (self.store.jobs(), self.master.lock());
         let is_needed = !jobs.is_empty() && master.send.is_some();
         if is_needed {
             master.send(ExchangeEvent::RunsHeld { jobs });
@@ -108,7 +108,7 @@ impl RunExchange {
     }
 
     pub(crate) fn obey(&self, command: ExchangeCommand) {
-        let mut master = lock(&self.master);
+        let mut master = self.master.lock();
         match command {
             ExchangeCommand::ReadRun { request, namespace, job, part } => {
                 let (store, Some(send)) = (Arc::clone(&self.store), master.send.clone()) else { return };
@@ -140,7 +140,7 @@ impl RunExchange {
 
     /// Requests a chunk through the master. The returned channel closes without an answer if the link closes.
     fn ask_master(&self, lease: Lease, holder: &NodeId, part: RunPart) -> Receiver<RunAnswer> {
-        let ((sender, answer), mut master) = (channel(), lock(&self.master));
+        let ((sender, answer), mut master) = (channel(), self.master.lock());
         if master.send.is_some() {
             master.last_request += 1;
             let request = master.last_request;

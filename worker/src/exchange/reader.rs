@@ -2,7 +2,6 @@
 //! their holder through the master.
 
 use super::RunExchange;
-use super::store::lock;
 use crate::sink;
 use crate::task::{AttemptFailure, ShardTask};
 use bytes::Bytes;
@@ -93,11 +92,11 @@ impl<'a> RunReader<'a> {
 
     fn index_of(&self, run: &OpenRun<'_>) -> Result<Arc<RunIndex>, ReduceError> {
         let (cache, id) = (&self.task.job.run_indexes, run.source.run);
-        if let Some(index) = lock(cache).0.get(&id.checksum) {
+        if let Some(index) = cache.lock().0.get(&id.checksum) {
             return Ok(Arc::clone(index));
         }
         let index = Arc::new(RunIndex::read(run, &id)?);
-        let (indexes, cached_bytes) = &mut *lock(cache);
+        let (indexes, cached_bytes) = &mut *cache.lock();
         if *cached_bytes < INDEX_BYTES_MAX && indexes.insert(id.checksum, Arc::clone(&index)).is_none() {
             *cached_bytes += index.memory_bytes();
         }

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use nix::sys::statvfs::fstatvfs;
+use parking_lot::Mutex;
 use quipu_calc::budget::{ByteBudget, Charge};
 use quipu_net::wire::{RunBytes, RunPart};
 use quipu_node::config::WorkerConfig;
@@ -15,7 +16,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// In-memory runs may take `worker.memory_bytes_max` divided by this, in addition to that limit.
 const MEMORY_PART: u64 = 8;
@@ -28,10 +29,6 @@ const DISK_RESERVE_BYTES: u64 = 1 << 30;
 pub struct SpillDirError {
     path: PathBuf,
     kind: io::ErrorKind,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns a temporary directory that is not a `tmpfs`, where spilling would only take more memory.
@@ -109,7 +106,7 @@ impl RunStore {
     }
 
     pub(crate) fn begin_run(&self, namespace: &Namespace, job: JobId) -> NewRun<'_> {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         let disk = match jobs.values().find(|other| other.namespace == *namespace) {
             Some(other) => Arc::clone(&other.disk),
             None if self.has_tenants => {
@@ -126,7 +123,7 @@ impl RunStore {
     }
 
     fn find(&self, namespace: &Namespace, job: JobId, run: &StageRun) -> Option<Arc<[RunSegment]>> {
-        lock(&lock(&self.jobs).get(&job).filter(|job| job.namespace == *namespace)?.runs).get(run).cloned()
+        self.jobs.lock().get(&job).filter(|job| job.namespace == *namespace)?.runs.lock().get(run).cloned()
     }
 
     pub(super) fn has(&self, namespace: &Namespace, job: JobId, run: &StageRun) -> bool {
@@ -153,16 +150,16 @@ impl RunStore {
 
     /// Drops a damaged run.
     pub(super) fn remove(&self, job: JobId, run: &StageRun) {
-        lock(&self.jobs).get(&job).into_iter().for_each(|job| drop(lock(&job.runs).remove(run)));
+        self.jobs.lock().get(&job).into_iter().for_each(|job| drop(job.runs.lock().remove(run)));
     }
 
     pub(super) fn jobs(&self) -> Vec<JobId> {
-        lock(&self.jobs).keys().copied().collect()
+        self.jobs.lock().keys().copied().collect()
     }
 
     /// Removes the runs of these jobs. Dropping the returned value frees their disk space, which may block.
     pub(super) fn take_jobs(&self, ended: &[JobId]) -> impl Send + use<> {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         Vec::from_iter(ended.iter().filter_map(|job| jobs.remove(job)))
     }
 }
@@ -190,7 +187,7 @@ impl NewRun<'_> {
 
     fn spill(&self, bytes: &[u8]) -> io::Result<SegmentBytes> {
         let more = self.job.disk.charge(bytes.len() as u64).map_err(io::Error::other)?;
-        let mut spill = lock(&self.job.spill);
+        let mut spill = self.job.spill.lock();
         let (file, charge) = match &mut *spill {
             Some(open) => open,
             none => {
@@ -217,7 +214,7 @@ impl NewRun<'_> {
     }
 
     pub(crate) fn finish(self, run: StageRun) {
-        lock(&self.job.runs).insert(run, self.segments.into());
+        self.job.runs.lock().insert(run, self.segments.into());
     }
 }
 

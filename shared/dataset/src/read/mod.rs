@@ -33,6 +33,7 @@ use crate::cancel::Cancel;
 use crate::error::DatasetError;
 use crate::folder::DatasetVersion;
 use crate::storage::SharedStorage;
+use parking_lot::Mutex;
 use part::{PartReader, ReadyPart};
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
 use quipu_calc::table::{self, ColumnRole, NOTES_MAX, TableWarning};
@@ -42,7 +43,7 @@ use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableInput, TableSch
 use quipu_spec::lookup::LookupJoin;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tempfile::TempPath;
 
 /// Opens files, directories, glob patterns and URLs as one table; `-` is standard input. Blocks.
@@ -208,7 +209,7 @@ impl OpenDataset {
 
     /// Takes the copy that is still being written, if [`TableUse::may_overlap`] has left one.
     pub fn take_unfinished(&self) -> Option<UnfinishedCopy> {
-        self.unfinished.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.unfinished.lock().take()
     }
 
     /// If every range of a lookup is open-ended, gives the end column the type of the start column.

@@ -3,13 +3,14 @@
 use crate::error::DatasetError;
 use crate::folder::layout::PRIVATE_FOLDER;
 use globset::{GlobBuilder, GlobMatcher};
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ListScope, ObjectError, ObjectStores};
 use quipu_spec::dataset::{NO_VALUE, PinnedObject};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use walkdir::{DirEntry, WalkDir};
 
 pub(super) const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
@@ -187,7 +188,7 @@ impl FilePattern {
         let seen = Arc::clone(&datasets);
         let is_wanted = move |url: &str| {
             let Some(below) = url.strip_prefix(&pattern.folder) else { return false };
-            seen.lock().unwrap_or_else(PoisonError::into_inner).extend(dataset_of(below));
+            seen.lock().extend(dataset_of(below));
             pattern.takes(below)
         };
         let scope = self.glob.as_ref().map_or_else(ListScope::default, |glob| {
@@ -199,7 +200,7 @@ impl FilePattern {
         let listed = listed.into_iter().map(|listed| listed.object);
         // Some programs write empty objects in the place of directories.
         let files = listed.filter(|object| object.bytes > 0).map(FoundFile::of).collect();
-        let datasets = std::mem::take(&mut *datasets.lock().unwrap_or_else(PoisonError::into_inner));
+        let datasets = std::mem::take(&mut *datasets.lock());
         Ok(Listing { files, datasets })
     }
 }

@@ -3,9 +3,9 @@
 use crate::error::DatasetError;
 use crate::folder::DatasetFolder;
 use crate::storage::SharedStorage;
+use parking_lot::Mutex;
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::DatasetSink;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The minimum interval between a worker's reads of the manifest for one job, unless an attempt was cancelled.
@@ -27,7 +27,7 @@ impl RunWatch {
         storage: &SharedStorage,
         is_cancelled: bool,
     ) -> Result<(), DatasetError> {
-        let open_at = || self.open_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let open_at = || self.open_at.lock();
         let (folder, now) = (DatasetFolder::of_worker(sink, storage)?, Instant::now());
         let is_due = is_cancelled || open_at().is_none_or(|at| now >= at + CHECK_INTERVAL);
         if !is_due && is_url(&folder.root) {

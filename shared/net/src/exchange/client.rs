@@ -5,9 +5,10 @@ use crate::link::PeerChannel;
 use crate::wire::{CHUNK_BYTES, PeerAccess, RunAnswer, RunPart};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -37,13 +38,10 @@ impl ExchangeClient {
         Self { channel, peers: Mutex::default() }
     }
 
-    fn peers(&self) -> MutexGuard<'_, PeerConnections> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Fetches a part of a run, which must not be empty.
     pub fn fetch(&self, access: PeerAccess, part: RunPart) -> BoxFuture<'static, RunAnswer> {
-        let (channel, peer) = (self.channel.clone(), Arc::clone(self.peers().entry(access.name.clone()).or_default()));
+        let (channel, peer) =
+            (self.channel.clone(), Arc::clone(self.peers.lock().entry(access.name.clone()).or_default()));
         async move {
             let mut peer = peer.lock().await;
             if matches!(*peer, PeerConnection::Unreachable(_)) {
@@ -60,7 +58,7 @@ impl ExchangeClient {
 
     /// Closes idle connections, and forgets old failures.
     pub fn sweep(&self) {
-        self.peers().retain(|_, peer| match peer.try_lock().as_deref() {
+        self.peers.lock().retain(|_, peer| match peer.try_lock().as_deref() {
             Ok(PeerConnection::Open(_, at) | PeerConnection::Unreachable(at)) if at.elapsed() < RETENTION => true,
             _ => Arc::strong_count(peer) > 1,
         });

@@ -6,11 +6,12 @@ use crate::tasks;
 use crate::ticket::{RunTicket, TicketGate, TicketKey};
 use crate::wire::RunPart;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use rustls::server::Acceptor;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -51,7 +52,7 @@ impl ExchangeServer {
 
     /// Invalidates all tickets, and returns the key for new ones.
     pub fn rotate_key(&self) -> TicketKey {
-        self.service.gate().rotate()
+        self.service.gate.lock().rotate()
     }
 }
 
@@ -62,10 +63,6 @@ impl Drop for ExchangeServer {
 }
 
 impl RunService {
-    fn gate(&self) -> MutexGuard<'_, TicketGate> {
-        self.gate.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         let (handshakes, mut connections) = (Arc::new(Semaphore::new(HANDSHAKES_MAX)), JoinSet::new());
         for number in 0.. {
@@ -91,7 +88,7 @@ impl RunService {
             let mut request = vec![0; timeout(IDLE_TIMEOUT, stream.read_u16()).await??.into()];
             in_time(stream.read_exact(&mut request)).await?;
             let (ticket, part): (RunTicket, RunPart) = postcard::from_bytes(&request).map_err(io::Error::other)?;
-            let is_admitted = self.gate().admits(&ticket, &reader, number);
+            let is_admitted = self.gate.lock().admits(&ticket, &reader, number);
             let mut chunks = part.chunks();
             let requested = if is_admitted { chunks.next() } else { None };
             let (status, first) = match requested {

@@ -9,13 +9,14 @@ use super::config::LinkLimits;
 use super::frames::{FrameWalk, HEADER_BYTES, TAG_NODE};
 use bytes::{Buf, Bytes};
 use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
 use ractor_cluster::{BoxRead, BoxWrite, ClusterBidiStream};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io::{Error, ErrorKind, Result};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf, ReadHalf, WriteHalf};
@@ -61,7 +62,7 @@ impl Gate {
 
     /// Closes both halves. Only the first reason is kept.
     pub(super) fn close(&self, reason: &'static str) {
-        self.reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(reason);
+        self.reason.lock().get_or_insert(reason);
         self.closed.store(true, Ordering::Release);
         self.reader.wake();
         self.writer.wake();
@@ -70,7 +71,7 @@ impl Gate {
 
     /// Returns why this end closed the stream, if it did.
     pub(super) fn reason(&self) -> Option<&'static str> {
-        *self.reason.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.reason.lock()
     }
 
     /// Counts a received message until the link's owner takes it.
@@ -86,13 +87,13 @@ impl Gate {
     }
 
     pub(super) fn add_bulk_body(&self, body: Bytes) {
-        let mut bodies = self.bulk_bodies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bodies = self.bulk_bodies.lock();
         self.add_inbound(bodies.back().map_or(0, Bytes::len));
         bodies.push_back(body);
     }
 
     pub(super) fn take_bulk_body(&self) -> Option<Bytes> {
-        let mut bodies = self.bulk_bodies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bodies = self.bulk_bodies.lock();
         let body = bodies.pop_front()?;
         if !bodies.is_empty() {
             self.take_inbound(body.len());
@@ -102,7 +103,7 @@ impl Gate {
 
     /// Takes the bulk frame of a message, by its index among those that are not flushed.
     fn take_bulk_frame(&self, index: usize) -> Option<BulkFrame> {
-        let frame = self.outbound.lock().unwrap_or_else(PoisonError::into_inner).get_mut(index)?.1.take()?;
+        let frame = self.outbound.lock().get_mut(index)?.1.take()?;
         self.outbound_bulk_frames.fetch_sub(1, Ordering::AcqRel);
         Some(frame)
     }
@@ -114,7 +115,7 @@ impl Gate {
         bulk: Option<BulkFrame>,
         max: usize,
     ) -> std::result::Result<(), usize> {
-        let mut sizes = self.outbound.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sizes = self.outbound.lock();
         let queued = self.outbound_bytes.load(Ordering::Acquire);
         if queued.saturating_add(bytes) > max {
             return Err(queued);
@@ -131,7 +132,7 @@ impl Gate {
     }
 
     fn take_outbound(&self, messages: usize) {
-        let mut sizes = self.outbound.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sizes = self.outbound.lock();
         let known = messages.min(sizes.len());
         let bytes: usize = sizes.drain(..known).map(|(bytes, _)| bytes).sum();
         self.outbound_bytes.fetch_sub(bytes, Ordering::AcqRel);

@@ -11,6 +11,7 @@ use super::port::{self, Inbox};
 use crate::trust::{JoinedWorker, NodeName};
 use crate::wire::{Wire, WireMessage};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_spec::ids::NodeId;
 use ractor::{ActorCell, BytesConvertable};
 use ractor_cluster::node::NodeServerSessionInformation;
@@ -18,8 +19,8 @@ use std::collections::HashMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, mpsc};
 use uuid::Uuid;
 
@@ -160,7 +161,7 @@ pub(super) struct Admitted<In: WireMessage, Out: WireMessage> {
 impl<In: WireMessage, Out: WireMessage> Admitted<In, Out> {
     /// Records the master at the other end of the session.
     pub(super) fn leads_to(&self, master: LinkedMaster) {
-        if let Some(session) = self.hub.lock().sessions.get_mut(&self.peer) {
+        if let Some(session) = self.hub.state.lock().sessions.get_mut(&self.peer) {
             session.master = Some(master);
         }
     }
@@ -204,11 +205,6 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         (Arc::new(hub), tokio::sync::Mutex::new(receiver))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HubState<In>> {
-        // The maps are valid between any two statements, so a poisoned lock is safe to use.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a session that has passed its handshake, before the node server gets it.
     pub(super) fn admit(
         self: &Arc<Self>,
@@ -216,7 +212,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         token: SessionToken,
         joined: Option<JoinedWorker>,
     ) -> Result<Admitted<In, Out>, HandshakeError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.sessions.values().any(|session| session.name == *name) {
             return Err(HandshakeError::Duplicate(name.clone()));
         }
@@ -248,7 +244,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     /// Handles the node server's authentication of a session. The session must be known to the hub, and must have
     /// announced the name in its certificate.
     pub(super) fn authenticated(&self, event: &NodeServerSessionInformation) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let Some(peer) = Self::peer_of(event) else {
             // This session was opened through ractor_cluster and not by our handshake. Its frames would be refused
             // anyway; close it.
@@ -276,7 +272,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
 
     /// Marks a session as connected, once both ends know each other's port.
     pub(super) fn ready(&self, event: &NodeServerSessionInformation) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let HubState { sessions, events, .. } = &mut *state;
         let Some(peer) = Self::peer_of(event) else { return };
         let Some(session) = sessions.get_mut(&peer).filter(|session| session.authenticated && session.port.is_none())
@@ -313,7 +309,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     fn remove(&self, peer: PeerId, if_so: impl FnOnce(&HubSession<In>) -> bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.sessions.get(&peer).is_some_and(if_so) {
             return;
         }
@@ -354,7 +350,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
-            if done(&self.lock()) {
+            if done(&self.state.lock()) {
                 return;
             }
             changed.await;
@@ -362,24 +358,29 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     pub(super) fn close_name(&self, name: &NodeName, reason: &'static str) {
-        for session in self.lock().sessions.values().filter(|session| session.name == *name) {
+        for session in self.state.lock().sessions.values().filter(|session| session.name == *name) {
             session.gate.close(reason);
         }
     }
 
     pub(super) fn close_all(&self, reason: &'static str) {
-        self.lock().sessions.values().for_each(|session| session.gate.close(reason));
+        self.state.lock().sessions.values().for_each(|session| session.gate.close(reason));
     }
 
     /// Closes the sessions of a worker without the secret.
     pub(super) fn close_joined(&self, node_id: &NodeId) {
         let is_its =
             |session: &&HubSession<In>| session.joined.as_ref().is_some_and(|joined| joined.node_id == *node_id);
-        self.lock().sessions.values().filter(is_its).for_each(|session| session.gate.close("the worker was revoked"));
+        self.state
+            .lock()
+            .sessions
+            .values()
+            .filter(is_its)
+            .for_each(|session| session.gate.close("the worker was revoked"));
     }
 
     pub(super) fn close(&self, peer: PeerId) {
-        if let Some(session) = self.lock().sessions.get(&peer) {
+        if let Some(session) = self.state.lock().sessions.get(&peer) {
             session.gate.close("closed by this node");
         }
     }
@@ -387,12 +388,12 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     /// Closes everything; `recv` returns the remaining events and then `None`.
     pub(super) fn stop(&self) {
         let peers: Vec<PeerId> = {
-            let state = self.lock();
+            let state = self.state.lock();
             state.sessions.values().for_each(|session| session.gate.close("this node stops its link"));
             state.sessions.keys().copied().collect()
         };
         peers.into_iter().for_each(|peer| self.remove(peer, |_| true));
-        self.lock().events = None;
+        self.state.lock().events = None;
         self.changed.notify_waiters();
     }
 
@@ -407,7 +408,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
             return Err(SendError::TooLarge { bytes, max: self.limits.message_bytes_max });
         }
         let bulk = chunk.map(|chunk| bulk::encode(&std::mem::take(&mut payload), chunk));
-        let state = self.lock();
+        let state = self.state.lock();
         let found = state.sessions.get(&peer).and_then(|session| session.port.as_ref().map(|port| (session, port)));
         let Some((session, port)) = found else { return Err(SendError::NotConnected(peer)) };
         // Count under the lock, so that the gate sees messages in the order of their frames.
@@ -425,7 +426,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
 
     /// Waits until everything sent to a peer is written to its socket. Returns false if the peer disconnects first.
     pub(super) async fn flush(&self, peer: PeerId) -> bool {
-        let gate = self.lock().sessions.get(&peer).map(|session| session.gate.clone());
+        let gate = self.state.lock().sessions.get(&peer).map(|session| session.gate.clone());
         match gate {
             Some(gate) => gate.flushed().await,
             None => false,
@@ -433,7 +434,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     fn take_bulk_body(&self, token: SessionToken) -> Option<Bytes> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.sessions.get(state.by_token.get(&token)?)?.gate.take_bulk_body()
     }
 
@@ -446,7 +447,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     pub(super) fn stats(&self) -> LinkStats {
-        let state = self.lock();
+        let state = self.state.lock();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         LinkStats {
             peers: state.sessions.values().filter(|session| session.port.is_some()).count(),
@@ -471,7 +472,7 @@ impl<In: WireMessage, Out: WireMessage> Inbox for Hub<In, Out> {
             Some(body) => (body.len(), bulk::decode(&body)),
             None => (payload.len(), Wire::<In>::from_bytes(payload).0),
         };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let HubState { sessions, by_token, events, .. } = &mut *state;
         let found = by_token.get(&token).and_then(|&peer| sessions.get_mut(&peer).map(|session| (peer, session)));
         let Some((peer, session)) = found.filter(|(_, session)| session.authenticated) else {

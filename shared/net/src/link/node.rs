@@ -6,6 +6,7 @@ use super::hub::Hub;
 use super::port::{Inbox, Port, PortMessage};
 use crate::trust::{NodeName, crypto_provider};
 use crate::wire::WireMessage;
+use parking_lot::Mutex;
 use ractor::concurrency::JoinHandle;
 use ractor::{Actor, ActorRef};
 use ractor_cluster::node::{NodeConnectionMode, NodeServerSessionInformation};
@@ -14,8 +15,8 @@ use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio_rustls::TlsAcceptor;
 
 /// The cookie of ractor_cluster's handshake. It is a constant, because TLS and the preface have already authenticated
@@ -102,12 +103,12 @@ impl Node {
     pub(super) async fn stop(&self) {
         self.server.stop(None);
         self.port.stop(None);
-        let handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let handles = self.handles.lock().take();
         if let Some((server, port)) = handles {
             let _ = server.await;
             let _ = port.await;
         }
-        self.claim.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.claim.lock().take();
     }
 }
 

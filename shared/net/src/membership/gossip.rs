@@ -11,9 +11,10 @@ use super::seal::{DATAGRAM_BYTES_MAX, Sealer};
 use crate::names::watch_addresses;
 use crate::tasks;
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
@@ -156,7 +157,7 @@ impl Gossip {
         let (commands, orders) = mpsc::channel(1);
         let (alive, ended) = watch::channel(());
         let state = Arc::clone(&shared);
-        let seeds = watch_addresses(config.seeds, RESOLVE_PERIOD, move || !lock(&state).knows_leader());
+        let seeds = watch_addresses(config.seeds, RESOLVE_PERIOD, move || !state.lock().knows_leader());
         let handle = GossipHandle { local, shared: Arc::clone(&shared), commands, ended };
         let stats = GossipStats::default();
         let task = GossipTask { socket, clock, driver, shared, stats, counted_at: None, seeds, orders };
@@ -230,7 +231,7 @@ impl GossipHandle {
     }
 
     pub fn stats(&self) -> GossipStats {
-        lock(&self.shared).stats
+        self.shared.lock().stats
     }
 
     pub async fn ended(&self) {
@@ -271,15 +272,15 @@ impl GossipHandle {
 #[async_trait]
 impl Membership for GossipHandle {
     fn me(&self) -> Member {
-        lock(&self.shared).me.clone()
+        self.shared.lock().me.clone()
     }
 
     fn members(&self) -> Vec<Member> {
-        lock(&self.shared).members.values().cloned().collect()
+        self.shared.lock().members.values().cloned().collect()
     }
 
     fn events(&self) -> MemberEvents {
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         let (sender, receiver) = mpsc::channel(EVENTS_MAX + shared.members.len());
         for member in shared.members.values() {
             // The channel has capacity for all members.
@@ -330,11 +331,6 @@ impl GossipState {
             }
         });
     }
-}
-
-/// Locks the state, ignoring poison: code under this lock does not panic, and the data is always valid.
-fn lock(shared: &Mutex<GossipState>) -> MutexGuard<'_, GossipState> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Clone, Copy)]
@@ -429,7 +425,7 @@ impl GossipTask {
             self.counted_at = Some(Instant::now());
             self.stats.members = self.driver.member_counts();
         }
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         while let Some(event) = self.driver.poll_event() {
             log(self.driver.me(), &event);
             shared.record(event);
@@ -445,7 +441,7 @@ impl Drop for GossipTask {
     /// Ends the subscribers' streams and clears the member list, even after a panic.
     fn drop(&mut self) {
         self.orders.close();
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         shared.subscribers.clear();
         shared.members.clear();
     }

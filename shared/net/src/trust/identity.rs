@@ -6,6 +6,7 @@ use super::join::{Fingerprint, JoinedWorker, WorkerCredentials};
 use super::proof::SecretProof;
 use super::secret::{ClusterSecret, check_mode};
 use super::verify::{CertificateNames, ChainVerifier, NodeName, TrustAnchor, node_name};
+use parking_lot::{Mutex, RwLock};
 use quipu_spec::ids::Role;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
@@ -19,7 +20,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use uuid::Uuid;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -134,17 +135,17 @@ impl CertifiedIdentity {
     }
 
     pub fn current(&self) -> Arc<CertifiedKey> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).key.clone()
+        self.current.read().key.clone()
     }
 
     /// Returns whether half of the certificate's lifetime has passed, or the clock was set back to before its creation.
     fn is_due(&self, now: SystemTime) -> bool {
-        let made_at = self.current.read().unwrap_or_else(PoisonError::into_inner).made_at;
+        let made_at = self.current.read().made_at;
         now.duration_since(made_at).map_or(true, |age| age >= VALID_AFTER / 2)
     }
 
     fn replace(&self, key: CertifiedKey, made_at: SystemTime) {
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Current { key: Arc::new(key), made_at };
+        *self.current.write() = Current { key: Arc::new(key), made_at };
     }
 }
 
@@ -448,7 +449,7 @@ impl NodeTrust {
             None => self.link.clone(),
             Some((source, key)) => {
                 let identity = Arc::new(CertifiedIdentity::new(key, now));
-                let mut made = self.http.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut made = self.http.lock();
                 made.push((source, identity.clone()));
                 identity
             }
@@ -496,7 +497,7 @@ impl NodeTrust {
             Some(CertificateLife { certificate, is_own, days_left: left / DAY_S })
         };
         let is_own = matches!(self.source, CertificateSource::Own(_));
-        let http = self.http.lock().unwrap_or_else(PoisonError::into_inner);
+        let http = self.http.lock();
         let http = http.iter().map(|(source, identity)| life("http", matches!(source, HttpSource::Files(_)), identity));
         [life("link", is_own, &self.link)].into_iter().chain(http).flatten().collect()
     }
@@ -512,7 +513,7 @@ impl NodeTrust {
     /// changed. After an error the old certificate stays in use, and the others are still renewed.
     pub fn renew_if_due(&self, now: SystemTime) -> Result<bool, TrustError> {
         let mut outcomes = vec![self.renew_link(now)];
-        let http = self.http.lock().unwrap_or_else(PoisonError::into_inner);
+        let http = self.http.lock();
         outcomes.extend(http.iter().map(|(source, identity)| self.renew_http(source, identity, now)));
         let outcomes: Vec<bool> = outcomes.into_iter().collect::<Result<_, _>>()?;
         Ok(outcomes.contains(&true))

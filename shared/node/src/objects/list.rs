@@ -3,8 +3,9 @@
 use super::{ObjectError, ObjectStores, ObjectUrl, pinned, wait, xml};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
+use parking_lot::Mutex;
 use quipu_spec::dataset::PinnedObject;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The XML entries in a listing of S3 or Google, and of Azure: the names of the element, its key and its size.
 const ENTRIES: [(&str, &str, &str); 4] = [
@@ -42,7 +43,7 @@ impl UnreadableKeys {
     /// Removes the unreadable keys from `page`, and collects them. Empty objects are directory markers, and are not
     /// collected.
     pub(super) fn take_from(&self, page: &str) -> String {
-        let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.0.lock();
         let mut page = page.to_owned();
         for (entry, key, size) in ENTRIES {
             page = xml::retain(&page, entry, &mut |entry| {
@@ -58,7 +59,7 @@ impl UnreadableKeys {
     }
 
     fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

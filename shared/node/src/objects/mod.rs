@@ -27,10 +27,11 @@ use object_store::http::HttpBuilder;
 use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, GetOptions, ObjectMeta, ObjectStore, RetryConfig};
+use parking_lot::Mutex;
 use quipu_spec::dataset::PinnedObject;
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::runtime::Runtime;
@@ -149,7 +150,7 @@ impl ObjectStores {
     }
 
     fn client(&self, url: &ObjectUrl) -> Result<Client, ObjectError> {
-        let clients = || self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let clients = || self.clients.lock();
         if let Some(client) = clients().get(&url.root) {
             return Ok(client.clone());
         }

@@ -6,12 +6,13 @@ use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use object_store::GetOptions;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use quipu_spec::dataset::{ByteRanges, PinnedObject};
 use std::io::{self, Read};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The block size: about what a store sends in the latency of one more request.
 const BLOCK_BYTES: u64 = 1024 * 1024;
@@ -103,7 +104,7 @@ impl OpenObject {
             let wrong = || ObjectError::Unavailable("it sent a different byte range than was requested".into());
             (bytes.len() == len).then_some(bytes).ok_or_else(wrong)
         });
-        fetched.inspect_err(|error| *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone()))
+        fetched.inspect_err(|error| *self.failure.lock() = Some(error.clone()))
     }
 
     /// Returns the offset and the bytes of the block at the start of `wanted`. On a cache miss, the uncached blocks
@@ -130,7 +131,7 @@ impl OpenObject {
     }
 
     fn last_failure(&self) -> Option<ObjectError> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.failure.lock().clone()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Runs each probe on a thread of its own, because a call on a stale mount may never return.
 
 use super::ProbedStorage;
+use parking_lot::Mutex;
 use quipu_spec::storage::{Mount, ProbeAnswer, ProbeId, ProbeMark, ProbeRequest, StorageProblem};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Once a probe has run this long, further probes of the same directory or bucket fail without starting a thread.
@@ -30,10 +31,6 @@ struct Round {
 }
 
 impl Prober {
-    fn lock(&self) -> MutexGuard<'_, ProberState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts a probe. `answer` is called on any thread, and never for [`ProbeRequest::Clean`].
     pub fn start(
         &self,
@@ -50,7 +47,7 @@ impl Prober {
                 });
             }
             ProbeRequest::Mark { folder, number } => {
-                self.lock().rounds.insert(probe, Round { folder: folder.clone(), mark: None });
+                self.0.lock().rounds.insert(probe, Round { folder: folder.clone(), mark: None });
                 let prober = self.clone();
                 self.spawn(storage, &storage.root_of(&folder), move |storage| {
                     answer(ProbeAnswer::Mark(storage.and_then(|storage| prober.mark(storage, &folder, probe, number))));
@@ -67,7 +64,7 @@ impl Prober {
 
     /// Ends all rounds, because their master is gone.
     pub fn clean_all(&self, storage: &ProbedStorage) {
-        let probes = Vec::from_iter(self.lock().rounds.keys().copied());
+        let probes = Vec::from_iter(self.0.lock().rounds.keys().copied());
         for probe in probes {
             self.clean(storage, probe, Vec::new(), false);
         }
@@ -82,7 +79,7 @@ impl Prober {
     ) -> Result<(u32, Mount), StorageProblem> {
         let (levels_up, mount) = storage.mark(folder, probe, number)?;
         let mark = ProbeMark { levels_up, number };
-        let is_open = self.lock().rounds.get_mut(&probe).map(|round| round.mark = Some(mark)).is_some();
+        let is_open = self.0.lock().rounds.get_mut(&probe).map(|round| round.mark = Some(mark)).is_some();
         if !is_open {
             storage.unmark(folder, probe, mark);
         }
@@ -90,7 +87,7 @@ impl Prober {
     }
 
     fn clean(&self, storage: &ProbedStorage, probe: ProbeId, orphans: Vec<u64>, is_accepted: bool) {
-        let Some(Round { folder, mark: Some(own) }) = self.lock().rounds.remove(&probe) else { return };
+        let Some(Round { folder, mark: Some(own) }) = self.0.lock().rounds.remove(&probe) else { return };
         self.spawn(storage, &storage.root_of(&folder), move |storage| {
             let Ok(storage) = storage else { return };
             for number in orphans.into_iter().chain([own.number]) {
@@ -109,7 +106,7 @@ impl Prober {
         root: &str,
         work: impl FnOnce(Result<&ProbedStorage, StorageProblem>) + Send + 'static,
     ) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let oldest = state.running.range((root.to_owned(), 0)..=(root.to_owned(), u64::MAX)).next();
         if oldest.is_some_and(|(_, since)| since.elapsed() >= STUCK_AFTER) {
             drop(state);
@@ -120,7 +117,7 @@ impl Prober {
         let (prober, storage, own_key) = (self.clone(), storage.clone(), key.clone());
         let spawned = std::thread::Builder::new().name("probe".into()).spawn(move || {
             work(Ok(&storage));
-            prober.lock().running.remove(&own_key);
+            prober.0.lock().running.remove(&own_key);
         });
         match spawned {
             Ok(_) => drop(state.running.insert(key, Instant::now())),

@@ -65,7 +65,7 @@ async fn workers_learn_of_leader_change_quickly() {
     let (mut peer, _) = cluster.connected().await;
     cluster.round_trip(peer, 1).await;
     for (leads, told) in [(Some(7), 7), (None, 0), (Some(9), 9)] {
-        *cluster.leads.lock().unwrap() = leads;
+        *cluster.leads.lock() = leads;
         let begun = Instant::now();
         cluster.master.close_all();
         cluster.disconnected(peer).await;

@@ -10,14 +10,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use quipu_spec::ids::{AttemptId, Epoch, JobId, NodeId, Role, ShardId, TokenId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex as StdMutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio::sync::{MutexGuard, watch};
 use uuid::Uuid;
 
 /// The full path of the test that serves as the worker process's main function.
@@ -27,7 +28,7 @@ const CLUSTER_ID: &str = "link-tests";
 pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Serialises the tests that hold the process's link, if they share a process.
-static TURN: Mutex<()> = Mutex::const_new(());
+static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 pub(super) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(DEADLINE, future).await {
@@ -70,7 +71,7 @@ pub(super) const MASTER_ZONE: &str = "rack 2, left";
 /// A registry in memory.
 #[derive(Default)]
 pub(super) struct Members {
-    inner: StdMutex<MembersInner>,
+    inner: Mutex<MembersInner>,
 }
 
 #[derive(Default)]
@@ -82,16 +83,12 @@ struct MembersInner {
 }
 
 impl Members {
-    fn lock(&self) -> std::sync::MutexGuard<'_, MembersInner> {
-        self.inner.lock().unwrap()
-    }
-
     pub(super) fn all(&self) -> Vec<JoinedWorker> {
-        self.lock().members.values().cloned().collect()
+        self.inner.lock().members.values().cloned().collect()
     }
 
     pub(super) fn revoke(&self, node_id: &NodeId) {
-        self.lock().members.remove(node_id).expect("a member");
+        self.inner.lock().members.remove(node_id).expect("a member");
     }
 
     /// Signs a certificate as if the time were `now`.
@@ -112,7 +109,7 @@ impl Members {
 #[async_trait]
 impl WorkerRegistry for Members {
     async fn join(&self, application: JoinApplication<'_>) -> Result<JoinedWorker, JoinRefusal> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let node_id = application.node_id.clone();
         let (digest, uses) = inner.tokens.get_mut(&application.token).ok_or(JoinRefusal::BadToken)?;
         if *digest != application.secret || *uses == 0 {
@@ -133,7 +130,7 @@ impl WorkerRegistry for Members {
     }
 
     fn has(&self, worker: &JoinedWorker) -> bool {
-        self.lock().members.get(&worker.node_id) == Some(worker)
+        self.inner.lock().members.get(&worker.node_id) == Some(worker)
     }
 
     fn certificate_life(&self) -> Duration {
@@ -149,7 +146,7 @@ pub(super) struct Cluster {
     address: SocketAddr,
     pub(super) name: NodeName,
     /// The term in which the master leads.
-    pub(super) leads: Arc<StdMutex<Option<u64>>>,
+    pub(super) leads: Arc<Mutex<Option<u64>>>,
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -170,9 +167,9 @@ impl Cluster {
         let name = node_name(Role::Master, &NodeId::random(Role::Master), Uuid::new_v4());
         let members = Arc::new(Members::default());
         let registry = Some(Arc::clone(&members) as Arc<dyn WorkerRegistry>);
-        let leads = Arc::new(StdMutex::new(Some(0)));
+        let leads = Arc::new(Mutex::new(Some(0)));
         let now = Arc::clone(&leads);
-        let status = Arc::new(move || MasterStatus { leads: *now.lock().unwrap(), ..MasterStatus::default() });
+        let status = Arc::new(move || MasterStatus { leads: *now.lock(), ..MasterStatus::default() });
         let config = LinkConfig { limits, registry, status, ..LinkConfig::new(trust_of(&secret, name.clone())) };
         let (master, address) = within("the start", async {
             loop {
@@ -194,7 +191,7 @@ impl Cluster {
     pub(super) fn join_token(&self, uses: u32) -> JoinToken {
         let authority = trust_of(&self.secret, self.name.clone()).fingerprint().unwrap();
         let secret = JoinToken::new_secret().unwrap();
-        let mut inner = self.members.lock();
+        let mut inner = self.members.inner.lock();
         let id = TokenId(inner.tokens.len() as u64 + 1);
         inner.tokens.insert(id, (JoinToken::digest_of(&secret), uses));
         JoinToken { id, authority, secret }
