@@ -52,7 +52,9 @@ impl ShardCache {
         file.read_to_end(&mut entry).ok()?;
         let entry = Bytes::from(entry);
         let (checksum, body) = entry.split_first_chunk::<OUT_LEN>()?;
-        (blake3::keyed_hash(key.as_bytes(), body) == *checksum).then_some(())?;
+        if blake3::keyed_hash(key.as_bytes(), body) != *checksum {
+            return None;
+        }
         let ((tier, rows, failed, errors, rows_left), bytes) = postcard::take_from_bytes(body).ok()?;
         // Ignore errors: only the order of eviction depends on the modification time.
         let _ = file.set_modified(SystemTime::now());

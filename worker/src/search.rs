@@ -66,14 +66,16 @@ fn of_members(members: &[Member]) -> Option<String> {
         .filter(|member| member.identity.role == Role::Master)
         .map(|master| format!("{} at {}", master.id(), master.identity.rpc.unwrap_or(master.gossip)))
         .collect();
-    match (masters.is_empty(), members.len()) {
-        (true, 0) => None,
-        (true, count) => Some(format!("{count} nodes have answered, and none of them knows a master")),
-        (false, _) => Some(format!(
+    if members.is_empty() {
+        None
+    } else if masters.is_empty() {
+        Some(format!("{} nodes have answered, and none of them knows a master", members.len()))
+    } else {
+        Some(format!(
             "gossip knows {}, which has not accepted this worker: is that address reachable from here (master \
              --advertise)? See the preceding log lines",
             masters.join(", ")
-        )),
+        ))
     }
 }
 

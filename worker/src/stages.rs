@@ -163,13 +163,15 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
         (ShardWriter::new(task, sink, storage), vec![Bytes::new(); ranges.len()], Vec::new());
     reader.read_all(&sources, &|read, index, run| index.read_range(run, wanted[read]), |parts| {
         for (position, range) in order.into_iter().take(if is_serial { 1 } else { usize::MAX }) {
-            let merged = match (is_serial, task.job.spec.reduces()) {
-                (true, true) => serial_merge::ordered_groups(reader, ranges, parts)?,
-                (true, false) => Ok((serial_merge::first_rows(reader, parts)?, ResultEstimates::default())),
-                (false, true) => merge_groups(reader, &mut parts.take(range.runs.len()))?,
-                (false, false) => {
-                    Ok((merge_rows(reader, &mut parts.take(range.runs.len()))?, ResultEstimates::default()))
-                }
+            let reduces = task.job.spec.reduces();
+            let merged = if is_serial && reduces {
+                serial_merge::ordered_groups(reader, ranges, parts)?
+            } else if is_serial {
+                Ok((serial_merge::first_rows(reader, parts)?, ResultEstimates::default()))
+            } else if reduces {
+                merge_groups(reader, &mut parts.take(range.runs.len()))?
+            } else {
+                Ok((merge_rows(reader, &mut parts.take(range.runs.len()))?, ResultEstimates::default()))
             };
             match merged {
                 Ok((rows, estimates)) => {

@@ -43,20 +43,20 @@ pub(crate) fn guarded(
         }
         found => found.map(drop).map_err(output_fault),
     };
-    let has_mark = || match (&folder, proof.and_then(|proof| proof.mark)) {
-        (Some(folder), Some((probe, number))) => own.has_bucket_mark(folder, probe, number),
-        _ => Ok(true),
-    };
     // Check the mark for a commit and an abort, which decide the job's state, and for lost shards, which are repeated
     // only a few times.
     let needs_mark = matches!(stage, Some(Stage::Rows | Stage::Commit | Stage::Abort));
-    let check_mark = || match needs_mark.then(has_mark) {
-        None | Some(Ok(true)) => Ok(()),
-        Some(Ok(false)) => Err(output_fault(StorageProblem::Remounted)),
-        Some(Err(StorageProblem::Io(reason))) => {
+    let has_mark = || match (&folder, proof.and_then(|proof| proof.mark)) {
+        (Some(folder), Some((probe, number))) if needs_mark => own.has_bucket_mark(folder, probe, number),
+        _ => Ok(true),
+    };
+    let check_mark = || match has_mark() {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(output_fault(StorageProblem::Remounted)),
+        Err(StorageProblem::Io(reason)) => {
             Err(AttemptFailure::new(format!("check the output's storage: {reason:.400}"), None))
         }
-        Some(Err(problem)) => Err(output_fault(problem)),
+        Err(problem) => Err(output_fault(problem)),
     };
     check_mount()?;
     check_mark()?;

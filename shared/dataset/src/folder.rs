@@ -260,14 +260,17 @@ impl DatasetFolder {
 
     pub(crate) fn manifest(&self) -> Result<SeenManifest, DatasetError> {
         let whole = self.at(MANIFEST);
-        let (bytes, version) = match is_url(&whole).then(|| self.stores.get(&whole, self.manifest_bytes_max())) {
-            Some(Err(ObjectError::NotFound)) => return Ok(SeenManifest::default()),
-            Some(Err(error)) => return Err(DatasetError::object(&whole, error)),
-            Some(Ok((bytes, version))) => (bytes, Some(version)),
-            None => match self.read_local(MANIFEST).map_err(|error| DatasetError::read(&whole, error))? {
+        let (bytes, version) = if is_url(&whole) {
+            match self.stores.get(&whole, self.manifest_bytes_max()) {
+                Ok((bytes, version)) => (bytes, Some(version)),
+                Err(ObjectError::NotFound) => return Ok(SeenManifest::default()),
+                Err(error) => return Err(DatasetError::object(&whole, error)),
+            }
+        } else {
+            match self.read_local(MANIFEST).map_err(|error| DatasetError::read(&whole, error))? {
                 Some(bytes) => (bytes, None),
                 None => return Ok(SeenManifest::default()),
-            },
+            }
         };
         self.check_manifest_size(&bytes)?;
         let damaged = |error| DatasetError::InvalidData {

@@ -49,7 +49,7 @@ async fn resolve<Found: Future<Output = io::Result<Vec<SocketAddr>>>>(
             let mut has_failed = false;
             loop {
                 let told = look_up(name.clone()).await.map(|addresses| tell(place, addresses));
-                if let (Err(error), false) = (&told, has_failed) {
+                if !has_failed && let Err(error) = &told {
                     tracing::warn!(name, %error, "resolve the name of a node");
                 }
                 has_failed = told.is_err();

@@ -139,16 +139,17 @@ impl<'a> PartReader<'a> {
                 let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
                 // Without a strong ETag, two requests may read different versions.
                 let is_pinned = !(object.etag.is_empty() || object.etag.starts_with("W/"));
-                match is_pinned.then(|| head_of(&mut rest)) {
-                    Some(Ok(head)) => {
-                        let rest = Box::new(BufReader::with_capacity(COPIED_AT_ONCE, rest));
-                        return Ok((head, rest, Some(PartPlace::Object(object.clone()))));
+                if is_pinned {
+                    match head_of(&mut rest) {
+                        Ok(head) => {
+                            let rest = Box::new(BufReader::with_capacity(COPIED_AT_ONCE, rest));
+                            return Ok((head, rest, Some(PartPlace::Object(object.clone()))));
+                        }
+                        Err(error) if matches!(object_error(&error), Some(ObjectError::NoRanges)) => {}
+                        Err(error) => return Err(error),
                     }
-                    Some(Err(error)) if !matches!(object_error(&error), Some(ObjectError::NoRanges)) => {
-                        return Err(error);
-                    }
-                    _ => (Box::new(self.storage.stores.download(&object.url)?), None),
                 }
+                (Box::new(self.storage.stores.download(&object.url)?), None)
             }
         };
         Ok((head_of(&mut rest)?, rest, place))
@@ -247,10 +248,9 @@ impl<'a> PartReader<'a> {
         let part = TablePart { name, place, values, rewritten: is_workbook || !made.keeps_lines };
         let ready = ready(part, &head, made.delimiter)?;
         // A columnar file is read from its end.
-        background
-            .take_if(|_| ready.options.format.is_columnar())
-            .map_or(Ok(()), BackgroundCopy::finish)
-            .map_err(data)?;
+        if ready.options.format.is_columnar() {
+            background.take().map_or(Ok(()), BackgroundCopy::finish).map_err(data)?;
+        }
         let guessed = made.guessed.get().map(|encoding| format!("it is not UTF-8, and is read as {}", encoding.name()));
         Ok(ReadyPart {
             remarks: sheet.iter().flat_map(|sheet| sheet.notes.clone()).chain(made.notes).collect(),

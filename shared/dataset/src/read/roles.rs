@@ -200,10 +200,12 @@ impl<'j> RoleFinder<'j> {
         let roles_at = |range: &Range<usize>| -> Roles {
             let (before, after) =
                 (text[..range.start].trim_end_matches(['`', ' ']), text[range.end..].trim_start_matches(['`', ' ']));
-            match () {
-                () if before.is_empty() && after.is_empty() => roles.clone(),
-                () if is_text_use(before.trim_end(), after.trim_start()) => Roles::new(),
-                () => [Calculated].into_iter().chain(is_divided.then_some(Divided)).collect(),
+            if before.is_empty() && after.is_empty() {
+                roles.clone()
+            } else if is_text_use(before.trim_end(), after.trim_start()) {
+                Roles::new()
+            } else {
+                [Calculated].into_iter().chain(is_divided.then_some(Divided)).collect()
             }
         };
         let mut calls: Vec<Range<usize>> = Vec::new();

@@ -163,7 +163,10 @@ fn convert(
     if let (count, Some(first)) = missing {
         facts.warnings.push(format!("{} no stored value, which is read as null; {remedy}", which(count, first)));
     }
-    if let ((count, Some(first)), true) = (zeros, wants_recalculation && !has_results) {
+    if let (count, Some(first)) = zeros
+        && wants_recalculation
+        && !has_results
+    {
         facts
             .warnings
             .push(format!("{} the stored value 0, which may be a placeholder; {remedy}", which(count, first)));

@@ -33,7 +33,9 @@ impl WriteOptions {
 /// Reads [`JobSpec::copied_group_rows`] from the footer of a shared file.
 pub fn copied_group_rows(spec: &JobSpec, folders: &SharedFolders, limits: &FormulaLimits) -> Option<u64> {
     let JobKind::Map { input: TableInput::Shared { path, .. }, schema, .. } = &spec.kind else { return None };
-    (spec.copy_chunks && !spec.reduces()).then_some(())?;
+    if !spec.copy_chunks || spec.reduces() {
+        return None;
+    }
     let file = ColumnarFile::open(schema.format, Source::file(folders.open(None, path.as_ref()).ok()?).ok()?).ok()?;
     JobProgram::compile(spec, limits, TierChoice::Auto).ok()?.copied_group_rows(&file)
 }

@@ -150,14 +150,14 @@ impl<L: LineEncoder> Encoder for ByLine<L> {
 fn push_lines(lines: &mut dyn LineEncoder, partial: &mut Vec<u8>, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
     let mut chunks = bytes.split(|b| *b == b'\n').peekable();
     while let Some(chunk) = chunks.next() {
-        match (chunks.peek().is_some(), partial.is_empty()) {
-            (true, true) => lines.line(chunk, out)?,
-            (true, false) => {
-                partial.extend_from_slice(chunk);
-                let line = std::mem::take(partial);
-                lines.line(&line, out)?;
-            }
-            (false, _) => partial.extend_from_slice(chunk),
+        if chunks.peek().is_none() {
+            partial.extend_from_slice(chunk);
+        } else if partial.is_empty() {
+            lines.line(chunk, out)?;
+        } else {
+            partial.extend_from_slice(chunk);
+            let line = std::mem::take(partial);
+            lines.line(&line, out)?;
         }
     }
     Ok(())

@@ -128,10 +128,12 @@ impl OutputTarget {
             return Err(DatasetError::options("--file-rows is at least 1"));
         }
         let stores = Arc::new(ObjectStores::of_user(limits));
-        let mode = match (options.overwrite, options.append) {
-            (true, _) => CommitMode::Overwrite,
-            (false, true) => CommitMode::Append,
-            (false, false) => CommitMode::Create,
+        let mode = if options.overwrite {
+            CommitMode::Overwrite
+        } else if options.append {
+            CommitMode::Append
+        } else {
+            CommitMode::Create
         };
         Ok(Self {
             location: location.to_owned(),

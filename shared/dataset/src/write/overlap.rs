@@ -47,7 +47,9 @@ fn dataset_above(folder: &DatasetFolder) -> Option<(DatasetFolder, String, Manif
 
 /// Returns a warning if the readers of a dataset would get the rows of the local file `path`. Blocks.
 pub fn output_file_warning(path: &str) -> Option<String> {
-    is_table(&path[directory_of(path).len()..]).then_some(())?;
+    if !is_table(&path[directory_of(path).len()..]) {
+        return None;
+    }
     let (outer, ..) = dataset_above(&DatasetFolder::of_user(&format!("{path}/"), &Arc::default()))?;
     Some(format!(
         "{path} is inside the dataset in {}, whose readers would get its rows too; write to a file outside it, or add \

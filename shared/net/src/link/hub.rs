@@ -468,7 +468,8 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
 
 impl<In: WireMessage, Out: WireMessage> Inbox for Hub<In, Out> {
     fn frame(&self, token: SessionToken, payload: Vec<u8>) {
-        let (bytes, decoded) = match payload.is_empty().then(|| self.take_bulk_body(token)).flatten() {
+        let bulk_body = if payload.is_empty() { self.take_bulk_body(token) } else { None };
+        let (bytes, decoded) = match bulk_body {
             Some(body) => (body.len(), bulk::decode(&body)),
             None => (payload.len(), Wire::<In>::from_bytes(payload).0),
         };

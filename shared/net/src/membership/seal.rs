@@ -142,7 +142,8 @@ impl Sealer {
 
     /// Seals a message into one or more datagrams; none if it is larger than [`MESSAGE_BYTES_MAX`].
     pub fn seal(&mut self, now: Now, message: &[u8]) -> Vec<Vec<u8>> {
-        let (Some(key), true) = (self.keys.first(), message.len() <= MESSAGE_BYTES_MAX) else {
+        let key = if message.len() <= MESSAGE_BYTES_MAX { self.keys.first() } else { None };
+        let Some(key) = key else {
             self.stats.full += 1;
             return Vec::new();
         };

@@ -223,7 +223,9 @@ impl ObjectStores {
             }
         })?;
         // No prefix allows such a URL, so nodes cannot read it.
-        meta.e_tag.take_if(|_| !parsed.has_key());
+        if !parsed.has_key() {
+            meta.e_tag = None;
+        }
         Ok(pinned(url.to_owned(), meta))
     }
 }
