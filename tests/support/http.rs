@@ -2,7 +2,7 @@
 //! it retries broken connections, and these tests must observe every attempt.
 
 use super::{START_TIMEOUT, wait_for};
-use quipu_net::trust::identity::http_client_config;
+use quipu_net::trust::http_client_config;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

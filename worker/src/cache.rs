@@ -45,7 +45,7 @@ impl ShardCache {
         self.folder.join(format!("{key}-{}{ENDING}", quipu_net::PROTOCOL_VERSION))
     }
 
-    pub fn get(&self, key: &Hash, memory: &RunMemory) -> Option<ProgramOutput> {
+    pub(crate) fn get(&self, key: &Hash, memory: &RunMemory) -> Option<ProgramOutput> {
         let mut file = File::open(self.path(key)).ok()?;
         let charge = memory.charge(file.metadata().ok()?.len()).ok()?;
         let mut entry = Vec::new();
@@ -69,7 +69,7 @@ impl ShardCache {
         })
     }
 
-    pub fn put(&self, key: &Hash, output: &ProgramOutput) -> io::Result<()> {
+    pub(crate) fn put(&self, key: &Hash, output: &ProgramOutput) -> io::Result<()> {
         let ProgramOutput { tier, rows, failed, errors, bytes, charge: _, rows_left } = output;
         let head = postcard::to_stdvec(&(tier, rows, failed, errors, rows_left)).map_err(io::Error::other)?;
         DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;

@@ -1,18 +1,18 @@
 //! The worker of a Quipu cluster: executes shards. Scheduling belongs in the master, and file formats in
 //! `quipu-dataset` and `quipu-table`.
 //!
-//! Reading order: [`core`] (the state machine), [`task`], [`executor`] (runs a shard), `sink` (writes its rows as
-//! files), [`agent`] (the actor around the core), [`message`], [`tree`] (supervision), [`master_selector`] and [`node`] (a
+//! Reading order: [`core`] (the state machine), [`task`], `executor` (runs a shard), `sink` (writes its rows as
+//! files), `agent` (the actor around the core), [`message`], [`tree`] (supervision), `master_selector` and [`node`] (a
 //! worker in a cluster).
 
-pub mod agent;
+mod agent;
 pub mod cache;
 mod commit;
 pub mod core;
 pub mod exchange;
-pub mod executor;
+mod executor;
 mod limit;
-pub mod master_selector;
+mod master_selector;
 pub mod message;
 pub mod node;
 mod referral;

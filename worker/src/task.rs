@@ -151,7 +151,7 @@ impl RunByteCounter {
 
 impl ShardTask {
     /// Returns whether the task has all the lookup tables that it needs.
-    pub fn has_lookups(&self) -> bool {
+    pub(crate) fn has_lookups(&self) -> bool {
         !Stage::of(self.lease.job).is_none_or(Stage::reads_rows) || self.lookups.len() == self.job.spec.lookups.len()
     }
 }

@@ -10,7 +10,7 @@ use quipu_master_store::record::JoinTokenRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::{Store, StoreError, store_error};
 use quipu_net::link::{JoinApplication, JoinRefusal, WorkerRegistry};
-use quipu_net::membership::identity::LABEL_BYTES_MAX;
+use quipu_net::membership::LABEL_BYTES_MAX;
 use quipu_net::trust::{Fingerprint, JoinToken, JoinedWorker};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::{

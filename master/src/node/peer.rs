@@ -1,7 +1,7 @@
 //! Checks a worker's messages against its certificate and its rate limit.
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
-use quipu_net::membership::identity::LABEL_BYTES_MAX;
+use quipu_net::membership::LABEL_BYTES_MAX;
 use quipu_net::trust::{JoinedWorker, NodeName, node_name};
 use quipu_net::wire::{Hello, WorkerEvent};
 use quipu_node::config::{SLOTS_MAX, WEIGHT_MAX};

@@ -118,7 +118,7 @@ impl Master {
             // Reading the system's authorities takes time, and fails where there are none.
             _ if base.scheme() == "http" => http.tls_certs_only([]),
             Some(pem) => http.tls_backend_preconfigured(
-                trust::identity::http_client_config(pem).map_err(|e| ServiceError::new(Code::BadCa, e.to_string()))?,
+                trust::http_client_config(pem).map_err(|e| ServiceError::new(Code::BadCa, e.to_string()))?,
             ),
             None => http,
         };

@@ -41,7 +41,7 @@ pub struct RunTicket {
 
 /// Checks tickets for a holder.
 #[derive(Debug, Default)]
-pub struct TicketGate {
+pub(crate) struct TicketGate {
     key: Option<TicketKey>,
     /// The connection on which each ticket was first presented, by serial.
     redeemed: BTreeMap<u64, u64>,

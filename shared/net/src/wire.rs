@@ -33,7 +33,7 @@ pub const CHUNKS_IN_FLIGHT: usize = 2;
 
 /// Why received bytes are not a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WireDecodeError {
+pub(crate) enum WireDecodeError {
     #[error("{0}")]
     Malformed(postcard::Error),
     #[error("a bulk frame has a message without a chunk")]
@@ -42,7 +42,7 @@ pub enum WireDecodeError {
 
 /// Carries any serde value as postcard; bytes that do not decode are an error value, not a panic.
 #[derive(Debug, Clone)]
-pub struct Wire<T>(pub Result<T, WireDecodeError>);
+pub(crate) struct Wire<T>(pub Result<T, WireDecodeError>);
 
 impl<T> Wire<T> {
     pub fn new(value: T) -> Self {

@@ -11,9 +11,7 @@
 mod lookups;
 mod outputs;
 
-pub use outputs::UNACKNOWLEDGED_BYTES_MAX;
-
-use outputs::{Finished, Outputs};
+use outputs::{Finished, Outputs, UNACKNOWLEDGED_BYTES_MAX};
 
 use crate::task::{AttemptFailure, JobSink, OpenJob, RunByteCounter, ShardTask, TaskInput};
 use bytes::{Bytes, BytesMut};
@@ -34,7 +32,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 /// The maximum bytes of a shard's input that a worker loads into memory.
-pub const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+pub(crate) const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The number of progress periods after which an unacknowledged output is offered again.
 const PERIODS_UNANSWERED_MAX: u32 = 5;
@@ -96,7 +94,7 @@ pub enum CoreEvent {
 }
 
 #[derive(Debug)]
-pub enum CoreEffect {
+pub(crate) enum CoreEffect {
     Send(WorkerEvent),
     Execute {
         slot: Slot,
@@ -149,7 +147,7 @@ struct RunningAttempt {
 }
 
 #[derive(Debug)]
-pub struct WorkerCore {
+pub(crate) struct WorkerCore {
     identity: WorkerIdentity,
     /// The maximum bytes of a payload that is sent inline with its completion.
     inline_bytes_max: usize,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// Bytes of unacknowledged outputs above which no lease is accepted: a master that leases and never acknowledges
 /// (because of a stuck disk, for example) must not fill this machine's memory. Far more than normal operation needs.
-pub const UNACKNOWLEDGED_BYTES_MAX: u64 = 256 * 1024 * 1024;
+pub(super) const UNACKNOWLEDGED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// A generous estimate of an output's overhead in bytes, so that many empty outputs count too.
 const OUTPUT_OVERHEAD_BYTES: u64 = 1024;
 

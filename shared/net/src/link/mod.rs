@@ -53,7 +53,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 /// Version of the link's preface; nodes of other versions are refused with a message that names both.
-pub const LINK_VERSION: u8 = 3;
+pub(crate) const LINK_VERSION: u8 = 3;
 /// Encrypted bytes that may wait for the socket, so that a chunk takes one system call.
 const TLS_BUFFER_BYTES: usize = CHUNK_BYTES + 1024;
 

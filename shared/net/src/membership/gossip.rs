@@ -28,7 +28,7 @@ const BATCH_MAX: usize = 64;
 /// Pause after a socket error, so that a persistent error does not spin.
 const SOCKET_RETRY: Duration = Duration::from_millis(20);
 /// Interval at which members are counted by state. Counting scans all of them, which is too slow for every datagram.
-pub const MEMBERS_COUNTED_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const MEMBERS_COUNTED_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of events that a subscriber may fall behind before its stream ends.
 const EVENTS_MAX: usize = 4096;
 
@@ -99,7 +99,7 @@ pub trait Membership: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipStats {
     pub driver: DriverStats,
-    /// The members by state, at most [`MEMBERS_COUNTED_EVERY`] old.
+    /// The members by state, at most `MEMBERS_COUNTED_EVERY` old.
     pub members: MemberCounts,
     pub sent: u64,
     /// Bytes sent, without the headers of UDP and IP.

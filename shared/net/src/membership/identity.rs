@@ -66,7 +66,7 @@ impl Member {
     }
 
     /// Whether both are the same start of the same process.
-    pub fn is_same_incarnation(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_incarnation(&self, other: &Self) -> bool {
         self.identity.boot_id == other.identity.boot_id && self.identity.generation == other.identity.generation
     }
 }

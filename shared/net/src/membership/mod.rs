@@ -1,29 +1,30 @@
 //! Cluster membership by gossip: which nodes exist, and a hint of which have failed.
 //!
-//! Bottom up: [`seal`] turns messages into datagrams that only nodes with the cluster's key can make or read;
-//! [`identity`] has the facts that a node announces; [`driver`] is SWIM (the crate foca) without socket and clock;
-//! `observer` bounds the size of the group; [`gossip`] is the task that owns the socket; [`probe`] diagnoses a seed
+//! Bottom up: `seal` turns messages into datagrams that only nodes with the cluster's key can make or read;
+//! `identity` has the facts that a node announces; `driver` is SWIM (the crate foca) without socket and clock;
+//! `observer` bounds the size of the group; `gossip` is the task that owns the socket; [`probe`] diagnoses a seed
 //! that does not answer. Leases decide what happens to work; gossip only finds nodes and gives hints.
 
-pub mod driver;
-pub mod gossip;
-pub mod identity;
+mod driver;
+mod gossip;
+mod identity;
 mod observer;
 pub mod probe;
-pub mod seal;
+mod seal;
 
 #[cfg(test)]
 mod simulation;
 
 pub use driver::{DownReason, DriverStats, MemberCounts, MemberEvent};
 pub use gossip::{Gossip, GossipConfig, GossipError, GossipHandle, GossipStats, MemberEvents, Membership, is_seed};
-pub use identity::{Identity, LogAddress, Member};
+pub use identity::{Identity, LABEL_BYTES_MAX, LogAddress, Member};
+pub use seal::SealStats;
 
 use std::time::Duration;
 
 /// The time, as an argument of pure code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
+pub(crate) struct Now {
     /// Monotonic time since any fixed origin.
     pub mono: Duration,
     /// Wall clock, milliseconds since the Unix epoch.

@@ -94,14 +94,14 @@ impl Authority {
     }
 
     /// Issues a node's link certificate, valid for both server and client use.
-    pub fn sign_node(&self, node_name: &str, now: SystemTime) -> Result<Signed, NodeKeyError> {
+    pub(crate) fn sign_node(&self, node_name: &str, now: SystemTime) -> Result<Signed, NodeKeyError> {
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(node_name, &[node_name.to_owned()], usages, now)
     }
 
     /// Issues a certificate for a worker's signing request (PKCS #10, DER). It is valid only for dialing a master. Only
     /// the public key is taken from the request.
-    pub fn sign_worker(
+    pub(crate) fn sign_worker(
         &self,
         request: &[u8],
         worker: &JoinedWorker,

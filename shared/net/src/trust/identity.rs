@@ -119,7 +119,7 @@ pub struct CertificateLife {
 
 /// A certificate that can be replaced while a server or client runs: new connections use the new one.
 #[derive(Debug)]
-pub struct CertifiedIdentity {
+pub(crate) struct CertifiedIdentity {
     current: RwLock<Current>,
 }
 
@@ -271,7 +271,7 @@ impl NodeTrust {
     }
 
     /// Replaces the certificate that new links present. New authorities take effect only at the node's next start.
-    pub fn replace_joined(&self, credentials: &WorkerCredentials) -> Result<(), TrustError> {
+    pub(crate) fn replace_joined(&self, credentials: &WorkerCredentials) -> Result<(), TrustError> {
         self.link.replace(certify_joined(credentials, &self.provider)?, credentials.made_at());
         Ok(())
     }
@@ -299,7 +299,7 @@ impl NodeTrust {
     }
 
     /// Signs the request of an admitted worker. Returns its certificate and the authorities that it must trust.
-    pub fn sign_worker(
+    pub(crate) fn sign_worker(
         &self,
         request: &[u8],
         worker: &JoinedWorker,
@@ -347,16 +347,17 @@ impl NodeTrust {
         &self.name
     }
 
-    pub fn proof(&self) -> &SecretProof {
+    pub(crate) fn proof(&self) -> &SecretProof {
         &self.proof
     }
 
-    pub fn link_identity(&self) -> &Arc<CertifiedIdentity> {
+    #[cfg(test)]
+    pub(crate) fn link_identity(&self) -> &Arc<CertifiedIdentity> {
         &self.link
     }
 
     /// Whether a peer's certificate lets it announce this name.
-    pub fn accepts_name(&self, names: &CertificateNames, announced: &NodeName) -> bool {
+    pub(crate) fn accepts_name(&self, names: &CertificateNames, announced: &NodeName) -> bool {
         match self.source {
             CertificateSource::Derived { .. } => names.is_exactly(announced),
             CertificateSource::Own(_) => names.begins_with(announced),
@@ -366,7 +367,7 @@ impl NodeTrust {
     }
 
     /// Returns the TLS configuration of the link's accepting end: TLS 1.3, with a required client certificate.
-    pub fn link_server_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
+    pub(crate) fn link_server_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
         let fail = |problem: String| TrustError::Tls { what: "the link's certificate".to_owned(), problem };
         let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
             .build()
@@ -384,7 +385,7 @@ impl NodeTrust {
 
     /// Returns the server configuration for join and renewal requests, where a client certificate is optional. Returns
     /// `None` without a derived authority.
-    pub fn join_server_config(&self) -> Result<Option<Arc<ServerConfig>>, TrustError> {
+    pub(crate) fn join_server_config(&self) -> Result<Option<Arc<ServerConfig>>, TrustError> {
         let CertificateSource::Derived { authority, .. } = &self.source else { return Ok(None) };
         let fail = |problem: String| TrustError::Tls { what: "the link's certificate".to_owned(), problem };
         let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
@@ -405,13 +406,13 @@ impl NodeTrust {
     }
 
     /// Returns the client configuration with which a joined worker renews its certificate.
-    pub fn renew_client_config(&self) -> Result<Arc<ClientConfig>, TrustError> {
+    pub(crate) fn renew_client_config(&self) -> Result<Arc<ClientConfig>, TrustError> {
         let mut config = Arc::unwrap_or_clone(self.link_client_config()?);
         config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
         Ok(Arc::new(config))
     }
 
-    pub fn link_client_config(&self) -> Result<Arc<ClientConfig>, TrustError> {
+    pub(crate) fn link_client_config(&self) -> Result<Arc<ClientConfig>, TrustError> {
         let verifier =
             Arc::new(ChainVerifier { anchor: TrustAnchor::Roots(self.roots.clone()), provider: self.provider.clone() });
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
@@ -511,7 +512,7 @@ impl NodeTrust {
 
     /// Replaces derived certificates that are past half their lifetime, and rereads the operator's. Returns whether any
     /// changed. After an error the old certificate stays in use, and the others are still renewed.
-    pub fn renew_if_due(&self, now: SystemTime) -> Result<bool, TrustError> {
+    pub(crate) fn renew_if_due(&self, now: SystemTime) -> Result<bool, TrustError> {
         let mut outcomes = vec![self.renew_link(now)];
         let http = self.http.lock();
         outcomes.extend(http.iter().map(|(source, identity)| self.renew_http(source, identity, now)));
@@ -584,7 +585,7 @@ pub fn http_client_config(ca_pem: &[u8]) -> Result<ClientConfig, TrustError> {
 }
 
 /// Returns the client configuration of a joining worker, which trusts masters of the authority with this fingerprint.
-pub fn join_client_config(authority: Fingerprint) -> Result<Arc<ClientConfig>, TrustError> {
+pub(crate) fn join_client_config(authority: Fingerprint) -> Result<Arc<ClientConfig>, TrustError> {
     let provider = crypto_provider();
     let verifier = Arc::new(ChainVerifier { anchor: TrustAnchor::Fingerprint(authority), provider: provider.clone() });
     let mut config = ClientConfig::builder_with_provider(provider)

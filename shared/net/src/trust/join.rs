@@ -221,7 +221,7 @@ impl WorkerCredentials {
     }
 
     /// Returns the key, certificate and authorities as PEM, for a file that only its owner can read.
-    pub fn to_pem(&self) -> Zeroizing<String> {
+    pub(crate) fn to_pem(&self) -> Zeroizing<String> {
         // Reserve the full size, so that a reallocation leaves no copy of the key behind.
         let certificates = || std::iter::once(&self.certificate).chain(&self.authorities);
         let bytes = self.key.secret_der().len() + certificates().map(|certificate| certificate.len()).sum::<usize>();
@@ -242,7 +242,7 @@ impl WorkerCredentials {
     }
 
     /// Returns when the certificate was signed.
-    pub fn made_at(&self) -> SystemTime {
+    pub(crate) fn made_at(&self) -> SystemTime {
         self.made_at
     }
 

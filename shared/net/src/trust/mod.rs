@@ -3,30 +3,31 @@
 //! From the cluster secret every node derives the same keys and the same certificate authority, byte for byte, and
 //! signs its own certificate with it. So an operator distributes only a secret file, whose holder has full access to
 //! the cluster. With the operator's certificates ([`Pki::Own`]) the derived authority is not trusted; the secret is
-//! still needed, since both ends of a link prove that they have it ([`proof`]).
+//! still needed, since both ends of a link prove that they have it (`proof`).
 //!
 //! A worker can run without the secret: a master signs a certificate that is valid only for that worker's links
-//! ([`join`]).
+//! (`join`).
 //!
-//! Reading order: [`secret`] (the file and what is derived from it), [`authority`] (the certificate authority),
-//! [`identity`] (a node's certificate and its TLS configurations), [`verify`] (names in certificates), [`proof`],
-//! [`join`].
+//! Reading order: `secret` (the file and what is derived from it), `authority` (the certificate authority),
+//! `identity` (a node's certificate and its TLS configurations), `verify` (names in certificates), `proof`,
+//! `join`.
 
-pub mod authority;
-pub mod identity;
-pub mod join;
-pub mod proof;
-pub mod secret;
+mod authority;
+pub(crate) mod identity;
+mod join;
+pub(crate) mod proof;
+pub(crate) mod secret;
 mod session;
-pub mod verify;
+pub(crate) mod verify;
 
 pub use authority::{Authority, NodeKeyError};
-pub use identity::{CertificateFiles, CertificateLife, CertifiedIdentity, NodeTrust, OwnCertificate, Pki, TrustError};
-pub use join::{CertificateRequest, Fingerprint, JoinToken, JoinTokenError, JoinedWorker, WorkerCredentials};
-pub use proof::SecretProof;
+pub use identity::{CertificateFiles, CertificateLife, NodeTrust, OwnCertificate, Pki, TrustError, http_client_config};
+pub(crate) use join::CertificateRequest;
+pub use join::{Fingerprint, JoinToken, JoinTokenError, JoinedWorker, WorkerCredentials};
 pub use secret::{ClusterSecret, HttpTokens, SecretError, WebhookKey, random_token, read_guarded};
 pub use session::SessionKeys;
-pub use verify::{CertificateNames, NodeName, NodeNameError, is_signed_by, node_name};
+pub(crate) use verify::CertificateNames;
+pub use verify::{NodeName, NodeNameError, is_signed_by, node_name};
 
 use rustls::crypto::CryptoProvider;
 use std::sync::Arc;

@@ -71,7 +71,7 @@ impl NodeName {
     }
 
     /// Returns the name without its boot id, as in a certificate from the operator's authority.
-    pub fn without_boot(&self) -> &str {
+    pub(crate) fn without_boot(&self) -> &str {
         &self.text[..self.text.len() - UUID_CHARS - 1]
     }
 }

@@ -16,8 +16,7 @@ mod validate;
 pub use address::{InvalidSocketAddress, parse_address, parse_ip};
 pub use context::{Contexts, LOCAL as LOCAL_CONTEXT};
 pub use network::{InvalidNetwork, Network};
-pub use profile::BUILT_IN as PROFILES_BUILT_IN;
-pub use reload::{Change, LIVE_KEYS, changes, is_live};
+pub use reload::{Change, changes, is_live};
 pub use validate::{SLOTS_MAX, WEIGHT_MAX};
 
 pub use layers::{ConfigError, ConfigSources, ContextUse, Loaded, Overrides, Shown};

@@ -10,7 +10,7 @@ pub(super) const PROFILE_VARIABLE: &str = "QUIPU_PROFILE";
 pub(super) const PROFILES: &str = "profiles";
 
 /// Profiles that exist without any file.
-pub const BUILT_IN: [&str; 2] = ["dev", "prod"];
+pub(super) const BUILT_IN: [&str; 2] = ["dev", "prod"];
 
 /// Returns the defaults that a profile overrides, by key:
 /// - `dev` enables Quipu's debug logs.

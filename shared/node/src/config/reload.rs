@@ -6,7 +6,7 @@ use quipu_spec::ids::Role;
 use std::collections::BTreeSet;
 
 /// Keys that take effect at once; `SECTION.*` stands for all keys of a section. Every other one needs a restart.
-pub const LIVE_KEYS: [&str; 24] = [
+const LIVE_KEYS: [&str; 24] = [
     "log.level",
     "limits.jobs_pending_max",
     "limits.pending_bytes_max",

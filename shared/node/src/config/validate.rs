@@ -2,8 +2,7 @@
 
 use super::layers::leaves;
 use super::{Config, GossipSettings, LimitsConfig, SchedulerSettings, TelemetryConfig};
-use quipu_net::membership::identity::LABEL_BYTES_MAX;
-use quipu_net::membership::is_seed;
+use quipu_net::membership::{LABEL_BYTES_MAX, is_seed};
 use quipu_spec::evaluation::FormulaLimits;
 use std::net::SocketAddr;
 use std::path::{Component, PathBuf};
