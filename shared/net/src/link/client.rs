@@ -1,8 +1,9 @@
 //! The worker's end of the link: connects to masters, and reconnects.
 
 use super::config::{LinkConfig, LinkLimits, MasterStatus};
+use super::events::{LinkedMaster, PeerId};
 use super::handshake::{Channel, HandshakeError, read_preface, read_status, write_preface};
-use super::hub::{Hub, LinkedMaster, PeerId};
+use super::hub::Hub;
 use super::node::Node;
 use super::{LinkError, WorkerLink};
 use crate::backoff::{Backoff, Jitter};

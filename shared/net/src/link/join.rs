@@ -15,7 +15,7 @@
 
 use super::handshake::HandshakeError;
 use crate::backoff::Backoff;
-use crate::trust::identity::join_client_config;
+use crate::trust::tls::join_client_config;
 use crate::trust::{CertificateRequest, JoinToken, JoinedWorker, NodeTrust, TrustError, WorkerCredentials};
 use async_trait::async_trait;
 use quipu_spec::ids::{NodeId, TokenId};

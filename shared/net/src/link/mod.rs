@@ -28,6 +28,7 @@
 mod bulk;
 mod client;
 mod config;
+mod events;
 mod frames;
 mod guard;
 mod handshake;
@@ -39,7 +40,7 @@ mod port;
 mod server;
 
 pub use config::{LinkConfig, LinkLimits, MasterStatus};
-pub use hub::{LinkEvent, LinkStats, LinkedMaster, PeerId, SendError};
+pub use events::{LinkEvent, LinkStats, LinkedMaster, PeerId, SendError};
 pub use join::{JoinApplication, JoinError, JoinRefusal, WorkerRegistry, join, keep_joined};
 pub use peers::PeerChannel;
 

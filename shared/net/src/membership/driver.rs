@@ -6,9 +6,10 @@
 //! `handle_*`, then drains `poll_*`, and calls [`Driver::handle_timeout`] when [`Driver::next_timeout`] is due.
 
 use super::Now;
+use super::events::{DownReason, DriverStats, MemberCounts, MemberEvent};
 use super::identity::{Member, Peer};
 use super::observer::{ObservedMasters, Observer, Reservations};
-use super::seal::{SealError, SealStats, Sealer};
+use super::seal::{SealError, Sealer};
 use foca::{
     AccumulatingRuntime, Codec, Foca, Incarnation, NoCustomBroadcast, OwnedNotification, PeriodicParams, PostcardCodec,
     State, Timer,
@@ -58,61 +59,6 @@ const STRANGERS_MAX: usize = 16;
 const APPEALS: u32 = 4;
 /// Number of times that a leaving node announces its departure to three random members.
 const GOODBYES: usize = 3;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "few are alive at a time")]
-pub enum MemberEvent {
-    Up(Member),
-    Down(Member, DownReason),
-    /// A node restarted before its failure was detected. The work of its previous incarnation is lost.
-    NewGeneration {
-        member: Member,
-        previous: Member,
-    },
-    /// A member announced a change, such as that it now leads.
-    Changed(Member),
-    /// An authentic datagram was refused for its timestamp: the sender's clock or ours is wrong, or an old datagram was
-    /// replayed.
-    ClockSkew {
-        /// The sender's name, if the datagram has it.
-        node: Option<NodeId>,
-        from: SocketAddr,
-        /// The sender's clock minus ours.
-        skew_ms: i64,
-    },
-    /// A node outside this cluster sent gossip.
-    Stranger {
-        from: SocketAddr,
-        /// The stranger's cluster id, if it has the same secret.
-        cluster_id: Option<String>,
-    },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DownReason {
-    Left,
-    Failed,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DriverStats {
-    pub seal: SealStats,
-    /// Authentic messages that the protocol refused.
-    pub refused_messages: u64,
-    /// Times that this node came back after it was wrongly declared down.
-    pub renewals: u64,
-    pub pauses: u64,
-    pub clock_skews: u64,
-}
-
-/// Counts of the other members by state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemberCounts {
-    pub alive: u64,
-    pub suspect: u64,
-    /// Members that have left or failed are remembered for a while.
-    pub down: u64,
-}
 
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {

@@ -5,7 +5,8 @@
 //! task.
 
 use super::Now;
-use super::driver::{DownReason, Driver, DriverStats, MemberCounts, MemberEvent, Relatives, Timing};
+use super::driver::{Driver, Relatives, Timing};
+use super::events::{DownReason, DriverStats, MemberCounts, MemberEvent};
 use super::identity::{Identity, LABEL_BYTES_MAX, Member};
 use super::seal::{DATAGRAM_BYTES_MAX, Sealer};
 use crate::names::watch_addresses;

@@ -6,6 +6,7 @@
 //! that does not answer. Leases decide what happens to work; gossip only finds nodes and gives hints.
 
 mod driver;
+mod events;
 mod gossip;
 mod identity;
 mod observer;
@@ -15,7 +16,7 @@ mod seal;
 #[cfg(test)]
 mod simulation;
 
-pub use driver::{DownReason, DriverStats, MemberCounts, MemberEvent};
+pub use events::{DownReason, DriverStats, MemberCounts, MemberEvent};
 pub use gossip::{Gossip, GossipConfig, GossipError, GossipHandle, GossipStats, MemberEvents, Membership, is_seed};
 pub use identity::{Identity, LABEL_BYTES_MAX, LogAddress, Member};
 pub use seal::SealStats;

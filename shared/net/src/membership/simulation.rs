@@ -1,7 +1,8 @@
 //! Deterministic simulation of drivers on a virtual network, in virtual time. The same seed gives the same run.
 
 use super::Now;
-use super::driver::{DownReason, Driver, MemberEvent, Timing};
+use super::driver::{Driver, Timing};
+use super::events::{DownReason, MemberEvent};
 use super::identity::{Identity, Member};
 use super::observer::GROUP_SIZE;
 use super::seal::Sealer;

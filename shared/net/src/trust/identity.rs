@@ -1,32 +1,27 @@
-//! The certificates of a node, and its TLS configurations.
+//! The identity of a node: its certificates, the authorities that it trusts, and renewal.
 
-use super::authority::{Authority, NodeKeyError, Signed, VALID_AFTER};
+use super::authority::{Authority, NodeKeyError};
+use super::certificates::{
+    CertificateFiles, CertifiedIdentity, OwnCertificate, Pki, add_root, certify, certify_joined, certify_own, end_of,
+    read_certificates,
+};
 use super::crypto_provider;
 use super::join::{Fingerprint, JoinedWorker, WorkerCredentials};
 use super::proof::SecretProof;
-use super::secret::{ClusterSecret, check_mode};
-use super::verify::{CertificateNames, ChainVerifier, NodeName, TrustAnchor, node_name};
-use parking_lot::{Mutex, RwLock};
+use super::secret::ClusterSecret;
+use super::verify::{CertificateNames, NodeName, node_name};
+use parking_lot::Mutex;
 use quipu_spec::ids::Role;
-use rustls::client::{ResolvesClientCert, Resumption};
+use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
-use rustls::sign::CertifiedKey;
-use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::CertificateDer;
 use std::collections::HashMap;
 use std::fmt;
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 use uuid::Uuid;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The ALPN name of connections to the link's port that request a certificate rather than a link.
-pub(crate) const JOIN_PROTOCOL: &[u8] = b"quipu-join/1";
 /// Interval between certificate checks. It is far shorter than their lifetime, so that one failure does no harm.
 const RENEWAL_CHECK: Duration = Duration::from_secs(60 * 60);
 /// Interval at which the wall clock is polled for the next renewal check.
@@ -51,61 +46,6 @@ pub enum TrustError {
     Tls { what: String, problem: String },
 }
 
-#[derive(Clone, Debug)]
-pub enum Pki {
-    Derived,
-    /// The operator's certificate, from files. The derived authority is then not trusted.
-    Own(OwnCertificate),
-}
-
-/// `--tls-cert`, `--tls-key` and `--tls-ca`: PEM files, for the link and for HTTP.
-///
-/// One DNS name of the certificate must have the node's id as its first label, and the certificate must be valid for
-/// server and client use.
-#[derive(Clone, Debug)]
-pub struct OwnCertificate {
-    pub files: CertificateFiles,
-    /// The authorities that are trusted.
-    pub authorities: PathBuf,
-}
-
-/// A certificate in PEM files. They are reread regularly, so writing new files renews it.
-#[derive(Clone, Debug)]
-pub struct CertificateFiles {
-    pub certificate: PathBuf,
-    pub key: PathBuf,
-    /// Whether an expired certificate is still served.
-    pub accept_expired: bool,
-}
-
-impl CertificateFiles {
-    fn load(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TrustError> {
-        let chain = read_certificates("a certificate", &self.certificate)?;
-        let fail = |problem: String| TrustError::Pem { what: "a private key", path: self.key.clone(), problem };
-        let file = File::open(&self.key).map_err(|error| fail(error.to_string()))?;
-        check_mode(&self.key, &file).map_err(|error| fail(error.to_string()))?;
-        let key = PrivateKeyDer::from_pem_reader(file).map_err(|error| fail(error.to_string()))?;
-        Ok((chain, key))
-    }
-}
-
-fn read_certificates(what: &'static str, path: &PathBuf) -> Result<Vec<CertificateDer<'static>>, TrustError> {
-    let fail = |problem: String| TrustError::Pem { what, path: path.clone(), problem };
-    let found: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(|all| all.collect::<Result<_, _>>())
-        .map_err(|error| fail(error.to_string()))?;
-    if found.is_empty() { Err(fail("it holds no certificate".to_owned())) } else { Ok(found) }
-}
-
-/// Returns the earliest expiry time in a certificate chain.
-fn end_of(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
-    let ends = chain.iter().filter_map(|certificate| {
-        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        u64::try_from(parsed.validity().not_after.timestamp()).ok()
-    });
-    ends.min().and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)))
-}
-
 /// The remaining lifetime of a certificate that this node presents.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct CertificateLife {
@@ -117,82 +57,23 @@ pub struct CertificateLife {
     pub days_left: f64,
 }
 
-/// A certificate that can be replaced while a server or client runs: new connections use the new one.
-#[derive(Debug)]
-pub(crate) struct CertifiedIdentity {
-    current: RwLock<Current>,
-}
-
-#[derive(Debug)]
-struct Current {
-    key: Arc<CertifiedKey>,
-    made_at: SystemTime,
-}
-
-impl CertifiedIdentity {
-    fn new(key: CertifiedKey, made_at: SystemTime) -> Self {
-        Self { current: RwLock::new(Current { key: Arc::new(key), made_at }) }
-    }
-
-    pub fn current(&self) -> Arc<CertifiedKey> {
-        self.current.read().key.clone()
-    }
-
-    /// Returns whether half of the certificate's lifetime has passed, or the clock was set back to before its creation.
-    fn is_due(&self, now: SystemTime) -> bool {
-        let made_at = self.current.read().made_at;
-        now.duration_since(made_at).map_or(true, |age| age >= VALID_AFTER / 2)
-    }
-
-    fn replace(&self, key: CertifiedKey, made_at: SystemTime) {
-        *self.current.write() = Current { key: Arc::new(key), made_at };
-    }
-}
-
-impl CertifiedIdentity {
-    /// Rereads the files. Returns whether the certificate changed.
-    fn reread(&self, files: &CertificateFiles, provider: &CryptoProvider, now: SystemTime) -> Result<bool, TrustError> {
-        let key = certify_own(files, provider, now)?;
-        let renewed = key.cert != self.current().cert;
-        if renewed {
-            self.replace(key, now);
-        }
-        Ok(renewed)
-    }
-}
-
-impl ResolvesServerCert for CertifiedIdentity {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current())
-    }
-}
-
-impl ResolvesClientCert for CertifiedIdentity {
-    fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.current())
-    }
-    fn has_certs(&self) -> bool {
-        true
-    }
-}
-
 /// Everything that a node needs for mutual trust: its certificates, the cluster's authorities, and the secret's proof.
 pub struct NodeTrust {
     name: NodeName,
-    source: CertificateSource,
-    roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
+    pub(super) source: CertificateSource,
+    pub(super) roots: Arc<RootCertStore>,
+    pub(super) provider: Arc<CryptoProvider>,
     proof: SecretProof,
-    link: Arc<CertifiedIdentity>,
-    http: Mutex<Vec<(HttpSource, Arc<CertifiedIdentity>)>>,
+    pub(super) link: Arc<CertifiedIdentity>,
+    pub(super) http: Mutex<Vec<(HttpSource, Arc<CertifiedIdentity>)>>,
 }
 
-enum HttpSource {
+pub(super) enum HttpSource {
     Signed(Vec<String>),
     Files(CertificateFiles),
 }
 
-enum CertificateSource {
+pub(super) enum CertificateSource {
     Derived {
         /// The signing authority. Its certificate is sent with the link's to a joining worker, which knows only its
         /// fingerprint.
@@ -366,104 +247,6 @@ impl NodeTrust {
         }
     }
 
-    /// Returns the TLS configuration of the link's accepting end: TLS 1.3, with a required client certificate.
-    pub(crate) fn link_server_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
-        let fail = |problem: String| TrustError::Tls { what: "the link's certificate".to_owned(), problem };
-        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
-            .build()
-            .map_err(|error| fail(error.to_string()))?;
-        let mut config = ServerConfig::builder_with_provider(self.provider.clone())
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|error| fail(error.to_string()))?
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(self.link.clone());
-        // Links are long-lived, so resuming sessions saves nothing, and every session must present its certificate.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        Ok(Arc::new(config))
-    }
-
-    /// Returns the server configuration for join and renewal requests, where a client certificate is optional. Returns
-    /// `None` without a derived authority.
-    pub(crate) fn join_server_config(&self) -> Result<Option<Arc<ServerConfig>>, TrustError> {
-        let CertificateSource::Derived { authority, .. } = &self.source else { return Ok(None) };
-        let fail = |problem: String| TrustError::Tls { what: "the link's certificate".to_owned(), problem };
-        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
-            .allow_unauthenticated()
-            .build()
-            .map_err(|error| fail(error.to_string()))?;
-        let with_authority =
-            Arc::new(WithAuthority { link: self.link.clone(), authority: authority.certificate().clone() });
-        let mut config = ServerConfig::builder_with_provider(self.provider.clone())
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|error| fail(error.to_string()))?
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(with_authority);
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
-        Ok(Some(Arc::new(config)))
-    }
-
-    /// Returns the client configuration with which a joined worker renews its certificate.
-    pub(crate) fn renew_client_config(&self) -> Result<Arc<ClientConfig>, TrustError> {
-        let mut config = Arc::unwrap_or_clone(self.link_client_config()?);
-        config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
-        Ok(Arc::new(config))
-    }
-
-    pub(crate) fn link_client_config(&self) -> Result<Arc<ClientConfig>, TrustError> {
-        let verifier =
-            Arc::new(ChainVerifier { anchor: TrustAnchor::Roots(self.roots.clone()), provider: self.provider.clone() });
-        let mut config = ClientConfig::builder_with_provider(self.provider.clone())
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|error| TrustError::Tls { what: "the link's certificate".to_owned(), problem: error.to_string() })?
-            .dangerous()
-            .with_custom_certificate_verifier(verifier)
-            .with_client_cert_resolver(self.link.clone());
-        config.resumption = Resumption::disabled();
-        // The server is addressed by IP, not by name; see `ChainVerifier`.
-        config.enable_sni = false;
-        Ok(Arc::new(config))
-    }
-
-    /// Returns the TLS configuration of the HTTP server. It uses the certificate in `files`, else the operator's node
-    /// certificate, else one that the derived authority signs for `hosts`.
-    ///
-    /// It allows TLS 1.2 and 1.3, without client certificates. A derived authority signs with Ed25519, which browsers
-    /// do not accept, so they need `files`.
-    pub fn http_server_config(
-        &self,
-        hosts: &[String],
-        files: Option<&CertificateFiles>,
-        now: SystemTime,
-    ) -> Result<Arc<ServerConfig>, TrustError> {
-        let source = match (files, &self.source) {
-            (Some(files), _) => Some((HttpSource::Files(files.clone()), certify_own(files, &self.provider, now)?)),
-            (None, CertificateSource::Derived { authority, .. }) => {
-                let key = certify(authority.sign_http(hosts, now)?, &self.provider)?;
-                Some((HttpSource::Signed(hosts.to_vec()), key))
-            }
-            (None, CertificateSource::Own(_) | CertificateSource::Master) => None,
-        };
-        let identity = match source {
-            None => self.link.clone(),
-            Some((source, key)) => {
-                let identity = Arc::new(CertifiedIdentity::new(key, now));
-                let mut made = self.http.lock();
-                made.push((source, identity.clone()));
-                identity
-            }
-        };
-        let mut config = ServerConfig::builder_with_provider(self.provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| TrustError::Tls { what: "the HTTP certificate".to_owned(), problem: error.to_string() })?
-            .with_no_client_auth()
-            .with_cert_resolver(identity);
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Arc::new(config))
-    }
-
     /// Warns about certificates that expire soon, and checks hourly whether one is due for renewal. Never returns. The
     /// node must spawn this after creating all its certificates.
     pub async fn keep_renewed(self: Arc<Self>) {
@@ -564,79 +347,4 @@ impl ClusterSecret {
     pub fn ca_pem(&self, cluster_id: &str) -> Result<String, NodeKeyError> {
         Ok(Authority::derive_all(self, cluster_id)?.iter().map(Authority::pem).collect())
     }
-}
-
-/// Returns the TLS configuration of an HTTP client that trusts only the certificates in `ca_pem`.
-pub fn http_client_config(ca_pem: &[u8]) -> Result<ClientConfig, TrustError> {
-    let fail = |problem: String| TrustError::Tls { what: "the given authorities".to_owned(), problem };
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(ca_pem) {
-        let certificate = certificate.map_err(|error| fail(error.to_string()))?;
-        add_root(&mut roots, certificate, "the given authorities")?;
-    }
-    if roots.is_empty() {
-        return Err(fail("there is no certificate in it".to_owned()));
-    }
-    Ok(ClientConfig::builder_with_provider(crypto_provider())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| fail(error.to_string()))?
-        .with_root_certificates(roots)
-        .with_no_client_auth())
-}
-
-/// Returns the client configuration of a joining worker, which trusts masters of the authority with this fingerprint.
-pub(crate) fn join_client_config(authority: Fingerprint) -> Result<Arc<ClientConfig>, TrustError> {
-    let provider = crypto_provider();
-    let verifier = Arc::new(ChainVerifier { anchor: TrustAnchor::Fingerprint(authority), provider: provider.clone() });
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13])
-        .map_err(|error| TrustError::Tls { what: "a join token".to_owned(), problem: error.to_string() })?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
-    config.resumption = Resumption::disabled();
-    config.enable_sni = false;
-    config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
-    Ok(Arc::new(config))
-}
-
-/// Serves the link's certificate, followed by its authority's.
-#[derive(Debug)]
-struct WithAuthority {
-    link: Arc<CertifiedIdentity>,
-    authority: CertificateDer<'static>,
-}
-
-impl ResolvesServerCert for WithAuthority {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let mut key = CertifiedKey::clone(&self.link.current());
-        key.cert.push(self.authority.clone());
-        Some(Arc::new(key))
-    }
-}
-
-fn certify_joined(credentials: &WorkerCredentials, provider: &CryptoProvider) -> Result<CertifiedKey, TrustError> {
-    certify(Signed { certificate: credentials.certificate.clone(), key: credentials.key.clone_key() }, provider)
-}
-
-fn add_root(roots: &mut RootCertStore, certificate: CertificateDer<'static>, what: &str) -> Result<(), TrustError> {
-    roots.add(certificate).map_err(|error| TrustError::Tls { what: what.to_owned(), problem: error.to_string() })
-}
-
-fn certify(signed: Signed, provider: &CryptoProvider) -> Result<CertifiedKey, TrustError> {
-    CertifiedKey::from_der(vec![signed.certificate], signed.key, provider)
-        .map_err(|error| TrustError::Tls { what: "a signed certificate".to_owned(), problem: error.to_string() })
-}
-
-fn certify_own(
-    files: &CertificateFiles,
-    provider: &CryptoProvider,
-    now: SystemTime,
-) -> Result<CertifiedKey, TrustError> {
-    let (chain, key) = files.load()?;
-    if !files.accept_expired && end_of(&chain).is_some_and(|end| end <= now) {
-        return Err(TrustError::Expired { path: files.certificate.clone() });
-    }
-    CertifiedKey::from_der(chain, key, provider)
-        .map_err(|error| TrustError::Tls { what: files.certificate.display().to_string(), problem: error.to_string() })
 }

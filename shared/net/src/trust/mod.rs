@@ -9,23 +9,27 @@
 //! (`join`).
 //!
 //! Reading order: `secret` (the file and what is derived from it), `authority` (the certificate authority),
-//! `identity` (a node's certificate and its TLS configurations), `verify` (names in certificates), `proof`,
-//! `join`.
+//! `certificates`, `identity` (a node's certificates and their renewal), `tls` (its TLS configurations), `verify`
+//! (names in certificates), `proof`, `join`.
 
 mod authority;
-pub(crate) mod identity;
+mod certificates;
+mod identity;
 mod join;
 pub(crate) mod proof;
 pub(crate) mod secret;
 mod session;
+pub(crate) mod tls;
 pub(crate) mod verify;
 
 pub use authority::{Authority, NodeKeyError};
-pub use identity::{CertificateFiles, CertificateLife, NodeTrust, OwnCertificate, Pki, TrustError, http_client_config};
+pub use certificates::{CertificateFiles, OwnCertificate, Pki};
+pub use identity::{CertificateLife, NodeTrust, TrustError};
 pub(crate) use join::CertificateRequest;
 pub use join::{Fingerprint, JoinToken, JoinTokenError, JoinedWorker, WorkerCredentials};
 pub use secret::{ClusterSecret, HttpTokens, SecretError, WebhookKey, random_token, read_guarded};
 pub use session::SessionKeys;
+pub use tls::http_client_config;
 pub(crate) use verify::CertificateNames;
 pub use verify::{NodeName, NodeNameError, is_signed_by, node_name};
 

@@ -1,7 +1,8 @@
 use super::authority::Authority;
-use super::identity::{http_client_config, until_next_check};
+use super::identity::until_next_check;
 use super::proof::{SecretProof, Side};
 use super::secret::{INFO_CA, INFO_GOSSIP, INFO_HTTP_TOKEN, SECRETS_MAX};
+use super::tls::http_client_config;
 use super::{CertificateFiles, CertificateNames, ClusterSecret, NodeName, NodeTrust, OwnCertificate, Pki, SecretError};
 use super::{TrustError, install_crypto_provider, is_signed_by, node_name};
 use quipu_spec::ids::{NodeId, Role};

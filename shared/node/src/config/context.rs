@@ -126,7 +126,7 @@ pub(super) const KEYS: [&str; 6] =
 
 /// Returns the contents of a context's file.
 fn text(config: &Config) -> String {
-    let leaves = super::layers::leaves(config);
+    let leaves = super::keys::leaves(config);
     let mut text = String::new();
     for key in KEYS {
         let Some(value) = leaves.get(key).filter(|value| !value.is_null()) else { continue };

@@ -1,51 +1,23 @@
 //! Reads the layers, merges them, and remembers where each value came from.
 
+use super::Config;
 use super::context::{self, CONTEXT_VARIABLE, Contexts};
+use super::environment::{FILE_VARIABLE, variables};
+use super::error::ConfigError;
+use super::keys::{KNOWN_KEYS, RETIRED_KEYS, generic, leaves, nearest};
 use super::profile::{BUILT_IN, PROFILE_VARIABLE, built_in, take_profiles};
 use super::validate::InvalidSetting;
-use super::{Config, NamespaceQuota};
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
-use quipu_spec::access::Namespace;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 
 const DEFAULT_SOURCE: &str = "default";
 const FILE_NAME: &str = "quipu.toml";
 /// Directory of the system-wide configuration file.
 const SYSTEM_FOLDER: &str = "/etc/quipu";
-/// The prefix of all environment variables.
-const PREFIX: &str = "QUIPU_";
-/// Names a file to read instead of the searched ones.
-const FILE_VARIABLE: &str = "QUIPU_CONFIG";
-
-/// Short names of environment variables; `QUIPU_SECTION__KEY` works for every key.
-const VARIABLES: [(&str, &str); 14] = [
-    ("QUIPU_CLUSTER", "client.cluster"),
-    ("QUIPU_TOKEN_FILE", "client.token_file"),
-    ("QUIPU_CA_FILE", "client.ca_file"),
-    ("QUIPU_OUTPUT", "client.output"),
-    ("QUIPU_NAMESPACE", "client.namespace"),
-    ("QUIPU_CLUSTER_ID", "cluster.id"),
-    ("QUIPU_SECRET_FILE", "cluster.secret_file"),
-    ("QUIPU_DATA_DIR", "cluster.data_dir"),
-    ("QUIPU_SEEDS", "gossip.seeds"),
-    ("QUIPU_ADVERTISE", "gossip.advertise"),
-    ("QUIPU_SLOTS", "worker.slots"),
-    ("QUIPU_LOG_LEVEL", "log.level"),
-    ("QUIPU_LOG_FORMAT", "log.format"),
-    ("QUIPU_OTLP_ENDPOINT", "telemetry.otlp_endpoint"),
-];
-
-/// Secrets must be in files: the environment of a process is visible to its children, in crash reports and in `ps`.
-const SECRET_VARIABLES: [(&str, &str); 2] =
-    [("QUIPU_SECRET", "QUIPU_SECRET_FILE"), ("QUIPU_TOKEN", "QUIPU_TOKEN_FILE")];
-
-/// The section whose subsections have user-chosen names.
-const NAMESPACES: &str = "namespaces";
 
 /// Keys whose values are paths. In a file, a relative path is resolved against that file's directory, because the
 /// working directory of a service is arbitrary.
@@ -63,70 +35,6 @@ const PATH_KEYS: [&str; 12] = [
     "master.http_cert",
     "master.http_key",
 ];
-
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// A file exists (or was asked for) and can't be read.
-    #[error("read configuration {}: {source}", path.display())]
-    Read { path: PathBuf, source: std::io::Error },
-    #[error("configuration {} is not valid TOML: {problem}", path.display())]
-    Syntax {
-        path: PathBuf,
-        /// The parser's message, with line and column.
-        problem: String,
-    },
-    /// A key that does not exist.
-    #[error("{place}: unknown key {key}; {}", suggestion(nearest.as_deref()))]
-    UnknownKey {
-        key: String,
-        /// The file, variable or flag.
-        place: String,
-        /// The most similar known key.
-        nearest: Option<String>,
-    },
-    /// A value of the wrong type or outside its range.
-    #[error("{place}: {key} is invalid: {problem}")]
-    BadValue {
-        key: String,
-        /// The file, variable or flag.
-        place: String,
-        /// The problem, and a correct example.
-        problem: String,
-    },
-    #[error("{place}: there is no profile {name:?}; there are {}", known.join(", "))]
-    UnknownProfile {
-        name: String,
-        /// The variable or flag.
-        place: String,
-        /// The defined profiles.
-        known: Vec<String>,
-    },
-    #[error("{place}: there is no context {name:?}; {}", if known.is_empty() {
-        "`quipu context add` creates one, and `quipu context use --none` selects none".into()
-    } else {
-        format!("the contexts are: {}; `quipu context use` chooses another one, or --none", known.join(", "))
-    })]
-    UnknownContext {
-        name: String,
-        /// The variable, flag or file.
-        place: String,
-        known: Vec<String>,
-    },
-    /// The variable contains a secret, not the name of its file.
-    #[error("{variable} is not read; write the secret to a file that only you can read, and set {instead} to its path")]
-    SecretInEnvironment {
-        variable: &'static str,
-        /// The variable to use instead.
-        instead: &'static str,
-    },
-}
-
-fn suggestion(nearest: Option<&str>) -> String {
-    match nearest {
-        Some(nearest) => format!("did you mean {nearest}?"),
-        None => "see quipu config show for all keys".into(),
-    }
-}
 
 /// Values from the command line, each with the name of its flag.
 #[derive(Clone, Debug, Default)]
@@ -452,9 +360,6 @@ fn file_layers(path: &Path, text: &str) -> Result<(Layer, Vec<(String, Layer)>),
     Ok((layer(place.clone(), values)?, profiles))
 }
 
-/// Keys of earlier releases that no longer have an effect, as section and name. Files and variables may still set them.
-const RETIRED_KEYS: [(&str, &str); 1] = [("limits", "sessions_max")];
-
 fn remove_retired(values: &mut Dict) {
     for (section, name) in RETIRED_KEYS {
         if let Some(Value::Dict(_, section)) = values.get_mut(section) {
@@ -500,46 +405,6 @@ fn refuse_unknown(layer: &Layer) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Returns the settings in the environment as (variable, key, text).
-fn variables(
-    surroundings: &ConfigSources,
-    warnings: &mut Vec<String>,
-) -> Result<Vec<(String, String, String)>, ConfigError> {
-    for (variable, instead) in SECRET_VARIABLES {
-        if surroundings.variable(variable).is_some() {
-            return Err(ConfigError::SecretInEnvironment { variable, instead });
-        }
-    }
-    let mut found: Vec<(String, String, String)> = Vec::new();
-    for name in surroundings.environment.keys().filter(|name| {
-        name.starts_with(PREFIX) && ![FILE_VARIABLE, PROFILE_VARIABLE, CONTEXT_VARIABLE].contains(&name.as_str())
-    }) {
-        let Some(text) = surroundings.variable(name) else { continue };
-        let short = VARIABLES.iter().find(|(variable, _)| variable == name).map(|(_, key)| (*key).to_owned());
-        let key = short.or_else(|| {
-            let (section, key) = name.strip_prefix(PREFIX)?.split_once("__")?;
-            Some(format!("{}.{}", section.to_lowercase(), key.replace("__", ".").to_lowercase()))
-        });
-        match key {
-            Some(key) if KNOWN_KEYS.contains_key(&generic(&key)) => found.push((name.clone(), key, text.to_owned())),
-            Some(key) if key.split_once('.').is_some_and(|key| RETIRED_KEYS.contains(&key)) => {}
-            Some(key) => {
-                let nearest = nearest(&key, KNOWN_KEYS.keys().map(String::as_str));
-                return Err(ConfigError::UnknownKey { key, place: name.clone(), nearest });
-            }
-            // Only warn, because other programs set such variables too, as Kubernetes does for a service named quipu.
-            None => {
-                if let Some(nearest) = nearest(name, VARIABLES.iter().map(|(variable, _)| *variable)) {
-                    warnings.push(format!("environment variable {name} is not known; did you mean {nearest}?"));
-                }
-            }
-        }
-    }
-    // Full names override short ones, regardless of alphabetical order.
-    found.sort_by_key(|(name, ..)| name.contains("__"));
-    Ok(found)
-}
-
 /// Parses a variable's text as the type of the key's default. A key without a default is text, unless it accepts a
 /// number.
 fn from_text(key: &str, text: &str, default: Option<&serde_json::Value>) -> Result<Value, String> {
@@ -570,19 +435,6 @@ fn bad_value(error: &figment::Error) -> ConfigError {
     ConfigError::BadValue { key: error.path.join("."), place, problem: error.kind.to_string() }
 }
 
-/// Returns the known name or section that is most similar to `name`, if any is close.
-fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
-    // For typing errors only; more distant suggestions would confuse.
-    const EDITS_MAX: usize = 2;
-    known
-        .flat_map(|key| [Some(key), key.split_once('.').map(|(section, _)| section)])
-        .flatten()
-        .map(|candidate| (strsim::damerau_levenshtein(name, candidate), candidate))
-        .filter(|(edits, _)| *edits <= EDITS_MAX)
-        .min()
-        .map(|(_, candidate)| candidate.to_owned())
-}
-
 fn nested(key: &str, value: Value) -> Dict {
     match key.split_once('.') {
         Some((section, rest)) => Dict::from([(section.to_owned(), Value::from(nested(rest, value)))]),
@@ -592,43 +444,4 @@ fn nested(key: &str, value: Value) -> Dict {
 
 fn figment_dict(config: &Config) -> Dict {
     Value::serialize(config).ok().and_then(Value::into_dict).unwrap_or_default()
-}
-
-static KNOWN_KEYS: LazyLock<BTreeMap<String, serde_json::Value>> = LazyLock::new(known_keys);
-
-/// Returns every key with its default. User-chosen names appear as `*`.
-pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
-    let any = Namespace::default();
-    let mut config = Config::default();
-    config.namespaces.insert(any.clone(), NamespaceQuota::default());
-    let named = format!("{NAMESPACES}.{any}.");
-    let rename = |key: String| key.strip_prefix(&named).map(|rest| format!("{NAMESPACES}.*.{rest}")).unwrap_or(key);
-    leaves(&config).into_iter().map(|(key, value)| (rename(key), value)).collect()
-}
-
-/// Replaces the user-chosen name in a key by `*`.
-fn generic(key: &str) -> String {
-    let mut parts: Vec<&str> = key.split('.').collect();
-    if let [NAMESPACES, name, ..] = &mut parts[..] {
-        *name = "*";
-    }
-    parts.join(".")
-}
-
-/// Returns every key with its value, sorted by key.
-pub(super) fn leaves(config: &impl Serialize) -> BTreeMap<String, serde_json::Value> {
-    let mut found = BTreeMap::new();
-    let mut open = vec![(String::new(), serde_json::to_value(config).unwrap_or_default())];
-    while let Some((path, value)) = open.pop() {
-        match value {
-            serde_json::Value::Object(section) => {
-                let dot = if path.is_empty() { "" } else { "." };
-                open.extend(section.into_iter().map(|(key, value)| (format!("{path}{dot}{key}"), value)));
-            }
-            leaf => {
-                found.insert(path, leaf);
-            }
-        }
-    }
-    found
 }

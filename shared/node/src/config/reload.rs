@@ -1,7 +1,7 @@
 //! Changes of the configuration: which settings a running node adopts, and which need a restart.
 
 use super::Config;
-use super::layers::leaves;
+use super::keys::leaves;
 use quipu_spec::ids::Role;
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
 use super::context::Contexts;
-use super::layers::{ConfigError, ConfigSources, ContextUse, Loaded, Overrides};
+use super::error::ConfigError;
+use super::layers::{ConfigSources, ContextUse, Loaded, Overrides};
 use super::{Config, LogFormat, OutputFormat, WorkerConfig};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -410,7 +411,7 @@ fn show_lists_every_key_once_in_order() {
     let loaded = Place::new().variable("QUIPU_SLOTS", "4").load().unwrap();
     let shown = loaded.show();
     assert!(shown.is_sorted_by(|a, b| a.key < b.key));
-    assert_eq!(shown.len(), super::layers::leaves(&loaded.config).len());
+    assert_eq!(shown.len(), super::keys::leaves(&loaded.config).len());
     let line = |key: &str| shown.iter().find(|shown| shown.key == key).unwrap();
     assert_eq!((line("worker.slots").value.as_str(), line("worker.slots").source.as_str()), ("4", "QUIPU_SLOTS"));
     assert_eq!(line("cluster.id").value, "\"quipu\"");
@@ -489,7 +490,7 @@ fn environment_overrides_profile() {
 #[test]
 fn every_config_key_is_documented() {
     let page = include_str!("../../../../docs/CONFIG.md");
-    let lines: Vec<String> = super::layers::known_keys()
+    let lines: Vec<String> = super::keys::known_keys()
         .into_iter()
         .map(|(key, default)| {
             let default = if default.is_null() { String::new() } else { format!("`{default}`") };

@@ -1,6 +1,6 @@
 //! Checks that go beyond types. Each error names the key and describes a valid value.
 
-use super::layers::leaves;
+use super::keys::leaves;
 use super::{Config, GossipSettings, LimitsConfig, SchedulerSettings, TelemetryConfig};
 use quipu_net::membership::{LABEL_BYTES_MAX, is_seed};
 use quipu_spec::evaluation::FormulaLimits;

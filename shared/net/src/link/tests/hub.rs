@@ -1,7 +1,8 @@
 //! The hub alone, without a node server.
 
+use crate::link::events::PeerId;
 use crate::link::handshake::HandshakeError;
-use crate::link::hub::{Hub, PeerId};
+use crate::link::hub::Hub;
 use crate::link::port::Inbox;
 use crate::link::{LinkLimits, SendError};
 use crate::trust::{NodeName, node_name};

@@ -163,7 +163,7 @@ async fn certificate_is_renewable_until_expiry() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_join_requests_are_dropped() {
     let cluster = Cluster::start(LinkLimits::default()).await;
-    let tls = crate::trust::identity::join_client_config(cluster.join_token(1).authority).unwrap();
+    let tls = crate::trust::tls::join_client_config(cluster.join_token(1).authority).unwrap();
     for (request, refused) in [(&u32::MAX.to_be_bytes()[..], 1), (&[0, 0, 0, 2, 0xff, 0xff], 2), (&[0, 0, 0, 0], 3)] {
         let mut stream = super::attacks::tls(cluster.address(), tls.clone()).await.unwrap();
         stream.write_all(request).await.unwrap();
