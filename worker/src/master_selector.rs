@@ -95,7 +95,11 @@ mod tests {
         let mut selector = MasterSelector::new(TIMEOUT);
         let stranger = (PeerId(1), master(2, 9));
         assert_eq!(selector.choose(begun, &BTreeMap::new()), Choice::Nobody);
-        assert_eq!(selector.choose(begun, &[stranger].into()), Choice::Serve(PeerId(1)), "it has served nobody");
+        assert_eq!(
+            selector.choose(begun, &[stranger].into()),
+            Choice::Serve(PeerId(1)),
+            "the worker has served no master"
+        );
 
         selector.serves(master(1, 1));
         selector.lost(begun);

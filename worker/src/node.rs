@@ -441,7 +441,7 @@ fn leave(
 
 fn tell(agents: &watch::Receiver<Option<ActorRef<AgentMessage>>>, message: AgentMessage) {
     if let Some(agent) = &*agents.borrow() {
-        // If the agent has stopped, its successor is told its master.
+        // If the agent has stopped, its successor receives the current master.
         let _ = agent.cast(message);
     }
 }

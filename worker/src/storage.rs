@@ -1,5 +1,5 @@
-//! Guards each attempt against storage that has changed since the master probed it, and tells a fault of this worker's
-//! storage from a fault of the job.
+//! Guards each attempt against storage that has changed since the master probed it, and distinguishes a fault of this
+//! worker's storage from a fault of the job.
 //!
 //! A directory is recognized by its mount, and a bucket by the worker's mark in it. Checking the mark takes a request,
 //! so ordinary shards skip it: the commit detects if their files went to another store.

@@ -72,7 +72,7 @@ pub struct DatasetFolder {
     pub(crate) folders: SharedFolders,
     /// Whether the manifest in an object store is written without a condition.
     pub(crate) is_unconditional: bool,
-    /// Whether the dataset is an input, whose path may have symbolic links that stay within `folders`.
+    /// Whether the dataset is an input, whose path may have symbolic links that stay within the shared directories.
     pub(crate) is_input: bool,
 }
 

@@ -246,7 +246,7 @@ mod tests {
             out.write_all(&piece).unwrap();
         }
         let Target::File { syncing, .. } = &out.target else { panic!("a file") };
-        assert!(syncing.thread.is_some(), "synced once at least");
+        assert!(syncing.thread.is_some(), "synced at least once");
         out.commit().unwrap();
         assert_eq!(fs::metadata(&path).unwrap().len(), 3 * piece.len() as u64);
         assert_eq!(names(folder.path()), ["out.csv"]);

@@ -76,7 +76,7 @@ impl SharedFolders {
         })
     }
 
-    /// Opens a file below a shared directory. `folder` is the directory that another node chose for the file, and can
+    /// Opens a file below a shared directory. `dir` is the directory that another node chose for the file, and can
     /// only narrow the confinement.
     pub fn open(&self, folder: Option<&Path>, path: &Path) -> Result<File, SharedFileError> {
         match self.folder_of(path)? {
@@ -128,7 +128,7 @@ pub fn revalidate(path: &Path) {
     let _ = std::fs::hard_link("/", path.components().as_path());
 }
 
-/// Opens a file for reading, provided that the path and all its links stay below `folder`.
+/// Opens a file for reading, provided that the path and all its links stay below `dir`.
 pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
     let name = || path.display().to_string();
     let file = open_entry_below(folder, path)?;
@@ -214,7 +214,7 @@ mod tests {
         assert!(matches!(open("days"), Err(SharedFileError::NoFile { .. })));
         assert!(matches!(open("missing"), Err(SharedFileError::Io { .. })));
         nix::unistd::mkfifo(&shared.join("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-        assert!(matches!(open("pipe"), Err(SharedFileError::NoFile { .. })), "and nobody waits for a writer");
+        assert!(matches!(open("pipe"), Err(SharedFileError::NoFile { .. })), "opening does not wait for a writer");
     }
 
     #[test]

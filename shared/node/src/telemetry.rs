@@ -194,7 +194,7 @@ mod tests {
             tracing::info!(target: "ractor::actor", "chatter");
             tracing::info!(target: "a_library_of_next_year", "chatter");
             tracing::warn!(target: "ractor_cluster::node", "a session has ended");
-            tracing::warn!(target: "ractor::actor", "trouble");
+            tracing::warn!(target: "ractor::actor", "an actor has failed");
             tracing::debug!(target: "quipu_master", "detail");
         };
         let lines = |level| logged(level, chat).lines().count();

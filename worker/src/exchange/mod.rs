@@ -96,7 +96,8 @@ impl RunExchange {
         master.requests.clear();
     }
 
-    /// Does the periodic chores. Returns whether a linked master may still need runs of this worker.
+    /// Closes idle connections and reports the held runs; called periodically. Returns whether a linked master may
+    /// still need runs of this worker.
     pub(crate) fn tick(&self) -> bool {
         self.client.iter().for_each(|(client, _)| client.sweep());
         let (jobs, master) = (self.store.jobs(), self.master.lock());

@@ -103,7 +103,7 @@ mod tests {
             }
             let text = String::from_utf8(out).unwrap();
             let expected = "a\\u202eb\\u009b2Jc\\u2066\\u2069\\u202a é数→\u{2065}\\u007f\u{200b}€ \u{a0}";
-            assert_eq!(text, expected, "pieces of {size}");
+            assert_eq!(text, expected, "chunks of {size} bytes");
         }
     }
 

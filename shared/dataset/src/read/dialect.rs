@@ -531,7 +531,7 @@ mod tests {
     fn encodings_become_utf_8() {
         assert_eq!(copied("--encoding latin1", b"caf\xe9\n").as_deref(), Ok("café\n"));
         let utf_16: Vec<u8> = "\u{feff}é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "its first bytes say so");
+        assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "the magic bytes identify the format");
         let unmarked: Vec<u8> = "a,é\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
         assert_eq!(copied("", &unmarked).as_deref(), Ok("a,é\n"));
         assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("not valid Shift_JIS"));

@@ -147,7 +147,7 @@ impl FilePattern {
         Ok(Listing { files: found, datasets })
     }
 
-    /// Like [`Self::walk`], for a tenant: it follows no link that leaves `folders`.
+    /// Like [`Self::walk`], for a tenant: it follows no link that leaves the shared directories.
     pub(super) fn walk_within(&self, folders: &SharedFolders, count_max: usize) -> Result<Listing, DatasetError> {
         let root = Path::new(&self.folder);
         let (mut listing, mut pending) = (Listing::default(), vec![(PathBuf::new(), 1)]);
@@ -198,7 +198,7 @@ impl FilePattern {
         });
         let listed = stores.list_within(&self.folder, &scope, count_max, Box::new(is_wanted))?;
         let listed = listed.into_iter().map(|listed| listed.object);
-        // Some programs write empty objects in the place of directories.
+        // Some programs write empty objects as directory markers.
         let files = listed.filter(|object| object.bytes > 0).map(FoundFile::of).collect();
         let datasets = std::mem::take(&mut *datasets.lock());
         Ok(Listing { files, datasets })

@@ -58,7 +58,7 @@ pub(super) fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Resul
         entry.by_ref().take(SMALL_PART_BYTES).read_to_end(&mut start).map_err(damaged)?;
         let bytes = start.len() as u64 + io::copy(&mut entry, &mut io::sink()).map_err(damaged)?;
         room = room.checked_sub(bytes).ok_or_else(too_large)?;
-        // Parts may have any names, so their root elements tell what they are.
+        // Parts may have any names, so each is identified by its root element.
         let contains = |text: &str| String::from_utf8_lossy(&start).contains(text);
         let Some(root) = root_element(&start) else { continue };
         match root.name().0.rsplit(':').next() {

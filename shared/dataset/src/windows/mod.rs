@@ -94,7 +94,7 @@ impl ChunkCodec {
     }
 }
 
-/// Returns a column of a scan's arguments in a form whose bytes are equal for equal values.
+/// Returns a column of a scan's arguments in an encoding whose bytes are equal for equal values.
 fn key_column(scan: &WindowScan, batch: &RecordBatch, index: usize) -> ArrayRef {
     let column = batch.column(index);
     match column.as_string_opt::<i32>() {

@@ -102,7 +102,7 @@ impl Encoder for Verbatim {
 
 /// Encodes results line by line; [`ByLine`] makes it an [`Encoder`].
 pub trait LineEncoder: Send {
-    /// Encodes one line, given without its line ending.
+    /// Encodes one line, given without its line terminator.
     fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()>;
     /// Writes what is buffered, and the end of the file.
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()>;

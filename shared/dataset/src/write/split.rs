@@ -259,7 +259,7 @@ fn escaped(text: &[u8], escapes_first: bool) -> String {
     out
 }
 
-/// Returns the name of a run's file. Tables are read in name order, so `place` orders the rows.
+/// Returns the name of a run's file. Tables are read in name order, so the position in the name orders the rows.
 pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
     format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
 }

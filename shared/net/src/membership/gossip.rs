@@ -217,7 +217,7 @@ pub struct GossipHandle {
 }
 
 enum Order {
-    /// Tell other members, and stop.
+    /// Announce the departure to other members, and stop.
     Leave,
     Announce {
         store: Option<Uuid>,
@@ -252,7 +252,7 @@ impl GossipHandle {
         let _ = self.commands.send(Order::Linked(is_linked)).await;
     }
 
-    /// Calls `tell` for each member and each change, until gossip ends. `None` means that the full member list follows.
+    /// Calls the callback for each member and each change, until gossip ends. `None` means that the full member list follows.
     /// It comes first, and again whenever the caller fell behind.
     pub async fn follow(&self, mut tell: impl FnMut(Option<MemberEvent>)) {
         loop {

@@ -365,7 +365,7 @@ fn goodbye_is_reported_at_once_as_left() {
         assert_eq!(downs.len(), 5, "seed {seed}: {downs:?}");
         assert!(downs.iter().all(|(_, id, reason)| id.as_str() == "worker-0" && *reason == DownReason::Left));
         network.run_for(seconds(20));
-        assert!(network.agrees(), "seed {seed}: one that left came back");
+        assert!(network.agrees(), "seed {seed}: a member that left has returned");
     }
 }
 
@@ -508,7 +508,7 @@ fn suspicions_before_pause_evict_no_member() {
             assert_eq!(mine, [], "seed {seed}, {before_ms} ms");
             assert!(network.agrees(), "seed {seed}, {before_ms} ms");
             let renewals: u64 = network.nodes[1..].iter().map(|node| node.driver.stats().renewals).sum();
-            assert_eq!(renewals, 0, "seed {seed}, {before_ms} ms: somebody was told that it is down");
+            assert_eq!(renewals, 0, "seed {seed}, {before_ms} ms: a member was declared down");
         }
     }
 }
@@ -519,7 +519,7 @@ fn stale_queued_gossip_evicts_no_member() {
     for seed in 0..20 {
         let mut network = joined(seed, 6);
         network.sides[4] = 1;
-        network.run_until(seconds(20), "somebody gives the cut off node up", |network| {
+        network.run_until(seconds(20), "a member evicts the isolated node", |network| {
             (1..6).any(|n| n != 4 && network.nodes[n].driver.members().count() == 4)
         });
         if network.nodes[0].driver.members().count() < 5 {
@@ -537,7 +537,7 @@ fn stale_queued_gossip_evicts_no_member() {
         assert_eq!(mine, [], "seed {seed}");
         assert!(network.agrees(), "seed {seed}");
     }
-    assert!(delivered > 5, "the scenario came about only {delivered} times");
+    assert!(delivered > 5, "the scenario occurred only {delivered} times");
 }
 
 #[test]
@@ -549,7 +549,7 @@ fn resumed_node_delays_failure_reports() {
     network.run_for(seconds(20));
     let woke = network.now;
     network.resume(0);
-    network.run_until(seconds(20), "the dead one is seen", Network::agrees);
+    network.run_until(seconds(20), "the failure is detected", Network::agrees);
     let first =
         network.nodes[0].events.iter().find(|(at, event)| *at >= woke && matches!(event, MemberEvent::Down(..)));
     let (at, _) = first.unwrap();
@@ -581,7 +581,7 @@ fn packet_loss_evicts_no_member() {
         network.run_for(seconds(120));
         assert_eq!(network.downs(start), [], "seed {seed}");
         let renewals: u64 = network.nodes.iter().map(|node| node.driver.stats().renewals).sum();
-        assert_eq!(renewals, 0, "seed {seed}: a member that refuted a suspicion was told that it is down");
+        assert_eq!(renewals, 0, "seed {seed}: a member that refuted a suspicion was declared down");
         network.nodes[7].alive = false;
         network.run_until(seconds(30), "failure", Network::agrees);
     }
@@ -631,7 +631,7 @@ fn clock_skew_is_reported_on_both_sides() {
         let told = network.events(2, Duration::ZERO).any(
             |event| matches!(event, MemberEvent::ClockSkew { node: Some(node), .. } if node.as_str() == "worker-0"),
         );
-        assert!(told, "the node with the wrong clock was not told");
+        assert!(told, "the node with the wrong clock reported no skew");
         assert_eq!(network.nodes[0].driver.members().count(), 1);
     }
 }

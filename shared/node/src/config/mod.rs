@@ -71,7 +71,7 @@ pub struct Config {
     pub limits: LimitsConfig,
     /// How work is cut and watched.
     pub scheduler: SchedulerSettings,
-    /// The number of workers that autoscalers are told to run.
+    /// The number of workers that is reported to autoscalers.
     pub scale: ScaleConfig,
     /// Quotas of namespaces, by name. One that is not named may take what the limits leave.
     pub namespaces: BTreeMap<Namespace, NamespaceQuota>,
@@ -432,7 +432,7 @@ impl Default for WorkerConfig {
     }
 }
 
-/// The number of workers that autoscalers are told to run.
+/// The number of workers that is reported to autoscalers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ScaleConfig {

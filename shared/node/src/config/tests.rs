@@ -517,7 +517,7 @@ fn slots_take_at_most_half_of_memory() {
     let mib = |slots, process: Option<u64>| worker.memory_bytes(slots, process.map(|mib| mib << 20)) >> 20;
     assert_eq!([mib(1, None), mib(5, None), mib(5, Some(8_192)), mib(64, Some(1_024))], [256, 512, 512, 512]);
     let own = WorkerConfig { memory_bytes_max: 7, ..WorkerConfig::default() };
-    assert_eq!(own.memory_bytes(1, Some(1)), 7, "what is set counts");
+    assert_eq!(own.memory_bytes(1, Some(1)), 7, "an explicit value applies");
 }
 
 fn config(cluster: &str, token: Option<&str>) -> Config {

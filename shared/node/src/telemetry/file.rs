@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn rotation_drops_oldest_file() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("quipu.log");
         let mut log = LogFile::open(&path, 10).expect("opens");
         for line in 0..20 {
@@ -88,7 +88,7 @@ mod tests {
             [text("quipu.log"), text("quipu.log.1"), text("quipu.log.4")],
             ["line 19\n", "line 18\n", "line 15\n"]
         );
-        assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 5);
+        assert_eq!(fs::read_dir(folder.path()).expect("a directory").count(), 5);
         // If the directory is removed, rotation fails, but writing must not panic.
         fs::remove_dir_all(folder.path()).expect("removed");
         writeln!(log, "line 20").expect("written");
@@ -96,13 +96,13 @@ mod tests {
 
     #[test]
     fn reopen_replaces_moved_file() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let (path, moved) = (folder.path().join("log"), folder.path().join("moved"));
         let mut log = LogFile::open(&path, 0).expect("opens");
         rename(&path, &moved).expect("moved");
         writeln!(log, "old").expect("written");
         log.reopen().expect("opens");
-        log.reopen().expect("opens what is open");
+        log.reopen().expect("an open file can be reopened");
         writeln!(log, "new").expect("written");
         assert_eq!([&moved, &path].map(|path| fs::read_to_string(path).expect("there")), ["old\n", "new\n"]);
         let error = LogFile::open(&path, 0).expect_err("it is taken").to_string();

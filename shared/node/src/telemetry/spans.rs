@@ -156,7 +156,7 @@ mod tests {
     fn unexported_span_keeps_parent_context() {
         let parent = crate::telemetry::new_trace(1.0);
         let mut span = TraceSpan::begin("x", SpanKind::Internal, Some(parent));
-        span.set_with("key", || -> i64 { panic!("not made for nobody") });
+        span.set_with("key", || -> i64 { panic!("the value of an unrecorded span is not computed") });
         assert_eq!((span.context(), span.is_recording()), (Some(parent), false));
         assert_eq!(TraceSpan::begin("x", SpanKind::Internal, None).context(), None);
     }

@@ -158,7 +158,7 @@ fn output_before_welcome_awaits_adoption() {
 fn adoption_preserves_rows_left() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
-    // The next master is told of the whole shard, and assigns all of its rows to the new lease.
+    // The worker announces the whole shard to the next master, which assigns all of its rows to the new lease.
     bench.reconnect();
     let (tier, errors, bytes) = (EvalTier::Jit, vec![], Bytes::from_static(b"x"));
     let output = ProgramOutput { tier, rows: 1, failed: 0, errors, bytes, charge: None, rows_left: 1 };

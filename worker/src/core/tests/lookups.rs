@@ -70,14 +70,18 @@ fn fetch_waits_for_cache_capacity() {
     deliver(&mut bench, 0, 0, TABLE);
     open(&mut bench, "b", 1..2);
     open(&mut bench, "a", 2..3);
-    assert_eq!((wanted(&mut bench), bench.executed.len()), (vec![(0, 0)], 1), "and nobody passes it");
+    assert_eq!(
+        (wanted(&mut bench), bench.executed.len()),
+        (vec![(0, 0)], 1),
+        "no later shard overtakes the waiting one"
+    );
     bench.executed.clear();
     bench.step(CoreEvent::ProgressDue);
     deliver(&mut bench, 1, 0, TABLE);
     assert_eq!((wanted(&mut bench), bench.executed.len()), (vec![(1, 0)], 1));
     bench.executed.clear();
     bench.step(CoreEvent::ProgressDue);
-    assert_eq!(wanted(&mut bench), [(2, 0)], "the first table has made room");
+    assert_eq!(wanted(&mut bench), [(2, 0)], "the first table was evicted");
 }
 
 #[test]

@@ -415,7 +415,7 @@ fn worker_retires_when_idle_or_expired() {
     bench.core.retirement.at = Some(after(10));
     bench.lease(0, ShardInput::Generated);
     assert!(!tick(&mut bench, after(9)));
-    assert!(tick(&mut bench, after(10)) && !bench.core.left, "it finishes what it has");
+    assert!(tick(&mut bench, after(10)) && !bench.core.left, "the worker finishes its current shards");
 }
 
 #[test]

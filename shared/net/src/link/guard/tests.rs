@@ -129,7 +129,7 @@ async fn backpressure_pauses_without_closing() {
     assert_eq!(read.read_u8().await.unwrap(), b'c');
     let start = Instant::now();
     assert_eq!(read.read_u8().await.unwrap_err().kind(), ErrorKind::TimedOut);
-    assert_eq!(start.elapsed().as_secs(), 10, "silence counts anew after the pause");
+    assert_eq!(start.elapsed().as_secs(), 10, "the idle timeout restarts after the pause");
 }
 
 #[tokio::test(start_paused = true)]
@@ -220,7 +220,7 @@ fn frames_are_found_across_any_split() {
     for step in 1..=bytes.len() {
         let mut walk = FrameWalk::default();
         let ended: usize = bytes.chunks(step).map(|piece| walk.advance(piece)).sum();
-        assert_eq!(ended, 2, "in pieces of {step}");
+        assert_eq!(ended, 2, "in chunks of {step} bytes");
     }
 }
 

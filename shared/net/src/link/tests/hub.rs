@@ -60,7 +60,7 @@ fn peers_are_capped() {
     drop(one);
     assert!(hub.admit(&name(), [3; 16], None).is_ok());
     hub.stop();
-    assert!(matches!(hub.admit(&name(), [4; 16], None), Err(HandshakeError::Full(_))), "a stopped link admits nobody");
+    assert!(matches!(hub.admit(&name(), [4; 16], None), Err(HandshakeError::Full(_))), "a stopped link admits no peer");
 }
 
 #[tokio::test]

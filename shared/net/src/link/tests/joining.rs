@@ -112,7 +112,7 @@ async fn joined_worker_cannot_pose_as_master() {
         let connector = TlsConnector::from(victim.link_client_config().unwrap());
         let name = ServerName::IpAddress(address.ip().into());
         let shaken = within("TLS", connector.connect(name, stream)).await;
-        assert!(shaken.is_err(), "a worker takes a worker for its master");
+        assert!(shaken.is_err(), "a worker accepts another worker as its master");
     }
 }
 
@@ -157,7 +157,7 @@ async fn certificate_is_renewable_until_expiry() {
     assert!(renew(cluster.address(), &trust, &node("guest")).await.is_err());
     let mut stream = link_tls(&cluster, &trust).await.unwrap();
     closed(&mut stream).await;
-    assert!(cluster.members.has(guest.worker()), "nobody was revoked");
+    assert!(cluster.members.has(guest.worker()), "no worker was revoked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

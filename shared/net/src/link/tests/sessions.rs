@@ -74,7 +74,7 @@ async fn workers_learn_of_leader_change_quickly() {
             LinkEvent::Frame { message: WorkerEvent::ShardProgressed { rows_done, .. }, .. } => {
                 assert_eq!(rows_done, told);
             }
-            other => panic!("expected what the worker was told, got {other:?}"),
+            other => panic!("expected the status that the worker received, got {other:?}"),
         }
         // The bound is ten times the usual duration.
         assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
@@ -146,7 +146,7 @@ async fn owner_that_does_not_receive_is_not_flooded() {
     until("the budget to be full", || cluster.master.stats().frames_received >= 8).await;
     // Without backpressure, all frames would arrive within this time.
     let flood = until("more than the budget", || cluster.master.stats().frames_received > 40);
-    assert!(tokio::time::timeout(Duration::from_secs(2), flood).await.is_err(), "messages gather without bound");
+    assert!(tokio::time::timeout(Duration::from_secs(2), flood).await.is_err(), "messages accumulate without bound");
     for taken in 0..240_u64 {
         let stats = cluster.master.stats();
         // Allow for the frames within the budget, and those that were read together with the last one.

@@ -67,7 +67,7 @@ async fn membership_follows_joins_then_leaves() {
         let mut events = a.events();
         vec![up_name(next(&mut events).await), up_name(next(&mut events).await)]
     };
-    assert_eq!(late, ["b", "c"], "a late subscriber first hears who is there");
+    assert_eq!(late, ["b", "c"], "a late subscriber first receives the current members");
 
     let member = c.me();
     c.leave().await;
