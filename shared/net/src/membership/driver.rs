@@ -17,7 +17,7 @@ use foca::{
 use quipu_spec::ids::{Generation, NodeId, Role};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -73,7 +73,7 @@ pub struct Timing {
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "few are alive at a time")]
 enum Envelope<'a> {
-    Protocol(&'a [u8]),
+    Protocol(#[serde(serialize_with = "as_bytes")] &'a [u8]),
     /// Announces the sender's identity, and asks for the receiver's.
     Knock(Peer),
     /// Notifies a member that it is suspected, so that it can refute that.
@@ -89,6 +89,11 @@ enum Envelope<'a> {
     },
     /// An observer's answer to a knock: the gossip addresses of the masters that it knows.
     Referral(Vec<SocketAddr>),
+}
+
+/// Writes a slice with one copy. The encoding in postcard is that of a sequence, which serde would write byte by byte.
+fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 /// A channel to nodes with the same secret but another cluster id. They can't read each other's gossip, so they report

@@ -9,7 +9,7 @@ use super::seal::Sealer;
 use quipu_spec::ids::{Generation, NodeId, Role};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 use uuid::Uuid;
@@ -24,6 +24,8 @@ struct Node {
     clock_off_ms: i64,
     alive: bool,
     paused: bool,
+    /// The time under which the node is in [`Network::timeouts`], if it runs.
+    due: Option<Duration>,
     socket: VecDeque<(SocketAddr, Vec<u8>)>,
     events: Vec<(Duration, MemberEvent)>,
 }
@@ -37,6 +39,8 @@ struct Network {
     /// Each node's side of a partition. Nodes on different sides can't reach each other.
     sides: Vec<u8>,
     nodes: Vec<Node>,
+    /// The next timeout and the index of each running node.
+    timeouts: BTreeSet<(Duration, usize)>,
     wire: BTreeMap<(Duration, u64), (SocketAddr, usize, Vec<u8>)>,
     sent: u64,
     bytes: u64,
@@ -44,6 +48,14 @@ struct Network {
 
 fn address(n: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, (n / 250) as u8, (n % 250) as u8 + 1], 7400))
+}
+
+/// The inverse of [`address`].
+fn index_of(node: SocketAddr) -> Option<usize> {
+    let SocketAddr::V4(v4) = node else { return None };
+    let [_, _, high, low] = v4.ip().octets();
+    let n = usize::from(high) * 250 + usize::from(low.checked_sub(1)?);
+    (address(n) == node).then_some(n)
 }
 
 fn member(n: usize, generation: u64) -> Member {
@@ -80,6 +92,7 @@ impl Network {
             loss: 0.0,
             sides: vec![0; count],
             nodes: Vec::new(),
+            timeouts: BTreeSet::new(),
             wire: BTreeMap::new(),
             sent: 0,
             bytes: 0,
@@ -91,6 +104,7 @@ impl Network {
                 clock_off_ms: 0,
                 alive: true,
                 paused: false,
+                due: None,
                 socket: VecDeque::new(),
                 events: Vec::new(),
             });
@@ -147,12 +161,12 @@ impl Network {
         self.drain(n);
     }
 
-    /// Sends the pending datagrams of node `n`, and records its events.
+    /// Sends the pending datagrams of node `n`, and records its events and its next timeout.
     fn drain(&mut self, n: usize) {
         while let Some((to, datagram)) = self.nodes[n].driver.poll_datagram() {
             self.sent += 1;
             self.bytes += datagram.len() as u64;
-            let Some(to) = (0..self.nodes.len()).find(|n| address(*n) == to) else { continue };
+            let Some(to) = index_of(to).filter(|to| *to < self.nodes.len()) else { continue };
             let lost = self.rng.random::<f64>() < self.loss || self.sides[n] != self.sides[to];
             if !lost {
                 let due = self.now + Duration::from_micros(self.rng.random_range(200..1500));
@@ -162,12 +176,33 @@ impl Network {
         while let Some(event) = self.nodes[n].driver.poll_event() {
             self.nodes[n].events.push((self.now, event));
         }
+        self.schedule(n);
+    }
+
+    fn schedule(&mut self, n: usize) {
+        let node = &mut self.nodes[n];
+        let due = if node.alive && !node.paused { Some(node.driver.next_timeout().max(self.now)) } else { None };
+        if due == node.due {
+            return;
+        }
+        if let Some(old) = std::mem::replace(&mut node.due, due) {
+            self.timeouts.remove(&(old, n));
+        }
+        if let Some(due) = due {
+            self.timeouts.insert((due, n));
+        }
+    }
+
+    /// Updates the timeouts of all nodes, which a test may have changed since the last step.
+    fn schedule_all(&mut self) {
+        for n in 0..self.nodes.len() {
+            self.schedule(n);
+        }
     }
 
     /// Runs the next event. Returns false if there is none until `end`.
     fn step(&mut self, end: Duration) -> bool {
-        let timeout = self.nodes.iter().enumerate().filter(|(_, node)| node.alive && !node.paused);
-        let timeout = timeout.map(|(n, node)| (node.driver.next_timeout().max(self.now), n)).min();
+        let timeout = self.timeouts.first().copied();
         let arrival = self.wire.first_key_value().map(|(key, _)| *key);
         match (timeout, arrival) {
             (timeout, Some(key)) if key.0 <= end && timeout.is_none_or(|(due, _)| key.0 <= due) => {
@@ -198,11 +233,13 @@ impl Network {
 
     fn run_for(&mut self, time: Duration) {
         let end = self.now + time;
+        self.schedule_all();
         while self.step(end) {}
     }
 
     fn run_until(&mut self, limit: Duration, what: &str, done: impl Fn(&Self) -> bool) -> Duration {
         let (start, end) = (self.now, self.now + limit);
+        self.schedule_all();
         while !done(self) {
             assert!(self.step(end), "not within {limit:?}: {what}");
         }
@@ -211,17 +248,17 @@ impl Network {
 
     /// Returns whether every live node sees exactly the other live nodes on its side.
     fn agrees(&self) -> bool {
-        (0..self.nodes.len()).filter(|n| self.nodes[*n].alive).all(|n| {
-            let seen = self.nodes[n].driver.members().map(|member| member.gossip);
-            let mut expected: Vec<SocketAddr> = (0..self.nodes.len())
-                .filter(|other| *other != n && self.nodes[*other].alive && self.sides[*other] == self.sides[n])
-                .map(address)
-                .collect();
-            let mut seen: Vec<SocketAddr> = seen.collect();
-            seen.sort_unstable();
-            expected.sort_unstable();
-            seen == expected
-        })
+        let is_peer =
+            |n: usize, other: usize| other != n && self.nodes[other].alive && self.sides[other] == self.sides[n];
+        let live = || (0..self.nodes.len()).filter(|n| self.nodes[*n].alive);
+        // Most calls end at this cheaper test.
+        let has_count =
+            |n: usize| self.nodes[n].driver.members().count() == live().filter(|other| is_peer(n, *other)).count();
+        live().all(has_count)
+            && live().all(|n| {
+                let seen: BTreeSet<SocketAddr> = self.nodes[n].driver.members().map(|member| member.gossip).collect();
+                live().filter(|other| is_peer(n, *other)).all(|other| seen.contains(&address(other)))
+            })
     }
 
     fn masters_seen(&self, n: usize) -> Vec<SocketAddr> {

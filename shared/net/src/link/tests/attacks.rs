@@ -350,8 +350,8 @@ async fn silent_client_hits_handshake_timeout() {
     let limits = LinkLimits { handshake_timeout: Duration::from_secs(2), ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
     let mut before_tls = tcp(cluster.address()).await;
-    closed(&mut before_tls).await;
     let mut before_preface = link_tls(&cluster, &cluster.worker_trust()).await.unwrap();
+    closed(&mut before_tls).await;
     closed(&mut before_preface).await;
     until("the count", || cluster.master.stats().handshakes_failed == 2).await;
 }
