@@ -3,7 +3,7 @@
 
 use super::{START_TIMEOUT, wait_for};
 use parking_lot::Mutex;
-use quipu_net::trust::identity::http_client_config;
+use quipu_net::trust::http_client_config;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

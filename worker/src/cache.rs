@@ -5,6 +5,7 @@
 
 use blake3::{Hash, OUT_LEN};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::ProgramOutput;
 use quipu_node::config::WorkerConfig;
@@ -12,7 +13,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 /// The file extension of entries. Other files in the directory are left alone.
@@ -44,14 +45,16 @@ impl ShardCache {
         self.folder.join(format!("{key}-{}{ENDING}", quipu_net::PROTOCOL_VERSION))
     }
 
-    pub fn get(&self, key: &Hash, memory: &RunMemory) -> Option<ProgramOutput> {
+    pub(crate) fn get(&self, key: &Hash, memory: &RunMemory) -> Option<ProgramOutput> {
         let mut file = File::open(self.path(key)).ok()?;
         let charge = memory.charge(file.metadata().ok()?.len()).ok()?;
         let mut entry = Vec::new();
         file.read_to_end(&mut entry).ok()?;
         let entry = Bytes::from(entry);
         let (checksum, body) = entry.split_first_chunk::<OUT_LEN>()?;
-        (blake3::keyed_hash(key.as_bytes(), body) == *checksum).then_some(())?;
+        if blake3::keyed_hash(key.as_bytes(), body) != *checksum {
+            return None;
+        }
         let ((tier, rows, failed, errors, rows_left), bytes) = postcard::take_from_bytes(body).ok()?;
         // Ignore errors: only the order of eviction depends on the modification time.
         let _ = file.set_modified(SystemTime::now());
@@ -66,7 +69,7 @@ impl ShardCache {
         })
     }
 
-    pub fn put(&self, key: &Hash, output: &ProgramOutput) -> io::Result<()> {
+    pub(crate) fn put(&self, key: &Hash, output: &ProgramOutput) -> io::Result<()> {
         let ProgramOutput { tier, rows, failed, errors, bytes, charge: _, rows_left } = output;
         let head = postcard::to_stdvec(&(tier, rows, failed, errors, rows_left)).map_err(io::Error::other)?;
         DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
@@ -82,7 +85,7 @@ impl ShardCache {
 
     /// Evicts the least recently used entries until `bytes` fit. Returns false if the entry is larger than the cache.
     fn make_room(&self, bytes: u64) -> io::Result<bool> {
-        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut room = self.room.lock();
         if bytes > self.bytes_max {
             return Ok(false);
         }

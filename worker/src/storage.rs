@@ -1,5 +1,5 @@
-//! Guards each attempt against storage that has changed since the master probed it, and tells a fault of this worker's
-//! storage from a fault of the job.
+//! Guards each attempt against storage that has changed since the master probed it, and distinguishes a fault of this
+//! worker's storage from a fault of the job.
 //!
 //! A directory is recognized by its mount, and a bucket by the worker's mark in it. Checking the mark takes a request,
 //! so ordinary shards skip it: the commit detects if their files went to another store.
@@ -43,20 +43,20 @@ pub(crate) fn guarded(
         }
         found => found.map(drop).map_err(output_fault),
     };
-    let has_mark = || match (&folder, proof.and_then(|proof| proof.mark)) {
-        (Some(folder), Some((probe, number))) => own.has_bucket_mark(folder, probe, number),
-        _ => Ok(true),
-    };
     // Check the mark for a commit and an abort, which decide the job's state, and for lost shards, which are repeated
     // only a few times.
     let needs_mark = matches!(stage, Some(Stage::Rows | Stage::Commit | Stage::Abort));
-    let check_mark = || match needs_mark.then(has_mark) {
-        None | Some(Ok(true)) => Ok(()),
-        Some(Ok(false)) => Err(output_fault(StorageProblem::Remounted)),
-        Some(Err(StorageProblem::Io(reason))) => {
+    let has_mark = || match (&folder, proof.and_then(|proof| proof.mark)) {
+        (Some(folder), Some((probe, number))) if needs_mark => own.has_bucket_mark(folder, probe, number),
+        _ => Ok(true),
+    };
+    let check_mark = || match has_mark() {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(output_fault(StorageProblem::Remounted)),
+        Err(StorageProblem::Io(reason)) => {
             Err(AttemptFailure::new(format!("check the output's storage: {reason:.400}"), None))
         }
-        Some(Err(problem)) => Err(output_fault(problem)),
+        Err(problem) => Err(output_fault(problem)),
     };
     check_mount()?;
     check_mark()?;

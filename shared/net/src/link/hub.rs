@@ -5,109 +5,25 @@
 
 use super::bulk;
 use super::config::LinkLimits;
+use super::events::{LinkEvent, LinkStats, LinkedMaster, PeerId, SendError};
 use super::guard::{Gate, Guard};
 use super::handshake::{HandshakeError, SessionToken};
 use super::port::{self, Inbox};
 use crate::trust::{JoinedWorker, NodeName};
 use crate::wire::{Wire, WireMessage};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_spec::ids::NodeId;
 use ractor::{ActorCell, BytesConvertable};
 use ractor_cluster::node::NodeServerSessionInformation;
 use std::collections::HashMap;
-use std::fmt;
 use std::marker::PhantomData;
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, mpsc};
-use uuid::Uuid;
-
-/// One connection of one peer, numbered from 1 in this process: a peer that reconnects gets a new one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PeerId(pub u64);
-
-impl fmt::Display for PeerId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// A master at the other end of a link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LinkedMaster {
-    /// The id of the master's store.
-    pub store: Uuid,
-    /// The term in which the master leads, if it does. The link closes when that changes.
-    pub leads: Option<u64>,
-    /// The address that was dialed.
-    pub address: SocketAddr,
-}
-
-/// An event of a link. For each peer: `Connected`, then its frames in the order of sending, then `Disconnected`.
-#[derive(Debug)]
-pub enum LinkEvent<In> {
-    Connected {
-        peer: PeerId,
-        node_name: NodeName,
-        /// The identity in the certificate, if the peer is a worker without the secret.
-        joined: Option<JoinedWorker>,
-        /// The master's status, if this node dialed one.
-        master: Option<LinkedMaster>,
-    },
-    Frame {
-        peer: PeerId,
-        message: In,
-    },
-    /// The peer is gone. Frames in flight may be lost, and none follows this event.
-    Disconnected {
-        peer: PeerId,
-        /// Whether the same process has reconnected, which shows that it is alive.
-        is_replaced: bool,
-    },
-}
 
 /// The close reason for a session that a newer one from the same process replaces.
 pub(super) const REPLACED: &str = "the worker has a newer link";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SendError {
-    #[error("peer {0} is not connected")]
-    NotConnected(PeerId),
-    /// The message is larger than allowed; the link is not affected.
-    #[error("a message of {bytes} bytes is larger than the link's limit of {max} bytes")]
-    TooLarge { bytes: usize, max: usize },
-    /// The peer reads messages more slowly than they are sent.
-    #[error("{queued_bytes} bytes wait for peer {peer} already")]
-    QueueFull { peer: PeerId, queued_bytes: usize },
-    /// The message can't be encoded, which is a defect.
-    #[error("a message can't be encoded")]
-    Unencodable,
-}
-
-/// Counters since the link's start, and its present state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LinkStats {
-    pub peers: usize,
-    /// Bytes of messages that are queued for all peers and not yet written.
-    pub outbound_bytes: usize,
-    pub frames_sent: u64,
-    pub frames_received: u64,
-    /// Bytes of messages sent, excluding TLS and framing.
-    pub bytes_sent: u64,
-    /// Bytes of messages received, excluding TLS and framing.
-    pub bytes_received: u64,
-    /// Messages that were refused because the peer's outbound queue was full.
-    pub frames_refused: u64,
-    pub frames_undecodable: u64,
-    /// Messages without a live session.
-    pub frames_stale: u64,
-    pub handshakes_failed: u64,
-    /// Handshakes that were replaced by newer ones.
-    pub handshakes_evicted: u64,
-    /// Sessions that were closed because their name was not that of their certificate.
-    pub impostors: u64,
-}
 
 #[derive(Default)]
 struct Counters {
@@ -160,7 +76,7 @@ pub(super) struct Admitted<In: WireMessage, Out: WireMessage> {
 impl<In: WireMessage, Out: WireMessage> Admitted<In, Out> {
     /// Records the master at the other end of the session.
     pub(super) fn leads_to(&self, master: LinkedMaster) {
-        if let Some(session) = self.hub.lock().sessions.get_mut(&self.peer) {
+        if let Some(session) = self.hub.state.lock().sessions.get_mut(&self.peer) {
             session.master = Some(master);
         }
     }
@@ -204,11 +120,6 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         (Arc::new(hub), tokio::sync::Mutex::new(receiver))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HubState<In>> {
-        // The maps are valid between any two statements, so a poisoned lock is safe to use.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a session that has passed its handshake, before the node server gets it.
     pub(super) fn admit(
         self: &Arc<Self>,
@@ -216,7 +127,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         token: SessionToken,
         joined: Option<JoinedWorker>,
     ) -> Result<Admitted<In, Out>, HandshakeError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.sessions.values().any(|session| session.name == *name) {
             return Err(HandshakeError::Duplicate(name.clone()));
         }
@@ -248,7 +159,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     /// Handles the node server's authentication of a session. The session must be known to the hub, and must have
     /// announced the name in its certificate.
     pub(super) fn authenticated(&self, event: &NodeServerSessionInformation) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let Some(peer) = Self::peer_of(event) else {
             // This session was opened through ractor_cluster and not by our handshake. Its frames would be refused
             // anyway; close it.
@@ -276,7 +187,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
 
     /// Marks a session as connected, once both ends know each other's port.
     pub(super) fn ready(&self, event: &NodeServerSessionInformation) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let HubState { sessions, events, .. } = &mut *state;
         let Some(peer) = Self::peer_of(event) else { return };
         let Some(session) = sessions.get_mut(&peer).filter(|session| session.authenticated && session.port.is_none())
@@ -313,7 +224,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     fn remove(&self, peer: PeerId, if_so: impl FnOnce(&HubSession<In>) -> bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.sessions.get(&peer).is_some_and(if_so) {
             return;
         }
@@ -354,7 +265,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
-            if done(&self.lock()) {
+            if done(&self.state.lock()) {
                 return;
             }
             changed.await;
@@ -362,24 +273,29 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     pub(super) fn close_name(&self, name: &NodeName, reason: &'static str) {
-        for session in self.lock().sessions.values().filter(|session| session.name == *name) {
+        for session in self.state.lock().sessions.values().filter(|session| session.name == *name) {
             session.gate.close(reason);
         }
     }
 
     pub(super) fn close_all(&self, reason: &'static str) {
-        self.lock().sessions.values().for_each(|session| session.gate.close(reason));
+        self.state.lock().sessions.values().for_each(|session| session.gate.close(reason));
     }
 
     /// Closes the sessions of a worker without the secret.
     pub(super) fn close_joined(&self, node_id: &NodeId) {
         let is_its =
             |session: &&HubSession<In>| session.joined.as_ref().is_some_and(|joined| joined.node_id == *node_id);
-        self.lock().sessions.values().filter(is_its).for_each(|session| session.gate.close("the worker was revoked"));
+        self.state
+            .lock()
+            .sessions
+            .values()
+            .filter(is_its)
+            .for_each(|session| session.gate.close("the worker was revoked"));
     }
 
     pub(super) fn close(&self, peer: PeerId) {
-        if let Some(session) = self.lock().sessions.get(&peer) {
+        if let Some(session) = self.state.lock().sessions.get(&peer) {
             session.gate.close("closed by this node");
         }
     }
@@ -387,12 +303,12 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     /// Closes everything; `recv` returns the remaining events and then `None`.
     pub(super) fn stop(&self) {
         let peers: Vec<PeerId> = {
-            let state = self.lock();
+            let state = self.state.lock();
             state.sessions.values().for_each(|session| session.gate.close("this node stops its link"));
             state.sessions.keys().copied().collect()
         };
         peers.into_iter().for_each(|peer| self.remove(peer, |_| true));
-        self.lock().events = None;
+        self.state.lock().events = None;
         self.changed.notify_waiters();
     }
 
@@ -407,7 +323,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
             return Err(SendError::TooLarge { bytes, max: self.limits.message_bytes_max });
         }
         let bulk = chunk.map(|chunk| bulk::encode(&std::mem::take(&mut payload), chunk));
-        let state = self.lock();
+        let state = self.state.lock();
         let found = state.sessions.get(&peer).and_then(|session| session.port.as_ref().map(|port| (session, port)));
         let Some((session, port)) = found else { return Err(SendError::NotConnected(peer)) };
         // Count under the lock, so that the gate sees messages in the order of their frames.
@@ -425,7 +341,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
 
     /// Waits until everything sent to a peer is written to its socket. Returns false if the peer disconnects first.
     pub(super) async fn flush(&self, peer: PeerId) -> bool {
-        let gate = self.lock().sessions.get(&peer).map(|session| session.gate.clone());
+        let gate = self.state.lock().sessions.get(&peer).map(|session| session.gate.clone());
         match gate {
             Some(gate) => gate.flushed().await,
             None => false,
@@ -433,7 +349,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     fn take_bulk_body(&self, token: SessionToken) -> Option<Bytes> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.sessions.get(state.by_token.get(&token)?)?.gate.take_bulk_body()
     }
 
@@ -446,7 +362,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     pub(super) fn stats(&self) -> LinkStats {
-        let state = self.lock();
+        let state = self.state.lock();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         LinkStats {
             peers: state.sessions.values().filter(|session| session.port.is_some()).count(),
@@ -467,11 +383,12 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
 
 impl<In: WireMessage, Out: WireMessage> Inbox for Hub<In, Out> {
     fn frame(&self, token: SessionToken, payload: Vec<u8>) {
-        let (bytes, decoded) = match payload.is_empty().then(|| self.take_bulk_body(token)).flatten() {
+        let bulk_body = if payload.is_empty() { self.take_bulk_body(token) } else { None };
+        let (bytes, decoded) = match bulk_body {
             Some(body) => (body.len(), bulk::decode(&body)),
             None => (payload.len(), Wire::<In>::from_bytes(payload).0),
         };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let HubState { sessions, by_token, events, .. } = &mut *state;
         let found = by_token.get(&token).and_then(|&peer| sessions.get_mut(&peer).map(|session| (peer, session)));
         let Some((peer, session)) = found.filter(|(_, session)| session.authenticated) else {
@@ -482,6 +399,7 @@ impl<In: WireMessage, Out: WireMessage> Inbox for Hub<In, Out> {
             Ok(message) => message,
             Err(error) => {
                 bump(&self.counters.frames_undecodable);
+                let error = error.to_string();
                 tracing::warn!(node_name = %session.name, bytes, error, "dropped a message that does not decode");
                 return;
             }

@@ -6,9 +6,10 @@
 //! `handle_*`, then drains `poll_*`, and calls [`Driver::handle_timeout`] when [`Driver::next_timeout`] is due.
 
 use super::Now;
+use super::events::{DownReason, DriverStats, MemberCounts, MemberEvent};
 use super::identity::{Member, Peer};
 use super::observer::{ObservedMasters, Observer, Reservations};
-use super::seal::{SealError, SealStats, Sealer};
+use super::seal::{SealError, Sealer};
 use foca::{
     AccumulatingRuntime, Codec, Foca, Incarnation, NoCustomBroadcast, OwnedNotification, PeriodicParams, PostcardCodec,
     State, Timer,
@@ -16,7 +17,7 @@ use foca::{
 use quipu_spec::ids::{Generation, NodeId, Role};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -59,61 +60,6 @@ const APPEALS: u32 = 4;
 /// Number of times that a leaving node announces its departure to three random members.
 const GOODBYES: usize = 3;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "few are alive at a time")]
-pub enum MemberEvent {
-    Up(Member),
-    Down(Member, DownReason),
-    /// A node restarted before its failure was detected. The work of its previous incarnation is lost.
-    NewGeneration {
-        member: Member,
-        previous: Member,
-    },
-    /// A member announced a change, such as that it now leads.
-    Changed(Member),
-    /// An authentic datagram was refused for its timestamp: the sender's clock or ours is wrong, or an old datagram was
-    /// replayed.
-    ClockSkew {
-        /// The sender's name, if the datagram has it.
-        node: Option<NodeId>,
-        from: SocketAddr,
-        /// The sender's clock minus ours.
-        skew_ms: i64,
-    },
-    /// A node outside this cluster sent gossip.
-    Stranger {
-        from: SocketAddr,
-        /// The stranger's cluster id, if it has the same secret.
-        cluster_id: Option<String>,
-    },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DownReason {
-    Left,
-    Failed,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DriverStats {
-    pub seal: SealStats,
-    /// Authentic messages that the protocol refused.
-    pub refused_messages: u64,
-    /// Times that this node came back after it was wrongly declared down.
-    pub renewals: u64,
-    pub pauses: u64,
-    pub clock_skews: u64,
-}
-
-/// Counts of the other members by state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemberCounts {
-    pub alive: u64,
-    pub suspect: u64,
-    /// Members that have left or failed are remembered for a while.
-    pub down: u64,
-}
-
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Time between two probes, each of a different member.
@@ -127,7 +73,7 @@ pub struct Timing {
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "few are alive at a time")]
 enum Envelope<'a> {
-    Protocol(&'a [u8]),
+    Protocol(#[serde(serialize_with = "as_bytes")] &'a [u8]),
     /// Announces the sender's identity, and asks for the receiver's.
     Knock(Peer),
     /// Notifies a member that it is suspected, so that it can refute that.
@@ -143,6 +89,11 @@ enum Envelope<'a> {
     },
     /// An observer's answer to a knock: the gossip addresses of the masters that it knows.
     Referral(Vec<SocketAddr>),
+}
+
+/// Writes a slice with one copy. The encoding in postcard is that of a sequence, which serde would write byte by byte.
+fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 /// A channel to nodes with the same secret but another cluster id. They can't read each other's gossip, so they report

@@ -1,12 +1,12 @@
 //! Changes of the configuration: which settings a running node adopts, and which need a restart.
 
 use super::Config;
-use super::layers::leaves;
+use super::keys::leaves;
 use quipu_spec::ids::Role;
 use std::collections::BTreeSet;
 
 /// Keys that take effect at once; `SECTION.*` stands for all keys of a section. Every other one needs a restart.
-pub const LIVE_KEYS: [&str; 24] = [
+const LIVE_KEYS: [&str; 24] = [
     "log.level",
     "limits.jobs_pending_max",
     "limits.pending_bytes_max",

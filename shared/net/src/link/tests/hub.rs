@@ -1,7 +1,8 @@
 //! The hub alone, without a node server.
 
+use crate::link::events::PeerId;
 use crate::link::handshake::HandshakeError;
-use crate::link::hub::{Hub, PeerId};
+use crate::link::hub::Hub;
 use crate::link::port::Inbox;
 use crate::link::{LinkLimits, SendError};
 use crate::trust::{NodeName, node_name};
@@ -59,7 +60,7 @@ fn peers_are_capped() {
     drop(one);
     assert!(hub.admit(&name(), [3; 16], None).is_ok());
     hub.stop();
-    assert!(matches!(hub.admit(&name(), [4; 16], None), Err(HandshakeError::Full(_))), "a stopped link admits nobody");
+    assert!(matches!(hub.admit(&name(), [4; 16], None), Err(HandshakeError::Full(_))), "a stopped link admits no peer");
 }
 
 #[tokio::test]

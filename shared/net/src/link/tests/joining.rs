@@ -112,7 +112,7 @@ async fn joined_worker_cannot_pose_as_master() {
         let connector = TlsConnector::from(victim.link_client_config().unwrap());
         let name = ServerName::IpAddress(address.ip().into());
         let shaken = within("TLS", connector.connect(name, stream)).await;
-        assert!(shaken.is_err(), "a worker takes a worker for its master");
+        assert!(shaken.is_err(), "a worker accepts another worker as its master");
     }
 }
 
@@ -157,13 +157,13 @@ async fn certificate_is_renewable_until_expiry() {
     assert!(renew(cluster.address(), &trust, &node("guest")).await.is_err());
     let mut stream = link_tls(&cluster, &trust).await.unwrap();
     closed(&mut stream).await;
-    assert!(cluster.members.has(guest.worker()), "nobody was revoked");
+    assert!(cluster.members.has(guest.worker()), "no worker was revoked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_join_requests_are_dropped() {
     let cluster = Cluster::start(LinkLimits::default()).await;
-    let tls = crate::trust::identity::join_client_config(cluster.join_token(1).authority).unwrap();
+    let tls = crate::trust::tls::join_client_config(cluster.join_token(1).authority).unwrap();
     for (request, refused) in [(&u32::MAX.to_be_bytes()[..], 1), (&[0, 0, 0, 2, 0xff, 0xff], 2), (&[0, 0, 0, 0], 3)] {
         let mut stream = super::attacks::tls(cluster.address(), tls.clone()).await.unwrap();
         stream.write_all(request).await.unwrap();
