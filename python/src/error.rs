@@ -21,7 +21,7 @@ pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {
 
 /// Returns the exception for an invalid argument or variable.
 pub(crate) fn invalid(code: Code, message: impl ToString) -> PyErr {
-    raised(ServiceError::new(code, message.to_string()).of_kind(ErrorKind::Usage))
+    raised(ServiceError::new(code, message.to_string()).with_kind(ErrorKind::Usage))
 }
 
 /// Returns the exception for an error in compiling (`Exit::Data`) or evaluating (`Exit::Evaluation`) a formula.

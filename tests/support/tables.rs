@@ -5,7 +5,7 @@ use quipu_calc::memory::RunMemory;
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener, PathColumn, TableSummary, unite};
 use quipu_calc::table::{InferOptions, Inferred, TableError, infer_bytes, infer_columnar};
-use quipu_spec::dataset::{ByteRanges, PartPlace, TablePart};
+use quipu_spec::dataset::{ByteRanges, PartLocation, TablePart};
 use quipu_spec::job::TableFormat;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl ByteRanges for Held {
 
 impl PartOpener for Held {
     fn open(&self, part: &TablePart, _folder: Option<&str>) -> Result<PartBytes, TableError> {
-        let PartPlace::Uploaded { offset, bytes } = part.place else { panic!("{part:?}") };
+        let PartLocation::Uploaded { offset, bytes } = part.place else { panic!("{part:?}") };
         Ok(PartBytes::Ranges(Arc::new(Self(self.read(offset, bytes as usize)?))))
     }
 }
@@ -65,7 +65,7 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     )?
     .schema;
     let parts = files.map(|file| {
-        let place = PartPlace::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
+        let place = PartLocation::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
         TablePart { name: String::new(), place, values: vec![None], rewritten: false }
     });
     let index = DatasetIndex::new(parts.into(), schema.clone(), Arc::new(Held(bytes.to_vec())));

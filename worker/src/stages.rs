@@ -93,7 +93,7 @@ pub(crate) fn with_sorter<T>(
 pub(crate) fn earlier_end(RunReader { task, memory, .. }: RunReader<'_>, output: &ProgramOutput) -> Option<u64> {
     let spec = &task.job.spec;
     // Attempts that replace or verify each other need the same rows.
-    let may_end = spec.selects_rows() && Stage::of(task.lease.job).is_none() && spec.queue.verify_permille == 0;
+    let may_end = spec.selects_rows() && Stage::from_id(task.lease.job).is_none() && spec.queue.verify_permille == 0;
     let parts = RunSorter::estimated_bytes(output.bytes.len() as u64, output.rows).div_ceil(memory.budget().max());
     (may_end && parts > 1 && output.rows > BLOCK_ROWS)
         .then(|| task.first_row + (output.rows / parts / BLOCK_ROWS).max(1) * BLOCK_ROWS)
@@ -128,7 +128,7 @@ pub(crate) fn write_run(
         io::Result::Ok(())
     };
     // The output's storage outlives this worker, so a job ends even if it outlasts every worker.
-    let was_lost = Stage::of(task.lease.job) == Some(Stage::Rows);
+    let was_lost = Stage::from_id(task.lease.job) == Some(Stage::Rows);
     if was_lost || !exchange.is_reachable() || hold().is_err() {
         let mut files = ShardWriter::new(task, sink, storage);
         files.put(&sink::run_path(sink, &summary.file), &bytes)?;

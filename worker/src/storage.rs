@@ -14,7 +14,7 @@ use quipu_node::probe::ProbedStorage;
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
 use quipu_spec::stage::Stage;
-use quipu_spec::storage::{PinnedInput, StorageFault, StorageProblem, normalized_folder};
+use quipu_spec::storage::{PinnedInput, StorageFault, StorageProblem, normalized_dir};
 use std::sync::Arc;
 
 pub(crate) fn probed(storage: &SharedStorage) -> ProbedStorage {
@@ -34,9 +34,9 @@ pub(crate) fn guarded(
     }
     let own = probed(storage);
     let sink = task.job.sink.get().filter(|sink| !sink.only_compares);
-    let folder = sink.map(|sink| normalized_folder(&sink.dataset.folder));
+    let folder = sink.map(|sink| normalized_dir(&sink.dataset.dir));
     let output_fault = |problem| AttemptFailure::storage(StorageFault::Output(problem));
-    let (stage, proof) = (Stage::of(task.lease.job), task.proof.as_deref());
+    let (stage, proof) = (Stage::from_id(task.lease.job), task.proof.as_deref());
     let check_mount = || match folder.as_ref().map(|folder| own.mount(folder)).transpose() {
         Ok(Some(mount)) if proof.is_none_or(|proof| proof.mount != mount) => {
             Err(output_fault(StorageProblem::Remounted))
@@ -91,14 +91,14 @@ pub(crate) fn guarded(
 fn inputs_of(task: &ShardTask, storage: &Arc<SharedStorage>) -> Vec<PinnedInput> {
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
     let has_pieces =
-        is_dataset && Stage::of(task.lease.job).is_none_or(|stage| stage == Stage::Index || stage.reads_rows());
+        is_dataset && Stage::from_id(task.lease.job).is_none_or(|stage| stage == Stage::Index || stage.reads_rows());
     match &task.input {
         TaskInput::File(range) | TaskInput::Unindexed(range) => {
             vec![PinnedInput::File { path: range.path.clone(), version: range.version }]
         }
         TaskInput::Here(ProgramInput::Records(list)) if has_pieces => {
             let pieces = Pieces::parse(list, storage.clone());
-            pieces.iter().flat_map(Pieces::part_places).filter_map(PinnedInput::from_place).collect()
+            pieces.iter().flat_map(Pieces::part_places).filter_map(PinnedInput::from_location).collect()
         }
         _ => Vec::new(),
     }

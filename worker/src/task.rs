@@ -90,7 +90,7 @@ impl OpenJob {
     pub fn program(&self) -> Result<&JobProgram, CompileError> {
         self.program
             .get_or_init(|| {
-                let program = JobProgram::compile(&self.spec.of_shards(), &self.limits, self.tier)?;
+                let program = JobProgram::compile(&self.spec.shard_spec(), &self.limits, self.tier)?;
                 self.start.get().into_iter().try_fold(program, |program, start| program.in_pass(start))
             })
             .as_ref()
@@ -99,7 +99,7 @@ impl OpenJob {
 
     /// Compiles the job without its rows from `end_row` on.
     pub(crate) fn program_before(&self, end_row: u64) -> Result<JobProgram, CompileError> {
-        let spec = JobSpec { end_row: Some(end_row), ..self.spec.of_shards().into_owned() };
+        let spec = JobSpec { end_row: Some(end_row), ..self.spec.shard_spec().into_owned() };
         JobProgram::compile(&spec, &self.limits, self.tier)
     }
 }
@@ -150,7 +150,8 @@ impl RunByteCounter {
 impl ShardTask {
     /// Returns whether the task has all the lookup tables that it needs.
     pub fn has_lookups(&self) -> bool {
-        !Stage::of(self.lease.job).is_none_or(Stage::reads_rows) || self.lookups.len() == self.job.spec.lookups.len()
+        !Stage::from_id(self.lease.job).is_none_or(Stage::reads_rows)
+            || self.lookups.len() == self.job.spec.lookups.len()
     }
 }
 

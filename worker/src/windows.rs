@@ -34,7 +34,7 @@ pub(crate) fn pass_of(task: &ShardTask, level: u8) -> Result<&WindowPass, RunErr
 
 /// Returns all lookups that these rows of the shard need, in the order of their names.
 pub(crate) fn lookups(reader: RunReader<'_>, rows: &Range<u64>) -> Result<Vec<Arc<LoadedLookup>>, AttemptFailure> {
-    let (task, stage) = (reader.task, Stage::of(reader.task.lease.job).unwrap_or(Stage::Rows));
+    let (task, stage) = (reader.task, Stage::from_id(reader.task.lease.job).unwrap_or(Stage::Rows));
     let read = |sources: &[RunSource], keys: Range<u64>| -> Result<Vec<Bytes>, AttemptFailure> {
         reader.read_all(sources, &|_, index, run| index.read_chunks(run, keys.clone()), |chunks| chunks.collect())
     };

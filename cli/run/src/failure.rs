@@ -3,7 +3,7 @@
 pub use quipu_dataset::encode::sanitise;
 
 use crate::output::harmless::is_harmful;
-use quipu_api::service::{CodeText, ErrorKind, Place, ServiceError};
+use quipu_api::service::{CodeText, ErrorKind, FormulaPosition, ServiceError};
 use quipu_dataset::DatasetError;
 use quipu_plan::PlanError;
 use std::fmt;
@@ -62,7 +62,7 @@ pub struct Failure {
     pub code: Option<CodeText>,
     /// Whether `code` comes from a client's own check of arguments or tables, and not from the compiler or the cluster.
     pub is_of_client: bool,
-    pub place: Option<Place>,
+    pub place: Option<FormulaPosition>,
     pub hint: Option<String>,
 }
 
@@ -196,7 +196,7 @@ struct Excerpt {
 
 impl Excerpt {
     /// Returns the excerpt around `place`, or `None` if the position is outside the formula.
-    fn of(place: &Place) -> Option<Self> {
+    fn of(place: &FormulaPosition) -> Option<Self> {
         let line = place.formula.split('\n').nth(place.line.checked_sub(1)? as usize)?;
         let characters: Vec<char> =
             line.chars().map(|c| if c.is_control() || is_harmful(c) { ' ' } else { c }).collect();
@@ -219,8 +219,8 @@ mod tests {
     use super::*;
     use std::borrow::Cow;
 
-    fn place(formula: &str, line: u32, column: u32) -> Place {
-        Place { formula: formula.into(), line, column }
+    fn place(formula: &str, line: u32, column: u32) -> FormulaPosition {
+        FormulaPosition { formula: formula.into(), line, column }
     }
 
     fn printed(failure: &Failure) -> String {

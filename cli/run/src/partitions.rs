@@ -43,7 +43,7 @@ pub(crate) async fn partial(query: Query, context: &Context) -> Result<Vec<u8>, 
         if let Some(first) = output.errors.first() {
             if spec.fails_with(output.failed) {
                 let code = first.code.parse().unwrap_or(Code::WrongType);
-                return Err(ServiceError::new(code, first.to_string()).of_kind(ErrorKind::Evaluation).into());
+                return Err(ServiceError::new(code, first.to_string()).with_kind(ErrorKind::Evaluation).into());
             }
             session.ui.warn(&format!("{} rows of a partition failed; first: {first}", output.failed));
         }

@@ -66,7 +66,7 @@ impl RejectOptions {
             let (table, limits) = (table.local(&session.planner.config), session.formula_limits.clone());
             let lookups = session.planner.opener.load_lookups(&spec, tables)?;
             // The cells of sort keys can fail their rows too. Rejected rows are in input order.
-            let spec = JobSpec { sort: Vec::new(), ..spec.of_shards().into_owned() };
+            let spec = JobSpec { sort: Vec::new(), ..spec.shard_spec().into_owned() };
             let write = move || {
                 let first_failed = job.row_errors.first().map(|error| error.row);
                 table.write_rejects(&spec, &lookups, &limits, first_failed, job.rows_failed, &mut out)?;

@@ -209,7 +209,7 @@ impl TokenTable {
         let count = self.inner.read().unwrap_or_else(PoisonError::into_inner).by_id.len();
         if count >= self.tokens_max {
             let message = format!("there are {count} tokens already (limits.tokens_max); revoke some");
-            return Err(ServiceError::new(Code::TooManyTokens, message).of_kind(ErrorKind::TooLarge));
+            return Err(ServiceError::new(Code::TooManyTokens, message).with_kind(ErrorKind::TooLarge));
         }
         let secret = random_token(TOKEN_PREFIX)
             .map_err(|cause| ServiceError::new(Code::NoRandom, format!("make a token: {cause}")))?;

@@ -71,7 +71,7 @@ impl JoinedWorkers {
         let count = good.filter(|(_, record)| record.expires_at_ms > now_ms).count();
         if count >= self.tokens_max {
             let message = format!("there are {count} join tokens already (limits.tokens_max); revoke some");
-            return Err(ServiceError::new(Code::TooManyTokens, message).of_kind(ErrorKind::TooLarge));
+            return Err(ServiceError::new(Code::TooManyTokens, message).with_kind(ErrorKind::TooLarge));
         }
         let secret = JoinToken::new_secret()
             .map_err(|cause| ServiceError::new(Code::NoRandom, format!("make a join token: {cause}")))?;

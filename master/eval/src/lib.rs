@@ -25,7 +25,7 @@ mod tests;
 use cache::{Caches, FormulaKey, Notes, ValueKey, outcome_bytes};
 use pool::{Pool, PoolTask};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Evaluated, Outcome, VARIABLES_MAX};
-use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
+use quipu_api::service::{Code, ErrorKind, FormulaPosition, ServiceError};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
 use quipu_calc::render::EvalFailure;
 use quipu_master_access::permits::NamespacePermits;
@@ -469,7 +469,7 @@ impl EvalEngine {
     fn parse(&self, text: &str, names: Names<'_>, request: &PreparedRequest, key: FormulaKey) -> Parsed {
         add(&self.counters.formula_misses, 1);
         let (limits, policy) = (&self.config.limits.formula, &request.symbols);
-        let definitions = request.definitions.get_or_init(|| Definitions::of_policy(policy, limits, &[]));
+        let definitions = request.definitions.get_or_init(|| Definitions::from_policy(policy, limits, &[]));
         let formula = Formula::parse_with(text, limits, definitions.as_ref().map_err(Clone::clone)?)?;
         let policy = SymbolPolicy { definitions: Vec::new(), ..policy.clone() };
         let mut symbols = Symbols { policy, ..Symbols::default() };
@@ -643,6 +643,6 @@ fn too_long() -> EvalFailure {
 pub fn failure_error(formula: &str, failure: EvalFailure) -> ServiceError {
     let kind = if failure.is_refusal() { ErrorKind::Invalid } else { ErrorKind::Evaluation };
     let place = failure.line.zip(failure.column);
-    let place = place.map(|(line, column)| Place { formula: formula.to_owned(), line, column });
+    let place = place.map(|(line, column)| FormulaPosition { formula: formula.to_owned(), line, column });
     ServiceError { kind, code: failure.code, message: failure.message, place, retry_after_s: None }
 }

@@ -239,7 +239,7 @@ impl LibraryTable {
         add_needed(&mut definitions, &[&self.of_all], std::iter::empty());
         let limits = limits.clone();
         let check = move || {
-            let refuse = |code, message| ServiceError::new(code, message).of_kind(ErrorKind::Invalid);
+            let refuse = |code, message| ServiceError::new(code, message).with_kind(ErrorKind::Invalid);
             let parsed =
                 Definitions::parse(&definitions, &limits, &[]).map_err(|error| refuse(error.code, error.message))?;
             let odd = texts.keys().find(|name| !parsed.names().any(|known| known == *name));

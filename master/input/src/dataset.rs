@@ -8,7 +8,7 @@ use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
 use quipu_calc::table::{TableError, TableFile};
 use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectError, ObjectStores};
-use quipu_spec::dataset::{ByteRanges, Dataset, PartPlace, TablePart};
+use quipu_spec::dataset::{ByteRanges, Dataset, PartLocation, TablePart};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -80,9 +80,9 @@ impl RowIndex {
         };
         let bytes = |part: &TablePart| match &part.place {
             _ if schema.format.is_columnar() => None,
-            PartPlace::Shared { version, .. } => version.map(|version| version.bytes),
-            PartPlace::Object(object) => Some(object.bytes),
-            PartPlace::Uploaded { .. } => None,
+            PartLocation::Shared { version, .. } => version.map(|version| version.bytes),
+            PartLocation::Object(object) => Some(object.bytes),
+            PartLocation::Uploaded { .. } => None,
         };
         parts.iter().map(bytes).collect()
     }
@@ -143,7 +143,7 @@ impl RowIndex {
 fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
     let (parts, schema, _) = index.table();
     // The master needs the footer of an uploaded part to send its row groups.
-    let has_upload = parts.iter().any(|part| matches!(part.place, PartPlace::Uploaded { .. }));
+    let has_upload = parts.iter().any(|part| matches!(part.place, PartLocation::Uploaded { .. }));
     let identity = (schema.format.is_columnar() && !has_upload).then(|| dataset_identity(index)).flatten();
     let cached = identity.and_then(|identity| ROW_COUNTS.get(&identity)).inspect(|parts| index.adopt(parts, &[]));
     let built = index.build(|rows, last| report(IndexProgress { rows, last }));
@@ -159,8 +159,8 @@ fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) ->
 /// such an object, so this only finds the failure earlier. Blocks.
 pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option<&'a str> {
     let objects = dataset.parts.iter().filter_map(|part| match &part.place {
-        PartPlace::Object(object) => Some(object),
-        PartPlace::Shared { .. } | PartPlace::Uploaded { .. } => None,
+        PartLocation::Object(object) => Some(object),
+        PartLocation::Shared { .. } | PartLocation::Uploaded { .. } => None,
     });
     for object in objects.take(OBJECTS_CHECKED_MAX) {
         match stores.head(&object.url) {
@@ -195,11 +195,11 @@ impl AdmittedParts {
 impl PartOpener for AdmittedParts {
     fn open(&self, part: &TablePart, _folder: Option<&str>) -> Result<PartBytes, TableError> {
         match part.place {
-            PartPlace::Shared { ref path, version } => {
+            PartLocation::Shared { ref path, version } => {
                 PartBytes::of_file(self.folders.open(None, Path::new(path)).map_err(io::Error::other)?, version)
             }
-            PartPlace::Object(ref object) => Ok(PartBytes::Ranges(self.stores.open(object))),
-            PartPlace::Uploaded { offset, bytes } => {
+            PartLocation::Object(ref object) => Ok(PartBytes::Ranges(self.stores.open(object))),
+            PartLocation::Uploaded { offset, bytes } => {
                 let upload = self.upload.clone().filter(|file| offset.saturating_add(bytes) <= file.version().bytes);
                 let upload = upload.ok_or_else(|| TableError::Parts("it is not within the upload".into()))?;
                 Ok(PartBytes::Ranges(Arc::new(UploadedBytes { upload, offset, bytes })))
@@ -208,7 +208,7 @@ impl PartOpener for AdmittedParts {
     }
 
     fn folder(&self, part: &TablePart) -> Option<String> {
-        let PartPlace::Shared { path, .. } = &part.place else { return None };
+        let PartLocation::Shared { path, .. } = &part.place else { return None };
         Some(self.folders.folder_of(Path::new(path)).ok()??.to_str()?.to_owned())
     }
 }
@@ -259,7 +259,7 @@ mod tests {
         let source = Source::file(File::open(TABLE).unwrap()).unwrap();
         let (bytes, schema) = (source.len(), infer_columnar(TableFormat::Parquet, source).unwrap().schema);
         let parts = ["s3://lake/a", "s3://lake/b"].into_iter().zip(etags).map(|(url, etag)| {
-            let place = PartPlace::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
+            let place = PartLocation::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
             TablePart { name: url.into(), place, values: Vec::new(), rewritten: false }
         });
         let (opener, mut last) = (Arc::new(CountingOpener::default()), None);

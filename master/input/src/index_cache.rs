@@ -6,7 +6,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::{DatasetIndex, JoinedPart, PartBytes};
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::TableSchema;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, LazyLock};
@@ -37,7 +37,7 @@ pub(crate) fn dataset_identity(index: &DatasetIndex) -> Option<blake3::Hash> {
     hasher.update(&postcard::to_stdvec(&("dataset", schema.format, schema.delimiter, names)).ok()?);
     for part in parts {
         hasher.update(&postcard::to_stdvec(&(&part.place, part.values.len())).ok()?);
-        if matches!(part.place, PartPlace::Shared { .. })
+        if matches!(part.place, PartLocation::Shared { .. })
             && let PartBytes::File(file) = opener.open(part, None).ok()?
         {
             hasher.update(file_identity(&file, schema)?.as_bytes());

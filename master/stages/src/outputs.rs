@@ -138,7 +138,7 @@ impl DirectOutputs {
     pub fn leased(&mut self, id: JobId) {
         match self.jobs.get_mut(&id.owner()) {
             None => self.enter(id.owner(), OutputPhase::Staged, OutputState::Staged),
-            Some(phase @ OutputPhase::CommitAllowed) if Stage::of(id) == Some(Stage::Commit) => {
+            Some(phase @ OutputPhase::CommitAllowed) if Stage::from_id(id) == Some(Stage::Commit) => {
                 *phase = OutputPhase::CommitLeased;
             }
             Some(_) => {}

@@ -110,6 +110,6 @@ pub fn job_error(error: ReduceError) -> ServiceError {
     match error.code() {
         Code::TooManyGroups | Code::BadPartial => failure,
         _ if matches!(error, ReduceError::Storage { .. }) => failure,
-        _ => failure.of_kind(ErrorKind::Evaluation),
+        _ => failure.with_kind(ErrorKind::Evaluation),
     }
 }

@@ -352,12 +352,12 @@ impl SimCluster {
         match effect {
             Effect::LeaseShard { worker, lease, .. }
                 if lease.job != abort
-                    && (*is_ending || Stage::of(lease.job).is_some_and(|stage| !graph.is_active(stage))) =>
+                    && (*is_ending || Stage::from_id(lease.job).is_some_and(|stage| !graph.is_active(stage))) =>
             {
                 events.push_back(SchedulerEvent::ShardRejected { worker, lease });
             }
             Effect::LeaseShard { worker, lease, first_row, rows, .. } => {
-                let (stage, units) = (Stage::of(lease.job).unwrap_or(Stage::Rows), RowRange { first_row, rows });
+                let (stage, units) = (Stage::from_id(lease.job).unwrap_or(Stage::Rows), RowRange { first_row, rows });
                 let ranges =
                     if stage == Stage::Merge { graph.key_ranges(units, &node(worker)).unwrap() } else { Vec::new() };
                 let sources = graph.sources(stage, units, &ranges).expect("its inputs are computed");
@@ -375,7 +375,7 @@ impl SimCluster {
             }
             Effect::RecordCompletion { job, lease, first_row, rows, .. } => {
                 let (units, output) = (RowRange { first_row, rows }, self.outputs.remove(&lease).unwrap());
-                match Stage::of(job) {
+                match Stage::from_id(job) {
                     Some(Stage::Abort) => *abort_output = output.bytes,
                     Some(stage) => graph.add_output(stage, units, output)?,
                     None => self.job_log.push((units, output)),
@@ -399,7 +399,7 @@ impl SimCluster {
                 self.follow();
             }
             Effect::EndJob { job, outcome } if outcome != JobOutcome::Cancelled => {
-                if let Some(file_list) = graph.end(Stage::of(job).unwrap(), outcome, "")? {
+                if let Some(file_list) = graph.end(Stage::from_id(job).unwrap(), outcome, "")? {
                     *is_ending = true;
                     outputs.succeeded(JOB);
                     proposals.push_back(SimRecord::End(Ok(file_list)));
@@ -442,7 +442,7 @@ impl SimCluster {
 
     /// Checks that a shard was given each unit of the stages that it reads exactly once, and returns its output.
     fn compute(&mut self, attempt: &SimAttempt, inputs: &[(Stage, RowRange)]) -> StageOutput {
-        let (stage, units) = (Stage::of(attempt.lease.job).unwrap_or(Stage::Rows), attempt.units);
+        let (stage, units) = (Stage::from_id(attempt.lease.job).unwrap_or(Stage::Rows), attempt.units);
         let read = |from| {
             Vec::from_iter(inputs.iter().filter(|(stage, _)| *stage == from).flat_map(|(_, units)| span(*units)))
         };

@@ -6,7 +6,7 @@ use super::StoreError;
 pub use super::progress::Progress;
 pub use crate::appended::default_at_end;
 use bytes::Bytes;
-use quipu_api::service::{CodeText, ErrorKind, JobState, Place, ServiceError};
+use quipu_api::service::{CodeText, ErrorKind, FormulaPosition, JobState, ServiceError};
 use quipu_spec::access::{AccessRole, Namespace};
 use quipu_spec::block::RowError;
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, ShardId, TokenId};
@@ -114,14 +114,14 @@ pub struct MountRecord {
 }
 
 impl From<UsedMount> for MountRecord {
-    fn from(UsedMount { folder, mount: Mount { point, source, is_network } }: UsedMount) -> Self {
+    fn from(UsedMount { dir: folder, mount: Mount { point, source, is_network } }: UsedMount) -> Self {
         Self { folder, point, source, is_network }
     }
 }
 
 impl From<MountRecord> for UsedMount {
     fn from(MountRecord { folder, point, source, is_network }: MountRecord) -> Self {
-        Self { folder, mount: Mount { point, source, is_network } }
+        Self { dir: folder, mount: Mount { point, source, is_network } }
     }
 }
 
@@ -621,7 +621,7 @@ impl From<ServiceError> for ErrorRecord {
 
 impl From<ErrorRecord> for ServiceError {
     fn from(error: ErrorRecord) -> Self {
-        let place = error.place.map(|(formula, line, column)| Place { formula, line, column });
+        let place = error.place.map(|(formula, line, column)| FormulaPosition { formula, line, column });
         Self {
             kind: error.kind,
             code: CodeText::received(error.code),

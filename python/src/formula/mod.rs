@@ -138,7 +138,7 @@ impl NativeFormula {
         let (mut policy, limits, tolerates_errors): (SymbolPolicy, FormulaLimits, bool) = options
             .map_err(|error| invalid(Code::BadField, format!("an option of the formula is invalid: {error}")))?;
         let refused = |error| of_formula(&text, error, Exit::Data);
-        let formula = Definitions::of_policy(&policy, &limits, &[])
+        let formula = Definitions::from_policy(&policy, &limits, &[])
             .and_then(|definitions| Formula::parse_with(&text, &limits, &definitions))
             .map_err(refused)?;
         let untyped = || formula.variables().iter().map(|name| (name.clone(), None)).collect();

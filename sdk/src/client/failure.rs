@@ -108,7 +108,7 @@ pub(super) async fn answered(base: &Url, response: Response) -> Result<Response,
         return Err(problem.into_error(retry_after_s));
     }
     let message = format!("{base} answered {status}, and not as a Quipu master does; is the URL right?");
-    let mut error = ServiceError::new(Code::ForeignAnswer, message).of_kind(kind_of(status.as_u16()));
+    let mut error = ServiceError::new(Code::ForeignAnswer, message).with_kind(kind_of(status.as_u16()));
     error.retry_after_s = retry_after_s;
     Err(error)
 }

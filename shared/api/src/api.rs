@@ -5,7 +5,7 @@
 use crate::job::JobView;
 use crate::node::{MasterView, NodeView};
 use crate::schedule::ScheduleView;
-use quipu_spec::error::{Code, CodeText, ErrorKind, Place, ServiceError};
+use quipu_spec::error::{Code, CodeText, ErrorKind, FormulaPosition, ServiceError};
 use quipu_spec::job::ResultFormat;
 use quipu_spec::trace::TraceParent;
 use serde::{Deserialize, Serialize};
@@ -225,7 +225,7 @@ pub struct Problem {
     pub kind: ErrorKind,
     /// The formula, line and column of the error, if it has a position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<Place>,
+    pub place: Option<FormulaPosition>,
 }
 
 impl Problem {
@@ -301,12 +301,12 @@ pub fn is_traceparent(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{BatchLine, Problem, check_idempotency_key, kind_of};
-    use crate::service::{Code, ErrorKind, Place, ServiceError};
+    use crate::service::{Code, ErrorKind, FormulaPosition, ServiceError};
     use quipu_spec::ids::JobId;
 
     #[test]
     fn error_round_trips_through_problem() {
-        let place = Place { formula: "a*b".into(), line: 1, column: 2 };
+        let place = FormulaPosition { formula: "a*b".into(), line: 1, column: 2 };
         let error = ServiceError::new(Code::IntOverflow, "row 3 overflows").at(Some(place)).retry_after(7);
         let problem = Problem::new(&error, error.kind.status());
         let json = serde_json::to_value(&problem).unwrap();

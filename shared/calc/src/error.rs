@@ -4,7 +4,7 @@ use quipu_formula::FormulaError;
 use quipu_kernel::budget::OverBudget;
 use quipu_kernel::control::Interrupted;
 use quipu_reduce::ReduceError;
-use quipu_spec::error::{Code, ErrorKind, Place, ServiceError};
+use quipu_spec::error::{Code, ErrorKind, FormulaPosition, ServiceError};
 use quipu_table::TableError;
 
 /// The reason why a job spec does not compile.
@@ -34,8 +34,8 @@ impl From<CompileError> for ServiceError {
             CompileError::Formula { text, error } => (text, error),
             CompileError::Spec { code, message } => return Self::new(code, message),
         };
-        let place = error.line.zip(error.column).map(|(line, column)| Place { formula: text, line, column });
-        Self::new(error.code, error.message).of_kind(ErrorKind::Invalid).at(place)
+        let place = error.line.zip(error.column).map(|(line, column)| FormulaPosition { formula: text, line, column });
+        Self::new(error.code, error.message).with_kind(ErrorKind::Invalid).at(place)
     }
 }
 

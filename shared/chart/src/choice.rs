@@ -11,7 +11,7 @@ const BARS_MAX: usize = 200;
 const FEW_GROUPS: usize = 24;
 const CELLS_MAX: usize = 40_000;
 const COLUMNS_MAX: usize = 256;
-const LETTERS_MAX: usize = 80;
+const CHARS_MAX: usize = 80;
 
 /// The key columns, against which the other columns are plotted. If there are none, the first column is used.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct ChartKeys {
 
 impl ChartKeys {
     /// Returns the keys of a job's groups, or the axes of a sweep.
-    pub fn of(spec: &JobSpec) -> Self {
+    pub fn from_spec(spec: &JobSpec) -> Self {
         let key_name = |(index, key): (usize, &String)| {
             spec.by_names.get(index).and_then(Option::as_ref).unwrap_or(key).trim().to_owned()
         };
@@ -39,16 +39,16 @@ impl ChartKeys {
 /// Returns at least one chart of a job's whole result.
 pub fn charts_of(result: &[u8], format: ResultFormat, keys: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
     let charts = match format {
-        ResultFormat::Json => of_document(&serde_json::from_slice(result).unwrap_or_default()),
-        ResultFormat::Csv => of_columns(&csv_columns(result), keys)?,
-        ResultFormat::Ndjson => of_columns(&json_columns(result), keys)?,
+        ResultFormat::Json => document_charts(&serde_json::from_slice(result).unwrap_or_default()),
+        ResultFormat::Csv => column_charts(&csv_columns(result), keys)?,
+        ResultFormat::Ndjson => column_charts(&json_columns(result), keys)?,
         _ => Vec::new(),
     };
     if charts.is_empty() { Err(ChartError::NoNumbers) } else { Ok(charts) }
 }
 
 /// Charts each histogram of a result document, with marks for its quantiles. Without a histogram, each number is a bar.
-fn of_document(document: &Value) -> Vec<Chart> {
+fn document_charts(document: &Value) -> Vec<Chart> {
     let results = || document["result"].as_object().into_iter().flatten();
     // `histogram(x)` gets marks for `median(x)` and `quantile(x,0.9)`, and plain `histogram` for quantiles without a
     // formula.
@@ -70,9 +70,9 @@ fn of_document(document: &Value) -> Vec<Chart> {
             matches!(other.split('(').next(), Some("quantile" | "median")) && is_same
         };
         let marks = results().filter(|(other, _)| is_mark(other));
-        let marks = marks.filter_map(|(other, at)| Some((clipped(other, LETTERS_MAX), at.as_f64()?)));
+        let marks = marks.filter_map(|(other, at)| Some((clipped(other, CHARS_MAX), at.as_f64()?)));
         let marks = marks.filter(|(_, at)| (x.low..=x.high).contains(at)).collect();
-        let over = clipped(&subject(name).unwrap_or_else(|| name.replace("histogram", "value")), LETTERS_MAX);
+        let over = clipped(&subject(name).unwrap_or_else(|| name.replace("histogram", "value")), CHARS_MAX);
         Some(Chart { name: "rows".into(), over, shape: ChartShape::Bins { x, y, edges, counts, marks } })
     };
     let charts: Vec<Chart> = results().filter_map(histogram).collect();
@@ -80,7 +80,7 @@ fn of_document(document: &Value) -> Vec<Chart> {
         return charts;
     }
     let numbers =
-        results().filter_map(|(name, value)| Some((clipped(name, LETTERS_MAX), value_of(&json_text(value), number)?)));
+        results().filter_map(|(name, value)| Some((clipped(name, CHARS_MAX), value_of(&json_text(value), number)?)));
     bar_chart("results", "", numbers.collect()).into_iter().collect()
 }
 
@@ -108,7 +108,7 @@ impl TextColumn {
     }
 
     fn title(&self) -> String {
-        clipped(&self.name, LETTERS_MAX)
+        clipped(&self.name, CHARS_MAX)
     }
 
     fn values(&self, read: fn(&str) -> Option<f64>) -> Option<Vec<ChartValue>> {
@@ -128,13 +128,13 @@ impl TextColumn {
             self.cells.iter().map(|cell| (number(cell).unwrap_or(f64::NAN), &**cell)).collect();
         levels.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(b.1)));
         levels.dedup_by_key(|level| level.1);
-        let places: HashMap<&str, usize> = levels.iter().map(|level| level.1).zip(0..).collect();
-        (levels.iter().map(|level| shown(level.1)).collect(), self.cells.iter().map(|cell| places[&**cell]).collect())
+        let indices: HashMap<&str, usize> = levels.iter().map(|level| level.1).zip(0..).collect();
+        (levels.iter().map(|level| shown(level.1)).collect(), self.cells.iter().map(|cell| indices[&**cell]).collect())
     }
 }
 
 fn shown(cell: &str) -> String {
-    if cell.is_empty() { "null".into() } else { clipped(cell, LETTERS_MAX) }
+    if cell.is_empty() { "null".into() } else { clipped(cell, CHARS_MAX) }
 }
 
 fn value_of(cell: &str, read: fn(&str) -> Option<f64>) -> Option<ChartValue> {
@@ -180,7 +180,7 @@ fn json_columns(result: &[u8]) -> Vec<TextColumn> {
     columns
 }
 
-fn of_columns(columns: &[TextColumn], wanted: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
+fn column_charts(columns: &[TextColumn], wanted: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
     let (mut keys, mut others): (Vec<_>, Vec<_>) =
         columns.iter().partition(|column| wanted.names.contains(&column.name));
     if keys.is_empty() && !others.is_empty() {
@@ -250,7 +250,7 @@ fn lines(over: &TextColumn, (x, along): &(ChartAxis, Vec<ChartValue>), series: &
 
 /// Returns one chart per series, with a line for each value of `by`, if it has few enough values.
 fn lines_by(by: &TextColumn, over: &TextColumn, series: &[Series]) -> Option<Vec<Chart>> {
-    let (levels, places) = by.levels();
+    let (levels, indices) = by.levels();
     if levels.len() > SERIES_MAX {
         return None;
     }
@@ -260,8 +260,8 @@ fn lines_by(by: &TextColumn, over: &TextColumn, series: &[Series]) -> Option<Vec
     let chart = |(name, values): &Series| {
         let line = |(level, label)| ChartLine { name: named(level), label: named(label), points: Vec::new() };
         let mut lines: Vec<ChartLine> = levels.iter().zip(&labels).map(line).collect();
-        for (place, (x, y)) in places.iter().zip(along.iter().zip(values)) {
-            lines[*place].points.push([x.clone(), y.clone()]);
+        for (index, (x, y)) in indices.iter().zip(along.iter().zip(values)) {
+            lines[*index].points.push([x.clone(), y.clone()]);
         }
         line_chart(name.clone(), over, x, lines)
     };

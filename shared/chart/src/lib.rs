@@ -188,10 +188,10 @@ pub fn number_text(value: f64, scale: f64) -> String {
 }
 
 /// Truncates a text, and replaces control characters and those that XML forbids.
-fn clipped(text: &str, letters_max: usize) -> String {
-    let is_long = text.chars().nth(letters_max).is_some();
-    let harmless = |letter: char| {
+fn clipped(text: &str, chars_max: usize) -> String {
+    let is_long = text.chars().nth(chars_max).is_some();
+    let sanitize = |letter: char| {
         if letter.is_control() || matches!(letter, '\u{fffe}' | '\u{ffff}') { '\u{fffd}' } else { letter }
     };
-    text.chars().take(letters_max - usize::from(is_long)).map(harmless).chain(is_long.then_some('…')).collect()
+    text.chars().take(chars_max - usize::from(is_long)).map(sanitize).chain(is_long.then_some('…')).collect()
 }

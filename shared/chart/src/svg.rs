@@ -2,7 +2,7 @@
 //! needs a title, which browsers show as a tooltip, and a class, through which the dashboard's styles override its
 //! colour.
 
-use super::ticks::{LABEL_GAP, LABEL_LETTERS_MAX, LETTER_WIDTH, LINE_HEIGHT, Ruler, Tick, short_labels, text_width};
+use super::ticks::{CHAR_WIDTH, LABEL_CHARS_MAX, LABEL_GAP, LINE_HEIGHT, Ruler, Tick, short_labels, text_width};
 use super::{Chart, ChartAxis, ChartLine, ChartShape, ChartValue, SERIES_MAX, clipped};
 use maud::{Markup, PreEscaped, html};
 use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
@@ -36,11 +36,11 @@ const FILL: &str = STROKES[0].0;
 
 /// Renders an SVG file with the charts stacked vertically.
 pub fn svg_document(charts: &[Chart]) -> String {
-    let top = |place: usize| charts[..place].iter().map(Chart::height).sum::<f64>();
+    let top = |index: usize| charts[..index].iter().map(Chart::height).sum::<f64>();
     let height = top(charts.len());
     let document = html! {
         svg xmlns=(XMLNS) width=(WIDTH) height=(height) viewBox={ "0 0 " (WIDTH) " " (height) } {
-            @for (place, chart) in charts.iter().enumerate() { g transform={ "translate(0 " (top(place)) ")" } { (chart.svg()) } }
+            @for (index, chart) in charts.iter().enumerate() { g transform={ "translate(0 " (top(index)) ")" } { (chart.svg()) } }
         }
     };
     document.into_string() + "\n"
@@ -60,7 +60,7 @@ impl Chart {
             ChartShape::Bars { bars, .. } => (bar_labels(bars), BAR_HEIGHT * bars.len() as f64),
             ChartShape::Heat { rows, .. } => (labels(Ruler::Vertical(HEAT_HEIGHT).level_ticks(rows)), HEAT_HEIGHT),
         };
-        let widest = labels.iter().map(|label| text_width(label)).fold(6.0 * LETTER_WIDTH, f64::max);
+        let widest = labels.iter().map(|label| text_width(label)).fold(6.0 * CHAR_WIDTH, f64::max);
         let mut area = MarkArea { left: (24.0 + widest).round(), top: TOP, height };
         if let ChartShape::Bins { x, marks, .. } = &self.shape {
             let highest = area.mark_labels(x, marks).iter().map(|label| label.line).max().unwrap_or(0);
@@ -91,7 +91,7 @@ impl Chart {
                 aria-label=(self.summary()) font-family="sans-serif" font-size="12" fill="#665b50" {
                 rect.paper width=(WIDTH) height=(height) fill="#fff" {}
                 (marks)
-                text.axis-name x="8" y="18" font-weight="600" { (clipped(up, LABEL_LETTERS_MAX)) }
+                text.axis-name x="8" y="18" font-weight="600" { (clipped(up, LABEL_CHARS_MAX)) }
                 text.axis-name x=(WIDTH - RIGHT) y=(height - 8.0) text-anchor="end" font-weight="600" { (across) }
             }
         }
@@ -195,20 +195,20 @@ impl MarkArea {
         let point =
             |[a, b]: &[ChartValue; 2]| format!("{:.1} {:.1}", self.x(x.share(a.number)), self.y(y.share(b.number)));
         // A point between two gaps becomes a zero-length line, whose round caps draw a dot.
-        let piece =
+        let segment =
             |points: &[[ChartValue; 2]]| format!("M{}h0", points.iter().map(point).collect::<Vec<_>>().join("L"));
         let entry_width = (LEGEND_WIDTH / lines.len() as f64).min(LEGEND_ENTRY_WIDTH_MAX);
-        let entry_letters = ((entry_width - 23.0) / LETTER_WIDTH) as usize;
+        let entry_chars = ((entry_width - 23.0) / CHAR_WIDTH) as usize;
         html! {
             (self.axes(x, Some(y)))
-            @for (place, (line, (colour, dashes))) in lines.iter().zip(STROKES).enumerate() {
-                @let pieces = line.points.split(|[_, y]| !y.number.is_finite()).filter(|points| !points.is_empty());
-                @let legend = WIDTH - entry_width * (lines.len() - place) as f64;
-                g class={ "s" (place) } fill="none" stroke=(colour) stroke-width="2" stroke-dasharray=(dashes) stroke-linecap="round" {
-                    path.line d=(pieces.map(piece).collect::<String>()) {}
+            @for (index, (line, (colour, dashes))) in lines.iter().zip(STROKES).enumerate() {
+                @let segments = line.points.split(|[_, y]| !y.number.is_finite()).filter(|points| !points.is_empty());
+                @let legend = WIDTH - entry_width * (lines.len() - index) as f64;
+                g class={ "s" (index) } fill="none" stroke=(colour) stroke-width="2" stroke-dasharray=(dashes) stroke-linecap="round" {
+                    path.line d=(segments.map(segment).collect::<String>()) {}
                     @if lines.len() > 1 { path d={ "M" (legend) " 14h18" } {} }
                 }
-                @if lines.len() > 1 { text x=(legend + 23.0) y="18" { (clipped(&line.label, entry_letters)) } }
+                @if lines.len() > 1 { text x=(legend + 23.0) y="18" { (clipped(&line.label, entry_chars)) } }
             }
             (self.hovers(over, x, lines))
         }
@@ -216,13 +216,13 @@ impl MarkArea {
 
     /// Renders invisible strips whose tooltips give the values of all lines at one x.
     fn hovers(&self, over: &str, x: &ChartAxis, lines: &[ChartLine]) -> Markup {
-        let mut places: Vec<&ChartValue> = lines.iter().flat_map(|line| &line.points).map(|[at, _]| at).collect();
-        places.sort_by(|a, b| a.number.total_cmp(&b.number));
-        places.dedup_by_key(|at| (x.share(at.number) * HOVERS_MAX as f64) as usize);
-        let between = places.windows(2).map(|pair| x.share(pair[0].number.midpoint(pair[1].number)));
+        let mut positions: Vec<&ChartValue> = lines.iter().flat_map(|line| &line.points).map(|[at, _]| at).collect();
+        positions.sort_by(|a, b| a.number.total_cmp(&b.number));
+        positions.dedup_by_key(|at| (x.share(at.number) * HOVERS_MAX as f64) as usize);
+        let between = positions.windows(2).map(|pair| x.share(pair[0].number.midpoint(pair[1].number)));
         let edges: Vec<f64> = [0.0].into_iter().chain(between).chain([1.0]).map(|share| self.x(share)).collect();
         html! {
-            @for (at, edges) in places.iter().zip(edges.windows(2)) {
+            @for (at, edges) in positions.iter().zip(edges.windows(2)) {
                 rect.hover x=(px(edges[0])) width=(px(edges[1] - edges[0])) y=(self.top) height=(self.height) fill-opacity="0" {
                     title {
                         (over) " = " (at.text)
@@ -245,8 +245,8 @@ impl MarkArea {
         let zero = self.x(axis.share(0.0));
         html! {
             (self.axes(axis, None))
-            @for (place, ((label, value), short)) in bars.iter().zip(bar_labels(bars)).enumerate() {
-                @let (top, end) = (self.top + BAR_HEIGHT * place as f64, self.x(axis.share(value.number)));
+            @for (index, ((label, value), short)) in bars.iter().zip(bar_labels(bars)).enumerate() {
+                @let (top, end) = (self.top + BAR_HEIGHT * index as f64, self.x(axis.share(value.number)));
                 (self.row_label(&short, top + BAR_HEIGHT / 2.0))
                 @if end.is_finite() {
                     rect.column x=(px(zero.min(end))) width=(px((end - zero).abs().max(1.0))) y=(top + 3.0) height=(BAR_HEIGHT - 6.0) fill=(FILL) {
@@ -276,7 +276,7 @@ impl MarkArea {
     fn mark_labels(&self, x: &ChartAxis, marks: &[(String, f64)]) -> Vec<MarkLabel> {
         let mut labels: Vec<MarkLabel> = Vec::new();
         for (name, value) in marks {
-            let width = text_width(&clipped(name, LABEL_LETTERS_MAX));
+            let width = text_width(&clipped(name, LABEL_CHARS_MAX));
             let centre = self.x(x.share(*value)).clamp(width / 2.0, WIDTH - width / 2.0);
             let is_near = |other: &&MarkLabel| (other.centre - centre).abs() < width.midpoint(other.width) + LABEL_GAP;
             let taken: Vec<usize> = labels.iter().filter(is_near).map(|other| other.line).collect();
@@ -294,7 +294,7 @@ impl MarkArea {
                 g {
                     title { (name) ": " (value) }
                     line.s1 x1=(at) x2=(at) y1=(self.top) y2=(self.bottom()) stroke=(STROKES[1].0) stroke-width="2" stroke-dasharray=(STROKES[1].1) {}
-                    text x=(px(label.centre)) y=(baseline) text-anchor="middle" { (clipped(name, LABEL_LETTERS_MAX)) }
+                    text x=(px(label.centre)) y=(baseline) text-anchor="middle" { (clipped(name, LABEL_CHARS_MAX)) }
                 }
             }
         }
@@ -339,14 +339,14 @@ impl MarkArea {
 
 fn bar_labels(bars: &[(String, ChartValue)]) -> Vec<String> {
     let labels: Vec<String> = bars.iter().map(|(label, _)| label.clone()).collect();
-    short_labels(&labels).iter().map(|label| clipped(label, LABEL_LETTERS_MAX)).collect()
+    short_labels(&labels).iter().map(|label| clipped(label, LABEL_CHARS_MAX)).collect()
 }
 
 /// Renders the legend of a heat map.
 fn shades(name: &str, axis: &ChartAxis) -> Markup {
     let ([low, high], left) = (axis.ends(), WIDTH - 220.0);
     html! {
-        text x=(left - 6.0) y="18" text-anchor="end" { (clipped(name, 2 * LABEL_LETTERS_MAX)) ": " (low) }
+        text x=(left - 6.0) y="18" text-anchor="end" { (clipped(name, 2 * LABEL_CHARS_MAX)) ": " (low) }
         g.shades fill=(FILL) {
             @for step in (0..=10).map(f64::from) { rect x=(left + 10.0 * step) y="8" width="10" height="12" fill-opacity=(opacity(step / 10.0)) {} }
         }
@@ -360,8 +360,8 @@ fn opacity(share: f64) -> String {
 }
 
 /// Formats a coordinate with one decimal place.
-fn px(place: f64) -> String {
-    format!("{place:.1}")
+fn px(coordinate: f64) -> String {
+    format!("{coordinate:.1}")
 }
 
 #[cfg(test)]

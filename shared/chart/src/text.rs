@@ -7,7 +7,7 @@ use std::fmt::{self, Display, Formatter};
 const COLUMNS: usize = 64;
 const ROWS: usize = 14;
 const BAR_COLUMNS: f64 = 32.0;
-const LABEL_LETTERS_MAX: usize = 24;
+const LABEL_CHARS_MAX: usize = 24;
 const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
 const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
 const SYMBOLS: [char; SERIES_MAX] = ['•', '+', 'o', 'x', '#', '~'];
@@ -65,9 +65,9 @@ fn line_grid(x: &ChartAxis, y: &ChartAxis, lines: &[ChartLine]) -> [[char; COLUM
             let (Some(to), before) = (next, std::mem::replace(&mut last, next)) else { continue };
             let from = before.unwrap_or(to);
             let dots = 1 + step((to.0 - from.0).max((to.1 - from.1).abs()), 2 * COLUMNS);
-            for way in (1..=dots).map(|dot| dot as f64 / dots as f64) {
-                let across = step(from.0 + (to.0 - from.0) * way, 2 * COLUMNS);
-                let up = step(from.1 + (to.1 - from.1) * way, 4 * ROWS);
+            for fraction in (1..=dots).map(|dot| dot as f64 / dots as f64) {
+                let across = step(from.0 + (to.0 - from.0) * fraction, 2 * COLUMNS);
+                let up = step(from.1 + (to.1 - from.1) * fraction, 4 * ROWS);
                 let cell = &mut grid[up / 4][across / 2];
                 let dotted = char::from_u32(u32::from(*cell).max(BRAILLE) | DOTS[up % 4][across % 2]);
                 *cell = if lines.len() == 1 { dotted.unwrap_or(symbol) } else { symbol };
@@ -84,10 +84,10 @@ fn write_grid(
     [low, high]: [String; 2],
 ) -> fmt::Result {
     let width = low.chars().count().max(high.chars().count());
-    for (place, row) in grid.iter().enumerate().rev() {
-        let label = match place {
+    for (index, row) in grid.iter().enumerate().rev() {
+        let label = match index {
             0 => &low,
-            _ if place + 1 == grid.len() => &high,
+            _ if index + 1 == grid.len() => &high,
             _ => "",
         };
         writeln!(f, "{label:>width$} │{}", String::from_iter(row).trim_end())?;
@@ -97,12 +97,12 @@ fn write_grid(
 }
 
 fn write_bars(f: &mut Formatter<'_>, axis: &ChartAxis, bars: &[(String, ChartValue)]) -> fmt::Result {
-    let width = bars.iter().map(|(label, _)| label.chars().count()).max().unwrap_or(0).min(LABEL_LETTERS_MAX);
+    let width = bars.iter().map(|(label, _)| label.chars().count()).max().unwrap_or(0).min(LABEL_CHARS_MAX);
     let below = (axis.share(0.0) * BAR_COLUMNS).round() as usize;
     for (label, value) in bars {
         let length = if value.number.is_finite() { value.number / (axis.high - axis.low) * BAR_COLUMNS } else { 0.0 };
         let (negative, eighths) = ("█".repeat((-length).round() as usize), (length * 8.0).round() as usize);
-        let (label, positive) = (clipped(label, LABEL_LETTERS_MAX), "█".repeat(eighths / 8) + EIGHTHS[eighths % 8]);
+        let (label, positive) = (clipped(label, LABEL_CHARS_MAX), "█".repeat(eighths / 8) + EIGHTHS[eighths % 8]);
         writeln!(f, "{label:>width$} {negative:>below$}│{positive} {}", value.text)?;
     }
     Ok(())

@@ -7,14 +7,14 @@ use jiff::tz::TimeZone;
 use std::collections::HashSet;
 
 /// Width of a digit in the charts' font, in pixels.
-pub(crate) const LETTER_WIDTH: f64 = 7.5;
+pub(crate) const CHAR_WIDTH: f64 = 7.5;
 pub(crate) const LINE_HEIGHT: f64 = 14.0;
-pub(crate) const LABEL_LETTERS_MAX: usize = 28;
+pub(crate) const LABEL_CHARS_MAX: usize = 28;
 /// Minimum space between two labels, in pixels.
 pub(crate) const LABEL_GAP: f64 = 10.0;
 const INTERVALS_MAX: f64 = 10.0;
 /// Maximum length of a number in a label. Longer numbers are rounded.
-const NUMBER_LETTERS_MAX: usize = 10;
+const NUMBER_CHARS_MAX: usize = 10;
 const STEPS_SECONDS: [i64; 20] = [
     1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1_800, 3_600, 7_200, 10_800, 21_600, 43_200, 86_400, 172_800, 604_800,
 ];
@@ -56,7 +56,7 @@ impl Ruler {
         let labels = short_labels(levels);
         let tick = |index: usize| Tick {
             share: (index as f64 + 0.5) / labels.len() as f64,
-            label: clipped(&labels[index], LABEL_LETTERS_MAX),
+            label: clipped(&labels[index], LABEL_CHARS_MAX),
         };
         let mut candidates = (1..=labels.len()).map(|step| (0..labels.len()).step_by(step).map(tick).collect());
         candidates.find(|ticks: &Vec<Tick>| self.fits(ticks)).unwrap_or_default()
@@ -81,13 +81,13 @@ pub(crate) fn text_width(text: &str) -> f64 {
         _ if letter.is_uppercase() => 1.25,
         _ => 1.0,
     };
-    text.chars().map(digits).sum::<f64>() * LETTER_WIDTH
+    text.chars().map(digits).sum::<f64>() * CHAR_WIDTH
 }
 
 /// Rounds the long floats among `labels` to the fewest digits, at least four, that keep different labels different.
 pub(crate) fn short_labels(labels: &[String]) -> Vec<String> {
     let shorten = |label: &String, digits: usize| match label.parse::<f64>() {
-        Ok(value) if label.len() > NUMBER_LETTERS_MAX && label.contains('.') => {
+        Ok(value) if label.len() > NUMBER_CHARS_MAX && label.contains('.') => {
             number_text(round_to_digits(value, digits), value)
         }
         _ => label.clone(),

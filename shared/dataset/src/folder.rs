@@ -106,11 +106,11 @@ impl DatasetFolder {
 
     /// Refers to the dataset of a job, if this worker may write to its URL. Local paths are checked at each access.
     pub(crate) fn of_worker(sink: &DatasetSink, storage: &SharedStorage) -> Result<Self, DatasetError> {
-        if is_url(&sink.folder) {
-            let allowed = storage.stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
-            allowed.map_err(|error| DatasetError::object(&sink.folder, error))?;
+        if is_url(&sink.dir) {
+            let allowed = storage.stores.outputs.check(&sink.dir, "cluster.output_urls of a worker");
+            allowed.map_err(|error| DatasetError::object(&sink.dir, error))?;
         }
-        Ok(Self { folders: storage.output_folders.clone(), ..Self::of_user(&sink.folder, &storage.stores) })
+        Ok(Self { folders: storage.output_folders.clone(), ..Self::of_user(&sink.dir, &storage.stores) })
     }
 
     /// Returns whether a run was ever committed here.

@@ -6,7 +6,7 @@ use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_node::config::LimitsConfig;
 use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectStores, is_url};
-use quipu_spec::dataset::{PartPlace, TablePart};
+use quipu_spec::dataset::{PartLocation, TablePart};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -56,15 +56,15 @@ impl SharedStorage {
 impl PartOpener for SharedStorage {
     fn open(&self, part: &TablePart, folder: Option<&str>) -> Result<PartBytes, TableError> {
         match &part.place {
-            PartPlace::Shared { path, version } => {
+            PartLocation::Shared { path, version } => {
                 let file = self.folders.open(folder.map(Path::new), Path::new(path));
                 PartBytes::of_file(file.map_err(io::Error::other)?, *version)
             }
-            PartPlace::Object(object) => {
+            PartLocation::Object(object) => {
                 self.stores.inputs.check(&object.url, "cluster.shared_urls of this worker").map_err(io::Error::from)?;
                 Ok(PartBytes::Ranges(self.stores.open(object)))
             }
-            PartPlace::Uploaded { .. } => Err(TableError::Parts("its bytes did not come with the shard".into())),
+            PartLocation::Uploaded { .. } => Err(TableError::Parts("its bytes did not come with the shard".into())),
         }
     }
 }

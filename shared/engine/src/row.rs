@@ -53,7 +53,7 @@ impl RowProgram {
         }
         let read = |(index, read): (usize, &ReadColumn)| ColumnRead {
             column: read.column,
-            ty: RegisterType::of_column(columns[read.column].1),
+            ty: RegisterType::from_column(columns[read.column].1),
             is_strict: read.is_strict,
             value: 2 * index,
             null: 2 * index + 1,

@@ -166,7 +166,7 @@ pub(super) fn abs(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
         Value::Int(int) => int.checked_abs().map(Value::Int).ok_or_else(|| {
             ValueFailure::new(ErrorCode::IntOverflow, overflow_message(&format!("{}({int})", info.name)))
         }),
-        Value::Decimal(decimal) => decimals::of(info, DecimalFunction::Abs, *decimal),
+        Value::Decimal(decimal) => decimals::apply(info, DecimalFunction::Abs, *decimal),
         _ => number(info, argument).map(Value::Float),
     }
 }

@@ -20,7 +20,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 /// Minimum similarity of a suggested name; 1 means identical.
-const LIKENESS_MIN: f64 = 0.75;
+const SIMILARITY_MIN: f64 = 0.75;
 /// Maximum number of errors of each kind that are reported together.
 pub const ERRORS_EACH_MAX: usize = 16;
 
@@ -145,7 +145,7 @@ impl Formula {
                 Err(error) => errors.push(error),
             }
         }
-        unknown.sort_by_key(|(place, _)| *place);
+        unknown.sort_by_key(|(token_index, _)| *token_index);
         let known = || symbols.variables.iter().map(|(name, _)| name.as_str());
         errors.extend(unknown.iter().take(each_max).map(|(_, name)| self.unknown_variable(name, known())));
         let mut calls = Vec::new();
@@ -327,7 +327,7 @@ pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> O
     known
         .filter(|known| known.len() <= 64)
         .map(|known| (strsim::normalized_damerau_levenshtein(&folded, &known.to_lowercase()), known))
-        .filter(|(likeness, _)| *likeness >= LIKENESS_MIN)
+        .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .map(|(_, known)| known)
 }

@@ -102,7 +102,7 @@ impl CustomFunction {
 
     /// Wraps a function of a WebAssembly module.
     #[cfg(feature = "wasm")]
-    pub(super) fn of_module(name: &str, function: WasmFunction) -> Result<Self, CustomFunctionError> {
+    pub(super) fn from_wasm(name: &str, function: WasmFunction) -> Result<Self, CustomFunctionError> {
         check_name(name)?;
         let arguments = Arguments::Exactly(function.parameters().len());
         let (types, result) = (Some(function.parameters().into()), Some(function.result()));
@@ -149,9 +149,9 @@ impl CustomFunction {
         self.result
     }
 
-    /// Returns the declared type of the parameter at index `place`.
-    pub(super) fn parameter(&self, place: usize) -> Option<ColumnType> {
-        self.types.as_deref()?.get(place).copied()
+    /// Returns the declared type of the parameter at `index`.
+    pub(super) fn parameter(&self, index: usize) -> Option<ColumnType> {
+        self.types.as_deref()?.get(index).copied()
     }
 
     /// Returns the name that formulas call.

@@ -56,8 +56,8 @@ fn unit(info: &FunctionInfo, value: &Value, precision: Precision) -> Result<Date
 }
 
 /// Validates a string literal that is passed as a unit or time zone. Returns the error that every row would give.
-pub(super) fn wrong_text(info: &FunctionInfo, place: usize, text: &str) -> Option<ValueFailure> {
-    let message = match info.parameter(place)? {
+pub(super) fn check_text_argument(info: &FunctionInfo, index: usize, text: &str) -> Option<ValueFailure> {
+    let message = match info.parameter(index)? {
         ("unit", _) if DateUnit::named(text).is_none() => no_unit(text, Precision::Microsecond),
         ("zone", _) if Zone::named(text).is_none() => no_zone(text),
         _ => return None,

@@ -31,7 +31,7 @@ fn by_zero(what: &str) -> ValueFailure {
 }
 
 /// Converts an operand of decimal arithmetic to a decimal.
-fn beside(what: &str, value: &Value) -> Result<Decimal, ValueFailure> {
+fn as_decimal(what: &str, value: &Value) -> Result<Decimal, ValueFailure> {
     match value {
         Value::Decimal(decimal) => Ok(*decimal),
         Value::Int(int) => Ok(Decimal::from(*int)),
@@ -55,7 +55,7 @@ pub(super) fn arithmetic(sign: &str, a: &Value, b: &Value) -> Outcome {
         "%" => DecimalPair::Remainder,
         _ => return Err(ValueFailure::new(ErrorCode::WrongType, DIVISION)),
     };
-    let (a, b) = (beside(sign, a)?, beside(sign, b)?);
+    let (a, b) = (as_decimal(sign, a)?, as_decimal(sign, b)?);
     pair.of(a, b).map(Value::Decimal).ok_or_else(|| match pair {
         DecimalPair::Remainder if b.units() == 0 => by_zero(&format!("{a} % {b}")),
         _ => overflow(&format!("{a} {sign} {b}")),
@@ -74,7 +74,7 @@ pub(super) fn order(a: &Value, b: &Value) -> Option<Option<Ordering>> {
     }
 }
 
-pub(super) fn of(info: &FunctionInfo, function: DecimalFunction, a: Decimal) -> Outcome {
+pub(super) fn apply(info: &FunctionInfo, function: DecimalFunction, a: Decimal) -> Outcome {
     function.of(a).map(Value::Decimal).ok_or_else(|| overflow(&format!("{}({a})", info.name)))
 }
 
@@ -84,9 +84,9 @@ pub(super) fn folded(info: &FunctionInfo, elements: &[Value], pair: DecimalPair)
     if !elements.iter().any(|element| matches!(element, Value::Decimal(_))) {
         return None;
     }
-    let best = beside(info.name, first).and_then(|first| {
+    let best = as_decimal(info.name, first).and_then(|first| {
         rest.iter().try_fold(first, |best, next| {
-            let next = beside(info.name, next)?;
+            let next = as_decimal(info.name, next)?;
             pair.of(best, next).ok_or_else(|| overflow(&format!("{}({best}, {next})", info.name)))
         })
     });
@@ -106,7 +106,7 @@ pub(super) fn round(
         [places] => places_of(info, places, -i64::from(DIGITS_MAX))?,
         _ => return Err(wrong_count(info, argument)),
     };
-    of(info, DecimalFunction::Round(places, rounding), a)
+    apply(info, DecimalFunction::Round(places, rounding), a)
 }
 
 fn places_of(info: &FunctionInfo, places: &Value, least: i64) -> Result<i8, ValueFailure> {
@@ -129,14 +129,14 @@ pub(super) fn ceil(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
 /// Rounds to an integer: a decimal with `rounding`, any other number with `float`.
 pub(super) fn whole(info: &FunctionInfo, argument: &Value, float: fn(f64) -> f64, rounding: Rounding) -> Outcome {
     match argument {
-        Value::Decimal(decimal) => of(info, DecimalFunction::Round(0, rounding), *decimal),
+        Value::Decimal(decimal) => apply(info, DecimalFunction::Round(0, rounding), *decimal),
         _ => Ok(Value::Float(float(super::calls::number(info, argument)?))),
     }
 }
 
 /// Computes `mod`, whose remainder has the sign of the divisor, or `floor_div`, the matching quotient.
 pub(super) fn divide_whole(info: &FunctionInfo, a: &Value, b: &Value, function: Function2) -> Outcome {
-    let (a, b) = (beside(info.name, a)?, beside(info.name, b)?);
+    let (a, b) = (as_decimal(info.name, a)?, as_decimal(info.name, b)?);
     let call = || format!("{}({a}, {b})", info.name);
     if b.units() == 0 {
         return Err(by_zero(&call()));
@@ -156,7 +156,7 @@ pub(super) fn dec(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
         Value::String(text) => Decimal::parse(text.trim().as_bytes())
             .map(Value::Decimal)
             .ok_or_else(|| unreadable(info, text, &format!("a decimal of at most {DIGITS_MAX} digits, as 12.50"))),
-        Value::Int(_) | Value::Float(_) | Value::Decimal(_) => beside(info.name, argument).map(Value::Decimal),
+        Value::Int(_) | Value::Float(_) | Value::Decimal(_) => as_decimal(info.name, argument).map(Value::Decimal),
         Value::Tuple(_) | Value::Empty => Err(wrong_count(info, argument)),
         _ => Err(wrong_type(info, "numbers and text", argument)),
     }
@@ -172,7 +172,7 @@ pub(super) fn divide_even(info: &FunctionInfo, argument: &Value, _: &Meter) -> O
 
 fn divide(info: &FunctionInfo, argument: &Value, rounding: Rounding) -> Outcome {
     let [a, b, places] = exactly(info, argument)?;
-    let (a, b, places) = (beside(info.name, a)?, beside(info.name, b)?, places_of(info, places, 0)?);
+    let (a, b, places) = (as_decimal(info.name, a)?, as_decimal(info.name, b)?, places_of(info, places, 0)?);
     let call = || format!("{}({a}, {b}, {places})", info.name);
     if b.units() == 0 {
         return Err(by_zero(&call()));

@@ -57,8 +57,8 @@ impl Definitions {
         functions: &[CustomFunction],
     ) -> Result<Arc<Self>, FormulaError> {
         let limits = limits.effective();
-        let (of_modules, texts): (Vec<&String>, Vec<&String>) = texts.iter().partition(|text| is_module(text));
-        for (texts, max) in [(&texts, DEFINITIONS_BYTES_MAX), (&of_modules, MODULES_BYTES_MAX)] {
+        let (module_texts, texts): (Vec<&String>, Vec<&String>) = texts.iter().partition(|text| is_module(text));
+        for (texts, max) in [(&texts, DEFINITIONS_BYTES_MAX), (&module_texts, MODULES_BYTES_MAX)] {
             let bytes: usize = texts.iter().map(|text| text.len()).sum();
             if bytes > max {
                 let message = format!(
@@ -68,13 +68,13 @@ impl Definitions {
                 return Err(FormulaError::new(ErrorCode::FormulaTooLong, message));
             }
         }
-        if of_modules.len() > MODULES_MAX {
+        if module_texts.len() > MODULES_MAX {
             let message =
-                format!("there are {} functions in WebAssembly where {MODULES_MAX} are allowed", of_modules.len());
+                format!("there are {} functions in WebAssembly where {MODULES_MAX} are allowed", module_texts.len());
             return Err(FormulaError::new(ErrorCode::FormulaTooLong, message));
         }
         let mut definitions = Self::default();
-        for text in of_modules {
+        for text in module_texts {
             let function = modules::function_of(text)?;
             if functions.iter().chain(&definitions.modules).any(|known| known.name() == function.name()) {
                 return Err(bad_function(format!("the function {} is defined twice", echo(function.name()))));
@@ -100,7 +100,7 @@ impl Definitions {
     ///
     /// # Errors
     /// As [`Self::parse`].
-    pub fn of_policy(
+    pub fn from_policy(
         policy: &SymbolPolicy,
         limits: &FormulaLimits,
         functions: &[CustomFunction],
@@ -144,14 +144,14 @@ impl Definitions {
 
     /// Gives an error the span of `token`. For an inlined token that is the span of the call, and the message gives the
     /// position inside the function.
-    pub(super) fn placed(&self, error: FormulaError, text: &str, token: &FormulaToken) -> FormulaError {
+    pub(super) fn locate_error(&self, error: FormulaError, text: &str, token: &FormulaToken) -> FormulaError {
         let error = match token.inside.and_then(|inside| Some((inside, self.all.get(inside.function)?))) {
             Some((inside, function)) => {
-                error.with_place(&function.text, inside.start..inside.end).in_function(&function.name)
+                error.with_span(&function.text, inside.start..inside.end).in_function(&function.name)
             }
             None => error,
         };
-        error.with_place(text, token.start..token.end)
+        error.with_span(text, token.start..token.end)
     }
 
     /// Returns the name of the function that an inlined token comes from, and the token's source text.
@@ -203,7 +203,7 @@ impl Definitions {
                         FormulaError::new(ErrorCode::UnknownFunction, message)
                     }
                 };
-                return Err(error.with_place(&definition.text, token.start..token.end).in_function(&definition.name));
+                return Err(error.with_span(&definition.text, token.start..token.end).in_function(&definition.name));
             }
         }
         Ok(())
@@ -281,7 +281,7 @@ impl Definition {
         }
         let names = grammar::check(text, &tokens, limits)
             .and_then(|()| build_tree(text, &text[begin..], &tokens, limits))
-            .map(|tree| Names::of(&tree, &tokens))
+            .map(|tree| Names::new(&tree, &tokens))
             .map_err(|error| error.in_function(&name))?;
         let is_known = |input: &&String| {
             let is_constant = functions::constant(input).is_some() && !names.assigned.contains(input);
@@ -295,7 +295,7 @@ impl Definition {
             let message = format!("unknown variable {}: {hint}", echo(unknown));
             let error = FormulaError::new(ErrorCode::UnknownVariable, message);
             let token = tokens.iter().find(|token| token.name == *unknown);
-            let error = token.map_or(error.clone(), |token| error.with_place(text, token.start..token.end));
+            let error = token.map_or(error.clone(), |token| error.with_span(text, token.start..token.end));
             return Err(error.in_function(&name));
         }
         let assigned = names.assigned.into_iter().collect();

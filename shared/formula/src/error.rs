@@ -9,7 +9,7 @@ const ECHO_BYTES_MAX: usize = 60;
 
 /// An error of a formula, or of its evaluation in one row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}{}", place(self))]
+#[error("{message}{}", position_suffix(self))]
 pub struct FormulaError {
     /// The stable, machine-readable code.
     pub code: ErrorCode,
@@ -24,7 +24,7 @@ pub struct FormulaError {
 }
 
 /// Formats the error's position as a suffix for its message.
-fn place(error: &FormulaError) -> String {
+fn position_suffix(error: &FormulaError) -> String {
     match (error.line, error.column) {
         (Some(1), Some(column)) => format!(" (at character {column})"),
         (Some(line), Some(column)) => format!(" (at line {line}, character {column})"),
@@ -41,15 +41,15 @@ impl FormulaError {
     /// Creates an error at the character of `text` that starts at the offset `byte`.
     pub(super) fn at(code: ErrorCode, message: String, text: &str, byte: usize) -> Self {
         let length = text.get(byte..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
-        Self::new(code, message).with_place(text, byte..byte + length)
+        Self::new(code, message).with_span(text, byte..byte + length)
     }
 
     /// Attributes the error to the function `name`, and moves its position into the message.
     pub(super) fn in_function(self, name: &str) -> Self {
-        Self::new(self.code, format!("in the function {}{}: {}", echo(name), place(&self), self.message))
+        Self::new(self.code, format!("in the function {}{}: {}", echo(name), position_suffix(&self), self.message))
     }
 
-    pub(super) fn with_place(mut self, text: &str, range: Range<usize>) -> Self {
+    pub(super) fn with_span(mut self, text: &str, range: Range<usize>) -> Self {
         let start = text.floor_char_boundary(range.start);
         let before = &text[..start];
         let line_start = before.rfind('\n').map_or(0, |at| at + 1);

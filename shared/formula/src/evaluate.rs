@@ -365,8 +365,8 @@ impl Evaluator {
     fn explain(&self, stop: Stop) -> FormulaError {
         let formula = &self.formula;
         match stop {
-            Stop::Failed(failure, place) => formula.error_at(place, failure.code, failure.message),
-            Stop::UnknownFunction(place) => formula.unknown_function(place),
+            Stop::Failed(failure, token) => formula.error_at(token, failure.code, failure.message),
+            Stop::UnknownFunction(token) => formula.unknown_function(token),
             Stop::UnknownVariable(slot) => {
                 let name = formula.names().slots.get(slot).map_or("", String::as_str);
                 formula.unknown_variable(name, self.known.iter().map(String::as_str))

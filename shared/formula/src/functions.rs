@@ -278,15 +278,15 @@ impl FunctionInfo {
         }
     }
 
-    /// Returns the name and types of the parameter at index `place` of the signature.
-    pub(super) fn parameter(&self, place: usize) -> Option<(&'static str, &'static str)> {
+    /// Returns the name and types of the parameter at `index` of the signature.
+    pub(super) fn parameter(&self, index: usize) -> Option<(&'static str, &'static str)> {
         let parameters = self.signature.split(" -> ").next()?;
-        let (name, types) = parameters.split(", ").nth(place)?.split_once(": ")?;
+        let (name, types) = parameters.split(", ").nth(index)?.split_once(": ")?;
         Some((name, types.split(" = ").next()?))
     }
 
     /// Returns whether the signature mentions dates, timestamps or decimals.
-    pub(super) fn says_its_types(&self) -> bool {
+    pub(super) fn has_typed_signature(&self) -> bool {
         ["date", "timestamp", "decimal"].iter().any(|name| self.signature.contains(name))
     }
 
@@ -314,7 +314,7 @@ impl FunctionInfo {
                 Ok(Value::Int(body(calls::int(self, a)?, calls::int(self, b)?)))
             }
             FunctionBody::DateField(field) => dates::field(self, argument, field),
-            FunctionBody::Distribution(body) => numbers::of_distribution(self, body, argument, meter),
+            FunctionBody::Distribution(body) => numbers::call_distribution(self, body, argument, meter),
             FunctionBody::General(body) => body(self, argument, meter),
         }
     }

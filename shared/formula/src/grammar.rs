@@ -210,6 +210,6 @@ impl Walk<'_> {
     }
 
     fn error(&self, at: usize, code: ErrorCode, message: String) -> FormulaError {
-        FormulaError::new(code, message).with_place(self.text, self.tokens[at].start..self.tokens[at].end)
+        FormulaError::new(code, message).with_span(self.text, self.tokens[at].start..self.tokens[at].end)
     }
 }

@@ -7,7 +7,7 @@
 use super::definitions::{Definition, Definitions, argument, elements};
 use super::error::{ErrorCode, FormulaError};
 use super::functions;
-use super::scan::{FormulaToken, Kind, PlaceInFunction};
+use super::scan::{FormulaToken, InlinedSpan, Kind};
 use super::stack::with_levels;
 use quipu_spec::evaluation::FormulaLimits;
 use std::collections::HashSet;
@@ -16,7 +16,7 @@ use std::collections::HashSet;
 const CALL_MARK: char = '\u{1}';
 
 /// A formula whose calls of definitions are inlined.
-pub(super) struct WrittenOut {
+pub(super) struct InlinedFormula {
     pub(super) text: String,
     /// The inlined tokens. Their spans refer to the original formula.
     pub(super) tokens: Vec<FormulaToken>,
@@ -28,22 +28,22 @@ pub(super) fn plain_name(name: &str) -> &str {
 }
 
 /// Returns whether a variable is local to an inlined call.
-pub(super) fn is_of_call(name: &str) -> bool {
+pub(super) fn is_inlined_local(name: &str) -> bool {
     name.contains(CALL_MARK)
 }
 
-fn name_of_call(name: &str, call: usize) -> String {
+fn inlined_local_name(name: &str, call: usize) -> String {
     format!("{name}{CALL_MARK}{call}")
 }
 
 impl Definitions {
     /// Inlines the calls of definitions. Returns `None` if the formula has no such call.
-    pub(super) fn write_out(
+    pub(super) fn inline(
         &self,
         text: &str,
         tokens: &[FormulaToken],
         limits: &FormulaLimits,
-    ) -> Result<Option<WrittenOut>, FormulaError> {
+    ) -> Result<Option<InlinedFormula>, FormulaError> {
         if self.all.is_empty() || !tokens.iter().any(|token| token.kind == Kind::Function && self.has(&token.name)) {
             return Ok(None);
         }
@@ -56,7 +56,7 @@ impl Definitions {
             calls: 0,
             open: 0,
             bytes: 0,
-            written: WrittenOut { text: String::new(), tokens: Vec::new() },
+            written: InlinedFormula { text: String::new(), tokens: Vec::new() },
         };
         // Each call opens a parenthesis and takes two stack frames.
         with_levels(2 * limits.nesting_max, || writer.all(&Scope { text, call: None }, tokens))?;
@@ -92,7 +92,7 @@ struct Writer<'a> {
     open: usize,
     /// Bytes written so far, each token counted at no more than its length in the source.
     bytes: usize,
-    written: WrittenOut,
+    written: InlinedFormula,
 }
 
 impl Writer<'_> {
@@ -125,7 +125,7 @@ impl Writer<'_> {
         let definition = &definitions.all[function];
         let arguments = elements(argument);
         if let Err(error) = definition.check_count(arguments.len()) {
-            return Err(definitions.placed(error, self.text, &scope.placed(token)));
+            return Err(definitions.locate_error(error, self.text, &scope.locate(token)));
         }
         self.calls += 1;
         let number = self.calls;
@@ -138,12 +138,12 @@ impl Writer<'_> {
                 _ => false,
             };
             let alone = if let [alone] = argument { Some(alone) } else { None };
-            let stands = alone.filter(|token| is_free(token) && !definition.assigned.contains(parameter));
-            simple.push(stands);
-            if stands.is_some() {
+            let substitute = alone.filter(|token| is_free(token) && !definition.assigned.contains(parameter));
+            simple.push(substitute);
+            if substitute.is_some() {
                 continue;
             }
-            self.push(scope, token, Kind::Target, &name_of_call(parameter, number))?;
+            self.push(scope, token, Kind::Target, &inlined_local_name(parameter, number))?;
             self.push(scope, token, Kind::Assign, "=")?;
             let parts = |token: &FormulaToken| {
                 token.kind.is_assignment() || matches!(token.kind, Kind::Comma | Kind::Semicolon)
@@ -184,7 +184,7 @@ impl Writer<'_> {
                 let is_own = parameter.is_some() || call.definition.assigned.contains(&token.name);
                 match functions::constant(&token.name) {
                     Some(constant) if !is_own => self.push(scope, token, Kind::Literal, &format!("{constant:?}")),
-                    _ => self.push(scope, token, token.kind, &name_of_call(&token.name, call.number)),
+                    _ => self.push(scope, token, token.kind, &inlined_local_name(&token.name, call.number)),
                 }
             }
             (Kind::Name | Kind::Target | Kind::Function, _) => self.push(scope, token, token.kind, &token.name),
@@ -195,7 +195,7 @@ impl Writer<'_> {
     fn push(&mut self, scope: &Scope<'_>, token: &FormulaToken, kind: Kind, written: &str) -> Result<(), FormulaError> {
         let name =
             if matches!(kind, Kind::Name | Kind::Target | Kind::Function) { written.into() } else { String::new() };
-        let placed = FormulaToken { kind, name, ..scope.placed(token) };
+        let located = FormulaToken { kind, name, ..scope.locate(token) };
         match kind {
             Kind::Open => self.open += 1,
             Kind::Close => self.open = self.open.saturating_sub(1),
@@ -212,24 +212,24 @@ impl Writer<'_> {
             let message = format!(
                 "the formula has more than {max} {what} ({key}) once the functions that it calls are inlined: split it"
             );
-            let place = FormulaToken { inside: None, ..placed };
-            return Err(self.definitions.placed(FormulaError::new(code, message), self.text, &place));
+            let outer = FormulaToken { inside: None, ..located };
+            return Err(self.definitions.locate_error(FormulaError::new(code, message), self.text, &outer));
         }
         self.written.text.push_str(written);
         // The space keeps adjacent names from merging.
         self.written.text.push(' ');
-        self.written.tokens.push(placed);
+        self.written.tokens.push(located);
         Ok(())
     }
 }
 
 impl Scope<'_> {
     /// Returns `token` with its span in the original formula.
-    fn placed(&self, token: &FormulaToken) -> FormulaToken {
+    fn locate(&self, token: &FormulaToken) -> FormulaToken {
         match &self.call {
             None => token.clone(),
             Some(call) => FormulaToken {
-                inside: Some(PlaceInFunction { function: call.function, start: token.start, end: token.end }),
+                inside: Some(InlinedSpan { function: call.function, start: token.start, end: token.end }),
                 start: call.token.start,
                 end: call.token.end,
                 ..token.clone()

@@ -35,28 +35,28 @@ pub(super) fn format(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Ou
         let Some(end) = rest.find('}').filter(|end| *end > 0) else {
             return Err(out_of_range(info, "has an unmatched { or }: write {{ or }} for a literal brace"));
         };
-        let place = &rest[..=end];
-        let (index, form) = rest[1..end].split_once(':').unwrap_or((&rest[1..end], ""));
+        let placeholder = &rest[..=end];
+        let (index, specifier) = rest[1..end].split_once(':').unwrap_or((&rest[1..end], ""));
         rest = &rest[end + 1..];
         let index = if index.is_empty() { Some(next) } else { index.parse().ok() };
         let value = index.and_then(|index: usize| values.get(index));
-        let value = value.ok_or_else(|| out_of_range(info, &format!("has no argument for {place}")))?;
-        let form = Form::parse(form).ok_or_else(|| {
+        let value = value.ok_or_else(|| out_of_range(info, &format!("has no argument for {placeholder}")))?;
+        let specifier = FormatSpecifier::parse(specifier).ok_or_else(|| {
             out_of_range(
                 info,
-                &format!("can't read {place}: write it as {{:>9,.2}}, in this order, or leave parts out"),
+                &format!("can't read {placeholder}: write it as {{:>9,.2}}, in this order, or leave parts out"),
             )
         })?;
         next += 1;
-        meter.admit_bytes(form.width)?;
-        append(&form.write(info, value, meter)?)?;
+        meter.admit_bytes(specifier.width)?;
+        append(&specifier.write(info, value, meter)?)?;
     }
     append(rest)?;
     Ok(Value::String(out))
 }
 
 /// A format specifier: `[[fill]align][+][0][width][,][.places][%]`.
-struct Form {
+struct FormatSpecifier {
     fill: char,
     align: Option<char>,
     plus: bool,
@@ -67,7 +67,7 @@ struct Form {
     percent: bool,
 }
 
-impl Form {
+impl FormatSpecifier {
     fn parse(text: &str) -> Option<Self> {
         let is_align = |c: &char| matches!(c, '<' | '^' | '>');
         let mut letters = text.chars();
@@ -111,8 +111,8 @@ impl Form {
             let begin = usize::from(text.starts_with('-'));
             if self.groups {
                 let whole = text[begin..].find(|c: char| !c.is_ascii_digit()).map_or(text.len(), |end| begin + end);
-                let places = (begin + 1..whole).rev().filter(|at| (whole - at).is_multiple_of(3));
-                places.for_each(|at| text.insert(at, ','));
+                let offsets = (begin + 1..whole).rev().filter(|at| (whole - at).is_multiple_of(3));
+                offsets.for_each(|at| text.insert(at, ','));
             }
             if self.plus && begin == 0 {
                 text.insert(0, '+');

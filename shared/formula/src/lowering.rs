@@ -106,7 +106,7 @@ pub enum TextKernel {
     Replace,
 }
 
-/// The kind of a [`crate::tree::Form`].
+/// The kind of a [`crate::tree::SpecialCall`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SpecialForm {
     If,

@@ -56,13 +56,13 @@ pub(super) fn function_of(definition: &str) -> Result<CustomFunction, FormulaErr
     let name = defined_name(definition);
     let refuse = |message: String| FormulaError::new(ErrorCode::BadFunction, message).in_function(name);
     let (signature, body) = parts(definition).unwrap_or_default();
-    let form = || refuse(format!("{} is not a signature: write name(int, float) -> boolean", echo(signature)));
-    let (head, result) = signature.rsplit_once("->").ok_or_else(form)?;
+    let bad_signature = || refuse(format!("{} is not a signature: write name(int, float) -> boolean", echo(signature)));
+    let (head, result) = signature.rsplit_once("->").ok_or_else(bad_signature)?;
     let types = head.trim().strip_prefix(name).and_then(|rest| rest.trim().strip_prefix('(')?.strip_suffix(')'));
     let type_named = |text: &str| ColumnType::named(text.trim());
-    let types = types.ok_or_else(form)?.split(',').map(str::trim).filter(|text| !text.is_empty());
-    let types: Vec<ColumnType> = types.map(type_named).collect::<Option<_>>().ok_or_else(form)?;
-    let result = type_named(result).ok_or_else(form)?;
+    let types = types.ok_or_else(bad_signature)?.split(',').map(str::trim).filter(|text| !text.is_empty());
+    let types: Vec<ColumnType> = types.map(type_named).collect::<Option<_>>().ok_or_else(bad_signature)?;
+    let result = type_named(result).ok_or_else(bad_signature)?;
     if module_file(definition).is_some() {
         let message = "it names a file, which only --define, --functions-from and quipu function add read";
         return Err(refuse(message.into()));
@@ -79,7 +79,7 @@ fn make(name: &str, module: &[u8], types: &[ColumnType], result: ColumnType) -> 
     // A module's functions have no `::` in their names.
     let export = name.rsplit("::").next().unwrap_or(name);
     let function = crate::wasm::WasmFunction::new(module, export, types, result).map_err(|error| error.to_string())?;
-    CustomFunction::of_module(name, function).map_err(|error| error.to_string())
+    CustomFunction::from_wasm(name, function).map_err(|error| error.to_string())
 }
 
 #[cfg(not(feature = "wasm"))]

@@ -20,14 +20,14 @@ pub(super) fn notes<'a>(
     is_variable: &'a dyn Fn(&str) -> bool,
 ) -> impl Iterator<Item = String> + 'a {
     let bodies = formula.definitions().bodies_called_by(formula.given_tokens());
-    let of_bodies = bodies.flat_map(|(name, text, tokens)| {
+    let body_notes = bodies.flat_map(|(name, text, tokens)| {
         // The parameters come before the first token of the body.
         let head = tokens.first().and_then(|first| text.get(..first.start)).unwrap_or_default();
         let is_parameter = |word: &str| head.split(|letter| !is_name_letter(letter)).any(|own| own == word);
         let notes = Source { text, tokens }.notes(&is_parameter);
         notes.into_iter().map(move |note| format!("in the function {}: {note}", echo(name)))
     });
-    Source { text: formula.text(), tokens: formula.given_tokens() }.notes(is_variable).into_iter().chain(of_bodies)
+    Source { text: formula.text(), tokens: formula.given_tokens() }.notes(is_variable).into_iter().chain(body_notes)
 }
 
 /// Returns whether a comment in the formula may be meant as a division.

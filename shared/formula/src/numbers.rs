@@ -87,9 +87,9 @@ pub(super) fn floor_div(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     divide(info, argument, Function2::FloorDiv, |_, quotient, _, is_below| quotient - i64::from(is_below))
 }
 
-/// Computes `mod` or `floor_div`. For ints, `of` takes the remainder, the quotient, the divisor, and whether remainder
+/// Computes `mod` or `floor_div`. For ints, `ints` takes the remainder, the quotient, the divisor, and whether remainder
 /// and divisor differ in sign.
-fn divide(info: &FunctionInfo, argument: &Value, floats: Function2, of: fn(i64, i64, i64, bool) -> i64) -> Outcome {
+fn divide(info: &FunctionInfo, argument: &Value, floats: Function2, ints: fn(i64, i64, i64, bool) -> i64) -> Outcome {
     let [dividend, divisor] = exactly(info, argument)?;
     if matches!(dividend, Value::Decimal(_)) || matches!(divisor, Value::Decimal(_)) {
         return decimals::divide_whole(info, dividend, divisor, floats);
@@ -98,7 +98,7 @@ fn divide(info: &FunctionInfo, argument: &Value, floats: Function2, of: fn(i64, 
         return Ok(Value::Float(floats.of(number(info, dividend)?, number(info, divisor)?)));
     };
     match (a.checked_rem(*b), a.checked_div(*b)) {
-        (Some(rest), Some(quotient)) => Ok(Value::Int(of(rest, quotient, *b, rest != 0 && (rest ^ b) < 0))),
+        (Some(rest), Some(quotient)) => Ok(Value::Int(ints(rest, quotient, *b, rest != 0 && (rest ^ b) < 0))),
         _ if *b == 0 => {
             let message = format!("{}({a}, 0) has no int result: make one argument a float, as in 1.0", info.name);
             Err(ValueFailure::new(ErrorCode::DivisionByZero, message))
@@ -135,11 +135,11 @@ pub(super) fn median(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcom
 }
 
 pub(super) fn gcd(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
-    of_ints(info, argument, IntFunction::Gcd)
+    call_int_function(info, argument, IntFunction::Gcd)
 }
 
 pub(super) fn lcm(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
-    of_ints(info, argument, IntFunction::Lcm)
+    call_int_function(info, argument, IntFunction::Lcm)
 }
 
 pub(super) fn binomial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
@@ -148,10 +148,10 @@ pub(super) fn binomial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outc
     if int(info, k)? < 0 || (int(info, n)? < 0 && *k != Value::Int(0)) {
         return Err(out_of_range(info, "takes no negative ints"));
     }
-    of_ints(info, argument, IntFunction::Binomial)
+    call_int_function(info, argument, IntFunction::Binomial)
 }
 
-fn of_ints(info: &FunctionInfo, argument: &Value, function: IntFunction) -> Outcome {
+fn call_int_function(info: &FunctionInfo, argument: &Value, function: IntFunction) -> Outcome {
     let [a, b] = exactly(info, argument)?;
     let (a, b) = (int(info, a)?, int(info, b)?);
     function.of(a, b).map(Value::Int).ok_or_else(|| overflow(info, &format!("{a}, {b}")))
@@ -165,7 +165,7 @@ pub(super) fn factorial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     })
 }
 
-pub(super) fn of_distribution(
+pub(super) fn call_distribution(
     info: &FunctionInfo,
     function: DistributionFunction,
     argument: &Value,
@@ -175,7 +175,7 @@ pub(super) fn of_distribution(
     if given.len() != function.arguments() {
         return Err(wrong_count(info, argument));
     }
-    let numbers = std::array::from_fn(|place| given.get(place).copied().unwrap_or_default());
+    let numbers = std::array::from_fn(|index| given.get(index).copied().unwrap_or_default());
     let refuse = || out_of_range(info, &format!("takes {}, not {given:?}", function.domain()));
     let units = function.units(numbers).ok_or_else(refuse)?;
     if units > meter.left() {

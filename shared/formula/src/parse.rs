@@ -88,7 +88,7 @@ impl Formula {
         let mut tokens = scan::scan(text, &limits)?;
         read_as_variables(text, &mut tokens, definitions.name_table().calls());
         grammar::check(text, &tokens, &limits)?;
-        let (mut tree, mut tokens, given) = match definitions.write_out(text, &tokens, &limits)? {
+        let (mut tree, mut tokens, given) = match definitions.inline(text, &tokens, &limits)? {
             None => {
                 let source = scan::source_with_quoted_names(text, &tokens);
                 (build_tree(text, source.as_deref().unwrap_or(text), &tokens, &limits)?, tokens, None)
@@ -96,7 +96,7 @@ impl Formula {
             Some(written) => (build_tree(text, &written.text, &written.tokens, &limits)?, written.tokens, Some(tokens)),
         };
         let name_warnings = resolve(text, &mut tree, &mut tokens, definitions.name_table(), name);
-        let names = Names::of(&tree, &tokens);
+        let names = Names::new(&tree, &tokens);
         let functions = match definitions.modules() {
             [] => functions,
             modules => functions.iter().chain(modules).cloned().collect(),
@@ -227,7 +227,7 @@ impl Formula {
     }
 
     pub(super) fn error_at(&self, token: Option<usize>, code: ErrorCode, message: String) -> FormulaError {
-        self.placed(FormulaError::new(code, message), token)
+        self.locate_error(FormulaError::new(code, message), token)
     }
 
     /// Returns an error about the value of a variable, positioned at its first read.
@@ -236,9 +236,9 @@ impl Formula {
     }
 
     /// Gives `error` the span of `token`, if there is one.
-    pub(super) fn placed(&self, error: FormulaError, token: Option<usize>) -> FormulaError {
+    pub(super) fn locate_error(&self, error: FormulaError, token: Option<usize>) -> FormulaError {
         match token.and_then(|token| self.inner.tokens.get(token)) {
-            Some(token) => self.inner.definitions.placed(error, &self.inner.text, token),
+            Some(token) => self.inner.definitions.locate_error(error, &self.inner.text, token),
             None => error,
         }
     }
@@ -302,7 +302,7 @@ fn check_nodes(text: &str, tokens: &[FormulaToken], tree: &Tree, limits: &Formul
         let error = |code, message: String| {
             let error = FormulaError::new(code, message);
             match token.and_then(|token| tokens.get(token)) {
-                Some(token) => error.with_place(text, token.start..token.end),
+                Some(token) => error.with_span(text, token.start..token.end),
                 None => error,
             }
         };

@@ -23,7 +23,7 @@ const PATTERNS_KEPT: usize = 16;
 /// Fuel for a compilation. The default `fuel_max` allows 50 calls per row.
 const COMPILE_UNITS: usize = 20_000;
 /// Number of pattern states that one unit of fuel matches against one byte of text.
-const PLACES_PER_UNIT: usize = 4;
+const STATES_PER_UNIT: usize = 4;
 
 /// A pattern, or the reason why it is invalid. Failures are cached too, because they take as long to compute.
 type CompiledPattern = Result<Rc<Pattern>, String>;
@@ -37,7 +37,7 @@ thread_local! {
 struct Pattern {
     regex: Regex,
     /// The number of states that can be active at once, which bounds the cost per byte of text.
-    places: usize,
+    states: usize,
 }
 
 impl Pattern {
@@ -50,27 +50,27 @@ impl Pattern {
         let mut builder = RegexBuilder::new(text);
         let regex = builder.size_limit(PATTERN_BYTES_MAX).dfa_size_limit(RUN_BYTES_MAX).build();
         let regex = regex.map_err(|_| "it is too large: repeat less in it".to_owned())?;
-        Ok(Self { regex, places: places(&hir) })
+        Ok(Self { regex, states: states(&hir) })
     }
 
     /// Charges fuel for searching `bytes` bytes.
     fn pay(&self, meter: &Meter, bytes: usize) -> Result<(), ValueFailure> {
-        meter.charge(bytes.saturating_mul(1 + self.places / PLACES_PER_UNIT))
+        meter.charge(bytes.saturating_mul(1 + self.states / STATES_PER_UNIT))
     }
 }
 
-fn places(hir: &Hir) -> usize {
+fn states(hir: &Hir) -> usize {
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => 0,
         HirKind::Literal(literal) => literal.0.len(),
         HirKind::Class(_) => 1,
         HirKind::Repetition(repetition) => {
             let times = repetition.max.unwrap_or(repetition.min).max(1);
-            places(&repetition.sub).saturating_mul(usize::try_from(times).unwrap_or(usize::MAX))
+            states(&repetition.sub).saturating_mul(usize::try_from(times).unwrap_or(usize::MAX))
         }
-        HirKind::Capture(capture) => places(&capture.sub),
+        HirKind::Capture(capture) => states(&capture.sub),
         HirKind::Concat(parts) | HirKind::Alternation(parts) => {
-            parts.iter().fold(0, |sum, part| sum.saturating_add(places(part)))
+            parts.iter().fold(0, |sum, part| sum.saturating_add(states(part)))
         }
     }
 }

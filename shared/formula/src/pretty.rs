@@ -116,8 +116,8 @@ impl Layout<'_> {
         let fits = !line.contains('\n') && self.column() + line.chars().count() <= self.width;
         if fits || level == LEVELS_MAX {
             self.out.push_str(&line);
-        } else if let Some(places) = self.breaks(&range) {
-            self.broken(range, &places, indent, level);
+        } else if let Some(indices) = self.breaks(&range) {
+            self.broken(range, &indices, indent, level);
         } else if let Some(open) = range.clone().find(|&at| self.tokens[at].kind == Kind::Open) {
             self.enclosed(range, open, indent, level);
         } else {
@@ -125,27 +125,27 @@ impl Layout<'_> {
         }
     }
 
-    /// Appends tokens with a line break at each index in `places`: after commas and semicolons, before operators.
-    fn broken(&mut self, range: Range<usize>, places: &[usize], indent: usize, level: usize) {
+    /// Appends tokens with a line break at each index in `indices`: after commas and semicolons, before operators.
+    fn broken(&mut self, range: Range<usize>, indices: &[usize], indent: usize, level: usize) {
         let mut start = range.start;
-        for &place in places {
-            let is_behind = matches!(self.tokens[place].kind, Kind::Comma | Kind::Semicolon);
+        for &index in indices {
+            let is_behind = matches!(self.tokens[index].kind, Kind::Comma | Kind::Semicolon);
             if start > range.start {
-                self.push_lead(start..place, indent);
+                self.push_lead(start..index, indent);
             }
-            self.statement(start..place, indent, level);
+            self.statement(start..index, indent, level);
             if !is_behind {
                 self.next_line(indent);
             }
-            let lead = self.lead(place, indent);
+            let lead = self.lead(index, indent);
             self.out.push_str(&lead);
-            self.out.push_str(&self.text[self.tokens[place].start..self.tokens[place].end]);
+            self.out.push_str(&self.text[self.tokens[index].start..self.tokens[index].end]);
             if !is_behind {
                 self.out.push(' ');
-            } else if place + 1 < range.end {
+            } else if index + 1 < range.end {
                 self.next_line(indent);
             }
-            start = place + 1;
+            start = index + 1;
         }
         self.push_lead(start..range.end, indent);
         self.statement(start..range.end, indent, level);
@@ -213,10 +213,10 @@ impl Layout<'_> {
                 _ => {}
             }
         }
-        let places = |is_break: &fn(Kind) -> bool| -> Vec<usize> {
+        let indices = |is_break: &fn(Kind) -> bool| -> Vec<usize> {
             outside.iter().filter(|(_, kind)| is_break(*kind)).map(|(at, _)| *at).collect()
         };
-        BREAKS.iter().map(places).find(|places| !places.is_empty())
+        BREAKS.iter().map(indices).find(|indices| !indices.is_empty())
     }
 }
 

@@ -5,7 +5,7 @@ use super::functions::FunctionInfo;
 use super::operators::{self, BinaryBody};
 use super::parse::Formula;
 use super::stack::with_levels;
-use super::tree::{Form, Places, form, is_null, unwrapped};
+use super::tree::{SpecialCall, TokenCursor, is_null, special_call, unwrapped};
 use super::value::Value;
 use evalexpr::{Node, Operator};
 
@@ -13,7 +13,7 @@ use evalexpr::{Node, Operator};
 pub(super) type PartId = usize;
 
 /// The index of a part's token, for error positions.
-pub(super) type TokenPlace = Option<usize>;
+pub(super) type TokenIndex = Option<usize>;
 
 pub(super) enum Part {
     Constant(Value),
@@ -21,23 +21,23 @@ pub(super) enum Part {
     /// Reads a variable's slot.
     Read(usize),
     /// Assigns a slot, after applying an operator to its value and the new one.
-    Assign(usize, Option<BinaryBody>, PartId, TokenPlace),
-    Negate(PartId, TokenPlace),
-    Not(PartId, TokenPlace),
-    Binary(BinaryBody, [PartId; 2], TokenPlace),
-    And([PartId; 2], TokenPlace),
-    Or([PartId; 2], TokenPlace),
+    Assign(usize, Option<BinaryBody>, PartId, TokenIndex),
+    Negate(PartId, TokenIndex),
+    Not(PartId, TokenIndex),
+    Binary(BinaryBody, [PartId; 2], TokenIndex),
+    And([PartId; 2], TokenIndex),
+    Or([PartId; 2], TokenIndex),
     /// The value of `&&=` (true) or `||=` (false), which evaluate their right side first and do not short-circuit.
-    LogicAssigned(bool, [PartId; 2], TokenPlace),
+    LogicAssigned(bool, [PartId; 2], TokenIndex),
     /// The condition and the two branches, of which only one is evaluated.
-    If([PartId; 3], TokenPlace),
+    If([PartId; 3], TokenIndex),
     IsNull(PartId),
     Coalesce(Box<[PartId]>),
     NullIf([PartId; 2]),
     /// The value, its fallback on failure, and the slots that the value assigns.
     Try([PartId; 2], Box<[usize]>),
     /// Calls a function with one value: several arguments are a tuple.
-    Call(Callee, PartId, TokenPlace),
+    Call(Callee, PartId, TokenIndex),
     /// The arguments of a call.
     Arguments(Box<[PartId]>),
     Tuple(Box<[PartId]>),
@@ -70,7 +70,7 @@ impl Program {
     pub(super) fn new(formula: &Formula) -> Self {
         let tree = formula.tree();
         let mut compiler =
-            Compiler { formula, places: Places::new(formula.tokens()), parts: Vec::new(), scalar_only: true };
+            Compiler { formula, cursor: TokenCursor::new(formula.tokens()), parts: Vec::new(), scalar_only: true };
         let root = with_levels(tree.depth(), || compiler.part(tree.root(), false));
         Self { parts: compiler.parts, root, depth: tree.depth(), scalar_only: compiler.scalar_only }
     }
@@ -96,7 +96,7 @@ impl Program {
 
 struct Compiler<'a> {
     formula: &'a Formula,
-    places: Places<'a>,
+    cursor: TokenCursor<'a>,
     parts: Vec<Part>,
     scalar_only: bool,
 }
@@ -120,21 +120,21 @@ impl Compiler<'_> {
             (operator, _) if is_null(operator) => Part::Null,
             (Operator::VariableIdentifierRead { identifier }, _) => Part::Read(self.slot(identifier)),
             (Operator::Neg, [operand]) => {
-                let place = self.places.take(operator);
-                Part::Negate(self.part(operand, false), place)
+                let token = self.cursor.take(operator);
+                Part::Negate(self.part(operand, false), token)
             }
             (Operator::Not, [operand]) => {
-                let place = self.places.take(operator);
-                Part::Not(self.part(operand, false), place)
+                let token = self.cursor.take(operator);
+                Part::Not(self.part(operand, false), token)
             }
             (Operator::FunctionIdentifier { identifier }, [argument]) => {
-                let place = self.places.take(operator);
-                match form(node) {
-                    Some(Form::If(parts)) => Part::If(parts.map(|part| self.part(part, false)), place),
-                    Some(Form::IsNull(value)) => Part::IsNull(self.part(value, false)),
-                    Some(Form::Coalesce(values)) => Part::Coalesce(self.all(values)),
-                    Some(Form::NullIf(parts)) => Part::NullIf(parts.map(|part| self.part(part, false))),
-                    Some(Form::Try([value, otherwise])) => {
+                let token = self.cursor.take(operator);
+                match special_call(node) {
+                    Some(SpecialCall::If(parts)) => Part::If(parts.map(|part| self.part(part, false)), token),
+                    Some(SpecialCall::IsNull(value)) => Part::IsNull(self.part(value, false)),
+                    Some(SpecialCall::Coalesce(values)) => Part::Coalesce(self.all(values)),
+                    Some(SpecialCall::NullIf(parts)) => Part::NullIf(parts.map(|part| self.part(part, false))),
+                    Some(SpecialCall::Try([value, otherwise])) => {
                         let before = self.parts.len();
                         let value = self.part(value, false);
                         let assigned = self.parts[before..].iter().filter_map(|part| match part {
@@ -148,30 +148,30 @@ impl Compiler<'_> {
                         let callee = self.callee(identifier);
                         let argument =
                             if callee.takes_tables() { self.tables(argument) } else { self.part(argument, true) };
-                        Part::Call(callee, argument, place)
+                        Part::Call(callee, argument, token)
                     }
                 }
             }
             (_, [left, right]) => match left.operator() {
                 Operator::VariableIdentifierWrite { identifier } => {
-                    let place = self.places.take(operator);
+                    let token = self.cursor.take(operator);
                     let (slot, mut value) = (self.slot(identifier), self.part(right, false));
                     if matches!(operator, Operator::AndAssign | Operator::OrAssign) {
                         let operands = [self.parts.len(), value];
                         self.parts.push(Part::Read(slot));
-                        self.parts.push(Part::LogicAssigned(*operator == Operator::AndAssign, operands, place));
+                        self.parts.push(Part::LogicAssigned(*operator == Operator::AndAssign, operands, token));
                         value = self.parts.len() - 1;
                     }
-                    Part::Assign(slot, operators::binary(operator, self.formula.divides_as_floats()), value, place)
+                    Part::Assign(slot, operators::binary(operator, self.formula.divides_as_floats()), value, token)
                 }
                 _ => {
                     let left = self.part(left, false);
-                    let place = self.places.take(operator);
+                    let token = self.cursor.take(operator);
                     let operands = [left, self.part(right, false)];
                     match (operator, operators::binary(operator, self.formula.divides_as_floats())) {
-                        (_, Some(body)) => Part::Binary(body, operands, place),
-                        (Operator::And, None) => Part::And(operands, place),
-                        _ => Part::Or(operands, place),
+                        (_, Some(body)) => Part::Binary(body, operands, token),
+                        (Operator::And, None) => Part::And(operands, token),
+                        _ => Part::Or(operands, token),
                     }
                 }
             },

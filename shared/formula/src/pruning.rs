@@ -19,8 +19,8 @@ pub struct Conjuncts {
 
 impl Conjuncts {
     /// Splits a condition. One that does not parse has no conjuncts; its job reports the error.
-    pub fn of(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
-        let Ok(definitions) = Definitions::of_policy(symbols, limits, &[]) else { return Self::default() };
+    pub fn new(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
+        let Ok(definitions) = Definitions::from_policy(symbols, limits, &[]) else { return Self::default() };
         let condition = Formula::parse_with(condition, limits, &definitions).ok();
         let formulas = condition.and_then(|condition| condition.conjuncts(limits, &definitions)).unwrap_or_default();
         Self { formulas, symbols: symbols.clone(), limits: limits.clone() }

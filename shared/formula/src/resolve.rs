@@ -7,7 +7,7 @@ use super::functions;
 use super::lowering::Lowering;
 use super::names::{NameTable, NamedColumn, text_view};
 use super::scan::{FormulaToken, Kind, quoted_name};
-use super::tree::{Form, NULL, Tree, comparison_of, form, is_null, unwrapped, walk};
+use super::tree::{NULL, SpecialCall, Tree, comparison_of, is_null, special_call, unwrapped, walk};
 use super::types::literal_text;
 use super::value;
 use evalexpr::{Node, Operator, Value};
@@ -58,7 +58,7 @@ pub(super) fn resolve(
             resolver.named.insert(node, NamedNode { token, name });
         }
     });
-    resolver.warn_of_literals(text, tree, tokens);
+    resolver.warn_about_literals(text, tree, tokens);
     walk(tree, tokens, |node, _| resolver.adapt(node));
     let Resolver { mut named, floats, warnings, .. } = resolver;
     tree.for_each_mut(|node| {
@@ -114,7 +114,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Warns about numbers that are spelled like a header, and about such strings where no variable is involved.
-    fn warn_of_literals(&mut self, text: &str, tree: &Tree, tokens: &[FormulaToken]) {
+    fn warn_about_literals(&mut self, text: &str, tree: &Tree, tokens: &[FormulaToken]) {
         let table = self.table;
         for token in tokens.iter().filter(|token| token.kind == Kind::Literal && token.inside.is_none()) {
             let literal = text.get(token.start..token.end).unwrap_or_default();
@@ -261,12 +261,12 @@ impl<'a> Resolver<'a> {
     fn read_as_text(&mut self, node: &Node) {
         let mut pending = vec![node];
         while let Some(node) = pending.pop().map(unwrapped) {
-            match form(node) {
-                Some(Form::If([_, yes, no]) | Form::Try([yes, no]) | Form::NullIf([yes, no])) => {
+            match special_call(node) {
+                Some(SpecialCall::If([_, yes, no]) | SpecialCall::Try([yes, no]) | SpecialCall::NullIf([yes, no])) => {
                     pending.extend([yes, no]);
                 }
-                Some(Form::Coalesce(values)) => pending.extend(values),
-                Some(Form::IsNull(_)) => {}
+                Some(SpecialCall::Coalesce(values)) => pending.extend(values),
+                Some(SpecialCall::IsNull(_)) => {}
                 None => {
                     let column = self.column_of(node).filter(|column| column.has_text);
                     if let Some((column, read)) = column.zip(self.named.get_mut(&ptr::from_ref(node))) {

@@ -9,7 +9,7 @@ use super::error::ErrorCode;
 use super::functions::FunctionInfo;
 use super::meter::{Meter, ValueFailure};
 use super::operators::{self, BinaryBody};
-use super::program::{Callee, Part, PartId, Program, TokenPlace};
+use super::program::{Callee, Part, PartId, Program, TokenIndex};
 use super::tables::{self, TableRole};
 use super::value::Value;
 use quipu_spec::evaluation::FormulaLimits;
@@ -34,18 +34,18 @@ pub(super) struct Row {
 
 /// Why a row fails.
 pub(super) enum Stop {
-    Failed(ValueFailure, TokenPlace),
+    Failed(ValueFailure, TokenIndex),
     /// The variable of this slot has no value.
     UnknownVariable(usize),
-    UnknownFunction(TokenPlace),
+    UnknownFunction(TokenIndex),
 }
 
 /// A value, or null.
 type Step = Result<Option<Value>, Stop>;
 
 /// Attaches a token's position to a failure.
-fn at<T>(place: TokenPlace, result: Result<T, ValueFailure>) -> Result<T, Stop> {
-    result.map_err(|failure| Stop::Failed(failure, place))
+fn at<T>(token: TokenIndex, result: Result<T, ValueFailure>) -> Result<T, Stop> {
+    result.map_err(|failure| Stop::Failed(failure, token))
 }
 
 /// Computes `&&` or `||` as in SQL: an operand that decides the result does so even if the other is null.
@@ -69,19 +69,19 @@ impl Row {
             Part::Constant(value) => self.copy(value),
             Part::Null => Ok(None),
             Part::Read(slot) => self.read(*slot),
-            Part::Assign(slot, applied, value, place) => self.assignment(program, *slot, *applied, *value, *place),
-            Part::Negate(operand, place) => self.negative(program, *operand, *place),
-            Part::Not(operand, place) => self.inverse(program, *operand, *place),
-            Part::Binary(body, operands, place) => self.binary(program, *body, *operands, *place),
-            Part::And(operands, place) => self.logic(program, "&&", true, *operands, *place),
-            Part::Or(operands, place) => self.logic(program, "||", false, *operands, *place),
-            Part::LogicAssigned(is_and, operands, place) => self.logic_assigned(program, *is_and, *operands, *place),
-            Part::If(parts, place) => self.choice(program, *parts, *place),
+            Part::Assign(slot, applied, value, token) => self.assignment(program, *slot, *applied, *value, *token),
+            Part::Negate(operand, token) => self.negative(program, *operand, *token),
+            Part::Not(operand, token) => self.inverse(program, *operand, *token),
+            Part::Binary(body, operands, token) => self.binary(program, *body, *operands, *token),
+            Part::And(operands, token) => self.logic(program, "&&", true, *operands, *token),
+            Part::Or(operands, token) => self.logic(program, "||", false, *operands, *token),
+            Part::LogicAssigned(is_and, operands, token) => self.logic_assigned(program, *is_and, *operands, *token),
+            Part::If(parts, token) => self.choice(program, *parts, *token),
             Part::IsNull(operand) => self.is_null(program, *operand),
             Part::Coalesce(parts) => self.coalesce(program, parts),
             Part::NullIf(operands) => self.null_if(program, *operands),
             Part::Try(parts, assigned) => self.attempt(program, *parts, assigned),
-            Part::Call(callee, argument, place) => self.call(program, *callee, *argument, *place),
+            Part::Call(callee, argument, token) => self.call(program, *callee, *argument, *token),
             Part::Arguments(elements) => self.all(program, elements),
             Part::Tuple(elements) => self.tuple(program, elements),
             Part::Chain(statements) => self.chain(program, statements),
@@ -93,22 +93,22 @@ impl Row {
         Ok(Some(value.clone()))
     }
 
-    fn negative(&mut self, program: &Program, operand: PartId, place: TokenPlace) -> Step {
+    fn negative(&mut self, program: &Program, operand: PartId, token: TokenIndex) -> Step {
         match self.value(program, operand)? {
-            Some(operand) => at(place, operators::negate(&operand)).map(Some),
+            Some(operand) => at(token, operators::negate(&operand)).map(Some),
             None => Ok(None),
         }
     }
 
-    fn inverse(&mut self, program: &Program, operand: PartId, place: TokenPlace) -> Step {
-        Ok(self.condition(program, operand, "!", place)?.map(|value| Value::Boolean(!value)))
+    fn inverse(&mut self, program: &Program, operand: PartId, token: TokenIndex) -> Step {
+        Ok(self.condition(program, operand, "!", token)?.map(|value| Value::Boolean(!value)))
     }
 
-    fn binary(&mut self, program: &Program, body: BinaryBody, [left, right]: [PartId; 2], place: TokenPlace) -> Step {
+    fn binary(&mut self, program: &Program, body: BinaryBody, [left, right]: [PartId; 2], token: TokenIndex) -> Step {
         let left = self.value(program, left)?;
         let right = self.value(program, right)?;
         match (left, right) {
-            (Some(left), Some(right)) => at(place, body(&left, &right, &self.meter)).map(Some),
+            (Some(left), Some(right)) => at(token, body(&left, &right, &self.meter)).map(Some),
             _ => Ok(None),
         }
     }
@@ -120,10 +120,10 @@ impl Row {
         sign: &str,
         undecided: bool,
         [left, right]: [PartId; 2],
-        place: TokenPlace,
+        token: TokenIndex,
     ) -> Step {
-        let left = self.condition(program, left, sign, place)?;
-        let right = if left == Some(!undecided) { None } else { self.condition(program, right, sign, place)? };
+        let left = self.condition(program, left, sign, token)?;
+        let right = if left == Some(!undecided) { None } else { self.condition(program, right, sign, token)? };
         Ok(three_valued(undecided, left, right))
     }
 
@@ -132,15 +132,15 @@ impl Row {
         program: &Program,
         is_and: bool,
         [left, right]: [PartId; 2],
-        place: TokenPlace,
+        token: TokenIndex,
     ) -> Step {
         let sign = if is_and { "&&" } else { "||" };
-        let right = self.condition(program, right, sign, place)?;
-        Ok(three_valued(is_and, self.condition(program, left, sign, place)?, right))
+        let right = self.condition(program, right, sign, token)?;
+        Ok(three_valued(is_and, self.condition(program, left, sign, token)?, right))
     }
 
-    fn choice(&mut self, program: &Program, [condition, yes, no]: [PartId; 3], place: TokenPlace) -> Step {
-        match self.condition(program, condition, "if", place)? {
+    fn choice(&mut self, program: &Program, [condition, yes, no]: [PartId; 3], token: TokenIndex) -> Step {
+        match self.condition(program, condition, "if", token)? {
             Some(true) => self.value(program, yes),
             Some(false) => self.value(program, no),
             None => Ok(None),
@@ -152,10 +152,10 @@ impl Row {
         program: &Program,
         part: PartId,
         sign: &str,
-        place: TokenPlace,
+        token: TokenIndex,
     ) -> Result<Option<bool>, Stop> {
         match self.value(program, part)? {
-            Some(value) => at(place, operators::boolean(sign, &value)).map(Some),
+            Some(value) => at(token, operators::boolean(sign, &value)).map(Some),
             None => Ok(None),
         }
     }
@@ -240,26 +240,26 @@ impl Row {
         slot: usize,
         applied: Option<BinaryBody>,
         value: PartId,
-        place: TokenPlace,
+        token: TokenIndex,
     ) -> Step {
         let value = self.value(program, value)?;
         let value = match applied {
             None => value,
             Some(body) => match (self.read(slot)?, value) {
-                (Some(current), Some(value)) => Some(at(place, body(&current, &value, &self.meter))?),
+                (Some(current), Some(value)) => Some(at(token, body(&current, &value, &self.meter))?),
                 _ => None,
             },
         };
-        self.assign(slot, value, place)
+        self.assign(slot, value, token)
     }
 
     /// Assigns a slot; a variable keeps its type, as in evalexpr.
-    fn assign(&mut self, slot: usize, value: Option<Value>, place: TokenPlace) -> Step {
+    fn assign(&mut self, slot: usize, value: Option<Value>, token: TokenIndex) -> Step {
         let Some(current) = self.slots.get_mut(slot) else { return Err(Stop::UnknownVariable(slot)) };
         *current = match value {
             None => VariableValue::Null,
             Some(value) => {
-                at(place, self.meter.admit(&value))?;
+                at(token, self.meter.admit(&value))?;
                 if let VariableValue::Value(current) = current
                     && discriminant(current) != discriminant(&value)
                 {
@@ -268,7 +268,7 @@ impl Row {
                         describe(current),
                         describe(&value)
                     );
-                    return at(place, Err(ValueFailure::new(ErrorCode::WrongType, message)));
+                    return at(token, Err(ValueFailure::new(ErrorCode::WrongType, message)));
                 }
                 VariableValue::Value(value)
             }
@@ -276,37 +276,37 @@ impl Row {
         Ok(Some(Value::Empty))
     }
 
-    fn call(&mut self, program: &Program, callee: Callee, argument: PartId, place: TokenPlace) -> Step {
+    fn call(&mut self, program: &Program, callee: Callee, argument: PartId, token: TokenIndex) -> Step {
         if let (Callee::Named(info), Part::Arguments(arguments)) = (callee, program.part(argument))
             && info.takes_null_entries
         {
-            return self.search(program, info, arguments, place);
+            return self.search(program, info, arguments, token);
         }
         let Some(argument) = self.value(program, argument)? else { return Ok(None) };
         if !callee.takes_tables() {
-            at(place, self.meter.pay_for_call(&argument))?;
+            at(token, self.meter.pay_for_call(&argument))?;
         }
         let called = match callee {
             Callee::Named(info) => {
                 // A built-in function returns `Value::Empty` for null.
-                let value = at(place, info.call(&argument, &self.meter))?;
+                let value = at(token, info.call(&argument, &self.meter))?;
                 return Ok(Some(value).filter(|value| *value != Value::Empty));
             }
             Callee::Custom(index) => match self.functions.get(index) {
                 Some(function) => function.call(&argument, &self.meter),
-                None => return Err(Stop::UnknownFunction(place)),
+                None => return Err(Stop::UnknownFunction(token)),
             },
-            Callee::Unknown => return Err(Stop::UnknownFunction(place)),
+            Callee::Unknown => return Err(Stop::UnknownFunction(token)),
         };
-        at(place, called).map(Some)
+        at(token, called).map(Some)
     }
 
     /// Calls a function that searches a table, in which entries and the default may be null.
-    fn search(&mut self, program: &Program, info: &FunctionInfo, parts: &[PartId], place: TokenPlace) -> Step {
+    fn search(&mut self, program: &Program, info: &FunctionInfo, parts: &[PartId], token: TokenIndex) -> Step {
         let mut arguments = Vec::with_capacity(parts.len());
         let mut has_nulls = false;
         for (index, part) in parts.iter().enumerate() {
-            let argument = match (TableRole::of(info, index, parts.len()), program.part(*part)) {
+            let argument = match (TableRole::new(info, index, parts.len()), program.part(*part)) {
                 (TableRole::Entry, Part::Arguments(elements) | Part::Tuple(elements)) => {
                     let mut values = Vec::with_capacity(elements.len());
                     for element in elements {
@@ -331,11 +331,11 @@ impl Row {
         } else {
             let argument = Value::Tuple(arguments);
             if !info.takes_tables {
-                at(place, self.meter.pay_for_call(&argument))?;
+                at(token, self.meter.pay_for_call(&argument))?;
             }
             info.call(&argument, &self.meter)
         };
-        Ok(Some(at(place, found)?).filter(|value| *value != Value::Empty))
+        Ok(Some(at(token, found)?).filter(|value| *value != Value::Empty))
     }
 
     fn value_or_empty(&mut self, program: &Program, part: PartId, has_nulls: &mut bool) -> Result<Value, Stop> {

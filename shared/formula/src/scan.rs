@@ -112,12 +112,12 @@ pub(super) struct FormulaToken {
     /// it.
     pub(super) name: String,
     /// For an inlined token, its span in the function. `start` and `end` are then the span of the call.
-    pub(super) inside: Option<PlaceInFunction>,
+    pub(super) inside: Option<InlinedSpan>,
 }
 
 /// A byte span in a definition's text.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct PlaceInFunction {
+pub(super) struct InlinedSpan {
     /// The index of the definition.
     pub(super) function: usize,
     pub(super) start: usize,
@@ -126,8 +126,8 @@ pub(super) struct PlaceInFunction {
 
 /// A lexeme whose meaning may depend on its neighbours.
 #[derive(Debug)]
-enum Piece {
-    White,
+enum LexemeKind {
+    Whitespace,
     Text,
     Word(String),
     /// A name that is in backticks, or whose last part is.
@@ -135,8 +135,8 @@ enum Piece {
     Sign(char),
 }
 
-struct Placed {
-    piece: Piece,
+struct Lexeme {
+    kind: LexemeKind,
     start: usize,
     end: usize,
 }
@@ -144,12 +144,12 @@ struct Placed {
 /// Tokenises a formula. Fails at the first invalid character, or at a limit.
 pub(super) fn scan(text: &str, limits: &FormulaLimits) -> Result<Vec<FormulaToken>, FormulaError> {
     super::limits::check_bytes(limits, text)?;
-    join(text, &pieces(text)?, limits)
+    join(text, &lexemes(text)?, limits)
 }
 
 /// Splits the text into words, strings and symbols. As in evalexpr, comments are dropped without separating words.
-fn pieces(text: &str) -> Result<Vec<Placed>, FormulaError> {
-    let mut found: Vec<Placed> = Vec::new();
+fn lexemes(text: &str) -> Result<Vec<Lexeme>, FormulaError> {
+    let mut found: Vec<Lexeme> = Vec::new();
     let mut rest = text.char_indices().peekable();
     while let Some((start, character)) = rest.next() {
         let end = start + character.len_utf8();
@@ -157,27 +157,28 @@ fn pieces(text: &str) -> Result<Vec<Placed>, FormulaError> {
             '"' => {
                 let end = string_end(text, start)?;
                 while rest.next_if(|&(at, _)| at < end).is_some() {}
-                found.push(Placed { piece: Piece::Text, start, end });
+                found.push(Lexeme { kind: LexemeKind::Text, start, end });
             }
-            '`' if !matches!(found.last(), Some(Placed { piece: Piece::Word(word), .. }) if !word.ends_with('.')) => {
+            '`' if !matches!(found.last(), Some(Lexeme { kind: LexemeKind::Word(word), .. }) if !word.ends_with('.')) =>
+            {
                 let (mut name, end) = name_in_backticks(text, start)?;
                 while rest.next_if(|&(at, _)| at < end).is_some() {}
                 let mut start = start;
-                if let Some(Placed { piece: Piece::Word(table), start: first, .. }) =
-                    found.pop_if(|last| matches!(last.piece, Piece::Word(_)))
+                if let Some(Lexeme { kind: LexemeKind::Word(table), start: first, .. }) =
+                    found.pop_if(|last| matches!(last.kind, LexemeKind::Word(_)))
                 {
                     (name, start) = (table + &name, first);
                 }
-                found.push(Placed { piece: Piece::Quoted(name), start, end });
+                found.push(Lexeme { kind: LexemeKind::Quoted(name), start, end });
             }
             '/' if matches!(rest.peek(), Some((_, '/' | '*'))) => {
                 let end = comment_end(text, start)?;
                 while rest.next_if(|&(at, _)| at < end).is_some() {}
             }
             '+' | '-' | '*' | '/' | '%' | '^' | '(' | ')' | ',' | ';' | '=' | '!' | '>' | '<' | '&' | '|' => {
-                found.push(Placed { piece: Piece::Sign(character), start, end });
+                found.push(Lexeme { kind: LexemeKind::Sign(character), start, end });
             }
-            _ if character.is_whitespace() => found.push(Placed { piece: Piece::White, start, end }),
+            _ if character.is_whitespace() => found.push(Lexeme { kind: LexemeKind::Whitespace, start, end }),
             _ if character.is_control() => {
                 return Err(FormulaError::at(
                     ErrorCode::UnexpectedCharacter,
@@ -187,11 +188,11 @@ fn pieces(text: &str) -> Result<Vec<Placed>, FormulaError> {
                 ));
             }
             _ => match found.last_mut() {
-                Some(Placed { piece: Piece::Word(word), end: last, .. }) => {
+                Some(Lexeme { kind: LexemeKind::Word(word), end: last, .. }) => {
                     word.push(character);
                     *last = end;
                 }
-                _ => found.push(Placed { piece: Piece::Word(character.into()), start, end }),
+                _ => found.push(Lexeme { kind: LexemeKind::Word(character.into()), start, end }),
             },
         }
     }
@@ -259,30 +260,30 @@ fn comment_end(text: &str, start: usize) -> Result<usize, FormulaError> {
     }
 }
 
-fn join(text: &str, pieces: &[Placed], limits: &FormulaLimits) -> Result<Vec<FormulaToken>, FormulaError> {
+fn join(text: &str, lexemes: &[Lexeme], limits: &FormulaLimits) -> Result<Vec<FormulaToken>, FormulaError> {
     let mut tokens: Vec<FormulaToken> = Vec::new();
     let mut at = 0;
-    while let Some(first) = pieces.get(at) {
-        let sign = |offset: usize| match pieces.get(at + offset) {
-            Some(Placed { piece: Piece::Sign(sign), .. }) => Some(*sign),
+    while let Some(first) = lexemes.get(at) {
+        let sign = |offset: usize| match lexemes.get(at + offset) {
+            Some(Lexeme { kind: LexemeKind::Sign(sign), .. }) => Some(*sign),
             _ => None,
         };
         let mut name = String::new();
-        let (kind, used) = match &first.piece {
-            Piece::White => {
+        let (kind, used) = match &first.kind {
+            LexemeKind::Whitespace => {
                 at += 1;
                 continue;
             }
-            Piece::Text => (Kind::Text, 1),
-            Piece::Quoted(quoted) => {
+            LexemeKind::Text => (Kind::Text, 1),
+            LexemeKind::Quoted(quoted) => {
                 name = escaped_name(quoted);
                 (Kind::Name, 1)
             }
-            Piece::Word(word) => {
+            LexemeKind::Word(word) => {
                 if is_literal(word) {
                     (Kind::Literal, 1)
-                } else if let (Some(sign @ ('+' | '-')), Some(Placed { piece: Piece::Word(power), .. })) =
-                    (sign(1), pieces.get(at + 2))
+                } else if let (Some(sign @ ('+' | '-')), Some(Lexeme { kind: LexemeKind::Word(power), .. })) =
+                    (sign(1), lexemes.get(at + 2))
                     && format!("{word}{sign}{power}").parse::<f64>().is_ok()
                 {
                     (Kind::Literal, 3)
@@ -291,7 +292,7 @@ fn join(text: &str, pieces: &[Placed], limits: &FormulaLimits) -> Result<Vec<For
                     (Kind::Name, 1)
                 }
             }
-            Piece::Sign(first_sign) => match operator(*first_sign, sign(1), sign(2)) {
+            LexemeKind::Sign(first_sign) => match operator(*first_sign, sign(1), sign(2)) {
                 Some(joined) => joined,
                 None => {
                     return Err(FormulaError::at(
@@ -311,7 +312,7 @@ fn join(text: &str, pieces: &[Placed], limits: &FormulaLimits) -> Result<Vec<For
                 first.start,
             ));
         }
-        let end = pieces.get(at + used - 1).map_or(first.end, |last| last.end);
+        let end = lexemes.get(at + used - 1).map_or(first.end, |last| last.end);
         tokens.push(FormulaToken { kind, start: first.start, end, name, inside: None });
         at += used;
     }

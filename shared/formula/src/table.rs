@@ -44,8 +44,8 @@ const fn distribution(
         .fails(&[ArgumentOutOfRange])
 }
 
-const OF_DATES: &str = "d: date or timestamp, zone: string = \"UTC\" -> int";
-const OF_TIMESTAMPS: &str = "t: timestamp, zone: string = \"UTC\" -> int";
+const DATE_SIGNATURE: &str = "d: date or timestamp, zone: string = \"UTC\" -> int";
+const TIMESTAMP_SIGNATURE: &str = "t: timestamp, zone: string = \"UTC\" -> int";
 
 const fn part(
     name: &'static str,
@@ -349,16 +349,16 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         ("timestamp(\"2024-02-29T10:00\", \"Europe/Berlin\")", "timestamp(\"2024-02-29T09:00:00Z\")"),
     )
     .fails(&[UnreadableText, ArgumentOutOfRange]),
-    part("year", OF_DATES, DateField::Year, "the year", ("year(date(\"2024-02-29\"))", "2024")),
-    part("quarter", OF_DATES, DateField::Quarter, "the quarter, 1 to 4", ("quarter(date(\"2024-02-29\"))", "1")),
-    part("month", OF_DATES, DateField::Month, "the month, 1 to 12", ("month(date(\"2024-02-29\"))", "2")),
-    part("week", OF_DATES, DateField::Week, "the ISO 8601 week number", ("week(date(\"2024-02-29\"))", "9")),
-    part("day", OF_DATES, DateField::Day, "the day of the month", ("day(date(\"2024-02-29\"))", "29")),
-    part("weekday", OF_DATES, DateField::Weekday, "1 for Monday to 7 for Sunday", ("weekday(date(\"2024-02-29\"))", "4")),
-    part("yearday", OF_DATES, DateField::YearDay, "the day of the year, from 1", ("yearday(date(\"2024-02-29\"))", "60")),
-    part("hour", OF_TIMESTAMPS, DateField::Hour, "the hour, 0 to 23", ("hour(timestamp(\"2024-02-29T13:05:07Z\"), \"Asia/Kolkata\")", "18")),
-    part("minute", OF_TIMESTAMPS, DateField::Minute, "the minute, 0 to 59", ("minute(timestamp(\"2024-02-29T13:05:07Z\"))", "5")),
-    part("second", OF_TIMESTAMPS, DateField::Second, "the whole second, 0 to 59", ("second(timestamp(\"2024-02-29T13:05:07Z\"))", "7")),
+    part("year", DATE_SIGNATURE, DateField::Year, "the year", ("year(date(\"2024-02-29\"))", "2024")),
+    part("quarter", DATE_SIGNATURE, DateField::Quarter, "the quarter, 1 to 4", ("quarter(date(\"2024-02-29\"))", "1")),
+    part("month", DATE_SIGNATURE, DateField::Month, "the month, 1 to 12", ("month(date(\"2024-02-29\"))", "2")),
+    part("week", DATE_SIGNATURE, DateField::Week, "the ISO 8601 week number", ("week(date(\"2024-02-29\"))", "9")),
+    part("day", DATE_SIGNATURE, DateField::Day, "the day of the month", ("day(date(\"2024-02-29\"))", "29")),
+    part("weekday", DATE_SIGNATURE, DateField::Weekday, "1 for Monday to 7 for Sunday", ("weekday(date(\"2024-02-29\"))", "4")),
+    part("yearday", DATE_SIGNATURE, DateField::YearDay, "the day of the year, from 1", ("yearday(date(\"2024-02-29\"))", "60")),
+    part("hour", TIMESTAMP_SIGNATURE, DateField::Hour, "the hour, 0 to 23", ("hour(timestamp(\"2024-02-29T13:05:07Z\"), \"Asia/Kolkata\")", "18")),
+    part("minute", TIMESTAMP_SIGNATURE, DateField::Minute, "the minute, 0 to 59", ("minute(timestamp(\"2024-02-29T13:05:07Z\"))", "5")),
+    part("second", TIMESTAMP_SIGNATURE, DateField::Second, "the whole second, 0 to 59", ("second(timestamp(\"2024-02-29T13:05:07Z\"))", "7")),
     function(
         "date_add",
         "d: date or timestamp, count: int, unit: string, zone: string = \"UTC\" -> date or timestamp",

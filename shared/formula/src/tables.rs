@@ -24,7 +24,7 @@ pub(super) enum TableRole {
 
 impl TableRole {
     /// Returns the role of the argument at `index`, of `count` arguments.
-    pub(super) fn of(info: &FunctionInfo, index: usize, count: usize) -> Self {
+    pub(super) fn new(info: &FunctionInfo, index: usize, count: usize) -> Self {
         match (info.lowering, index) {
             (Lowering::Contains, 1) | (Lowering::Lookup | Lowering::Step | Lowering::Interpolate, 0) => Self::Subject,
             (Lowering::Step, 1) => Self::Default,

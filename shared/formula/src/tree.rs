@@ -130,7 +130,7 @@ pub(super) fn is_null(operator: &Operator) -> bool {
 pub(super) const NULL: &str = "null";
 
 /// A call whose arguments are not all evaluated in every row, or may be null without the call being null.
-pub(super) enum Form<'t> {
+pub(super) enum SpecialCall<'t> {
     /// The condition and the two branches, of which only one is evaluated.
     If([&'t Node; 3]),
     IsNull(&'t Node),
@@ -150,7 +150,7 @@ pub(super) fn unwrapped(mut node: &Node) -> &Node {
 }
 
 /// Returns the special form that a node calls, if any.
-pub(super) fn form(node: &Node) -> Option<Form<'_>> {
+pub(super) fn special_call(node: &Node) -> Option<SpecialCall<'_>> {
     let (Operator::FunctionIdentifier { identifier }, [argument]) = (node.operator(), node.children()) else {
         return None;
     };
@@ -161,11 +161,11 @@ pub(super) fn form(node: &Node) -> Option<Form<'_>> {
         _ => slice::from_ref(argument),
     };
     match (special_form(identifier)?, arguments) {
-        (SpecialForm::If, [condition, yes, no]) => Some(Form::If([condition, yes, no])),
-        (SpecialForm::IsNull, [value]) => Some(Form::IsNull(value)),
-        (SpecialForm::Coalesce, [_, _, ..]) => Some(Form::Coalesce(arguments)),
-        (SpecialForm::NullIf, [value, other]) => Some(Form::NullIf([value, other])),
-        (SpecialForm::Try, [value, otherwise]) => Some(Form::Try([value, otherwise])),
+        (SpecialForm::If, [condition, yes, no]) => Some(SpecialCall::If([condition, yes, no])),
+        (SpecialForm::IsNull, [value]) => Some(SpecialCall::IsNull(value)),
+        (SpecialForm::Coalesce, [_, _, ..]) => Some(SpecialCall::Coalesce(arguments)),
+        (SpecialForm::NullIf, [value, other]) => Some(SpecialCall::NullIf([value, other])),
+        (SpecialForm::Try, [value, otherwise]) => Some(SpecialCall::Try([value, otherwise])),
         _ => None,
     }
 }
@@ -174,12 +174,12 @@ pub(super) fn form(node: &Node) -> Option<Form<'_>> {
 ///
 /// The operands of a node are stored in source order, so the n-th node of a kind in such a walk is the
 /// n-th token of that kind.
-pub(super) struct Places<'a> {
+pub(super) struct TokenCursor<'a> {
     tokens: &'a [FormulaToken],
     next: Vec<(Kind, usize)>,
 }
 
-impl<'a> Places<'a> {
+impl<'a> TokenCursor<'a> {
     pub(super) fn new(tokens: &'a [FormulaToken]) -> Self {
         Self { tokens, next: Vec::new() }
     }
@@ -207,11 +207,11 @@ pub(super) fn walk<'t>(tree: &'t Tree, tokens: &[FormulaToken], mut visit: impl 
         Enter(&'t Node),
         Visit(&'t Node),
     }
-    let mut places = Places::new(tokens);
+    let mut cursor = TokenCursor::new(tokens);
     let mut steps = vec![Step::Enter(tree.root())];
     while let Some(step) = steps.pop() {
         match step {
-            Step::Visit(node) => visit(node, places.take(node.operator())),
+            Step::Visit(node) => visit(node, cursor.take(node.operator())),
             Step::Enter(node) => {
                 let infix = arity(node.operator()) == Some(2);
                 if !infix {

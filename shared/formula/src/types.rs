@@ -15,7 +15,7 @@ use super::parse::Formula;
 use super::scan;
 use super::stack::with_levels;
 use super::tables::TableRole;
-use super::tree::{Form, Places, form, is_null, target, unwrapped};
+use super::tree::{SpecialCall, TokenCursor, is_null, special_call, target, unwrapped};
 use super::value;
 use evalexpr::{Node, Operator, Value};
 use quipu_spec::job::ColumnType;
@@ -72,7 +72,7 @@ impl Types {
     const MOMENT: Self = Self(64 | 128);
     const ANY: Self = Self(511);
 
-    fn of_value(value: &Value) -> Self {
+    fn from_value(value: &Value) -> Self {
         match value {
             Value::Int(_) => Self::INT,
             Value::Float(_) => Self::FLOAT,
@@ -83,7 +83,7 @@ impl Types {
         }
     }
 
-    fn of_column(ty: Option<ColumnType>) -> Self {
+    fn from_column(ty: Option<ColumnType>) -> Self {
         match ty {
             Some(ColumnType::Int) => Self::INT,
             Some(ColumnType::Float) => Self::FLOAT,
@@ -96,12 +96,12 @@ impl Types {
         }
     }
 
-    /// Returns the types that a function's signature allows for the parameter at index `place`.
-    fn of_parameter(info: &functions::FunctionInfo, place: usize) -> Self {
-        let Some((_, types)) = info.parameter(place) else { return Self::ANY };
+    /// Returns the types that a function's signature allows for the parameter at `index`.
+    fn from_parameter(info: &functions::FunctionInfo, index: usize) -> Self {
+        let Some((_, types)) = info.parameter(index) else { return Self::ANY };
         let named = |name: &str| match ColumnType::ALL.into_iter().find(|ty| ty.name() == name) {
             None if name == "number" => Self::NUMBER,
-            ty => Self::of_column(ty),
+            ty => Self::from_column(ty),
         };
         types.split(" or ").fold(Self::NONE, |all, name| all | named(name))
     }
@@ -115,7 +115,7 @@ impl Types {
     fn is_never_equal(self, others: Self) -> bool {
         // Numbers are equal by value, whatever their types.
         let comparable = if self & Self::NUMBER == Self::NONE { self } else { self | Self::NUMBER };
-        others.is_never(comparable) && !is_said(self, others)
+        others.is_never(comparable) && !is_parsed_as_time(self, others)
     }
 
     /// Formats the types for a message.
@@ -202,7 +202,7 @@ impl Formula {
     /// The value has another type in every row.
     pub fn check_result(&self, symbols: &Symbols, wanted: ColumnType) -> Result<(), FormulaError> {
         let given = Findings::new(self, symbols).visit_all();
-        if !given.is_never(Types::of_column(Some(wanted))) {
+        if !given.is_never(Types::from_column(Some(wanted))) {
             return Ok(());
         }
         let mut message = format!("the formula gives {}, where its value must be {}", given.describe(), wanted.name());
@@ -213,13 +213,13 @@ impl Formula {
         }
         let (text, start) = (self.text(), self.given_tokens().first().map_or(0, |token| token.start));
         let end = self.given_tokens().last().map_or(text.len(), |token| token.end);
-        Err(FormulaError::new(ErrorCode::WrongType, message).with_place(text, start..end))
+        Err(FormulaError::new(ErrorCode::WrongType, message).with_span(text, start..end))
     }
 
     /// Infers the type of the formula's value.
     pub fn value_type(&self, symbols: &Symbols) -> FormulaType {
         let given = Findings::new(self, symbols).visit_all();
-        match ColumnType::ALL.into_iter().find(|ty| Types::of_column(Some(*ty)) == given) {
+        match ColumnType::ALL.into_iter().find(|ty| Types::from_column(Some(*ty)) == given) {
             Some(ty) => FormulaType::One(ty),
             None if given == Types::INT | Types::FLOAT => FormulaType::IntOrFloat,
             None => FormulaType::Any,
@@ -240,7 +240,7 @@ impl Formula {
 struct Findings<'a> {
     formula: &'a Formula,
     symbols: &'a Symbols,
-    places: Places<'a>,
+    cursor: TokenCursor<'a>,
     /// The types of the variables assigned so far.
     assigned: HashMap<&'a str, Types>,
     /// The number of open branches. An assignment inside one may not happen.
@@ -254,7 +254,7 @@ impl<'a> Findings<'a> {
         Self {
             formula,
             symbols,
-            places: Places::new(formula.tokens()),
+            cursor: TokenCursor::new(formula.tokens()),
             assigned: HashMap::new(),
             branches: 0,
             notes: Vec::new(),
@@ -274,7 +274,7 @@ impl<'a> Findings<'a> {
     }
 
     /// Formats a token's position for a warning. Skips the work once `NOTES_MAX` is reached.
-    fn place(&self, token: Option<usize>) -> String {
+    fn position_text(&self, token: Option<usize>) -> String {
         if self.notes.len() == NOTES_MAX {
             return String::new();
         }
@@ -299,16 +299,16 @@ impl<'a> Findings<'a> {
     }
 
     fn note_chained_power(&mut self, token: Option<usize>) {
-        let place = self.place(token);
-        self.note(format!("^{place} works from the left: 2^3^2 is (2^3)^2, which is 64"));
+        let position = self.position_text(token);
+        self.note(format!("^{position} works from the left: 2^3^2 is (2^3)^2, which is 64"));
     }
 
     fn note_division(&mut self, left: Types, right: Types, token: Option<usize>) {
         let may_be_int = |types: Types| types == Types::INT || types == Types::INT | Types::FLOAT;
         if may_be_int(left) && may_be_int(right) && self.formula.definitions().division.is_none() {
-            let place = self.place(token);
+            let position = self.position_text(token);
             self.note(format!(
-                "/{place} divides two ints and drops the fraction: to keep it, write 1.0 * a / b or give --division float"
+                "/{position} divides two ints and drops the fraction: to keep it, write 1.0 * a / b or give --division float"
             ));
         }
     }
@@ -327,38 +327,38 @@ impl<'a> Findings<'a> {
     fn visit(&mut self, node: &'a Node) -> Types {
         let operator = node.operator();
         match (operator, node.children()) {
-            (Operator::Const { value }, _) => Types::of_value(value),
+            (Operator::Const { value }, _) => Types::from_value(value),
             (operator, _) if is_null(operator) => Types::NONE,
             (Operator::VariableIdentifierRead { identifier }, _) => self.held(identifier).unwrap_or(Types::ANY),
             (Operator::FunctionIdentifier { identifier }, [argument]) => {
-                let token = self.places.take(operator);
-                match form(node) {
-                    Some(Form::If(parts)) => self.choice(parts, token),
-                    Some(Form::IsNull(value)) => {
+                let token = self.cursor.take(operator);
+                match special_call(node) {
+                    Some(SpecialCall::If(parts)) => self.choice(parts, token),
+                    Some(SpecialCall::IsNull(value)) => {
                         self.visit(value);
                         Types::BOOLEAN
                     }
-                    Some(Form::Coalesce(values)) => {
+                    Some(SpecialCall::Coalesce(values)) => {
                         values.iter().fold(Types::NONE, |types, value| types | self.branch(value))
                     }
-                    Some(Form::NullIf([value, other])) => {
+                    Some(SpecialCall::NullIf([value, other])) => {
                         let (first, second) = (self.visit(value), self.visit(other));
                         self.check_texts([(value, second), (other, first)], token);
                         self.compare(first, second, "nullif", token);
                         first
                     }
-                    Some(Form::Try([value, otherwise])) => self.branch(value) | self.branch(otherwise),
+                    Some(SpecialCall::Try([value, otherwise])) => self.branch(value) | self.branch(otherwise),
                     None => self.call(identifier, argument, token),
                 }
             }
             (Operator::Neg, [operand]) => {
-                let token = self.places.take(operator);
+                let token = self.cursor.take(operator);
                 let operand = self.visit(operand);
                 self.want("-", Types::NUMBER, operand, token);
                 operand & Types::NUMBER
             }
             (Operator::Not, [operand]) => {
-                let token = self.places.take(operator);
+                let token = self.cursor.take(operator);
                 let operand = self.visit(operand);
                 self.want("!", Types::BOOLEAN, operand, token);
                 Types::BOOLEAN
@@ -366,7 +366,7 @@ impl<'a> Findings<'a> {
             (Operator::And | Operator::Or, [left, right]) => {
                 let sign = if *operator == Operator::And { "&&" } else { "||" };
                 let left = self.visit(left);
-                let token = self.places.take(operator);
+                let token = self.cursor.take(operator);
                 let right = self.branch(right);
                 self.want(sign, Types::BOOLEAN, left, token);
                 self.want(sign, Types::BOOLEAN, right, token);
@@ -383,14 +383,14 @@ impl<'a> Findings<'a> {
             (Operator::Chain, statements) => statements.iter().fold(Types::EMPTY, |_, statement| self.visit(statement)),
             (_, [left, right]) => match target(node) {
                 Some(name) => {
-                    let token = self.places.take(operator);
+                    let token = self.cursor.take(operator);
                     let right = self.visit(right);
                     self.assign(name, operator, right, token);
                     Types::EMPTY
                 }
                 None => {
                     let first = self.visit(left);
-                    let token = self.places.take(operator);
+                    let token = self.cursor.take(operator);
                     let second = self.visit(right);
                     if operator == &Operator::Exp && left.operator() == &Operator::Exp {
                         self.note_chained_power(token);
@@ -445,7 +445,7 @@ impl<'a> Findings<'a> {
             // A disallowed variable already has an error, so it should not cause type errors too.
             let only = self.symbols.policy.vars_only.as_ref();
             let is_allowed = only.is_none_or(|only| only.iter().any(|(allowed, _)| allowed == name));
-            Some(Types::of_column(if is_allowed { *ty } else { None }))
+            Some(Types::from_column(if is_allowed { *ty } else { None }))
         })
     }
 
@@ -490,7 +490,7 @@ impl<'a> Findings<'a> {
                 let (numbers, strings) = (fits(Types::NUMBER), fits(Types::STRING));
                 let is_sum = matches!(operator, O::Add | O::AddAssign);
                 let dates = if is_sum { days(operator, left, right) } else { Types::NONE };
-                let alike = !is_sum && (fits(Types::DATE) || fits(Types::TIMESTAMP) || is_said(left, right));
+                let alike = !is_sum && (fits(Types::DATE) || fits(Types::TIMESTAMP) || is_parsed_as_time(left, right));
                 if !numbers && !strings && !alike && dates == Types::NONE && left != Types::NONE && right != Types::NONE
                 {
                     let hint = moment_hint(left, right, is_sum);
@@ -546,14 +546,14 @@ impl<'a> Findings<'a> {
         let argument = unwrapped(argument);
         let info = self.formula.function(name);
         let own = self.formula.custom_functions().iter().find(|function| function.name() == name);
-        let wanted = |place| match info.map(|info| (info, info.takes())) {
+        let wanted = |index| match info.map(|info| (info, info.takes())) {
             Some((_, Some(ColumnType::Float))) => Types::NUMBER,
-            Some((_, Some(ty))) => Types::of_column(Some(ty)),
-            Some((info, None)) if info.says_its_types() => Types::of_parameter(info, place),
+            Some((_, Some(ty))) => Types::from_column(Some(ty)),
+            Some((info, None)) if info.has_typed_signature() => Types::from_parameter(info, index),
             Some(_) => Types::ANY,
-            None => match own.and_then(|own| own.parameter(place)) {
+            None => match own.and_then(|own| own.parameter(index)) {
                 Some(ColumnType::Float) => Types::NUMBER,
-                ty => Types::of_column(ty),
+                ty => Types::from_column(ty),
             },
         };
         let (mut first, mut given) = (None, Types::NONE);
@@ -570,9 +570,9 @@ impl<'a> Findings<'a> {
             let mut compared = [Vec::new(), Vec::new()];
             let search = info.filter(|info| info.takes_null_entries);
             let count = argument.children().len();
-            for (place, argument) in argument.children().iter().enumerate() {
-                let compared = &mut compared[usize::from(place > 0)];
-                let (types, value) = match search.map(|info| TableRole::of(info, place, count)) {
+            for (index, argument) in argument.children().iter().enumerate() {
+                let compared = &mut compared[usize::from(index > 0)];
+                let (types, value) = match search.map(|info| TableRole::new(info, index, count)) {
                     Some(TableRole::Entry) if otherwise.is_some() => self.entry(argument, compared),
                     Some(TableRole::Entry) => (self.set(argument, compared), Types::NONE),
                     Some(TableRole::Subject) => {
@@ -582,10 +582,11 @@ impl<'a> Findings<'a> {
                     }
                     Some(TableRole::Default) | None => (self.visit(argument), Types::NONE),
                 };
-                found = found | if otherwise == Some(place) { types } else { value };
-                self.want(name, wanted(place), types, token);
-                let wrong =
-                    info.zip(literal_text(argument)).and_then(|(info, text)| dates::wrong_text(info, place, text));
+                found = found | if otherwise == Some(index) { types } else { value };
+                self.want(name, wanted(index), types, token);
+                let wrong = info
+                    .zip(literal_text(argument))
+                    .and_then(|(info, text)| dates::check_text_argument(info, index, text));
                 if let Some(failure) = wrong {
                     self.refuse(token, failure);
                 }
@@ -604,9 +605,9 @@ impl<'a> Findings<'a> {
                 let combines =
                     info.is_some_and(|info| matches!(info.lowering, Lowering::Sum | Lowering::Mean | Lowering::Median));
                 if combines && !matches!(argument.operator(), Operator::Const { .. }) {
-                    let place = self.place(token);
+                    let position = self.position_text(token);
                     self.note(format!(
-                        "{name}{place} gets one value and returns it: to aggregate a column, pass its values as one tuple, or \
+                        "{name}{position} gets one value and returns it: to aggregate a column, pass its values as one tuple, or \
                          use a job such as map"
                     ));
                 }
@@ -615,16 +616,16 @@ impl<'a> Findings<'a> {
         let first = first.unwrap_or(given);
         match info {
             _ if otherwise.is_some() => found,
-            Some(info) if info.result.is_some() => Types::of_column(info.result),
+            Some(info) if info.result.is_some() => Types::from_column(info.result),
             // Dates, timestamps and decimals keep their type; ints become floats.
-            Some(info) if info.says_its_types() => {
+            Some(info) if info.has_typed_signature() => {
                 let is_plain = first & (Types::INT | Types::FLOAT) != Types::NONE;
                 first & (Types::MOMENT | Types::DECIMAL) | if is_plain { Types::FLOAT } else { Types::NONE }
             }
             // A function of numbers whose result has the type of its arguments.
             Some(_) if given | Types::NUMBER == Types::NUMBER => given,
             Some(_) => Types::ANY,
-            None => Types::of_column(own.and_then(CustomFunction::result)),
+            None => Types::from_column(own.and_then(CustomFunction::result)),
         }
     }
 
@@ -640,8 +641,8 @@ impl<'a> Findings<'a> {
             "" => ": give both one type, as with str(..) or int(..)",
             hint => hint,
         };
-        let (place, left, right) = (self.place(token), left.describe(), right.describe());
-        self.note(format!("{name}{place} compares {left} with {right}, which are never equal{hint}"));
+        let (position, left, right) = (self.position_text(token), left.describe(), right.describe());
+        self.note(format!("{name}{position} compares {left} with {right}, which are never equal{hint}"));
     }
 
     /// Returns the types of an argument that should be a tuple, and adds those of its `elements`.
@@ -654,7 +655,7 @@ impl<'a> Findings<'a> {
             }
             Operator::VariableIdentifierRead { identifier } if !self.assigned.contains_key(identifier.as_str()) => {
                 let types = self.symbols.elements_of(identifier).unwrap_or_default();
-                elements.extend(types.iter().map(|ty| Types::of_column(Some(*ty))));
+                elements.extend(types.iter().map(|ty| Types::from_column(Some(*ty))));
             }
             _ => {}
         }
@@ -689,20 +690,20 @@ pub(super) fn literal_text(node: &Node) -> Option<&str> {
 }
 
 /// Returns whether one side may be a string and the other a date or timestamp, which the string is parsed as.
-fn is_said(left: Types, right: Types) -> bool {
+fn is_parsed_as_time(left: Types, right: Types) -> bool {
     let is_text = |a: Types, b: Types| a & Types::STRING != Types::NONE && b & Types::MOMENT != Types::NONE;
     is_text(left, right) || is_text(right, left)
 }
 
 /// Returns the result types of a sum or difference of dates and days.
 fn days(operator: &Operator, left: Types, right: Types) -> Types {
-    let of = |a: Types, b: Types, result| {
+    let result_if = |a: Types, b: Types, result| {
         if left & a != Types::NONE && right & b != Types::NONE { result } else { Types::NONE }
     };
-    let date = of(Types::DATE, Types::INT, Types::DATE);
+    let date = result_if(Types::DATE, Types::INT, Types::DATE);
     match operator {
-        Operator::Add | Operator::AddAssign => date | of(Types::INT, Types::DATE, Types::DATE),
-        _ => date | of(Types::DATE, Types::DATE, Types::INT),
+        Operator::Add | Operator::AddAssign => date | result_if(Types::INT, Types::DATE, Types::DATE),
+        _ => date | result_if(Types::DATE, Types::DATE, Types::INT),
     }
 }
 

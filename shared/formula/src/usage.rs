@@ -1,11 +1,11 @@
 //! The names that a formula reads, assigns and calls, and the inputs whose null makes a row null.
 
 use super::functions;
-use super::inlining::is_of_call;
+use super::inlining::is_inlined_local;
 use super::lowering::SpecialForm;
 use super::scan::{FormulaToken, Kind};
 use super::tables::TableRole;
-use super::tree::{Form, Tree, form, is_null, target, unwrapped};
+use super::tree::{SpecialCall, Tree, is_null, special_call, target, unwrapped};
 use evalexpr::{Node, Operator};
 use std::collections::{BTreeSet, HashMap};
 
@@ -28,7 +28,7 @@ pub(super) struct Names {
 impl Names {
     /// Collects names in evaluation order, which is left to right. A variable that is assigned in a branch may be
     /// unassigned after it.
-    pub(super) fn of(tree: &Tree, tokens: &[FormulaToken]) -> Self {
+    pub(super) fn new(tree: &Tree, tokens: &[FormulaToken]) -> Self {
         enum Step<'t> {
             Enter(&'t Node),
             Leave(&'t Node),
@@ -79,26 +79,26 @@ impl Names {
                     flow.open.extend(target(node).map(|_| BTreeSet::new()));
                     let branch = |node| [Step::EndBranch, Step::Enter(node), Step::BeginBranch];
                     let nullable = |node| [Step::EndNullable, Step::Enter(node), Step::BeginNullable];
-                    match (node.operator(), node.children(), form(node)) {
-                        (_, _, Some(Form::If([condition, yes, no]))) => {
+                    match (node.operator(), node.children(), special_call(node)) {
+                        (_, _, Some(SpecialCall::If([condition, yes, no]))) => {
                             steps.push(Step::JoinBoth);
                             steps.extend(branch(no));
                             steps.extend(branch(yes));
                             steps.push(Step::Enter(condition));
                         }
-                        (_, _, Some(Form::IsNull(value))) => steps.extend(nullable(value)),
-                        (_, _, Some(Form::NullIf([value, other]))) => {
+                        (_, _, Some(SpecialCall::IsNull(value))) => steps.extend(nullable(value)),
+                        (_, _, Some(SpecialCall::NullIf([value, other]))) => {
                             steps.extend(nullable(other));
                             steps.push(Step::Enter(value));
                         }
-                        (_, _, Some(Form::Coalesce(values))) => {
+                        (_, _, Some(SpecialCall::Coalesce(values))) => {
                             for value in values.iter().skip(1).rev() {
                                 steps.push(Step::DropOne);
                                 steps.extend(branch(value));
                             }
                             steps.extend(values.iter().take(1).flat_map(nullable));
                         }
-                        (_, _, Some(Form::Try([value, otherwise]))) => {
+                        (_, _, Some(SpecialCall::Try([value, otherwise]))) => {
                             steps.push(Step::DropOne);
                             steps.extend(branch(otherwise));
                             steps.push(Step::DropOne);
@@ -110,14 +110,14 @@ impl Names {
                             let search = functions::find(identifier).filter(|info| info.takes_null_entries);
                             let arguments = unwrapped(argument).children();
                             for (index, argument) in arguments.iter().enumerate().rev() {
-                                match search.map(|info| TableRole::of(info, index, arguments.len())) {
+                                match search.map(|info| TableRole::new(info, index, arguments.len())) {
                                     Some(TableRole::Entry | TableRole::Default) => steps.extend(nullable(argument)),
                                     Some(TableRole::Subject) | None => steps.push(Step::Enter(argument)),
                                 }
                             }
                         }
                         // An assigned value or inlined argument is strict only where its variable is read strictly.
-                        (_, [name, value], _) if target(node).is_some_and(|name| asks || is_of_call(name)) => {
+                        (_, [name, value], _) if target(node).is_some_and(|name| asks || is_inlined_local(name)) => {
                             steps.extend(nullable(value));
                             steps.push(Step::Enter(name));
                         }

@@ -15,7 +15,7 @@ pub fn become_type(column: &mut Column, ty: ColumnType) {
         | (Column::Date(_), ColumnType::Date)
         | (Column::Timestamp(_), ColumnType::Timestamp)
         | (Column::Decimal(_), ColumnType::Decimal(_)) => {}
-        _ => *column = Column::of_type(ty),
+        _ => *column = Column::from_type(ty),
     }
 }
 

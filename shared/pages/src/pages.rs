@@ -480,17 +480,17 @@ impl CheckedPages {
 
 /// Returns whether wrapping arithmetic gives the right microseconds for an INT96 timestamp.
 fn int96_fits(&[ref nanos @ .., a, b, c, d]: &[u8; 12]) -> bool {
-    const MICROSECONDS_A_DAY: i128 = 86_400_000_000;
+    const MICROSECONDS_PER_DAY: i128 = 86_400_000_000;
     const JULIAN_DAY_OF_1970: i128 = 2_440_588;
     let days = i32::from_le_bytes([a, b, c, d]);
     if days.unsigned_abs() <= INT96_SAFE_DAYS {
         return true;
     }
     let nanos = i64::from_le_bytes(*nanos);
-    let julian = i128::from(days) * MICROSECONDS_A_DAY + i128::from(nanos / 1_000);
+    let julian = i128::from(days) * MICROSECONDS_PER_DAY + i128::from(nanos / 1_000);
     // Spark's own sum wraps after the year 287,000, which leaves a negative time of day. Decoding wraps it back.
     let is_wrapped = nanos < 0 && i64::try_from(julian).is_ok();
-    is_wrapped || i64::try_from(julian - JULIAN_DAY_OF_1970 * MICROSECONDS_A_DAY).is_ok()
+    is_wrapped || i64::try_from(julian - JULIAN_DAY_OF_1970 * MICROSECONDS_PER_DAY).is_ok()
 }
 
 /// Binds the charge to the page's bytes, because arrays of text keep them alive.

@@ -1,7 +1,7 @@
 //! Tells a client how a large table or result could bypass the master.
 
 use crate::{OpenTable, Planner};
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use std::path::Path;
 
 /// An upload of this size takes a second or more.
@@ -15,7 +15,7 @@ impl Planner {
             return;
         }
         let paths = Vec::from_iter(table.parts().iter().filter_map(|part| match &part.place {
-            PartPlace::Shared { path, .. } => Some(Path::new(path)),
+            PartLocation::Shared { path, .. } => Some(Path::new(path)),
             _ => None,
         }));
         let bytes: u64 = paths.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum();

@@ -49,7 +49,9 @@ pub fn column_warnings(
         }
     };
     let warning = |caveat: &ColumnCaveat| match caveat.message.clone() {
-        message if caveat.is_error => Err(ServiceError::new(Code::UnreadableColumn, message).of_kind(ErrorKind::Usage)),
+        message if caveat.is_error => {
+            Err(ServiceError::new(Code::UnreadableColumn, message).with_kind(ErrorKind::Usage))
+        }
         message => Ok(message),
     };
     caveats.iter().filter(applies).map(warning).collect()

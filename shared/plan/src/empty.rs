@@ -30,7 +30,7 @@ type EmptyColumn = (Option<String>, usize);
 /// If the job does not compile, searches for types of its empty string columns with which it does. `empty` lists the
 /// empty columns of its own table, and `lookups` holds the open tables of its lookups.
 pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &OpenLookups, limits: &FormulaLimits) {
-    let compile = |spec: &JobSpec| JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto).map(drop);
+    let compile = |spec: &JobSpec| JobProgram::compile(&spec.shard_spec(), limits, TierChoice::Auto).map(drop);
     let mut columns: Vec<EmptyColumn> = empty.iter().map(|place| (None, *place)).collect();
     for (name, table) in lookups {
         let is_text = |place: &&usize| table.schema.columns[**place].ty == ColumnType::String;

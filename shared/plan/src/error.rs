@@ -76,7 +76,7 @@ impl From<PlanError> for ServiceError {
 impl From<DatasetError> for PlanError {
     fn from(error: DatasetError) -> Self {
         let (code, kind) = classify(&error);
-        Self::Input { hint: error.hint(), error: ServiceError::new(code, error.to_string()).of_kind(kind) }
+        Self::Input { hint: error.hint(), error: ServiceError::new(code, error.to_string()).with_kind(kind) }
     }
 }
 

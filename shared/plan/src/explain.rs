@@ -135,7 +135,7 @@ fn begin_stage(
     limits: &FormulaLimits,
     earlier: &mut Vec<PlanStage>,
 ) -> Result<PlanStage, PlanError> {
-    let program = JobProgram::compile(&job.of_shards(), limits, TierChoice::Auto)?;
+    let program = JobProgram::compile(&job.shard_spec(), limits, TierChoice::Auto)?;
     for pass in program.window_passes() {
         let mut stage = PlanStage::new("window");
         stage.push("read", [rows(job, &pass.arguments, tables)]);

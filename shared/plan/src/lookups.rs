@@ -6,7 +6,7 @@ use quipu_calc::table::ColumnRole;
 use quipu_calc::totals::{has_call_in_lookup_key, with_placeholders};
 use quipu_dataset::{TableUse, format_of_extension};
 use quipu_node::config::Config;
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, JobSpec, TableFormat};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
@@ -137,7 +137,7 @@ impl TableOpener {
         }
         let Some(table) = &tables.table else { return Ok(()) };
         let is_small = spec.lookups.values().map(|lookup| lookup.table.bytes).sum::<u64>() <= PROBED_BYTES_MAX;
-        let is_local = table.parts().iter().all(|part| matches!(part.place, PartPlace::Shared { .. }));
+        let is_local = table.parts().iter().all(|part| matches!(part.place, PartLocation::Shared { .. }));
         if !is_small || !is_local || tables.lookups.len() < spec.lookups.len() {
             return Ok(());
         }

@@ -320,7 +320,7 @@ fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSourc
     };
     // The cluster applies its own limits to each run.
     let limits = &FormulaLimits::CEILING;
-    JobProgram::compile(&with_placeholders(&spec, limits)?.0.of_shards(), limits, TierChoice::Auto)?;
+    JobProgram::compile(&with_placeholders(&spec, limits)?.0.shard_spec(), limits, TierChoice::Auto)?;
     job_warnings(&spec, limits)?.iter().for_each(|warning| opener.observer.warn(warning));
     Ok(())
 }

@@ -12,7 +12,7 @@ use quipu_calc::table::TableProjection;
 use quipu_dataset::words_of;
 use quipu_net::tasks;
 use quipu_spec::access::Namespace;
-use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
+use quipu_spec::dataset::{Dataset, PartLocation, TablePart};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableInput, TableSchema};
 use quipu_spec::lookup::LookupTable;
@@ -137,10 +137,10 @@ impl Planner {
     async fn upload_parts(&self, name: &str, parts: &mut [TablePart]) -> Result<Option<String>, PlanError> {
         let (mut files, mut offset) = (Vec::new(), 0);
         for part in parts {
-            let PartPlace::Shared { path, .. } = &part.place else { continue };
+            let PartLocation::Shared { path, .. } = &part.place else { continue };
             let bytes = fs::metadata(path).map_err(|error| PlanError::read(&part.name, error))?.len();
             files.push((path.clone(), bytes));
-            part.place = PartPlace::Uploaded { offset, bytes };
+            part.place = PartLocation::Uploaded { offset, bytes };
             offset += bytes;
         }
         if files.is_empty() {

@@ -28,7 +28,7 @@ pub fn job_warnings(spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<String
             let program = JobProgram::compile(&job, limits, TierChoice::Auto).ok();
             warnings.extend(program.and_then(|program| program.sort_note(&job.sort)));
         }
-        let unsorted = if job.sorts_rows() { job.of_shards().into_owned() } else { job };
+        let unsorted = if job.sorts_rows() { job.shard_spec().into_owned() } else { job };
         warnings.extend(formula_warnings(&unsorted, limits, false));
     }
     Ok(warnings)

@@ -9,11 +9,11 @@ use std::ops::RangeInclusive;
 pub const DATES: RangeInclusive<i64> = -719_162..=2_932_896;
 /// The valid timestamps: those within [`DATES`] in UTC.
 pub const TIMESTAMPS: RangeInclusive<i64> =
-    *DATES.start() * MICROSECONDS_A_DAY..=(*DATES.end() + 1) * MICROSECONDS_A_DAY - 1;
+    *DATES.start() * MICROSECONDS_PER_DAY..=(*DATES.end() + 1) * MICROSECONDS_PER_DAY - 1;
 /// The years of valid dates.
 pub const YEARS: RangeInclusive<i64> = 1..=9999;
 /// Microseconds per day.
-pub const MICROSECONDS_A_DAY: i64 = 86_400_000_000;
+pub const MICROSECONDS_PER_DAY: i64 = 86_400_000_000;
 
 /// Days from 0000-03-01 to 1970-01-01: years are counted from March, so that a leap day ends its year.
 const EPOCH_DAYS: i64 = 719_468;
@@ -153,7 +153,7 @@ fn parse_timestamp(text: &[u8]) -> Option<i64> {
         _ => return None,
     };
     let seconds = 3600 * hour + 60 * minute + second;
-    Some(parse_date(date)? * MICROSECONDS_A_DAY + 1_000_000 * seconds + microseconds)
+    Some(parse_date(date)? * MICROSECONDS_PER_DAY + 1_000_000 * seconds + microseconds)
 }
 
 /// Defines a module for serde's `with`: text in human-readable formats (JSON), and a number in binary ones.
@@ -179,9 +179,9 @@ macro_rules! readable {
     };
 }
 
-readable!(date_form, date_text, parse_date, DATES, "a date is a text as \"2024-02-29\", of the years 1 to 9999");
+readable!(date_serde, date_text, parse_date, DATES, "a date is a text as \"2024-02-29\", of the years 1 to 9999");
 readable!(
-    timestamp_form,
+    timestamp_serde,
     timestamp_text,
     parse_timestamp,
     TIMESTAMPS,

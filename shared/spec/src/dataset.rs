@@ -30,7 +30,7 @@ pub struct TablePart {
     /// The file's name in messages.
     pub name: String,
     /// The location of the file's bytes.
-    pub place: PartPlace,
+    pub place: PartLocation,
     /// Constant values of the schema's last columns, as text: the partition values and the file's name.
     #[serde(default)]
     pub values: Vec<Option<String>>,
@@ -43,7 +43,8 @@ pub struct TablePart {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum PartPlace {
+#[cfg_attr(feature = "openapi", schema(as = PartPlace))]
+pub enum PartLocation {
     /// A file that every node can open by this path.
     Shared {
         /// Absolute path.
@@ -85,7 +86,8 @@ pub struct PinnedObject {
 #[serde(deny_unknown_fields)]
 pub struct DatasetSink {
     /// The directory's absolute path or URL, with a trailing slash. An operator must allow it.
-    pub folder: String,
+    #[serde(rename = "folder")]
+    pub dir: String,
     /// The run id: 32 hexadecimal digits that are part of each file's name and unique to the job. If a worker commits,
     /// omit it: the master chooses one.
     #[serde(default)]
@@ -159,22 +161,22 @@ pub struct DatasetRead {
 }
 
 impl DatasetRead {
-    /// Returns what a job reads of the dataset in `folder`, judging by the paths and URLs in its spec.
-    pub fn of_job(spec: &JobSpec, folder: &str) -> Option<Self> {
+    /// Returns what a job reads of the dataset in `dir`, judging by the paths and URLs in its spec.
+    pub fn from_job(spec: &JobSpec, dir: &str) -> Option<Self> {
         let mut paths = Vec::from_iter(spec.lookups.values().filter_map(|lookup| lookup.table.path.as_ref()));
         match &spec.kind {
             JobKind::Map { input: TableInput::Shared { path, .. }, .. } => paths.push(path),
             JobKind::Map { input: TableInput::Dataset(dataset), .. } => {
                 paths.extend(dataset.parts.iter().filter_map(|part| match &part.place {
-                    PartPlace::Shared { path, .. } => Some(path),
-                    PartPlace::Object(object) => Some(&object.url),
-                    PartPlace::Uploaded { .. } => None,
+                    PartLocation::Shared { path, .. } => Some(path),
+                    PartLocation::Object(object) => Some(&object.url),
+                    PartLocation::Uploaded { .. } => None,
                 }));
             }
             _ => {}
         }
         let mut read = Self::default();
-        for path in paths.into_iter().filter_map(|path| path.strip_prefix(folder)) {
+        for path in paths.into_iter().filter_map(|path| path.strip_prefix(dir)) {
             if let Some(run) = run_of(path) {
                 read.runs.insert(run.to_owned());
                 read.partitions.insert(directory_of(path).to_owned());

@@ -50,7 +50,7 @@ impl Decimal {
 
     /// Returns `units / 10^scale`. The scale must be at most [`DIGITS_MAX`].
     #[inline]
-    pub(crate) fn of_short(units: i64, scale: u8) -> Self {
+    pub(crate) fn from_i64_units(units: i64, scale: u8) -> Self {
         Self { high: units >> 63, low: units.cast_unsigned(), scale }
     }
 
@@ -208,9 +208,11 @@ mod tests {
 
     #[test]
     fn parsing_keeps_decimal_places() {
-        let most = "9".repeat(38);
-        let least = format!("-0.{}1", "0".repeat(37));
-        for text in ["0", "0.00", "-0.05", "12.50", "100", &most, &least, "-12345678901234567890.123456789012345678"] {
+        let largest = "9".repeat(38);
+        let smallest = format!("-0.{}1", "0".repeat(37));
+        for text in
+            ["0", "0.00", "-0.05", "12.50", "100", &largest, &smallest, "-12345678901234567890.123456789012345678"]
+        {
             assert_eq!(read(text).as_deref(), Some(text));
         }
         for (text, written) in [

@@ -101,7 +101,7 @@ macro_rules! codes {
                 }
             }
 
-            /// Returns the code's default kind, which [`ServiceError::of_kind`] can override.
+            /// Returns the code's default kind, which [`ServiceError::with_kind`] can override.
             pub fn kind(self) -> ErrorKind {
                 match self {
                     $($(Self::$variant => ErrorKind::$kind,)+)+
@@ -409,11 +409,17 @@ impl Code {
 
     /// Returns whether a job that failed with this code may be retried: the cause is outside the job, and may be
     /// transient.
-    pub fn is_passing(self) -> bool {
+    pub fn is_transient(self) -> bool {
         matches!(
             self,
             Self::PoisonShard | Self::StorageUnavailable | Self::SpoolWrite | Self::SpoolRead | Self::DiskFull
         )
+    }
+
+    /// The released name of [`Self::is_transient`].
+    #[doc(hidden)]
+    pub fn is_passing(self) -> bool {
+        self.is_transient()
     }
 }
 
@@ -511,7 +517,7 @@ pub struct ServiceError {
     pub message: String,
     /// The formula, line and column of the error, if it has a position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<Place>,
+    pub place: Option<FormulaPosition>,
     /// Seconds to wait before retrying, if a retry can help.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
@@ -524,8 +530,14 @@ impl ServiceError {
     }
 
     /// Overrides the kind, for example when an evaluation error causes a formula to be refused.
-    pub fn of_kind(self, kind: ErrorKind) -> Self {
+    pub fn with_kind(self, kind: ErrorKind) -> Self {
         Self { kind, ..self }
+    }
+
+    /// The released name of [`Self::with_kind`].
+    #[doc(hidden)]
+    pub fn of_kind(self, kind: ErrorKind) -> Self {
+        self.with_kind(kind)
     }
 
     /// Sets the delay after which to retry.
@@ -534,8 +546,8 @@ impl ServiceError {
     }
 
     /// Sets the position in a formula.
-    pub fn at(self, place: Option<Place>) -> Self {
-        Self { place, ..self }
+    pub fn at(self, position: Option<FormulaPosition>) -> Self {
+        Self { place: position, ..self }
     }
 
     /// Returns the HTTP status: that of the code, unless the code is unknown or its kind was overridden.
@@ -552,7 +564,8 @@ impl ServiceError {
 /// A position in a formula.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Place {
+#[cfg_attr(feature = "openapi", schema(as = Place))]
+pub struct FormulaPosition {
     /// The formula.
     pub formula: String,
     /// Line, from 1.
@@ -624,7 +637,7 @@ mod tests {
             let _ =
                 write!(page, "\n## {section}\n\n| code | HTTP | exit | meaning | action |\n|---|---|---|---|---|\n");
             for code in *codes {
-                let star = if code.is_passing() { " *" } else { "" };
+                let star = if code.is_transient() { " *" } else { "" };
                 let (status, exit) = (code.status(), code.kind().exit_code());
                 let (meaning, advice) = (code.meaning(), code.advice());
                 let _ = writeln!(page, "| `{code}`{star} | {status} | {exit} | {meaning} | {advice} |");

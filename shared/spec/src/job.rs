@@ -255,7 +255,7 @@ impl JobSpec {
     /// Returns `output_read` or its default, if the job overwrites a dataset.
     pub fn overwritten_read(&self) -> Option<DatasetRead> {
         self.commit.filter(|commit| commit.mode.replaces_rows())?;
-        self.output_read.clone().or_else(|| DatasetRead::of_job(self, &self.sink.as_ref()?.folder))
+        self.output_read.clone().or_else(|| DatasetRead::from_job(self, &self.sink.as_ref()?.dir))
     }
 
     /// Returns whether the job reduces its rows.
@@ -285,12 +285,18 @@ impl JobSpec {
     }
 
     /// Returns the spec that the shards run. If the job sorts or limits rows, the shards yield Arrow in row order.
-    pub fn of_shards(&self) -> Cow<'_, Self> {
+    pub fn shard_spec(&self) -> Cow<'_, Self> {
         if self.selects_rows() {
             Cow::Owned(Self { sort: Vec::new(), limit: None, ..self.sortable_by(&self.sort) })
         } else {
             Cow::Borrowed(self)
         }
+    }
+
+    /// The released name of [`Self::shard_spec`].
+    #[doc(hidden)]
+    pub fn of_shards(&self) -> Cow<'_, Self> {
+        self.shard_spec()
     }
 
     /// Returns this job with Arrow output that can be sorted by `keys`. Rows of text keep their bytes.

@@ -51,7 +51,7 @@ impl Stage {
     }
 
     /// Returns the stage that `id` encodes; `None` for the id of a job.
-    pub fn of(id: JobId) -> Option<Self> {
+    pub fn from_id(id: JobId) -> Option<Self> {
         Some(match (id.0 >> STAGE_SHIFT) as u8 {
             0 => return None,
             1 => Self::Index,
@@ -111,10 +111,10 @@ mod tests {
     #[test]
     fn stage_ids_round_trip() {
         let job = JobId((1 << 53) + 7);
-        assert_eq!((Stage::of(job), job.owner()), (None, job));
+        assert_eq!((Stage::from_id(job), job.owner()), (None, job));
         let windows = [Stage::Window(0, WindowStep::Arguments), Stage::Window(WINDOW_LEVELS_MAX, WindowStep::Scan)];
         for stage in [Stage::Index, Stage::Rows, Stage::Merge, Stage::Commit, Stage::Abort].into_iter().chain(windows) {
-            assert_eq!((Stage::of(stage.id(job)), stage.id(job).owner()), (Some(stage), job));
+            assert_eq!((Stage::from_id(stage.id(job)), stage.id(job).owner()), (Some(stage), job));
         }
     }
 }

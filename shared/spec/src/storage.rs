@@ -1,7 +1,7 @@
 //! Probes of shared storage: the questions that a master asks before it leases shards that read shared inputs or write a
 //! dataset, and the answers of the nodes.
 
-use crate::dataset::{PartPlace, PinnedObject};
+use crate::dataset::{PartLocation, PinnedObject};
 use crate::job::{FileVersion, JobKind, JobSpec, TableInput};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -31,25 +31,26 @@ impl StorageNeeds {
                 vec![PinnedInput::File { path: path.clone(), version: *version }]
             }
             JobKind::Map { input: TableInput::Dataset(dataset), .. } => {
-                let places = || dataset.parts.iter().map(|part| &part.place);
-                let files = Vec::from_iter(places().filter(|place| matches!(place, PartPlace::Shared { .. })));
-                let objects = places().filter(|place| matches!(place, PartPlace::Object(_)));
+                let locations = || dataset.parts.iter().map(|part| &part.place);
+                let files =
+                    Vec::from_iter(locations().filter(|location| matches!(location, PartLocation::Shared { .. })));
+                let objects = locations().filter(|location| matches!(location, PartLocation::Object(_)));
                 // Sample backwards from the last file, because a stale copy usually lacks the newest ones.
                 let files = files.iter().rev().step_by(files.len().div_ceil(FILES_SAMPLED_MAX).max(1)).copied();
-                files.chain(objects.rev().take(OBJECTS_SAMPLED_MAX)).filter_map(PinnedInput::from_place).collect()
+                files.chain(objects.rev().take(OBJECTS_SAMPLED_MAX)).filter_map(PinnedInput::from_location).collect()
             }
             _ => Vec::new(),
         };
-        Self { inputs, output: spec.sink.as_ref().map(|sink| normalized_folder(&sink.folder)) }
+        Self { inputs, output: spec.sink.as_ref().map(|sink| normalized_dir(&sink.dir)) }
     }
 }
 
 /// Removes empty and `.` components from the path of a directory, so that prefixes can be compared as text.
-pub fn normalized_folder(folder: &str) -> String {
-    if !folder.starts_with('/') {
-        return folder.to_owned();
+pub fn normalized_dir(dir: &str) -> String {
+    if !dir.starts_with('/') {
+        return dir.to_owned();
     }
-    let names = folder.split('/').filter(|name| !matches!(*name, "" | "."));
+    let names = dir.split('/').filter(|name| !matches!(*name, "" | "."));
     names.fold("/".to_owned(), |path, name| path + name + "/")
 }
 
@@ -69,11 +70,11 @@ pub enum PinnedInput {
 
 impl PinnedInput {
     /// Returns the input at this location, or `None` for an uploaded part.
-    pub fn from_place(place: &PartPlace) -> Option<Self> {
-        match place {
-            PartPlace::Shared { path, version } => Some(Self::File { path: path.clone(), version: *version }),
-            PartPlace::Object(object) => Some(Self::Object(object.clone())),
-            PartPlace::Uploaded { .. } => None,
+    pub fn from_location(location: &PartLocation) -> Option<Self> {
+        match location {
+            PartLocation::Shared { path, version } => Some(Self::File { path: path.clone(), version: *version }),
+            PartLocation::Object(object) => Some(Self::Object(object.clone())),
+            PartLocation::Uploaded { .. } => None,
         }
     }
 
@@ -102,7 +103,7 @@ pub struct Mount {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsedMount {
     /// The directory or URL of the dataset.
-    pub folder: String,
+    pub dir: String,
     /// The mount.
     pub mount: Mount,
 }
@@ -129,14 +130,14 @@ pub enum ProbeRequest {
     /// Create a [`ProbeMark`].
     Mark {
         /// The directory or URL of the dataset.
-        folder: String,
+        dir: String,
         /// The number of the mark.
         number: u64,
     },
     /// Look for marks in this order. Stop at the first that exists, unless it is the node's own.
     Look {
         /// The directory or URL of the dataset.
-        folder: String,
+        dir: String,
         /// The marks of the round.
         marks: Vec<ProbeMark>,
         /// The node's own mark.
@@ -254,7 +255,7 @@ mod tests {
 
     #[test]
     fn directory_paths_are_normalized() {
-        assert_eq!(normalized_folder("//srv/./results//a/"), "/srv/results/a/");
-        assert_eq!(normalized_folder("s3://lake/a/"), "s3://lake/a/");
+        assert_eq!(normalized_dir("//srv/./results//a/"), "/srv/results/a/");
+        assert_eq!(normalized_dir("s3://lake/a/"), "s3://lake/a/");
     }
 }

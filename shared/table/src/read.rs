@@ -372,7 +372,7 @@ pub(super) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scal
         // Unlike in cells, leading zeros are allowed, as in `month=03`.
         return Ok(Scalar::Int(number));
     }
-    let mut values = Column::of_type(column.ty);
+    let mut values = Column::from_type(column.ty);
     let is_null = set_text(&mut values, column, text.as_bytes(), STRING_CELL_BYTES_MAX)
         .map_err(|fault| TableError::Parts(fault.message))?;
     Ok(if is_null { Scalar::Empty } else { values.get(0) })

@@ -113,7 +113,7 @@ impl ThreadLocalActor for Executor {
 
 fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, AttemptFailure> {
     let ExecutorArgs { memory, storage, exchange, .. } = args;
-    let (reader, stage) = (RunReader { task, exchange, storage, memory }, Stage::of(task.lease.job));
+    let (reader, stage) = (RunReader { task, exchange, storage, memory }, Stage::from_id(task.lease.job));
     if let Some(Stage::Window(level, WindowStep::Scan)) = stage {
         return windows::scan(reader, level);
     }
@@ -179,7 +179,7 @@ fn run(
     lookups: &[Arc<LoadedLookup>],
     ExecutorArgs { memory, storage, cache, .. }: &ExecutorArgs,
 ) -> Result<ProgramOutput, RunError> {
-    let program = match (other, Stage::of(task.lease.job)) {
+    let program = match (other, Stage::from_id(task.lease.job)) {
         (Some(program), _) => program,
         (None, Some(Stage::Window(level, _))) => &windows::pass_of(task, level)?.arguments,
         _ => task.job.program()?,

@@ -129,11 +129,11 @@ fn read_lines(lines: &mut dyn BufRead, mut number: u64) -> io::Result<Lines> {
         }
         if !line.trim_ascii().is_empty() {
             let bad = |error: serde_json::Error| {
-                ServiceError::new(Code::BadJson, place(number, &error)).of_kind(ErrorKind::Invalid)
+                ServiceError::new(Code::BadJson, place(number, &error)).with_kind(ErrorKind::Invalid)
             };
             let on_line = |error: ServiceError| {
                 ServiceError { message: format!("line {number}: {}", error.message), ..error }
-                    .of_kind(ErrorKind::Invalid)
+                    .with_kind(ErrorKind::Invalid)
             };
             let job = serde_json::from_slice::<BatchJob>(&line).map_err(bad);
             jobs.push((number, job.and_then(|job| job.lowered().map_err(on_line))));
@@ -345,7 +345,7 @@ mod tests {
         let own = SubmitRequest { idempotency_key: Some("own".into()), ..good.clone() };
         many.submit(vec![
             Ok(good),
-            Err(ServiceError::new(Code::BadJson, "line 2").of_kind(ErrorKind::Invalid)),
+            Err(ServiceError::new(Code::BadJson, "line 2").with_kind(ErrorKind::Invalid)),
             Ok(own),
         ])
         .await

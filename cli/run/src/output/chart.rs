@@ -21,7 +21,7 @@ impl ChartEncoder {
 
     /// Creates an encoder for the NDJSON rows of `spec`.
     pub fn of(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
-        Box::new(Self { keys: ChartKeys::of(spec), ..Self::new(format, ResultFormat::Ndjson) })
+        Box::new(Self { keys: ChartKeys::from_spec(spec), ..Self::new(format, ResultFormat::Ndjson) })
     }
 }
 

@@ -5,7 +5,7 @@ pub use quipu_dataset::encode::EvalItem as Item;
 use crate::failure::{self, Exit, Failure};
 use crate::output::Format;
 use crate::output::encoder::LineEncoder;
-use quipu_api::service::Place;
+use quipu_api::service::FormulaPosition;
 use quipu_calc::render::EvalFailure;
 use quipu_dataset::encode::{FailedFormula, OutcomeEncoder, OutcomeFormat};
 use std::io::{self, Write};
@@ -76,8 +76,8 @@ impl LineEncoder for EvalWriter {
     }
 }
 
-fn place(formula: &str, error: &EvalFailure) -> Option<Place> {
-    Some(Place { formula: formula.to_owned(), line: error.line?, column: error.column? })
+fn place(formula: &str, error: &EvalFailure) -> Option<FormulaPosition> {
+    Some(FormulaPosition { formula: formula.to_owned(), line: error.line?, column: error.column? })
 }
 
 #[cfg(test)]

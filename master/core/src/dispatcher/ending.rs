@@ -155,7 +155,7 @@ impl Ending {
     pub fn may_be_tried_again(&self, entry: &JobEntry, ctx: &Context) -> bool {
         let passes = |error: &ServiceError| {
             matches!(error.kind, ErrorKind::Internal | ErrorKind::Busy)
-                && error.known_code().is_some_and(Code::is_passing)
+                && error.known_code().is_some_and(Code::is_transient)
         };
         entry.retries_left > 0 && self.error.as_ref().is_some_and(passes) && ctx.store().is_durable()
     }
@@ -218,7 +218,7 @@ fn formulas_failed(entry: &JobEntry) -> Option<ServiceError> {
     // A single formula that does not parse is invalid input, as it is for `quipu eval`.
     let is_refused = |first: &RowError| first.code.parse::<Code>().is_ok_and(|code| code.kind() == ErrorKind::Invalid);
     let is_wrong = rows == 1 && first.is_some_and(is_refused);
-    Some(if is_wrong { error.of_kind(ErrorKind::Invalid) } else { error })
+    Some(if is_wrong { error.with_kind(ErrorKind::Invalid) } else { error })
 }
 
 pub(super) fn cancelled(job: JobId) -> ServiceError {

@@ -54,7 +54,8 @@ impl Leasing<'_> {
         let mut runs = RunSources::default();
         if let Some(graph) = self.stages.get(&entry.id) {
             let ranges = if let ShardInput::Groups(ranges) = &input { &ranges[..] } else { &[] };
-            runs = graph.sources(Stage::of(lease.job).unwrap_or(Stage::Rows), range, ranges).ok_or_else(no_input)?;
+            runs =
+                graph.sources(Stage::from_id(lease.job).unwrap_or(Stage::Rows), range, ranges).ok_or_else(no_input)?;
             self.holders.issue_tickets(&mut runs, worker, &entry.admitted.spec.queue.namespace, entry.id);
         }
         if speculative {
@@ -173,7 +174,7 @@ impl Leasing<'_> {
         if let Some(list) = self.list_of_stage(entry, id, range) {
             return Some(ShardInput::Pulled { len: list.len() as u64 });
         }
-        match Stage::of(id) {
+        match Stage::from_id(id) {
             Some(Stage::Index) => {
                 let place = entry.index.as_ref()?.as_file()?.place();
                 return file_range(place, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
@@ -210,7 +211,7 @@ impl Leasing<'_> {
     /// Returns the list that a shard of a stage pulls: the files to commit, or the byte ranges of a dataset to index.
     fn list_of_stage(&self, entry: &JobEntry, id: JobId, units: RowRange) -> Option<Bytes> {
         let graph = self.stages.get(&entry.id)?;
-        match (Stage::of(id)?, entry.index.as_deref()) {
+        match (Stage::from_id(id)?, entry.index.as_deref()) {
             (Stage::Commit, _) => Some(graph.file_list().clone()),
             (Stage::Index, Some(RowIndex::Dataset(index))) => {
                 Some(index.unindexed_input(graph.index.as_ref()?.ranges(bytes_of(units))).into())
@@ -235,7 +236,7 @@ impl Leasing<'_> {
             };
             self.transfers.offer_input(to, Arc::new(read));
         } else if let Some(index) = entry.index.clone()
-            && Stage::of(lease.job).is_none_or(Stage::reads_rows)
+            && Stage::from_id(lease.job).is_none_or(Stage::reads_rows)
             && !(self.opens_files(entry) && index.as_file().is_some())
         {
             let shard = pulled_shard(entry, lease.job, range);
@@ -246,7 +247,7 @@ impl Leasing<'_> {
 }
 
 fn pulled_shard(entry: &JobEntry, id: JobId, RowRange { first_row, rows }: RowRange) -> PulledShard {
-    let columns = match Stage::of(id) {
+    let columns = match Stage::from_id(id) {
         Some(Stage::Window(level, _)) => &entry.admitted.windows[usize::from(level)].1,
         _ => &entry.admitted.read_columns,
     };

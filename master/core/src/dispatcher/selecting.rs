@@ -54,7 +54,8 @@ impl SelectionEnd {
 
 /// Returns the row of a completed shard at which the scheduler may end the job. `failed_row` is its lowest failed row.
 pub(super) fn stop_row(ctx: &Context, lease: &Lease, failed_row: Option<u64>) -> Option<u64> {
-    let entry = ctx.job(lease.job).filter(|entry| Stage::of(lease.job).is_none() && entry.admitted.stops_at_limit());
+    let entry =
+        ctx.job(lease.job).filter(|entry| Stage::from_id(lease.job).is_none() && entry.admitted.stops_at_limit());
     let Some(entry) = entry else { return failed_row };
     let limit = entry.admitted.spec.limit.unwrap_or(u64::MAX);
     let past_limit = ctx.attempts().first_row_of(lease).filter(|row| entry.results.has_rows_before(*row, limit));

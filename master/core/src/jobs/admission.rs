@@ -23,7 +23,7 @@ use quipu_plan::{TableAccess, check_sources};
 use quipu_scheduler::{JobPlan, Verification};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
-use quipu_spec::dataset::{CommitMode, Dataset, DatasetSink, FILE_ROWS, PartPlace};
+use quipu_spec::dataset::{CommitMode, Dataset, DatasetSink, FILE_ROWS, PartLocation};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
     FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput,
@@ -317,7 +317,7 @@ impl Admission {
     /// Compiles the shards of a job that sorts or limits rows, as workers do, and checks that their output has its
     /// keys.
     fn compile_sorted(&self, spec: &JobSpec) -> Result<JobProgram, ServiceError> {
-        let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto)?;
+        let program = JobProgram::compile(&spec.shard_spec(), &self.limits.formula, TierChoice::Auto)?;
         let fields = program.output_types().into_iter().flat_map(|types| types.fields());
         let names = Vec::from_iter(fields.map(|field| field.name().as_str()));
         if spec.sort.len() > SORT_KEYS_MAX {
@@ -345,17 +345,17 @@ impl Admission {
     pub(super) fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
         let urls = self.urls_of(namespace);
         dataset.parts.iter().try_for_each(|part| match &part.place {
-            PartPlace::Shared { path, .. } => self.folder_of(namespace, path).map(drop),
-            PartPlace::Object(object) => urls
+            PartLocation::Shared { path, .. } => self.folder_of(namespace, path).map(drop),
+            PartLocation::Object(object) => urls
                 .check(&object.url, "cluster.shared_urls")
                 .map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string())),
-            PartPlace::Uploaded { .. } => Ok(()),
+            PartLocation::Uploaded { .. } => Ok(()),
         })
     }
 
     /// Refuses a sink that the namespace may not write to, or that does not fit its job.
     fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
-        self.check_output(&spec.queue.namespace, &sink.folder)?;
+        self.check_output(&spec.queue.namespace, &sink.dir)?;
         let has_rows = !matches!(spec.kind, JobKind::Eval { .. });
         let has_run = sink.run.len() == 32 && sink.run.bytes().all(|digit| digit.is_ascii_hexdigit());
         let gets_run = sink.run.is_empty() && spec.worker_commits();
@@ -363,7 +363,7 @@ impl Admission {
             "takes the rows or groups of a map, sweep or sample as parquet, csv or ndjson".into()
         } else if spec.reduces() && spec.by.is_empty() {
             "takes rows or groups, and --reduce without --by has one result".into()
-        } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
+        } else if !sink.dir.ends_with('/') || sink.dir.starts_with("http") {
             "is a shared directory or one in object storage, with a trailing slash".into()
         } else if !has_run && !gets_run {
             "has a run of 32 hexadecimal digits".into()
@@ -443,7 +443,7 @@ impl Admission {
 
     /// Returns the plan of a job that was admitted earlier, or `None` if its spec no longer compiles.
     pub fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
-        let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto).ok()?;
+        let program = JobProgram::compile(&spec.shard_spec(), &self.limits.formula, TierChoice::Auto).ok()?;
         Some(self.plan(&program, spec))
     }
 

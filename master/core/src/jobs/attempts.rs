@@ -291,7 +291,7 @@ impl AttemptTable {
             ended_at_ms: None,
             outcome: AttemptOutcome::Running,
             note: None,
-            stage: Stage::of(lease.job).map(|stage| StageKey::Own(stage).name()),
+            stage: Stage::from_id(lease.job).map(|stage| StageKey::Own(stage).name()),
         };
         let before = job.live.insert(lease, Attempt { worker, view, phase, beaten: false, span });
         job.rows_running -= before.map_or(0, |before| before.view.rows_done);

@@ -1,6 +1,6 @@
 //! Finds the zone of a job's input, so that nearby workers can be preferred.
 
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ impl DataZones {
             TableInput::Shared { path, .. } => Some(path),
             TableInput::Uploaded { .. } => None,
             TableInput::Dataset(dataset) => match &dataset.parts.first()?.place {
-                PartPlace::Shared { path, .. } => Some(path),
-                PartPlace::Object(object) => Some(&object.url),
-                PartPlace::Uploaded { .. } => None,
+                PartLocation::Shared { path, .. } => Some(path),
+                PartLocation::Object(object) => Some(&object.url),
+                PartLocation::Uploaded { .. } => None,
             },
         };
         let zone = location.map_or(Some(self.uploads.as_str()), |location| self.of_location(location));

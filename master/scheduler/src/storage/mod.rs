@@ -397,7 +397,7 @@ impl StorageChecks {
         let since = is_blocked.then(|| state.blocked_since.unwrap_or(now));
         let (code, is_final) = self.code_of(state, &faults);
         // A stage with checks of its own cleans up after its job, and waits for as long as that may succeed.
-        let may_fail = Stage::of(job).is_none() || code != Code::StorageUnavailable;
+        let may_fail = Stage::from_id(job).is_none() || code != Code::StorageUnavailable;
         let is_due = may_fail && since.is_some_and(|since| is_final || since + WAIT_MS <= now);
         let error = is_due.then(|| (code, self.error_message(job, &faults)));
         self.jobs.get_mut(&job)?.blocked_since = if is_due { None } else { since };

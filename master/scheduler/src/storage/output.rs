@@ -58,13 +58,13 @@ impl Round {
         let mut marks = Vec::from_iter(self.marks.values().copied());
         marks.sort();
         for &node in &nodes {
-            let (folder, marks) = (folder.to_owned(), marks.clone());
+            let (dir, marks) = (folder.to_owned(), marks.clone());
             let request = match (phase, node) {
-                (RoundPhase::Mark, ProbedNode::Worker(worker)) => ProbeRequest::Mark { folder, number: worker.0 },
+                (RoundPhase::Mark, ProbedNode::Worker(worker)) => ProbeRequest::Mark { dir, number: worker.0 },
                 (_, ProbedNode::Worker(worker)) => {
-                    ProbeRequest::Look { folder, marks, own: self.marks.get(&worker).copied() }
+                    ProbeRequest::Look { dir, marks, own: self.marks.get(&worker).copied() }
                 }
-                (_, ProbedNode::Master) => ProbeRequest::Look { folder, marks, own: None },
+                (_, ProbedNode::Master) => ProbeRequest::Look { dir, marks, own: None },
             };
             context.send(node, self.probe, request);
         }

@@ -46,10 +46,10 @@ impl PreviewPlan {
     fn of(view: &JobView, spec: &JobSpec) -> Self {
         let is_grouped = !spec.by.is_empty();
         let is_sweep = view.kind == "sweep" && view.rows_total.is_some_and(|rows| (2..=PLOT_ROWS_MAX).contains(&rows));
-        let keys = (is_sweep || is_grouped).then(|| ChartKeys::of(spec));
+        let keys = (is_sweep || is_grouped).then(|| ChartKeys::from_spec(spec));
         let delimiter =
             Some(csv_delimiter(spec)).filter(|delimiter| view.format == ResultFormat::Csv && *delimiter != b',');
-        let directory = spec.sink.as_ref().map(|sink| sink.folder.clone());
+        let directory = spec.sink.as_ref().map(|sink| sink.dir.clone());
         Self { keys, is_grouped, directory, estimates: Estimates::new(&view.estimates), delimiter }
     }
 }

@@ -11,7 +11,7 @@ use super::{ClientConfig, ClientTimeouts, HttpClient};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quipu_api::service::{
-    Code, ErrorKind, JobQuery, JobState, NodeState, Place, ScheduleChange, ServiceError, SubmitRequest,
+    Code, ErrorKind, FormulaPosition, JobQuery, JobState, NodeState, ScheduleChange, ServiceError, SubmitRequest,
 };
 use quipu_master_server::http::{HttpConfig, serve};
 use quipu_net::trust::{Authority, crypto_provider};
@@ -195,7 +195,7 @@ async fn every_error_kind_round_trips() {
         ErrorKind::Internal,
     ] {
         let told = ServiceError {
-            place: Some(Place { formula: "é +".into(), line: 1, column: 4 }),
+            place: Some(FormulaPosition { formula: "é +".into(), line: 1, column: 4 }),
             retry_after_s: Some(3),
             ..error(kind, "some_code")
         };

@@ -22,8 +22,11 @@ pub use data::DataService;
 pub use eval::EvalService;
 pub use functions::FunctionService;
 pub use queue::QueueService;
-pub use quipu_spec::error::{Code, CodeText, ErrorKind, Place, ServiceError};
+pub use quipu_spec::error::{Code, CodeText, ErrorKind, FormulaPosition, ServiceError};
 pub use quipu_spec::scheduling::{BreakerState, NO_WORKER, ShardCounts};
+// A released name.
+#[doc(hidden)]
+pub use quipu_spec::error::FormulaPosition as Place;
 pub use schedules::ScheduleService;
 pub use status::StatusService;
 pub use tokens::TokenService;

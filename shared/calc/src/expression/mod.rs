@@ -131,7 +131,7 @@ impl Compiler {
     pub fn compile(&self, text: &str) -> Result<Expression, CompileErrors> {
         let definitions = [self.definitions.as_slice(), &self.policy.definitions].concat();
         let policy = SymbolPolicy { definitions, division: self.policy.division, ..SymbolPolicy::default() };
-        let formula = Definitions::of_policy(&policy, &self.limits, &self.functions)
+        let formula = Definitions::from_policy(&policy, &self.limits, &self.functions)
             .and_then(|definitions| {
                 Formula::parse_calling(text, &self.limits, self.functions.as_slice().into(), &definitions)
             })

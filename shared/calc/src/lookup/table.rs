@@ -146,7 +146,7 @@ impl Reading<'_> {
     }
 
     fn no_rows(&self) -> Result<TableRows, StepError> {
-        let columns = self.wanted.iter().map(|column| Column::of_type(self.schema.columns[*column].ty)).collect();
+        let columns = self.wanted.iter().map(|column| Column::from_type(self.schema.columns[*column].ty)).collect();
         let block = Block { columns, nulls: vec![None; self.wanted.len()], ..Block::default() };
         Ok(TableRows { block, texts: vec![CodedTexts::default(); self.wanted.len()], charge: self.memory.charge(0)? })
     }

@@ -185,7 +185,7 @@ impl JobProgram {
         tier: TierChoice,
     ) -> Result<Self, CompileError> {
         let definitions =
-            Definitions::of_policy(&spec.symbols, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
+            Definitions::from_policy(&spec.symbols, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
         let lean = Arc::new(lean(spec));
         let definitions = definitions.with_names(name_table(&lean));
         let mut job = Self {
@@ -829,7 +829,7 @@ impl FormulaProgram {
     ) -> Result<Self, RefusedFormula> {
         let mut bindings = surroundings.bindings.to_vec();
         declare(&mut bindings, surroundings.symbols);
-        let formula = Definitions::of_policy(surroundings.symbols, limits, &[])
+        let formula = Definitions::from_policy(surroundings.symbols, limits, &[])
             .and_then(|definitions| Formula::parse_with(text, limits, &definitions))
             .map_err(|error| RefusedFormula { errors: vec![error], columns: Vec::new() })?;
         let columns = surroundings.columns(&formula);

@@ -85,7 +85,7 @@ impl<'a> ParameterParser<'a> {
         if self.real.is_none() && spec.symbols.division.is_none() {
             let policy = SymbolPolicy { division: Some(Division::Float), ..spec.symbols.clone() };
             let real =
-                Definitions::of_policy(&policy, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
+                Definitions::from_policy(&policy, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
             self.real = Some(real.with_names(definitions.name_table().clone()));
         }
         Ok(Arc::clone(self.real.as_ref().unwrap_or(definitions)))

@@ -24,7 +24,7 @@ pub fn lost_metadata(spec: &JobSpec, format: RowFormat, limits: &FormulaLimits) 
     if output_losses(&schema, &Vec::from_iter(0..schema.columns.len()), true, format).is_empty() {
         return Vec::new();
     }
-    let Ok(program) = JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto) else { return Vec::new() };
+    let Ok(program) = JobProgram::compile(&spec.shard_spec(), limits, TierChoice::Auto) else { return Vec::new() };
     let layout = program.layout();
     let shows_inputs = format != RowFormat::Plain || !layout.keeps_inputs();
     let unchanged = if shows_inputs { Vec::from_iter(layout.inputs()) } else { Vec::new() };

@@ -103,7 +103,7 @@ impl BlockFill {
 }
 
 fn single(value: &Scalar, ty: ColumnType) -> Option<Column> {
-    let mut column = Column::of_type(ty);
+    let mut column = Column::from_type(ty);
     match (&mut column, value) {
         (Column::Int(all), Scalar::Int(value))
         | (Column::Date(all), Scalar::Date(value))

@@ -65,7 +65,7 @@ impl JobProgram {
         memory: &Arc<RunMemory>,
     ) -> Result<ProgramOutput, RunError> {
         if self.spec.selects_rows() {
-            return Err(RunError::Input("a shard cannot sort or limit rows; compile JobSpec::of_shards".into()));
+            return Err(RunError::Input("a shard cannot sort or limit rows; compile JobSpec::shard_spec".into()));
         }
         let first = range.start + 1;
         let task = ShardRun { range, input, lookups, control, memory };

@@ -56,7 +56,7 @@ impl<'a> SortedRows<'a> {
         } else {
             out(&renderer.header().unwrap_or_default())?;
         }
-        let empty = columns.iter().map(|(_, ty)| Column::of_type(*ty)).collect();
+        let empty = columns.iter().map(|(_, ty)| Column::from_type(*ty)).collect();
         let pending = Block { columns: empty, nulls: vec![Some(Vec::new()); columns.len()], ..Block::default() };
         let rows_left = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         Ok(Self { sort, rows_left, bytes_max, pending, pending_bytes: 0, written: 0, renderer, writer, out })

@@ -323,7 +323,7 @@ impl<'a> Finder<'a> {
                 table.add_variable(call);
             }
         }
-        let definitions = Definitions::of_policy(&spec.symbols, limits, &[]).ok()?.with_names(table);
+        let definitions = Definitions::from_policy(&spec.symbols, limits, &[]).ok()?.with_names(table);
         let nodes_left = Cell::new(8 * limits.effective().job_nodes_max);
         Some(Self { lacks_schema: false, spec, limits, definitions, named: named_formulas(spec).collect(), nodes_left })
     }

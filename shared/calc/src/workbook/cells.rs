@@ -324,7 +324,7 @@ impl<'b> CellGraph<'b> {
     /// Parses all formulas and finds their dependencies. Returns false if an error prevents further analysis.
     fn parse(&mut self) -> bool {
         let book = self.book;
-        let definitions = Definitions::of_policy(&book.symbols, self.limits, &[]);
+        let definitions = Definitions::from_policy(&book.symbols, self.limits, &[]);
         let refused = |error: FormulaError| self.refuse(&book.defined_at, error.code, error.message);
         let Ok(definitions) = definitions.map_err(refused) else { return false };
         self.result_definitions = definitions.with_names(self.aggregate_names());

@@ -178,7 +178,7 @@ impl CellGraph<'_> {
                 return None;
             }
             let program = with_placeholders(&spec, self.limits)
-                .and_then(|(job, _)| JobProgram::compile(&job.of_shards(), self.limits, TierChoice::Auto));
+                .and_then(|(job, _)| JobProgram::compile(&job.shard_spec(), self.limits, TierChoice::Auto));
             let program = program.map_err(|error| self.refuse_pass(&result, &error)).ok()?;
             draft.needs.union(&draft.makes).for_each(|place| self.nodes[*place].cell.passes.push(number));
             let own_totals = key_totals.intersection(&draft.needs).map(|place| self.nodes[*place].cell.name.clone());

@@ -42,7 +42,7 @@ impl OutputColumn {
     /// Returns the cells of `rows`, or only those at `offsets` within `rows`. Calls must be in row order.
     pub(crate) fn read(&mut self, rows: &Range<u64>, offsets: Option<&[u32]>) -> Result<ArrayRef, TableError> {
         let (mut flags, mut present) = (Vec::new(), Vec::new());
-        let mut values = Column::of_type(match self.0.storage {
+        let mut values = Column::from_type(match self.0.storage {
             Storage::Text => ColumnType::String,
             Storage::Double => ColumnType::Float,
             _ => ColumnType::Int,

@@ -19,7 +19,7 @@ pub struct RowSelector {
 }
 
 impl RowSelector {
-    /// Creates the selector for `spec`. `program` must be compiled from [`JobSpec::of_shards`].
+    /// Creates the selector for `spec`. `program` must be compiled from [`JobSpec::shard_spec`].
     pub fn new(spec: &JobSpec, program: &JobProgram) -> Self {
         let window = SortLimit { limit: spec.limit.unwrap_or(u64::MAX), sort: spec.sort.clone() };
         let (header, stringified) = (program.header().to_vec(), program.stringified_columns());

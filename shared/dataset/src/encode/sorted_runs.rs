@@ -31,7 +31,7 @@ pub struct RunSorter<'a> {
 }
 
 impl<'a> RunSorter<'a> {
-    /// Creates the sorter for `spec`. `program` must be compiled from [`JobSpec::of_shards`].
+    /// Creates the sorter for `spec`. `program` must be compiled from [`JobSpec::shard_spec`].
     ///
     /// # Errors
     /// The output lacks a key, or has a type that can't be sorted.

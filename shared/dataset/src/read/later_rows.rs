@@ -5,7 +5,7 @@ use crate::error::DatasetError;
 use bytes::Bytes;
 use quipu_calc::table::dataset::{PartOpener, given_type};
 use quipu_calc::table::{ColumnRole, INFER_BYTES_MAX, Inferred, SpellingSearch, TableError};
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::{ColumnType, TableColumn};
 use std::collections::HashSet;
 
@@ -27,7 +27,7 @@ impl PartReader<'_> {
             Ok((head, is_whole))
         };
         let (head, is_whole) = read().map_err(|error| DatasetError::Table(error.in_part(&ready.part.name)))?;
-        let least = if matches!(ready.part.place, PartPlace::Object(_)) { OBJECT_BYTES_MIN } else { 0 };
+        let least = if matches!(ready.part.place, PartLocation::Object(_)) { OBJECT_BYTES_MIN } else { 0 };
         *bytes_left = bytes_left.saturating_sub(head.len().max(least));
         Ok((head, is_whole))
     }

@@ -13,7 +13,7 @@ use quipu_calc::table::dataset::{
     respelled_keys, unite,
 };
 use quipu_calc::table::{INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -147,7 +147,7 @@ impl PartReader<'_> {
         let written = write().map_err(|error| DatasetError::convert(name, error));
         bytes.check(Ok(())).map_err(|error| error.in_part(name))?;
         written?;
-        (ready.part.place, ready.copy) = (PartPlace::Shared { path, version: None }, Some(copy));
+        (ready.part.place, ready.copy) = (PartLocation::Shared { path, version: None }, Some(copy));
         Ok(())
     }
 

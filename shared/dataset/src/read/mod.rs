@@ -37,7 +37,7 @@ use part::{PartReader, ReadyPart};
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
 use quipu_calc::table::{self, ColumnRole, NOTES_MAX, TableWarning};
 use quipu_node::config::Config;
-use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
+use quipu_spec::dataset::{Dataset, PartLocation, TablePart};
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupJoin;
 use std::collections::BTreeSet;
@@ -289,7 +289,7 @@ impl OpenDataset {
     /// Returns the table's path, if it is a single local file with no columns derived from its path.
     pub fn local_file(&self) -> Option<&Path> {
         match &self.parts[..] {
-            [TablePart { place: PartPlace::Shared { path, .. }, values, .. }] if values.is_empty() => {
+            [TablePart { place: PartLocation::Shared { path, .. }, values, .. }] if values.is_empty() => {
                 Some(path.as_ref())
             }
             _ => None,

@@ -91,7 +91,7 @@ impl TableUse {
         let condition = match &spec.kind {
             // Random draws depend on row numbers, which skipping files would change.
             JobKind::Map { condition: Some(text), .. } if spec.draws.is_none() => {
-                Conjuncts::of(text, &spec.symbols, &limits.formula)
+                Conjuncts::new(text, &spec.symbols, &limits.formula)
             }
             _ => Conjuncts::default(),
         };

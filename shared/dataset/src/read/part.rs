@@ -17,7 +17,7 @@ use quipu_calc::table::{
     quote_warning, read_sample, totals_warning,
 };
 use quipu_node::objects::ObjectError;
-use quipu_spec::dataset::{PartPlace, TablePart};
+use quipu_spec::dataset::{PartLocation, TablePart};
 use quipu_spec::job::TableFormat;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek};
@@ -113,12 +113,12 @@ fn shared_path(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-fn place_of(path: &Path) -> Option<PartPlace> {
-    Some(PartPlace::Shared { path: path.to_str()?.to_owned(), version: None })
+fn place_of(path: &Path) -> Option<PartLocation> {
+    Some(PartLocation::Shared { path: path.to_str()?.to_owned(), version: None })
 }
 
 /// The first bytes of a file, a reader of the rest, and its location if workers can read it in place.
-type Begun = (Vec<u8>, Box<dyn Read + Send>, Option<PartPlace>);
+type Begun = (Vec<u8>, Box<dyn Read + Send>, Option<PartLocation>);
 
 impl<'a> PartReader<'a> {
     pub(super) fn new(options: &'a ReadOptions, storage: SharedStorage, cancel: &'a Cancel) -> Self {
@@ -142,7 +142,7 @@ impl<'a> PartReader<'a> {
                 match is_pinned.then(|| head_of(&mut rest)) {
                     Some(Ok(head)) => {
                         let rest = Box::new(BufReader::with_capacity(COPIED_AT_ONCE, rest));
-                        return Ok((head, rest, Some(PartPlace::Object(object.clone()))));
+                        return Ok((head, rest, Some(PartLocation::Object(object.clone()))));
                     }
                     Some(Err(error)) if !matches!(object_error(&error), Some(ObjectError::NoRanges)) => {
                         return Err(error);
@@ -184,8 +184,10 @@ impl<'a> PartReader<'a> {
         let format =
             |head: &[u8]| if is_workbook { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) };
         let bytes = match &place {
-            Some(PartPlace::Shared { path, .. }) => self.storage.folders.metadata(path.as_ref()).map_err(read)?.len(),
-            Some(PartPlace::Object(object)) => object.bytes,
+            Some(PartLocation::Shared { path, .. }) => {
+                self.storage.folders.metadata(path.as_ref()).map_err(read)?.len()
+            }
+            Some(PartLocation::Object(object)) => object.bytes,
             _ => 0,
         };
         let facts = FileFacts {
@@ -299,7 +301,7 @@ impl<'a> PartReader<'a> {
         let mut inferred = infer_with(&head, is_whole, ready.options, rules)?;
         let is_named = |name: &str| self.options.usage.names(name);
         // The tail of each of many objects would cost a request.
-        let is_far = matches!(ready.part.place, PartPlace::Object(_)) && rows < INFER_ROWS_MAX;
+        let is_far = matches!(ready.part.place, PartLocation::Object(_)) && rows < INFER_ROWS_MAX;
         if ready.options.format == TableFormat::Csv && (is_whole || !is_far) && ready.background.is_none() {
             let read_tail = || source.read_up_to(source.len().saturating_sub(TAIL_BYTES as u64), TAIL_BYTES);
             let tail = (!is_whole).then(read_tail).transpose()?;

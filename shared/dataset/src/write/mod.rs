@@ -233,7 +233,7 @@ pub struct DatasetWriter {
 impl DatasetWriter {
     fn new(target: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
         let read = target.overwritten_read().or_else(|| spec.output_read.clone());
-        let read = read.or_else(|| DatasetRead::of_job(&spec, &absolute(&target.location)));
+        let read = read.or_else(|| DatasetRead::from_job(&spec, &absolute(&target.location)));
         let OutputTarget { location, options, mode, key, stores, limits, .. } = target;
         let identity = key.map(|key| identity_of_key(&spec.queue.namespace, &key));
         let (partition_by, file_rows) = (options.partition_by.clone(), options.file_rows.unwrap_or(FILE_ROWS));

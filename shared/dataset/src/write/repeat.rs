@@ -5,7 +5,7 @@ use super::DatasetWriter;
 use crate::error::DatasetError;
 use crate::folder::Manifest;
 use quipu_calc::run_ids::identity_of;
-use quipu_spec::dataset::{Dataset, PartPlace};
+use quipu_spec::dataset::{Dataset, PartLocation};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -47,9 +47,9 @@ fn input_of(input: &TableInput) -> Option<(&'static str, Value)> {
         }
         TableInput::Shared { path, .. } => vec![path],
         TableInput::Dataset(Dataset { parts, .. }) => Vec::from_iter(parts.iter().map(|part| match &part.place {
-            PartPlace::Shared { path, .. } => path,
-            PartPlace::Object(object) => &object.url,
-            PartPlace::Uploaded { .. } => &part.name,
+            PartLocation::Shared { path, .. } => path,
+            PartLocation::Object(object) => &object.url,
+            PartLocation::Uploaded { .. } => &part.name,
         })),
     };
     // A temporary copy has a random name, and a worker does not receive the parts of a dataset.

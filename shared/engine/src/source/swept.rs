@@ -53,7 +53,7 @@ impl RowSource for SweptSample {
         self.grid.fill(first_row, len, block);
         block.columns.pop();
         let axes = block.columns.len();
-        block.columns.extend(self.sample.column_types().iter().map(|ty| Column::of_type(*ty)));
+        block.columns.extend(self.sample.column_types().iter().map(|ty| Column::from_type(*ty)));
         block.nulls.resize(self.variables.len(), None);
         let (mut row, end, mut piece) = (first_row, first_row + len as u64, Block::default());
         while row < end {

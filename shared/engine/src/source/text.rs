@@ -44,7 +44,7 @@ pub(super) fn literal(text: &str) -> Result<Scalar, String> {
 pub(super) fn constant_float(text: &str) -> Option<Scalar> {
     let (limits, policy) =
         (FormulaLimits::default(), SymbolPolicy { division: Some(Division::Float), ..SymbolPolicy::default() });
-    let formula = Formula::parse_with(text, &limits, &Definitions::of_policy(&policy, &limits, &[]).ok()?).ok()?;
+    let formula = Formula::parse_with(text, &limits, &Definitions::from_policy(&policy, &limits, &[]).ok()?).ok()?;
     formula.check(&Symbols::default()).ok()?;
     Evaluator::new(&formula, &[], &[], &limits).evaluate_once().ok().filter(|value| matches!(value, Scalar::Float(_)))
 }

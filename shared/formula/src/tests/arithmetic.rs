@@ -2,7 +2,7 @@
 //! edge cases.
 
 use super::eval_with;
-use super::reference::{evalexpr_says, ulps};
+use super::reference::{eval_with_evalexpr, ulps};
 use crate::{Evaluator, Formula, FormulaError, FormulaLimits};
 use quipu_kernel::math::NUMERICS_VERSION;
 use quipu_spec::job::Scalar;
@@ -176,7 +176,7 @@ fn distance(formula: &Formula, bindings: &[(&str, Scalar)]) -> u64 {
     let owned: Vec<_> = bindings.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
     let ours =
         Evaluator::new(formula, &[], &owned, &FormulaLimits::default()).evaluate_once().expect("a number has a result");
-    let theirs = evalexpr_says(text, bindings).expect("evalexpr takes every number");
+    let theirs = eval_with_evalexpr(text, bindings).expect("evalexpr takes every number");
     ulps(float_of(ours, text), float_of(theirs, text))
 }
 

@@ -5,7 +5,7 @@ use crate::{ErrorCode, Formula, FormulaLimits, Symbols};
 use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_spec::job::{ColumnType, Scalar};
 
-fn said(text: &str) -> String {
+fn eval_to_text(text: &str) -> String {
     match eval(text) {
         Ok(Scalar::Date(days)) => date_text(days),
         Ok(Scalar::Timestamp(moment)) => timestamp_text(moment),
@@ -36,7 +36,7 @@ fn date_arithmetic_gives_expected_values() {
         ("date_diff(date(2024, 12, 31), date(2024), \"weeks\")", "-52"),
         ("str(date(2024)) + typeof(date(2024))", "2024-01-01date"),
     ] {
-        assert_eq!(said(text), value, "{text}");
+        assert_eq!(eval_to_text(text), value, "{text}");
     }
 }
 
@@ -51,7 +51,7 @@ fn dates_compare_with_dates_or_strings() {
         ("contains((date(2023), date(2024)), date(2024))", "true"),
         ("\"10\" < \"9\"", "true"),
     ] {
-        assert_eq!(said(text), value, "{text}");
+        assert_eq!(eval_to_text(text), value, "{text}");
     }
     assert_eq!(code("date(2024) == \"tomorrow\""), ErrorCode::UnreadableText);
     assert_eq!(code("date(2024) < timestamp(date(2024))"), ErrorCode::WrongType);

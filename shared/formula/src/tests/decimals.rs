@@ -5,7 +5,7 @@ use crate::{ErrorCode, Formula, FormulaLimits, Symbols, become_type};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
 
-fn said(text: &str) -> String {
+fn eval_to_text(text: &str) -> String {
     match eval(text) {
         Ok(Scalar::Decimal(decimal)) => decimal.to_string(),
         Ok(Scalar::Float(float)) => format!("{float:?}"),
@@ -52,7 +52,7 @@ fn decimals_keep_every_digit() {
         ("dec(\" 12.50 \")", "12.50"),
         ("dec(2.50)", "2.5"),
     ] {
-        assert_eq!(said(text), value, "{text}");
+        assert_eq!(eval_to_text(text), value, "{text}");
     }
     assert_eq!(eval("dec(null) + 1"), Ok(Scalar::Empty));
 }
@@ -68,7 +68,7 @@ fn long_float_is_rounded_to_15_digits() {
         ("dec(1e20 / 3)", "33333333333333300000"),
         ("dec(9007199254740991.0)", "9007199254740991"),
     ] {
-        assert_eq!(said(text), value, "{text}");
+        assert_eq!(eval_to_text(text), value, "{text}");
     }
 }
 

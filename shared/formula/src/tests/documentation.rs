@@ -90,8 +90,8 @@ fn function_examples_are_correct() {
         let (call, value) = info.example;
         let found = eval(call).unwrap_or_else(|error| panic!("{call}: {error}"));
         assert_eq!(written(&found), value, "{call}");
-        let is_of = |ty: ColumnType| found.column_type().is_some_and(|found| ty.takes(found));
-        assert!(info.result.is_none_or(|ty| !call.starts_with(info.name) || is_of(ty)), "{call}");
+        let has_type = |ty: ColumnType| found.column_type().is_some_and(|found| ty.takes(found));
+        assert!(info.result.is_none_or(|ty| !call.starts_with(info.name) || has_type(ty)), "{call}");
     }
 }
 
@@ -103,8 +103,8 @@ fn null_handling_matches_help() {
             Arguments::Exactly(count) | Arguments::Between(count, _) | Arguments::AtLeast(count) => count,
         };
         // Make one argument null. The values of the others do not matter.
-        for place in 0..count {
-            let arguments: Vec<_> = (0..count).map(|at| if at == place { "null" } else { "1" }).collect();
+        for index in 0..count {
+            let arguments: Vec<_> = (0..count).map(|at| if at == index { "null" } else { "1" }).collect();
             let call = format!("{}({})", info.name, arguments.join(", "));
             assert_eq!(eval(&call), Ok(Scalar::Empty), "{call}");
         }

@@ -11,10 +11,10 @@ fn error(text: &str) -> FormulaError {
     }
 }
 
-fn assert_error(text: &str, code: ErrorCode, place: Option<(u32, u32)>) {
+fn assert_error(text: &str, code: ErrorCode, position: Option<(u32, u32)>) {
     let error = error(text);
     assert_eq!(error.code, code, "{text}: {error:?}");
-    assert_eq!(error.line.zip(error.column), place, "{text}: {error:?}");
+    assert_eq!(error.line.zip(error.column), position, "{text}: {error:?}");
 }
 
 fn symbols(variables: &[(&str, Option<ColumnType>)], policy: SymbolPolicy) -> Symbols {

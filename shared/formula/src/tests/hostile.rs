@@ -208,8 +208,8 @@ fn worst_case_arguments_finish_quickly() {
         let limits = FormulaLimits::default();
         let formula = Formula::parse(&call, &limits).expect("the call parses");
         let mut rows: Vec<Vec<(String, Scalar)>> = vec![Vec::new()];
-        for (place, name) in names.iter().enumerate() {
-            let types = info.parameter(place).map_or("any", |(_, types)| types);
+        for (index, name) in names.iter().enumerate() {
+            let types = info.parameter(index).map_or("any", |(_, types)| types);
             let values: Vec<Scalar> = types.split(" or ").flat_map(worst).collect();
             let mut longer = Vec::new();
             for row in &rows {

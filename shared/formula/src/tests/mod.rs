@@ -1,7 +1,6 @@
 //! Tests of the crate as a whole, with one file per subject.
 
 mod arithmetic;
-mod attempts;
 mod blocks;
 mod branches;
 mod conversions;
@@ -11,6 +10,7 @@ mod definitions;
 mod documentation;
 mod documents;
 mod errors;
+mod fallbacks;
 mod hostile;
 mod language;
 mod limits;
@@ -18,8 +18,8 @@ mod literals;
 mod notation;
 mod nulls;
 mod numbers;
+mod random;
 mod reference;
-mod soup;
 mod tables;
 mod text;
 

@@ -13,7 +13,8 @@ fn notes(text: &str) -> Vec<String> {
     let limits = FormulaLimits::default();
     let definitions = vec!["cents(a) = round(a;2)".into(), "twice(a) = a * 2".into()];
     let policy = SymbolPolicy { definitions, ..SymbolPolicy::default() };
-    let formula = Formula::parse_with(text, &limits, &Definitions::of_policy(&policy, &limits, &[]).unwrap()).unwrap();
+    let formula =
+        Formula::parse_with(text, &limits, &Definitions::from_policy(&policy, &limits, &[]).unwrap()).unwrap();
     formula.notes(&Symbols::new(&[], &variables().map(|(name, value)| (name.to_owned(), value)), &policy))
 }
 

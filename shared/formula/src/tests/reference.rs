@@ -8,23 +8,23 @@ use evalexpr::{ContextWithMutableVariables, EvalexprResult, HashMapContext};
 use quipu_spec::job::Scalar;
 
 /// Converts a scalar to evalexpr's value type.
-fn of_evalexpr(scalar: &Scalar) -> evalexpr::Value {
+fn to_evalexpr(scalar: &Scalar) -> evalexpr::Value {
     match scalar {
         Scalar::Int(int) => evalexpr::Value::Int(*int),
         Scalar::Float(float) => evalexpr::Value::Float(*float),
         Scalar::Boolean(boolean) => evalexpr::Value::Boolean(*boolean),
         Scalar::String(string) => evalexpr::Value::String(string.clone()),
-        Scalar::Tuple(elements) => evalexpr::Value::Tuple(elements.iter().map(of_evalexpr).collect()),
+        Scalar::Tuple(elements) => evalexpr::Value::Tuple(elements.iter().map(to_evalexpr).collect()),
         Scalar::Empty => evalexpr::Value::Empty,
         Scalar::Date(_) | Scalar::Timestamp(_) | Scalar::Decimal(_) => panic!("evalexpr has no such values"),
     }
 }
 
 /// Evaluates a formula with evalexpr's own context and functions.
-pub(super) fn evalexpr_says(text: &str, bindings: &[(&str, Scalar)]) -> EvalexprResult<Scalar> {
+pub(super) fn eval_with_evalexpr(text: &str, bindings: &[(&str, Scalar)]) -> EvalexprResult<Scalar> {
     let mut context = HashMapContext::new();
     for (name, value) in bindings {
-        context.set_value((*name).to_string(), of_evalexpr(value)).expect("a new variable accepts any value");
+        context.set_value((*name).to_string(), to_evalexpr(value)).expect("a new variable accepts any value");
     }
     evalexpr::eval_with_context_mut(text, &mut context).map(|value| into_scalar(Value::from(&value)))
 }
@@ -65,7 +65,7 @@ pub(super) fn has_branches(text: &str) -> bool {
 /// failure.
 pub(super) fn assert_same(text: &str, bindings: &[(&str, Scalar)], ulps_max: u64) -> Result<Scalar, FormulaError> {
     let ours = eval_with(text, bindings);
-    let theirs = evalexpr_says(text, bindings);
+    let theirs = eval_with_evalexpr(text, bindings);
     match (&ours, &theirs) {
         (Ok(a), Ok(b)) => assert!(same(a, b, ulps_max), "{text}: {a:?} here, {b:?} in evalexpr"),
         (Err(_), Err(_)) => {}

@@ -31,15 +31,15 @@ impl Join {
         if self.decimals.is_empty() {
             self.decimals.extend(&typed.decimals[..PLACEHOLDERS]);
         }
-        let mut places: Vec<Register> = Vec::with_capacity(typed.instructions.len());
+        let mut registers: Vec<Register> = Vec::with_capacity(typed.instructions.len());
         for instruction in &typed.instructions {
-            let to = |operand: Register| places[operand as usize];
+            let to = |operand: Register| registers[operand as usize];
             let operation = match instruction.operation {
                 Operation::Input(input) => {
                     let input = typed.inputs[input as usize];
                     match sources[input.column] {
                         JoinSource::Value(register) if !input.nulls => {
-                            places.push(register);
+                            registers.push(register);
                             continue;
                         }
                         JoinSource::Value(_) => Operation::Constant(0),
@@ -63,9 +63,9 @@ impl Join {
             if register == next {
                 self.instructions.push(instruction);
             }
-            places.push(register);
+            registers.push(register);
         }
-        places[typed.result() as usize]
+        registers[typed.result() as usize]
     }
 
     fn input(&mut self, input: Input) -> u32 {

@@ -486,7 +486,7 @@ impl Operation {
 
 impl RegisterType {
     /// Returns the register type for a column type.
-    pub fn of_column(ty: ColumnType) -> Self {
+    pub fn from_column(ty: ColumnType) -> Self {
         match ty {
             ColumnType::Int => Self::Int,
             ColumnType::Float => Self::Float,

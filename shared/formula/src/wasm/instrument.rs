@@ -41,18 +41,18 @@ pub(super) const RESULTS: usize = SKIPPED + 8 * BATCH_ROWS;
 
 /// Maximum total stack slots of all active calls.
 pub(super) const DEPTH_MAX: i32 = 16_384;
-/// Base stack slots of a call. Each local adds one, as does every `INSTRUCTIONS_A_SLOT` instructions, whose values a
+/// Base stack slots of a call. Each local adds one, as does every `INSTRUCTIONS_PER_SLOT` instructions, whose values a
 /// compiler may spill.
 const FRAME_SLOTS: u32 = 12;
-const INSTRUCTIONS_A_SLOT: usize = 8;
+const INSTRUCTIONS_PER_SLOT: usize = 8;
 /// Fuel for an instruction that the log can't undo. It pays for the new instance that the next row needs.
 const NEW_INSTANCE_UNITS: i64 = 10_000;
 /// Locals that each function gets, to hold operands while something is logged.
 const TEMPORARIES: [ValType; 6] = [I32, I32, I64, F32, F64, V128];
 
 /// The address of the column of an argument.
-pub(super) fn argument_column(place: usize) -> usize {
-    RESULTS + 8 * BATCH_ROWS * (place + 1)
+pub(super) fn argument_column(index: usize) -> usize {
+    RESULTS + 8 * BATCH_ROWS * (index + 1)
 }
 
 /// Returns the instrumented module, with a loop over rows around `function`.
@@ -191,7 +191,8 @@ impl Instrumenter<'_> {
     /// Returns the instrumented body of one of the module's functions.
     fn function(&self, function: &FunctionSurvey<'_>) -> Vec<u8> {
         let mut body = with_locals(Some(function.declarations), &TEMPORARIES);
-        let slots = (FRAME_SLOTS + function.locals) as i32 + (function.instructions.len() / INSTRUCTIONS_A_SLOT) as i32;
+        let slots =
+            (FRAME_SLOTS + function.locals) as i32 + (function.instructions.len() / INSTRUCTIONS_PER_SLOT) as i32;
         let mut units = units(function).into_iter();
         self.charge(&mut InstructionSink::new(&mut body), units.next().unwrap_or_default());
         for (operator, bytes) in &function.instructions {
@@ -323,8 +324,8 @@ impl Instrumenter<'_> {
         code.local_get(row).local_get(end).i32_ge_u().br_if(1);
         code.local_get(row).i64_load(self.at(SKIPPED)).i64_eqz().if_(Empty);
         code.i32_const(0).local_get(fuel).i64_store(self.at(FUEL)).local_get(row);
-        for (place, ty) in parameters.iter().enumerate() {
-            let column = self.at(argument_column(place));
+        for (index, ty) in parameters.iter().enumerate() {
+            let column = self.at(argument_column(index));
             match ty {
                 ColumnType::Int => code.local_get(row).i64_load(column),
                 ColumnType::Float => code.local_get(row).f64_load(column),

@@ -87,7 +87,7 @@ impl WasmFunction {
         control: Option<&Arc<RunControl>>,
     ) -> (Result<u64, CallFailure>, u64) {
         let called = self.module.with_instance(control, |instance| {
-            self.write_arguments(instance, 1, |place, column| column.fill(arguments[place]));
+            self.write_arguments(instance, 1, |index, column| column.fill(arguments[index]));
             instance.words(SKIPPED, 1).fill(0);
             let (_, failure) = instance.run(0..1, units_max);
             let left = instance.words(FUEL, 1)[0].cast_signed().max(0).cast_unsigned();
@@ -132,9 +132,9 @@ impl WasmFunction {
     }
 
     fn write_arguments(&self, instance: &mut ModuleInstance, rows: usize, argument: impl Fn(usize, &mut [u64])) {
-        for (place, ty) in self.parameters.iter().enumerate() {
-            let column = instance.words(argument_column(place), rows);
-            argument(place, column);
+        for (index, ty) in self.parameters.iter().enumerate() {
+            let column = instance.words(argument_column(index), rows);
+            argument(index, column);
             // A function can observe the bits of a NaN, which differ between tiers.
             if *ty == ColumnType::Float {
                 column.iter_mut().for_each(|bits| *bits = math::canonical(f64::from_bits(*bits)).to_bits());

@@ -35,7 +35,7 @@ fn oracle(module: &wasmi::Module, row: (i64, f64)) -> Option<u64> {
 fn batch(function: &WasmFunction) -> Vec<Option<u64>> {
     let columns = [ROWS.map(|row| row.0.cast_unsigned()), ROWS.map(|row| row.1.to_bits())];
     let (mut out, mut failed) = ([0; ROWS.len()], Vec::new());
-    let argument = |place: usize, column: &mut [u64]| column.copy_from_slice(&columns[place]);
+    let argument = |index: usize, column: &mut [u64]| column.copy_from_slice(&columns[index]);
     function.call_rows(argument, &[0; ROWS.len()], &mut out, (UNITS, None), |row| failed.push(row));
     out.iter().enumerate().map(|(row, value)| (!failed.contains(&row)).then_some(*value)).collect()
 }

@@ -13,7 +13,7 @@ pub use text::{date_text, timestamp_text};
 pub use text::{parse_date, parse_timestamp, parse_timestamp_in, write_day, write_moment};
 pub use zone::Zone;
 
-use quipu_spec::calendar::{DATES, MICROSECONDS_A_DAY, TIMESTAMPS, YEARS, month_length};
+use quipu_spec::calendar::{DATES, MICROSECONDS_PER_DAY, TIMESTAMPS, YEARS, month_length};
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -177,7 +177,7 @@ impl Precision {
             Self::Microsecond => value,
             Self::Zoned(zone) => value + zone.offset(value),
         };
-        (value.div_euclid(MICROSECONDS_A_DAY), value.rem_euclid(MICROSECONDS_A_DAY))
+        (value.div_euclid(MICROSECONDS_PER_DAY), value.rem_euclid(MICROSECONDS_PER_DAY))
     }
 
     /// Inverts [`Precision::split`]. Returns `None` if the result is out of range.
@@ -185,8 +185,8 @@ impl Precision {
     fn join(self, days: i64, rest: i64) -> Option<i64> {
         let value = match self {
             Self::Day => days,
-            Self::Microsecond => days * MICROSECONDS_A_DAY + rest,
-            Self::Zoned(zone) => zone.moment(days * MICROSECONDS_A_DAY + rest),
+            Self::Microsecond => days * MICROSECONDS_PER_DAY + rest,
+            Self::Zoned(zone) => zone.moment(days * MICROSECONDS_PER_DAY + rest),
         };
         self.range().contains(&value).then_some(value)
     }
@@ -370,7 +370,7 @@ fn difference(precision: Precision, from: i64, to: i64, unit: DateUnit) -> i64 {
         Length::Microseconds(length) => (precision.nearest(to) - precision.nearest(from)) / length,
         Length::Days(length) if precision == Precision::Day => (to_days - from_days) / length,
         Length::Days(length) => {
-            ((to_days - from_days) * MICROSECONDS_A_DAY + to_rest - from_rest) / (length * MICROSECONDS_A_DAY)
+            ((to_days - from_days) * MICROSECONDS_PER_DAY + to_rest - from_rest) / (length * MICROSECONDS_PER_DAY)
         }
         Length::Months(length) => {
             let [[from_year, from_month, from_day], [to_year, to_month, to_day]] = [civil(from_days), civil(to_days)];

@@ -5,7 +5,7 @@ use super::{Precision, Zone};
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::strtime::{self, BrokenDownTime};
 use jiff::tz::Offset;
-use quipu_spec::calendar::{MICROSECONDS_A_DAY, TIMESTAMPS, civil, date_of};
+use quipu_spec::calendar::{MICROSECONDS_PER_DAY, TIMESTAMPS, civil, date_of};
 
 /// Longest pattern, in bytes. Each byte can expand to about 20 bytes of output.
 const PATTERN_BYTES_MAX: usize = 256;
@@ -91,7 +91,7 @@ pub fn parse_timestamp_as(pattern: &str, text: &str, zone: Option<Zone>) -> Resu
         moment.as_microsecond()
     } else {
         let both = parts.to_datetime().map_err(|error| error.to_string())?;
-        let local = days_of(both.date())? * MICROSECONDS_A_DAY + microseconds_of(both.time());
+        let local = days_of(both.date())? * MICROSECONDS_PER_DAY + microseconds_of(both.time());
         let named = match parts.iana_time_zone() {
             Some(name) => Some(Zone::named(name).ok_or_else(|| format!("there is no time zone {name}"))?),
             None => zone,

@@ -87,7 +87,7 @@ fn timestamps_are_normalised_to_utc() {
         assert_eq!(moment(text), noon, "{text}");
     }
     assert_eq!(moment("2024-02-29T12:00:00.25Z"), noon + 250_000);
-    assert_eq!(moment("2024-02-29"), date("2024-02-29") * MICROSECONDS_A_DAY);
+    assert_eq!(moment("2024-02-29"), date("2024-02-29") * MICROSECONDS_PER_DAY);
     assert_eq!(timestamp_text(noon + 1), "2024-02-29T12:00:00.000001Z");
     for text in [
         "2024-02-29T25:00:00Z",
@@ -174,7 +174,7 @@ fn zone_database_is_pinned() {
         hash.update(name.as_bytes());
         // Sample every ten days: a finer step would be slow, and an offset lasts longer than a month.
         for day in (-47_000..47_500).step_by(10) {
-            hash.update(&zone.offset(day * MICROSECONDS_A_DAY).to_le_bytes());
+            hash.update(&zone.offset(day * MICROSECONDS_PER_DAY).to_le_bytes());
         }
     }
     assert_eq!(
@@ -200,7 +200,7 @@ fn zone_rules_extend_to_year_9999() {
     // The calendar, and with it the last Sundays of March and October, repeats after 400 years.
     for hour in 0..24 * 366 {
         let time = moment("2096-01-01") + hour * 3_600_000_000;
-        assert_eq!(berlin.offset(time + 146_097 * MICROSECONDS_A_DAY), berlin.offset(time));
+        assert_eq!(berlin.offset(time + 146_097 * MICROSECONDS_PER_DAY), berlin.offset(time));
     }
     assert_eq!(Zone::like("berlin"), Some("Europe/Berlin"));
     assert_eq!(Zone::named("UTC").map(Zone::precision), Some(Precision::Microsecond));

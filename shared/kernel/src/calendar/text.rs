@@ -3,7 +3,7 @@
 use super::{Precision, Zone};
 use jiff::civil::Time;
 use jiff::fmt::temporal::Pieces;
-use quipu_spec::calendar::{self, MICROSECONDS_A_DAY, TIMESTAMPS, write_date, write_timestamp};
+use quipu_spec::calendar::{self, MICROSECONDS_PER_DAY, TIMESTAMPS, write_date, write_timestamp};
 
 /// Longest timestamp text that is parsed, in bytes.
 const TEXT_BYTES_MAX: usize = 64;
@@ -44,12 +44,12 @@ pub fn parse_timestamp_in(text: &[u8], zone: Option<Zone>) -> Option<i64> {
     let text = text.trim_ascii();
     let moment = |local: i64| Some(zone.map_or(local, |zone| zone.moment(local)));
     let found = if let Some(days) = calendar::parse_date(text) {
-        moment(days * MICROSECONDS_A_DAY)
+        moment(days * MICROSECONDS_PER_DAY)
     } else if text.len() <= TEXT_BYTES_MAX {
         let pieces = Pieces::parse(text).ok().filter(|pieces| pieces.time_zone_annotation().is_none())?;
         let (date, time) = (pieces.date(), pieces.time()?);
         let days = calendar::date_of(date.year().into(), date.month().into(), date.day().into())?;
-        let local = days * MICROSECONDS_A_DAY + microseconds_of(time);
+        let local = days * MICROSECONDS_PER_DAY + microseconds_of(time);
         match pieces.to_numeric_offset() {
             Some(offset) => Some(local - 1_000_000 * i64::from(offset.seconds())),
             None => moment(local),

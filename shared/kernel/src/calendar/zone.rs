@@ -5,13 +5,13 @@
 use super::Precision;
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZoneDatabase};
-use quipu_spec::calendar::{ERA_DAYS, MICROSECONDS_A_DAY, TIMESTAMPS};
+use quipu_spec::calendar::{ERA_DAYS, MICROSECONDS_PER_DAY, TIMESTAMPS};
 use std::fmt;
 use std::sync::{LazyLock, OnceLock};
 
 /// 2100-01-01, from which every zone follows rules that repeat with the 400-year calendar cycle.
-const RULES_FROM: i64 = 47_482 * MICROSECONDS_A_DAY;
-const ERA: i64 = ERA_DAYS * MICROSECONDS_A_DAY;
+const RULES_FROM: i64 = 47_482 * MICROSECONDS_PER_DAY;
+const ERA: i64 = ERA_DAYS * MICROSECONDS_PER_DAY;
 
 /// A time zone, as an index into the sorted list of all zones.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -44,13 +44,13 @@ impl Changes {
     fn read(name: &str) -> Self {
         let (mut at, mut local, mut offsets) = (Vec::new(), Vec::new(), vec![0]);
         let microseconds = |offset: Offset| 1_000_000 * i64::from(offset.seconds());
-        let start = Timestamp::from_microsecond(*TIMESTAMPS.start() - MICROSECONDS_A_DAY);
+        let start = Timestamp::from_microsecond(*TIMESTAMPS.start() - MICROSECONDS_PER_DAY);
         if let (Ok(zone), Ok(start)) = (TimeZoneDatabase::bundled().get(name), start) {
             let mut before = microseconds(zone.to_offset(start));
             offsets[0] = before;
             for change in zone.following(start) {
                 let (moment, after) = (change.timestamp().as_microsecond(), microseconds(change.offset()));
-                if moment >= RULES_FROM + ERA + MICROSECONDS_A_DAY {
+                if moment >= RULES_FROM + ERA + MICROSECONDS_PER_DAY {
                     break;
                 }
                 if after != before {

@@ -238,7 +238,7 @@ fn commands() -> Vec<WorkerCommand> {
         WorkerCommand::WriteFiles {
             job: JobId(300),
             sink: Box::new(DatasetSink {
-                folder: "f".into(),
+                dir: "f".into(),
                 run: "r".into(),
                 partition_by: vec!["p".into()],
                 file_rows: Some(300),
@@ -258,8 +258,8 @@ fn commands() -> Vec<WorkerCommand> {
     ]);
     let requests = [
         ProbeRequest::Read(vec![input()]),
-        ProbeRequest::Mark { folder: "f".into(), number: 300 },
-        ProbeRequest::Look { folder: "f".into(), marks: vec![MARK], own: Some(MARK) },
+        ProbeRequest::Mark { dir: "f".into(), number: 300 },
+        ProbeRequest::Look { dir: "f".into(), marks: vec![MARK], own: Some(MARK) },
         ProbeRequest::Clean { orphans: vec![300], is_accepted: true },
     ];
     commands.extend(requests.map(|request| WorkerCommand::ProbeStorage { probe: ProbeId(1), request }));

@@ -24,7 +24,7 @@ struct ProberState {
 
 #[derive(Debug)]
 struct Round {
-    folder: String,
+    dir: String,
     /// This node's mark; `None` while it is being created.
     mark: Option<ProbeMark>,
 }
@@ -49,16 +49,16 @@ impl Prober {
                     answer(ProbeAnswer::Read(storage.map_or_else(|stuck| Some((first, stuck)), |at| at.read(inputs))));
                 });
             }
-            ProbeRequest::Mark { folder, number } => {
-                self.lock().rounds.insert(probe, Round { folder: folder.clone(), mark: None });
+            ProbeRequest::Mark { dir, number } => {
+                self.lock().rounds.insert(probe, Round { dir: dir.clone(), mark: None });
                 let prober = self.clone();
-                self.spawn(storage, &storage.root_of(&folder), move |storage| {
-                    answer(ProbeAnswer::Mark(storage.and_then(|storage| prober.mark(storage, &folder, probe, number))));
+                self.spawn(storage, &storage.root_of(&dir), move |storage| {
+                    answer(ProbeAnswer::Mark(storage.and_then(|storage| prober.mark(storage, &dir, probe, number))));
                 });
             }
-            ProbeRequest::Look { folder, marks, own } => {
-                self.spawn(storage, &storage.root_of(&folder), move |storage| {
-                    answer(ProbeAnswer::Look(storage.and_then(|storage| storage.look(&folder, probe, &marks, own))));
+            ProbeRequest::Look { dir, marks, own } => {
+                self.spawn(storage, &storage.root_of(&dir), move |storage| {
+                    answer(ProbeAnswer::Look(storage.and_then(|storage| storage.look(&dir, probe, &marks, own))));
                 });
             }
             ProbeRequest::Clean { orphans, is_accepted } => self.clean(storage, probe, orphans, is_accepted),
@@ -76,28 +76,28 @@ impl Prober {
     fn mark(
         &self,
         storage: &ProbedStorage,
-        folder: &str,
+        dir: &str,
         probe: ProbeId,
         number: u64,
     ) -> Result<(u32, Mount), StorageProblem> {
-        let (levels_up, mount) = storage.mark(folder, probe, number)?;
+        let (levels_up, mount) = storage.mark(dir, probe, number)?;
         let mark = ProbeMark { levels_up, number };
         let is_open = self.lock().rounds.get_mut(&probe).map(|round| round.mark = Some(mark)).is_some();
         if !is_open {
-            storage.unmark(folder, probe, mark);
+            storage.unmark(dir, probe, mark);
         }
         Ok((levels_up, mount))
     }
 
     fn clean(&self, storage: &ProbedStorage, probe: ProbeId, orphans: Vec<u64>, is_accepted: bool) {
-        let Some(Round { folder, mark: Some(own) }) = self.lock().rounds.remove(&probe) else { return };
-        self.spawn(storage, &storage.root_of(&folder), move |storage| {
+        let Some(Round { dir, mark: Some(own) }) = self.lock().rounds.remove(&probe) else { return };
+        self.spawn(storage, &storage.root_of(&dir), move |storage| {
             let Ok(storage) = storage else { return };
             for number in orphans.into_iter().chain([own.number]) {
-                storage.unmark(&folder, probe, ProbeMark { number, ..own });
+                storage.unmark(&dir, probe, ProbeMark { number, ..own });
             }
             if is_accepted {
-                storage.remove_accept_file(&folder);
+                storage.remove_accept_file(&dir);
             }
         });
     }

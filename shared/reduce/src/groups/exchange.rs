@@ -396,7 +396,7 @@ mod tests {
     fn groups_of(rows: Range<u64>) -> GroupReducers {
         let (mut groups, long) = (no_groups(), "5".repeat(BOUND_BYTES_MAX));
         for first_row in rows.step_by(4096) {
-            let mut keys = Column::of_type(ColumnType::String);
+            let mut keys = Column::from_type(ColumnType::String);
             let Column::String(texts) = &mut keys else { unreachable!() };
             for key in (first_row..first_row + 4096).map(|row| row * 7919 % 20_011) {
                 texts.push(&format!("{}{key}", if key % 2 == 0 { "" } else { &long }));

@@ -161,7 +161,7 @@ impl<'a> GroupRows<'a> {
     }
 
     fn builders(&self) -> Vec<ColumnBuilder> {
-        self.types.iter().map(|(_, ty)| ColumnBuilder { column: Column::of_type(*ty), nulls: Vec::new() }).collect()
+        self.types.iter().map(|(_, ty)| ColumnBuilder { column: Column::from_type(*ty), nulls: Vec::new() }).collect()
     }
 
     /// Returns the keys and results of the next block of groups.
@@ -240,7 +240,7 @@ fn block_of(columns: Vec<ColumnBuilder>, first_row: u64) -> (Block, [Values; 1])
 
 /// Returns a column of type `ty` with its nulls, if it has any. Ints become floats in a column of floats.
 pub fn column_of_values(ty: ColumnType, values: &mut dyn Iterator<Item = Scalar>) -> (Column, Option<Vec<bool>>) {
-    let mut built = ColumnBuilder { column: Column::of_type(ty), nulls: Vec::new() };
+    let mut built = ColumnBuilder { column: Column::from_type(ty), nulls: Vec::new() };
     for value in values {
         built.push(match (value, ty) {
             (Scalar::Int(int), ColumnType::Float) => Scalar::Float(int as f64),

@@ -28,7 +28,7 @@ pub enum Column {
 
 impl Column {
     /// Returns an empty column of type `ty`.
-    pub fn of_type(ty: ColumnType) -> Self {
+    pub fn from_type(ty: ColumnType) -> Self {
         match ty {
             ColumnType::Int => Self::Int(Vec::new()),
             ColumnType::Float => Self::Float(Vec::new()),
@@ -101,7 +101,7 @@ impl Column {
             (Self::Boolean(values), ColumnType::Boolean) => values.clear(),
             (Self::String(texts), ColumnType::String) => texts.clear(),
             (Self::Decimal(values), ColumnType::Decimal(scale)) => values.clear(scale),
-            _ => *self = Self::of_type(ty),
+            _ => *self = Self::from_type(ty),
         }
     }
 
@@ -137,24 +137,24 @@ impl Column {
 
     /// Returns the values of these rows, which may repeat and come in any order.
     pub fn gather(&self, rows: &[u32]) -> Self {
-        fn of<T: Clone>(values: &[T], rows: &[u32]) -> Vec<T> {
+        fn gather_rows<T: Clone>(values: &[T], rows: &[u32]) -> Vec<T> {
             rows.iter().map(|row| values[*row as usize].clone()).collect()
         }
         match self {
-            Self::Int(values) => Self::Int(of(values, rows)),
-            Self::Date(values) => Self::Date(of(values, rows)),
-            Self::Timestamp(values) => Self::Timestamp(of(values, rows)),
-            Self::Float(values) => Self::Float(of(values, rows)),
-            Self::Boolean(values) => Self::Boolean(of(values, rows)),
-            Self::Mixed(values) => Self::Mixed(of(values, rows)),
+            Self::Int(values) => Self::Int(gather_rows(values, rows)),
+            Self::Date(values) => Self::Date(gather_rows(values, rows)),
+            Self::Timestamp(values) => Self::Timestamp(gather_rows(values, rows)),
+            Self::Float(values) => Self::Float(gather_rows(values, rows)),
+            Self::Boolean(values) => Self::Boolean(gather_rows(values, rows)),
+            Self::Mixed(values) => Self::Mixed(gather_rows(values, rows)),
             Self::String(Texts::Coded { dictionary, codes }) => {
-                Self::String(Texts::Coded { dictionary: Arc::clone(dictionary), codes: of(codes, rows) })
+                Self::String(Texts::Coded { dictionary: Arc::clone(dictionary), codes: gather_rows(codes, rows) })
             }
             Self::String(texts) => Self::String(rows.iter().map(|row| &texts[*row as usize]).collect()),
             Self::Decimal(Decimals::Scaled { units, scale }) => {
-                Self::Decimal(Decimals::Scaled { units: of(units, rows), scale: *scale })
+                Self::Decimal(Decimals::Scaled { units: gather_rows(units, rows), scale: *scale })
             }
-            Self::Decimal(Decimals::Any(values)) => Self::Decimal(Decimals::Any(of(values, rows))),
+            Self::Decimal(Decimals::Any(values)) => Self::Decimal(Decimals::Any(gather_rows(values, rows))),
         }
     }
 }

@@ -68,7 +68,7 @@ impl Decimals {
     #[inline]
     pub fn get(&self, row: usize) -> Decimal {
         match self {
-            Self::Scaled { units, scale } => Decimal::of_short(units[row], *scale),
+            Self::Scaled { units, scale } => Decimal::from_i64_units(units[row], *scale),
             Self::Any(values) => values[row],
         }
     }

@@ -285,9 +285,9 @@ mod tests {
 
     #[test]
     fn append_keeps_rows_across_encodings() {
-        let forms =
+        let encodings =
             [Texts::default(), ["é", ""].iter().collect(), coded(&["a", "b"], &[1, 1, 0]), coded(&["c", "d"], &[1])];
-        for (first, second) in forms.iter().flat_map(|first| forms.iter().map(move |second| (first, second))) {
+        for (first, second) in encodings.iter().flat_map(|first| encodings.iter().map(move |second| (first, second))) {
             let mut both = first.clone();
             both.append(second);
             both.append(first);

@@ -1,6 +1,6 @@
 //! The location and version of a table's files.
 
-use crate::dataset::{Dataset, PartPlace};
+use crate::dataset::{Dataset, PartLocation};
 use serde::{Deserialize, Serialize};
 
 /// Identifies one version of a file, consistently across all nodes that see the file.
@@ -59,8 +59,8 @@ impl TableInput {
             Self::Uploaded { .. } => Vec::new(),
             Self::Dataset(dataset) => {
                 let files = dataset.parts.iter_mut().filter_map(|part| match &mut part.place {
-                    PartPlace::Shared { path, version } => Some((path.as_str(), version)),
-                    PartPlace::Uploaded { .. } | PartPlace::Object(_) => None,
+                    PartLocation::Shared { path, version } => Some((path.as_str(), version)),
+                    PartLocation::Uploaded { .. } | PartLocation::Object(_) => None,
                 });
                 files.collect()
             }

@@ -22,10 +22,10 @@ pub enum Scalar {
     /// evalexpr's `empty`; also a null.
     Empty,
     /// A date: days since 1970-01-01, within [`calendar::DATES`]; in JSON `"2024-02-29"`.
-    Date(#[serde(with = "calendar::date_form")] i64),
+    Date(#[serde(with = "calendar::date_serde")] i64),
     /// A timestamp: microseconds since 1970-01-01T00:00:00Z, within [`calendar::TIMESTAMPS`]; in JSON
     /// `"2024-02-29T13:05:00Z"`.
-    Timestamp(#[serde(with = "calendar::timestamp_form")] i64),
+    Timestamp(#[serde(with = "calendar::timestamp_serde")] i64),
     /// A decimal; in JSON `"12.50"`.
     Decimal(Decimal),
 }

@@ -7,7 +7,7 @@ use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartO
 use crate::{RecordIndexer, TableError};
 use quipu_columnar::{ColumnarFile, Packing, Source};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::dataset::{PartPlace, TablePart};
+use quipu_spec::dataset::{PartLocation, TablePart};
 use quipu_spec::job::{TableFormat, TableSchema};
 use std::io;
 use std::ops::Range;
@@ -150,7 +150,7 @@ impl DatasetIndex {
         };
         let mut rows = done.checked_sub(1).map_or(0, |last| self.found()[last].rows.end);
         for parts in self.parts[*done..].chunks(PARTS_AHEAD) {
-            let is_far = parts.iter().any(|part| matches!(part.place, PartPlace::Object(_)));
+            let is_far = parts.iter().any(|part| matches!(part.place, PartLocation::Object(_)));
             let opened = in_parallel(parts, if is_far { OPENED_AT_ONCE } else { 1 }, |part| self.open(part));
             for (part, opened) in parts.iter().zip(opened) {
                 let indexed = opened.and_then(|(bytes, source)| {
@@ -229,7 +229,7 @@ impl DatasetIndex {
     fn open(&self, part: &TablePart) -> Result<(PartBytes, Source), TableError> {
         let bytes = self.opener.open(part, None)?;
         let source = bytes.source()?;
-        if matches!(part.place, PartPlace::Object(_)) {
+        if matches!(part.place, PartLocation::Object(_)) {
             // Prefetch the footer or the first bytes into the object cache.
             let first = if self.schema.format.is_columnar() { source.len().saturating_sub(1) } else { 0 };
             bytes.check(source.read_up_to(first, 1).map_err(TableError::from))?;
@@ -238,7 +238,7 @@ impl DatasetIndex {
     }
 
     fn is_uploaded(&self, number: usize) -> bool {
-        matches!(self.parts[number].place, PartPlace::Uploaded { .. })
+        matches!(self.parts[number].place, PartLocation::Uploaded { .. })
     }
 
     /// Updates the entry of a part, which must be the last entry or the next one.
@@ -283,7 +283,7 @@ impl DatasetIndex {
         source: Arc<Source>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<u64, TableError> {
-        let is_object = matches!(self.parts[number].place, PartPlace::Object(_));
+        let is_object = matches!(self.parts[number].place, PartLocation::Object(_));
         let at_once = if is_object { OBJECT_READ_BYTES } else { FILE_READ_BYTES };
         let uploaded = self.is_uploaded(number).then(|| UploadedPart::Text(Arc::clone(&source)));
         self.update(number, |part| {

@@ -8,7 +8,7 @@ use crate::TableError;
 use bytes::Bytes;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::dataset::{PartPlace, TablePart};
+use quipu_spec::dataset::{PartLocation, TablePart};
 use quipu_spec::job::{TableFormat, TableSchema};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -96,7 +96,7 @@ impl Pieces {
     }
 
     /// Returns the location of each piece's part.
-    pub fn part_places(&self) -> impl Iterator<Item = &PartPlace> {
+    pub fn part_places(&self) -> impl Iterator<Item = &PartLocation> {
         self.pieces.iter().map(|(piece, _)| &piece.part.place)
     }
 
@@ -147,7 +147,7 @@ impl Pieces {
         for (Piece { number, part, folder, rows, text, .. }, sent) in &self.pieces {
             let content = match (sent, &part.place) {
                 (Some(bytes), _) => blake3::hash(bytes),
-                (None, PartPlace::Object(object)) => blake3::hash(&postcard::to_stdvec(object).ok()?),
+                (None, PartLocation::Object(object)) => blake3::hash(&postcard::to_stdvec(object).ok()?),
                 (None, _) => of_file(*number, &self.opener.open(part, folder.as_deref()).ok()?, text.bytes.clone())?,
             };
             let facts = (&part.name, &part.values, part.rewritten, rows, text, content.as_bytes());
@@ -164,7 +164,7 @@ impl Pieces {
         }
         let next = self.pieces.iter().skip(at).take(OPENED_AT_ONCE).map(|(piece, _)| &piece.part);
         let small: Vec<&TablePart> = next
-            .filter(|part| matches!(&part.place, PartPlace::Object(object) if object.bytes <= SMALL_OBJECT_BYTES))
+            .filter(|part| matches!(&part.place, PartLocation::Object(object) if object.bytes <= SMALL_OBJECT_BYTES))
             .collect();
         // Errors are ignored here: reading the piece hits the same error, and reports it.
         in_parallel(&small, OPENED_AT_ONCE, |part| -> Option<usize> {

@@ -4,7 +4,7 @@ use crate::cell::{CellKind, MomentKind, classify};
 use crate::read::scalar_of;
 use crate::{STRING_CELL_BYTES_MAX, TableError, names};
 use arrow_schema::{DataType, TimeUnit};
-use quipu_spec::dataset::{Dataset, PartPlace};
+use quipu_spec::dataset::{Dataset, PartLocation};
 use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableSchema};
 use quipu_table_base::Spellings;
@@ -97,7 +97,7 @@ pub fn check_dataset(dataset: &Dataset, schema: &TableSchema) -> Result<(), Tabl
         for (column, text) in schema.columns[first..].iter().zip(&part.values) {
             scalar_of(column, text.as_deref()).map_err(|error| error.in_part(&part.name))?;
         }
-        if let PartPlace::Uploaded { offset, bytes } = part.place {
+        if let PartLocation::Uploaded { offset, bytes } = part.place {
             if offset < uploaded || dataset.upload.is_none() {
                 return Err(bad("uploaded parts follow each other in the dataset's upload"));
             }

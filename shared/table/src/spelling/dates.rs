@@ -5,7 +5,7 @@
 //! offset.
 
 use crate::cell::{MomentKind, trim};
-use quipu_spec::calendar::{MICROSECONDS_A_DAY, TIMESTAMPS, date_of};
+use quipu_spec::calendar::{MICROSECONDS_PER_DAY, TIMESTAMPS, date_of};
 use quipu_spec::job::DateOrder;
 
 const MONTHS: [&str; 12] = [
@@ -91,7 +91,7 @@ impl WrittenMoment {
             | (Short([month, day, year]), DateOrder::Mdy)
             | (ShortNamed([day, month, year]), _) => date_of(full(year), month, day),
         };
-        Some(days? * MICROSECONDS_A_DAY + self.time).filter(|moment| TIMESTAMPS.contains(moment))
+        Some(days? * MICROSECONDS_PER_DAY + self.time).filter(|moment| TIMESTAMPS.contains(moment))
     }
 }
 

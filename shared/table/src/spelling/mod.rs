@@ -8,7 +8,7 @@ pub(crate) use numbers::with_plain_digits;
 
 use crate::cell::{MomentKind, parse_decimal, parse_float, parse_int, trim};
 use quipu_kernel::calendar::{parse_date, parse_timestamp};
-use quipu_spec::calendar::MICROSECONDS_A_DAY;
+use quipu_spec::calendar::MICROSECONDS_PER_DAY;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, Spelling, TableColumn, TableSchema};
 
@@ -46,7 +46,7 @@ fn written(spelling: Spelling, cell: &[u8]) -> Option<(i64, MomentKind)> {
 pub(crate) fn date(spelling: Spelling, cell: &[u8]) -> Option<i64> {
     parse_date(cell).or_else(|| {
         let (microseconds, kind) = written(spelling, cell)?;
-        (kind == MomentKind::Date).then_some(microseconds / MICROSECONDS_A_DAY)
+        (kind == MomentKind::Date).then_some(microseconds / MICROSECONDS_PER_DAY)
     })
 }
 

@@ -47,7 +47,7 @@ impl DispatcherState {
     /// Fetches and stores an output that the scheduler wants. The outcome returns as [`DispatcherMessage::Delivered`].
     fn deliver(&mut self, completed: Completed) {
         let Completed { worker, lease, busy_us, .. } = completed;
-        if Stage::of(lease.job) == Some(Stage::Abort)
+        if Stage::from_id(lease.job) == Some(Stage::Abort)
             && let Some(abort) = self.aborts.get(&lease.job.owner())
         {
             let namespace = abort.spec.queue.namespace.clone();
@@ -151,7 +151,7 @@ impl DispatcherState {
             Ok(stored) => {
                 let made_by = self.peers.hello(worker).map(|hello| hello.node_id.clone());
                 // Rates are in rows, which the shards of a stage do not have.
-                if Stage::of(lease.job).is_none() {
+                if Stage::from_id(lease.job).is_none() {
                     self.ctx.args.metrics.executed(&counts, busy_us);
                     if let Some(node) = &made_by {
                         self.ctx.args.nodes.completed(node, counts.rows, busy_us);

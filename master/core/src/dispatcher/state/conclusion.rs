@@ -95,7 +95,7 @@ impl DispatcherState {
 
     /// Ends a job for a reason that the scheduler does not know.
     pub(super) fn fail_job(&mut self, job: JobId, error: ServiceError) {
-        if Stage::of(job) == Some(Stage::Abort) {
+        if Stage::from_id(job) == Some(Stage::Abort) {
             return self.fail_abort(job.owner(), error);
         }
         let job = job.owner();

@@ -47,7 +47,7 @@ impl DispatcherState {
                 };
                 self.transfers.end_input(&lease);
                 self.measure_shard(job, rows, &output);
-                match Stage::of(job) {
+                match Stage::from_id(job) {
                     Some(stage) => self.stage_shard_done(stage, lease, RowRange { first_row, rows }, output),
                     None => self.record(lease, RowRange { first_row, rows }, output),
                 }
@@ -84,7 +84,7 @@ impl DispatcherState {
                     });
                 }
             }
-            Effect::EndJob { job, outcome } => match Stage::of(job) {
+            Effect::EndJob { job, outcome } => match Stage::from_id(job) {
                 Some(stage) => self.end_stage(job.owner(), stage, outcome),
                 None => self.end_job(job, outcome),
             },
@@ -113,14 +113,15 @@ impl DispatcherState {
     }
 
     fn lease(&mut self, worker: WorkerId, lease: Lease, range: RowRange, speculative: bool) {
-        if Stage::of(lease.job) == Some(Stage::Abort) {
+        if Stage::from_id(lease.job) == Some(Stage::Abort) {
             if let Some(abort) = self.aborts.get(&lease.job.owner()).cloned() {
                 self.leasing().lease_abort(abort, worker, lease, speculative);
             }
             return self.show_load(worker);
         }
         let Some(entry) = self.ctx.job(lease.job) else { return };
-        let is_stopped_stage = Stage::of(lease.job).is_some_and(|stage| !self.stages_of(entry.id).contains(&stage));
+        let is_stopped_stage =
+            Stage::from_id(lease.job).is_some_and(|stage| !self.stages_of(entry.id).contains(&stage));
         if self.phases.is_concluding(entry.id) || is_stopped_stage {
             // The scheduler's next queued event stops the job or stage, and cancels this lease.
             return;
@@ -164,7 +165,7 @@ impl DispatcherState {
         }
         self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
         let reason = self.on_worker(worker, reason);
-        if Stage::of(lease.job) == Some(Stage::Abort)
+        if Stage::from_id(lease.job) == Some(Stage::Abort)
             && let Some(abort) = self.aborts.get_mut(&job)
         {
             abort.last_failure = Some(reason);

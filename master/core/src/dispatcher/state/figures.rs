@@ -20,7 +20,7 @@ impl DispatcherState {
 
     /// Reports an event to the figures of a job. `id` identifies the job or one of its stages.
     fn report(&self, id: JobId, event: impl Fn(&mut JobFigures, StageKey)) {
-        let key = StageKey::Own(Stage::of(id).unwrap_or(Stage::Rows));
+        let key = StageKey::Own(Stage::from_id(id).unwrap_or(Stage::Rows));
         self.ctx.attempts().figures(id.owner(), |figures| event(figures, key));
         if let Some(owner) = self.ctx.job(id).and_then(|entry| entry.totals_for) {
             self.ctx.attempts().figures(owner, |figures| event(figures, StageKey::Totals));
@@ -41,7 +41,7 @@ impl DispatcherState {
     pub(super) fn measure_end(&self, id: JobId) {
         self.report(id, |figures, key| {
             // A pass of totals ends with its rows.
-            if key != StageKey::Totals || Stage::of(id).is_none() {
+            if key != StageKey::Totals || Stage::from_id(id).is_none() {
                 figures.finish(key);
             }
         });

@@ -44,7 +44,9 @@ impl DispatcherState {
     /// Notes that a worker has this lease, and so may write files.
     pub(super) fn note_lease(&mut self, lease: Lease) {
         let worker_commits = self.ctx.job(lease.job).is_some_and(|entry| entry.admitted.spec.worker_commits());
-        if worker_commits && Stage::of(lease.job) != Some(Stage::Abort) && !self.phases.is_concluding(lease.job.owner())
+        if worker_commits
+            && Stage::from_id(lease.job) != Some(Stage::Abort)
+            && !self.phases.is_concluding(lease.job.owner())
         {
             self.outputs.leased(lease.job);
             self.follow_outputs();

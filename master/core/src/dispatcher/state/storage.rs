@@ -14,7 +14,7 @@ use quipu_scheduler::SchedulerEvent;
 use quipu_scheduler::storage::{ProbedNode, StorageChecks, StorageEffect, StorageEvent, TICK_MS};
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::job::JobSpec;
-use quipu_spec::storage::{StorageFault, StorageNeeds, normalized_folder};
+use quipu_spec::storage::{StorageFault, StorageNeeds, normalized_dir};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,9 +30,7 @@ impl CheckedStorage {
     pub fn new(ctx: &Context, recorded: Vec<MountRecord>) -> Self {
         let used = recorded.into_iter().map(Into::into).collect();
         let roots = match &ctx.args.opener.admission.get().output_folders {
-            SharedFolders::Below(roots) => {
-                roots.iter().map(|root| normalized_folder(&root.to_string_lossy())).collect()
-            }
+            SharedFolders::Below(roots) => roots.iter().map(|root| normalized_dir(&root.to_string_lossy())).collect(),
             SharedFolders::Any => Vec::new(),
         };
         Self {

@@ -165,7 +165,7 @@ impl DispatcherState {
             held.retain(|held| held.lease.epoch == epoch);
         }
         // Under another leader, a unit of the merge stage stands for another key range.
-        held.retain(|held| held.lease.epoch == epoch || Stage::of(held.lease.job) != Some(Stage::Merge));
+        held.retain(|held| held.lease.epoch == epoch || Stage::from_id(held.lease.job) != Some(Stage::Merge));
         let facts = WorkerFacts {
             node: hello.node_id.clone(),
             slots: hello.slots,

@@ -10,7 +10,7 @@ use quipu_api::eval::{
     CheckAnswer, CheckRequest, CheckedColumn, CheckedError, EvalRequest, EvalSubject, Evaluated, Evaluation, Numbers,
     Variables,
 };
-use quipu_api::service::{ErrorKind, JobState as State, JobView, Place, ServiceError, StagedProgress};
+use quipu_api::service::{ErrorKind, FormulaPosition, JobState as State, JobView, ServiceError, StagedProgress};
 use quipu_calc::render::EvalFailure;
 use quipu_spec::access::Namespace;
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
@@ -47,7 +47,7 @@ pub(super) fn status_of(error: &ServiceError) -> Status {
         tracing::error!(code = error.code.as_str(), error = error.message, "call failed");
     }
     let mut facts = HashMap::new();
-    if let Some(Place { formula, line, column }) = &error.place {
+    if let Some(FormulaPosition { formula, line, column }) = &error.place {
         facts.extend([
             ("formula".to_owned(), shortened(formula)),
             ("line".to_owned(), line.to_string()),
@@ -304,7 +304,7 @@ fn scalars(values: Vec<Value>) -> Result<Vec<Scalar>, Refusal> {
 }
 
 fn refused(code: quipu_api::service::Code, message: String) -> Refusal {
-    Refusal::from(ServiceError::new(code, message).of_kind(ErrorKind::Usage))
+    Refusal::from(ServiceError::new(code, message).with_kind(ErrorKind::Usage))
 }
 
 /// Checks that a date or timestamp is within `range`.
@@ -431,7 +431,7 @@ mod tests {
     #[test]
     fn long_status_fits_client_metadata_limit() {
         let long = "€".repeat(9000);
-        let place = Some(Place { formula: long.clone(), line: 1, column: 3 });
+        let place = Some(FormulaPosition { formula: long.clone(), line: 1, column: 3 });
         let error = ServiceError::new(quipu_api::service::Code::BadField, format!("field {long}; remove it")).at(place);
         let status = status_of(&error);
         assert!(status.message().starts_with("field €"));
@@ -445,7 +445,7 @@ mod tests {
 
     #[test]
     fn status_carries_error_details() {
-        let place = Some(Place { formula: "1 +".into(), line: 1, column: 3 });
+        let place = Some(FormulaPosition { formula: "1 +".into(), line: 1, column: 3 });
         let code = quipu_api::service::Code::TooManyRequests;
         let error = ServiceError::new(code, "wait").at(place).retry_after(3);
         let status = status_of(&error);

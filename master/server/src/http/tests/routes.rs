@@ -3,7 +3,7 @@
 use super::raw::{DEADLINE, TOKEN, exchange, wait_until};
 use super::start;
 use crate::http::{HttpConfig, HttpError, serve};
-use quipu_api::service::{ErrorKind, NodeState, Place};
+use quipu_api::service::{ErrorKind, FormulaPosition, NodeState};
 use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
 use quipu_node::files::SharedFolders;
@@ -165,7 +165,7 @@ async fn every_kind_of_error_has_its_status() {
         (ErrorKind::Internal, 500),
     ] {
         let mut told = error(kind, "some_code");
-        told.place = Some(Place { formula: "1 +".into(), line: 1, column: 3 });
+        told.place = Some(FormulaPosition { formula: "1 +".into(), line: 1, column: 3 });
         told.retry_after_s = (kind == ErrorKind::Busy).then_some(9);
         server.master.spy.set_error(Some(told));
         let answer = server.submit(EVAL).await;

@@ -164,7 +164,7 @@ impl Lowerer<'_> {
             let places = match instruction.operation {
                 _ if instruction.ty != RegisterType::Decimal => None,
                 Operation::Input(input) => self.builder.inputs[input as usize].scale,
-                Operation::Constant(place) => Some(self.builder.decimals[place as usize].scale()),
+                Operation::Constant(index) => Some(self.builder.decimals[index as usize].scale()),
                 Operation::Unary(UnaryOperation::IntToDecimal, _) => Some(0),
                 Operation::Unary(UnaryOperation::Decimal(DecimalFunction::Round(places, _)), _) => {
                     Some(places.max(0).unsigned_abs())

@@ -15,12 +15,12 @@ impl Lowerer<'_> {
                 (ExpensiveFunction::Distribution(function), (parameters, info.result?))
             }
             None => {
-                let (place, own) = (0..).zip(formula.custom_functions().iter()).find(|(_, own)| own.name() == name)?;
-                (ExpensiveFunction::Module(place), own.signature()?)
+                let (index, own) = (0..).zip(formula.custom_functions().iter()).find(|(_, own)| own.name() == name)?;
+                (ExpensiveFunction::Module(index), own.signature()?)
             }
         };
         let arguments = self.converted(name, parameters, arguments);
-        Some(arguments.and_then(|arguments| self.emit_call(function, &arguments, RegisterType::of_column(result))))
+        Some(arguments.and_then(|arguments| self.emit_call(function, &arguments, RegisterType::from_column(result))))
     }
 
     /// Emits a call for the rows that evaluate it.

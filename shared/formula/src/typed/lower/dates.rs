@@ -31,7 +31,7 @@ impl Lowerer<'_> {
     pub(super) fn call_with_texts(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
         let mut texts: Vec<String> = nodes.iter().rev().map_while(|node| self.text(node)).collect();
         texts.reverse();
-        let (others, said) = nodes.split_at(nodes.len() - texts.len());
+        let (others, text_nodes) = nodes.split_at(nodes.len() - texts.len());
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
         let info = self.formula.function(name)?;
         let zone = |names: &[&str]| match names {
@@ -47,14 +47,14 @@ impl Lowerer<'_> {
                 Call::Constant(moment, RegisterType::Timestamp)
             }
             (Lowering::DateAdd | Lowering::DateDiff, 2, [unit, rest @ ..])
-            | (Lowering::Trunc, 1, [unit, rest @ ..]) => Call::OfUnit(DateUnit::named(unit)?, zone(rest)?),
+            | (Lowering::Trunc, 1, [unit, rest @ ..]) => Call::WithUnit(DateUnit::named(unit)?, zone(rest)?),
             (Lowering::Date | Lowering::Timestamp, 1, [name]) => Call::Convert(Zone::named(name)?),
             (Lowering::DateField(field), 1, [name]) => Call::Field(field, Zone::named(name)?),
             _ => return None,
         };
         let arguments: Lowered<Vec<Term>> = others.iter().map(|node| self.value(node)).collect();
-        for text in said {
-            self.places.take(unwrapped(text).operator());
+        for text in text_nodes {
+            self.cursor.take(unwrapped(text).operator());
         }
         let called = |this: &mut Self, registers: &[Register]| this.date_call(info, &call, registers);
         Some(arguments.and_then(|arguments| self.strictly(&arguments, called)))
@@ -77,18 +77,18 @@ impl Lowerer<'_> {
                 let precision = self.precision(*a, Some(*zone), info.name)?;
                 self.unary(UnaryOperation::Date(precision, DateFunction::Convert), *a, RegisterType::Date)
             }
-            (Call::OfUnit(unit, zone), [first, rest @ ..]) => {
+            (Call::WithUnit(unit, zone), [first, rest @ ..]) => {
                 let precision = self.precision(*first, *zone, info.name)?;
                 if !unit.is_of(precision) {
                     return untyped(format!("{} with a unit that dates don't have fails in every row", info.name));
                 }
-                self.of_unit(info, precision, *unit, *first, rest.first().copied())
+                self.unit_call(info, precision, *unit, *first, rest.first().copied())
             }
             _ => untyped(format!("{} has the wrong number of arguments", info.name)),
         }
     }
 
-    fn of_unit(
+    fn unit_call(
         &mut self,
         info: &FunctionInfo,
         precision: Precision,
@@ -205,7 +205,7 @@ impl Lowerer<'_> {
             _ => [None, None],
         };
         let a = self.unless_text(left, texts[0].is_some())?;
-        let token = self.places.take(operator);
+        let token = self.cursor.take(operator);
         let b = self.unless_text(right, texts[1].is_some())?;
         let operands = match (a, b, texts) {
             (Some(a), Some(b), _) => [a, b],
@@ -232,7 +232,7 @@ impl Lowerer<'_> {
         if !is_text {
             return self.value(node).map(Some);
         }
-        self.places.take(unwrapped(node).operator());
+        self.cursor.take(unwrapped(node).operator());
         Ok(None)
     }
 
@@ -258,5 +258,5 @@ enum Call {
     /// A field of a timestamp in a time zone.
     Field(DateField, Zone),
     Convert(Zone),
-    OfUnit(DateUnit, Option<Zone>),
+    WithUnit(DateUnit, Option<Zone>),
 }

@@ -15,8 +15,8 @@ impl Lowerer<'_> {
 
     /// Emits a decimal constant. Its bits are its index in the table of decimals.
     pub(super) fn decimal(&mut self, value: Decimal) -> Lowered<Register> {
-        let place = self.builder.intern_decimal(value);
-        self.constant(place as u64, RegisterType::Decimal)
+        let index = self.builder.intern_decimal(value);
+        self.constant(index as u64, RegisterType::Decimal)
     }
 
     /// Returns the value of a register that holds a decimal constant.
@@ -24,11 +24,11 @@ impl Lowerer<'_> {
         if !self.is_decimal(register) {
             return None;
         }
-        self.bits(register).map(|place| self.builder.decimals()[place as usize])
+        self.bits(register).map(|index| self.builder.decimals()[index as usize])
     }
 
     /// Converts a number to a decimal.
-    pub(super) fn beside(&mut self, register: Register, what: &str) -> Lowered<Register> {
+    pub(super) fn as_decimal(&mut self, register: Register, what: &str) -> Lowered<Register> {
         let bits = self.bits(register);
         match self.ty(register) {
             RegisterType::Decimal => Ok(register),
@@ -52,15 +52,15 @@ impl Lowerer<'_> {
         }
     }
 
-    pub(super) fn of_decimal(&mut self, function: DecimalFunction, a: Register) -> Lowered<Register> {
+    pub(super) fn decimal_unary(&mut self, function: DecimalFunction, a: Register) -> Lowered<Register> {
         match self.known(a).and_then(|a| function.of(a)) {
             Some(value) => self.decimal(value),
             None => self.unary(UnaryOperation::Decimal(function), a, RegisterType::Decimal),
         }
     }
 
-    fn of_decimals(&mut self, pair: DecimalPair, a: Register, b: Register, what: &str) -> Lowered<Register> {
-        let (a, b) = (self.beside(a, what)?, self.beside(b, what)?);
+    fn decimal_binary(&mut self, pair: DecimalPair, a: Register, b: Register, what: &str) -> Lowered<Register> {
+        let (a, b) = (self.as_decimal(a, what)?, self.as_decimal(b, what)?);
         match self.known(a).zip(self.known(b)).and_then(|(a, b)| pair.of(a, b)) {
             Some(value) => self.decimal(value),
             None => self.binary(BinaryOperation::Decimal(pair), a, b, RegisterType::Decimal),
@@ -78,9 +78,9 @@ impl Lowerer<'_> {
             return None;
         }
         Some(match operator {
-            Operator::Add => self.of_decimals(DecimalPair::Add, a, b, "+"),
-            Operator::Sub => self.of_decimals(DecimalPair::Subtract, a, b, "-"),
-            Operator::Mul => self.of_decimals(DecimalPair::Multiply, a, b, "*"),
+            Operator::Add => self.decimal_binary(DecimalPair::Add, a, b, "+"),
+            Operator::Sub => self.decimal_binary(DecimalPair::Subtract, a, b, "-"),
+            Operator::Mul => self.decimal_binary(DecimalPair::Multiply, a, b, "*"),
             Operator::Div => untyped("/ of decimals fails in every row"),
             Operator::Mod => self.quotient(DecimalPair::Remainder, a, b),
             _ => return None,
@@ -106,8 +106,8 @@ impl Lowerer<'_> {
             }
             _ => return None,
         }
-        Some(self.beside(a, "a comparison").and_then(|a| {
-            let b = self.beside(b, "a comparison")?;
+        Some(self.as_decimal(a, "a comparison").and_then(|a| {
+            let b = self.as_decimal(b, "a comparison")?;
             match self.known(a).zip(self.known(b)) {
                 Some((a, b)) => {
                     let holds = comparison.holds(Some(decimal::order(a, b)));
@@ -132,19 +132,19 @@ impl Lowerer<'_> {
         }
         let whole = |rounding| DecimalFunction::Round(0, rounding);
         Some(match (lowering, arguments) {
-            (Lowering::Floor, [a]) => self.of_decimal(whole(Rounding::Floor), *a),
-            (Lowering::Ceil, [a]) => self.of_decimal(whole(Rounding::Ceil), *a),
-            (Lowering::Trunc, [a]) => self.of_decimal(whole(Rounding::Down), *a),
+            (Lowering::Floor, [a]) => self.decimal_unary(whole(Rounding::Floor), *a),
+            (Lowering::Ceil, [a]) => self.decimal_unary(whole(Rounding::Ceil), *a),
+            (Lowering::Trunc, [a]) => self.decimal_unary(whole(Rounding::Down), *a),
             (Lowering::Round, [a, places @ ..]) if self.is_decimal(*a) => {
                 self.round_decimal(Rounding::HalfUp, *a, places)
             }
             (Lowering::RoundEven, [a, places @ ..]) if self.is_decimal(*a) => {
                 self.round_decimal(Rounding::HalfEven, *a, places)
             }
-            (Lowering::Abs, [a]) => self.of_decimal(DecimalFunction::Abs, *a),
+            (Lowering::Abs, [a]) => self.decimal_unary(DecimalFunction::Abs, *a),
             (Lowering::Min, [first, rest @ ..]) => self.fold_decimals(DecimalPair::Min, *first, rest, "min"),
             (Lowering::Max, [first, rest @ ..]) => self.fold_decimals(DecimalPair::Max, *first, rest, "max"),
-            (Lowering::Sign, [a]) => self.decimal_sign(*a).and_then(|sign| self.beside(sign, "sign")),
+            (Lowering::Sign, [a]) => self.decimal_sign(*a).and_then(|sign| self.as_decimal(sign, "sign")),
             (Lowering::FloorDiv, [a, b]) => self.quotient(DecimalPair::Divide(0, Rounding::Floor), *a, *b),
             (Lowering::Mod, [a, b]) => self.decimal_modulo(*a, *b),
             (Lowering::ToInt, [a]) => self.unary(UnaryOperation::DecimalToInt, *a, Int),
@@ -166,8 +166,8 @@ impl Lowerer<'_> {
         rest: &[Register],
         what: &str,
     ) -> Lowered<Register> {
-        let first = self.beside(first, what)?;
-        rest.iter().try_fold(first, |best, next| self.of_decimals(pair, best, *next, what))
+        let first = self.as_decimal(first, what)?;
+        rest.iter().try_fold(first, |best, next| self.decimal_binary(pair, best, *next, what))
     }
 
     /// Returns the scale that a call asks for, which must be a constant.
@@ -186,7 +186,7 @@ impl Lowerer<'_> {
             [places] => self.places(*places, -i64::from(DIGITS_MAX))?,
             _ => return untyped("round has the wrong number of arguments"),
         };
-        self.of_decimal(DecimalFunction::Round(places, rounding), a)
+        self.decimal_unary(DecimalFunction::Round(places, rounding), a)
     }
 
     pub(super) fn divide(
@@ -211,26 +211,26 @@ impl Lowerer<'_> {
     }
 
     fn decimal_modulo(&mut self, a: Register, b: Register) -> Lowered<Register> {
-        let (b, zero) = (self.beside(b, "mod")?, self.decimal(Decimal::ZERO)?);
+        let (b, zero) = (self.as_decimal(b, "mod")?, self.decimal(Decimal::ZERO)?);
         let rest = self.quotient(DecimalPair::Remainder, a, b)?;
-        let (of_rest, of_divisor) = (self.decimal_sign(rest)?, self.decimal_sign(b)?);
-        let differ = self.comparison(Comparison::NotEqual, of_rest, of_divisor)?;
+        let (rest_sign, divisor_sign) = (self.decimal_sign(rest)?, self.decimal_sign(b)?);
+        let differ = self.comparison(Comparison::NotEqual, rest_sign, divisor_sign)?;
         let is_rest = self.comparison(Comparison::NotEqual, rest, zero)?;
         let is_other_side = self.both(differ, is_rest)?;
         let more = self.select(is_other_side, b, zero)?;
-        self.of_decimals(DecimalPair::Add, rest, more, "mod")
+        self.decimal_binary(DecimalPair::Add, rest, more, "mod")
     }
 
     /// Lowers a quotient or remainder of decimals.
     fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
-        let (mut a, mut b) = (self.beside(a, "divide")?, self.beside(b, "divide")?);
+        let (mut a, mut b) = (self.as_decimal(a, "divide")?, self.as_decimal(b, "divide")?);
         // In a branch that is not taken, divide 0 by 1, since any divisor overflows for some dividend.
         let guard = self.guards.active.take();
         if let Some(guard) = guard {
             let (zero, one) = (self.constant(0, RegisterType::Decimal)?, self.constant(1, RegisterType::Decimal)?);
             (a, b) = (self.select(guard, a, zero)?, self.select(guard, b, one)?);
         }
-        let quotient = self.of_decimals(pair, a, b, "divide");
+        let quotient = self.decimal_binary(pair, a, b, "divide");
         self.guards.active = guard;
         quotient
     }

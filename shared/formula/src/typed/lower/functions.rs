@@ -103,7 +103,7 @@ impl Lowerer<'_> {
             L::ToInt | L::ToFloat | L::ToBool | L::ToNumber => {
                 exactly(name, arguments).and_then(|[a]| self.convert(lowering, name, a))
             }
-            L::ToDecimal => exactly(name, arguments).and_then(|[a]| self.beside(a, name)),
+            L::ToDecimal => exactly(name, arguments).and_then(|[a]| self.as_decimal(a, name)),
             L::Divide(rounding) => {
                 exactly(name, arguments).and_then(|[a, b, places]| self.divide(rounding, a, b, places))
             }

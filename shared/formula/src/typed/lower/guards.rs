@@ -103,10 +103,10 @@ impl Lowerer<'_> {
                 // Avoid dividing by 0 or -1: those factors need no bounds.
                 let is_other = self.is_outside(b, minus_one, zero)?;
                 let by = self.select(is_other, b, one)?;
-                let (of_least, of_greatest) =
+                let (from_least, from_greatest) =
                     (self.binary(B::DivInt, least, by, Int)?, self.binary(B::DivInt, greatest, by, Int)?);
-                let low = self.binary(B::MinInt, of_least, of_greatest, Int)?;
-                let high = self.binary(B::MaxInt, of_least, of_greatest, Int)?;
+                let low = self.binary(B::MinInt, from_least, from_greatest, Int)?;
+                let high = self.binary(B::MaxInt, from_least, from_greatest, Int)?;
                 let is_outside = self.is_outside(a, low, high)?;
                 self.either(overflows, is_outside)
             }

@@ -47,8 +47,8 @@ impl<'a> Lowerer<'a> {
             None if is_plain => self.emit(Operation::Select(condition, yes, no), self.ty(yes)),
             None => {
                 let (yes, no) = (self.parts(yes)?, self.parts(no)?);
-                let mut part = |place: usize| match (yes[place], no[place]) {
-                    (Some(yes), Some(no)) if place == 0 && (self.bits(yes), self.bits(no)) == (Some(1), Some(0)) => {
+                let mut part = |index: usize| match (yes[index], no[index]) {
+                    (Some(yes), Some(no)) if index == 0 && (self.bits(yes), self.bits(no)) == (Some(1), Some(0)) => {
                         Ok(condition)
                     }
                     (Some(yes), Some(no)) => self.select(condition, yes, no),
@@ -84,9 +84,9 @@ impl<'a> Lowerer<'a> {
             self.guards.active = outer;
             lowered
         };
-        let (of_int, of_float) = (case(is_int, int)?, case(is_float, float)?);
-        self.check_alike("a value", of_int, of_float)?;
-        self.select(is_int, of_int, of_float)
+        let (int_result, float_result) = (case(is_int, int)?, case(is_float, float)?);
+        self.check_alike("a value", int_result, float_result)?;
+        self.select(is_int, int_result, float_result)
     }
 
     /// Lowers `min` or `max` of ints and floats. The float wins a tie with the int, and NaN loses.

@@ -29,7 +29,7 @@ use self::guards::Guards;
 use self::variables::{Locals, assigned_operator};
 use crate::parse::Formula;
 use crate::stack::with_levels;
-use crate::tree::{Form, Places, form, is_null};
+use crate::tree::{SpecialCall, TokenCursor, is_null, special_call};
 use crate::typed::{Register, RegisterType, TypedFormula, UnaryOperation};
 use evalexpr::{Node, Operator, Value};
 use quipu_kernel::decimal::DecimalFunction;
@@ -85,7 +85,7 @@ impl TypedFormula {
             formula,
             variables,
             bindings,
-            places: Places::new(formula.tokens()),
+            cursor: TokenCursor::new(formula.tokens()),
             builder: Builder::new(),
             guards: Guards::default(),
             locals: Locals::default(),
@@ -111,7 +111,7 @@ struct Lowerer<'a> {
     /// Constants by name. One that has the name of a column replaces that column's nulls.
     bindings: &'a [(String, Scalar)],
     /// Finds the token of each node. Nodes must be visited in source order.
-    places: Places<'a>,
+    cursor: TokenCursor<'a>,
     builder: Builder,
     guards: Guards,
     locals: Locals,
@@ -146,7 +146,7 @@ struct Term {
 
 impl Lowerer<'_> {
     /// Adds the position of `token` to an error that has none.
-    fn placed<T>(&self, token: Option<usize>, result: Lowered<T>) -> Lowered<T> {
+    fn with_position<T>(&self, token: Option<usize>, result: Lowered<T>) -> Lowered<T> {
         result.map_err(|mut untyped| {
             if untyped.character.is_none()
                 && let Some(token) = token.and_then(|token| self.formula.tokens().get(token))
@@ -183,9 +183,9 @@ impl Lowerer<'_> {
             },
             (operator, _) if is_null(operator) => untyped("it computes with null"),
             (Operator::VariableIdentifierRead { identifier }, _) => {
-                let token = self.places.take(node.operator());
+                let token = self.cursor.take(node.operator());
                 let read = self.read(identifier);
-                self.placed(token, read)
+                self.with_position(token, read)
             }
             (Operator::Chain, [first @ .., last]) => {
                 for statement in first {
@@ -195,42 +195,42 @@ impl Lowerer<'_> {
             }
             (Operator::Tuple, _) => untyped("its value is a tuple"),
             (Operator::FunctionIdentifier { identifier }, [argument]) => {
-                let token = self.places.take(node.operator());
-                let called = match form(node) {
-                    Some(Form::If(parts)) => self.choice(parts),
-                    Some(Form::IsNull(value)) => self.is_null(value),
-                    Some(Form::Coalesce(values)) => self.coalesce(values),
-                    Some(Form::NullIf(parts)) => self.null_if(parts),
-                    Some(Form::Try(parts)) => self.attempt(parts),
+                let token = self.cursor.take(node.operator());
+                let called = match special_call(node) {
+                    Some(SpecialCall::If(parts)) => self.choice(parts),
+                    Some(SpecialCall::IsNull(value)) => self.is_null(value),
+                    Some(SpecialCall::Coalesce(values)) => self.coalesce(values),
+                    Some(SpecialCall::NullIf(parts)) => self.null_if(parts),
+                    Some(SpecialCall::Try(parts)) => self.attempt(parts),
                     None => self.call(identifier, argument),
                 };
-                self.placed(token, called)
+                self.with_position(token, called)
             }
             (operator @ (Operator::And | Operator::Or), [left, right]) => {
                 let a = self.value(left)?;
-                let token = self.places.take(operator);
+                let token = self.cursor.take(operator);
                 let lowered = self.logic(operator, a, right);
-                self.placed(token, lowered)
+                self.with_position(token, lowered)
             }
             (Operator::Neg, [operand]) => {
-                let token = self.places.take(node.operator());
+                let token = self.cursor.take(node.operator());
                 let a = self.value(operand)?;
                 let negated = self.strictly(&[a], |this, registers| match this.ty(registers[0]) {
                     RegisterType::Int => this.unary(UnaryOperation::NegateInt, registers[0], RegisterType::Int),
                     RegisterType::Float => this.unary(UnaryOperation::NegateFloat, registers[0], RegisterType::Float),
-                    RegisterType::Decimal => this.of_decimal(DecimalFunction::Negate, registers[0]),
+                    RegisterType::Decimal => this.decimal_unary(DecimalFunction::Negate, registers[0]),
                     other => untyped(format!("the negative of a {} fails in every row", other.name())),
                 });
-                self.placed(token, negated)
+                self.with_position(token, negated)
             }
             (Operator::Not, [operand]) => {
-                let token = self.places.take(node.operator());
+                let token = self.cursor.take(node.operator());
                 let a = self.value(operand)?;
                 let inverted = self.strictly(&[a], |this, registers| {
                     this.all(registers, RegisterType::Boolean, "!")?;
                     this.not(registers[0])
                 });
-                self.placed(token, inverted)
+                self.with_position(token, inverted)
             }
             (operator, [left, right]) if assigned_operator(operator).is_none() => {
                 if let Some(compared) = self.text_comparison(operator, [left, right]) {
@@ -239,7 +239,7 @@ impl Lowerer<'_> {
                 let (operands, token) = self.operands(operator, [left, right])?;
                 let result =
                     self.strictly(&operands, |this, registers| this.operator(operator, registers[0], registers[1]));
-                self.placed(token, result)
+                self.with_position(token, result)
             }
             _ => untyped("an assignment has no value"),
         }
@@ -254,10 +254,10 @@ impl Lowerer<'_> {
                 let Operator::VariableIdentifierWrite { identifier } = target.operator() else {
                     return untyped("it assigns to something other than a name");
                 };
-                self.places.take(target.operator());
-                let token = self.places.take(operator);
+                self.cursor.take(target.operator());
+                let token = self.cursor.take(operator);
                 let assigned = self.assignment(operator, identifier, right);
-                self.placed(token, assigned)
+                self.with_position(token, assigned)
             }
             _ => self.value(node).map(|_| ()),
         }

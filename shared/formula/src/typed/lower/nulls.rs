@@ -60,7 +60,7 @@ impl Lowerer<'_> {
         };
         let null = match column {
             Some(column) => {
-                self.places.take(node.operator());
+                self.cursor.take(node.operator());
                 self.nulls_of(column)?
             }
             None => match self.optional(node)? {

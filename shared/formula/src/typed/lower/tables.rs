@@ -152,12 +152,13 @@ impl Lowerer<'_> {
             let [[from, low], [to, high]] = [pair[0], pair[1]];
             let (rise, run) = (self.binary(SubFloat, high, low, Float)?, self.binary(SubFloat, to, from, Float)?);
             let slope = self.binary(DivFloat, rise, run, Float)?;
-            let way = self.binary(SubFloat, x, from, Float)?;
-            let more = self.binary(MulFloat, way, slope, Float)?;
+            let offset = self.binary(SubFloat, x, from, Float)?;
+            let more = self.binary(MulFloat, offset, slope, Float)?;
             let mut there = self.binary(AddFloat, low, more, Float)?;
             let is_finite = self.unary(UnaryOperation::IsFinite, slope, Boolean)?;
             if self.bits(is_finite) != Some(1) {
-                let (share, one) = (self.binary(DivFloat, way, run, Float)?, self.constant(1.0_f64.to_bits(), Float)?);
+                let (share, one) =
+                    (self.binary(DivFloat, offset, run, Float)?, self.constant(1.0_f64.to_bits(), Float)?);
                 let rest = self.binary(SubFloat, one, share, Float)?;
                 let (low, high) =
                     (self.binary(MulFloat, low, rest, Float)?, self.binary(MulFloat, high, share, Float)?);

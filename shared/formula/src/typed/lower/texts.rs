@@ -38,8 +38,8 @@ impl Lowerer<'_> {
         let Some((result, index)) = info.result.zip(index) else {
             return untyped(format!("{} is not computed by the engine", info.name));
         };
-        let fits = |(place, argument): (usize, &Register)| {
-            let types = info.parameter(place).map_or("", |(_, types)| types);
+        let fits = |(index, argument): (usize, &Register)| {
+            let types = info.parameter(index).map_or("", |(_, types)| types);
             types.split(" or ").any(|ty| ty == self.ty(*argument).name())
         };
         let function = match info.lowering {
@@ -47,32 +47,32 @@ impl Lowerer<'_> {
             _ => ExpensiveFunction::Body(index as u16),
         };
         self.effects.has_texts = true;
-        self.emit_call(function, arguments, RegisterType::of_column(result))
+        self.emit_call(function, arguments, RegisterType::from_column(result))
     }
 
     /// Returns the index of the text column that a node reads.
     fn text_column(&self, node: &Node) -> Option<usize> {
         let Operator::VariableIdentifierRead { identifier } = unwrapped(node).operator() else { return None };
-        let place = || self.variables.iter().position(|(known, _)| known == identifier);
-        place().filter(|column| !self.locals.contains(identifier) && self.variables[*column].1 == ColumnType::String)
+        let index = || self.variables.iter().position(|(known, _)| known == identifier);
+        index().filter(|column| !self.locals.contains(identifier) && self.variables[*column].1 == ColumnType::String)
     }
 
     /// Lowers a predicate on a text column as a boolean input.
     fn test(&mut self, column: usize, test: TextTest) -> Lowered<Term> {
         let name = &self.variables[column].0;
         // A binding may replace the column's nulls.
-        let of_nulls = match self.binding(name) {
+        let null_result = match self.binding(name) {
             None => None,
             Some(Scalar::String(text)) => Some(test.holds(text)),
             Some(_) => return untyped(format!("nulls of {name} are no text")),
         };
-        let place = self.builder.intern_test(test);
-        let input = Input { test: Some(place), ..Input::values(column, RegisterType::Boolean) };
+        let index = self.builder.intern_test(test);
+        let input = Input { test: Some(index), ..Input::values(column, RegisterType::Boolean) };
         let register = self.input(input)?;
-        let Some(of_nulls) = of_nulls else { return Ok(Term { register, null: self.nulls_of(column)? }) };
+        let Some(null_result) = null_result else { return Ok(Term { register, null: self.nulls_of(column)? }) };
         let is_null = self.input(Input::nulls(column))?;
-        let of_nulls = self.constant(of_nulls.into(), RegisterType::Boolean)?;
-        Ok(Term { register: self.select(is_null, of_nulls, register)?, null: None })
+        let null_result = self.constant(null_result.into(), RegisterType::Boolean)?;
+        Ok(Term { register: self.select(is_null, null_result, register)?, null: None })
     }
 
     /// Lowers a comparison of a text column with a constant string. Returns `None` for other operands.
@@ -84,14 +84,14 @@ impl Lowerer<'_> {
             _ => return None,
         };
         self.skip(left);
-        self.places.take(operator);
+        self.cursor.take(operator);
         self.skip(right);
         Some(self.test(column, test))
     }
 
     /// Consumes the token of a node that is not lowered.
     fn skip(&mut self, node: &Node) {
-        self.places.take(unwrapped(node).operator());
+        self.cursor.take(unwrapped(node).operator());
     }
 
     /// Lowers a function that tests a text column against constant strings. Returns `None` for other calls.

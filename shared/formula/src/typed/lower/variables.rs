@@ -68,7 +68,7 @@ impl<'a> Lowerer<'a> {
             return held(name, assigned);
         }
         if let Some(column) = self.variables.iter().position(|(known, _)| known == name) {
-            let ty = RegisterType::of_column(self.variables[column].1);
+            let ty = RegisterType::from_column(self.variables[column].1);
             let scale = if let ColumnType::Decimal(scale) = self.variables[column].1 { scale } else { None };
             self.effects.has_texts |= ty == RegisterType::Text;
             let register = self.input(Input { scale, ..Input::values(column, ty) })?;
@@ -134,11 +134,11 @@ impl<'a> Lowerer<'a> {
             return held(name, assigned).map(|held| Some(self.ty(held.register)));
         }
         if let Some((_, ty)) = self.variables.iter().find(|(known, _)| known == name) {
-            return Ok(Some(RegisterType::of_column(*ty)));
+            return Ok(Some(RegisterType::from_column(*ty)));
         }
         match self.binding(name) {
             Some(value) => match value.column_type() {
-                Some(ty) => Ok(Some(RegisterType::of_column(ty))),
+                Some(ty) => Ok(Some(RegisterType::from_column(ty))),
                 None => untyped("it reads a tuple"),
             },
             // A constant's name counts only if it is read first. If it is assigned first, it is an ordinary variable.

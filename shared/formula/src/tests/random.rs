@@ -1,13 +1,13 @@
 //! Fuzz tests: random formulas and bytes terminate, do not panic, and agree with evalexpr.
 
 use super::eval_with;
-use super::reference::{evalexpr_says, has_branches, same};
+use super::reference::{eval_with_evalexpr, has_branches, same};
 use crate::{ErrorCode, FUNCTIONS, Formula, FormulaLimits, Symbols, constant, parse_literal};
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 use proptest::sample::select;
 use quipu_spec::job::{Scalar, SymbolPolicy};
 
-const PIECES: &[&str] = &[
+const FRAGMENTS: &[&str] = &[
     "1",
     "2",
     "0",
@@ -110,7 +110,7 @@ fn bindings() -> Vec<(&'static str, Scalar)> {
 /// used as operands, and `1;2,3;4`, which evalexpr reads as `1;(2,3,4)`.
 const REFUSED: &[ErrorCode] = &[ErrorCode::InvalidAssignment, ErrorCode::MixedSequence];
 /// In arbitrary text we also reject prefix notation (`+ 1 2`), and parentheses that evalexpr drops (`2 + 3 ()`).
-const REFUSED_IN_SOUP: &[ErrorCode] = &[
+const REFUSED_IN_RANDOM_TOKENS: &[ErrorCode] = &[
     ErrorCode::InvalidAssignment,
     ErrorCode::MixedSequence,
     ErrorCode::MissingOperand,
@@ -118,9 +118,9 @@ const REFUSED_IN_SOUP: &[ErrorCode] = &[
     ErrorCode::UnexpectedEnd,
 ];
 
-fn soup(count: usize) -> impl Strategy<Value = String> {
-    let piece = prop_oneof![8 => select(PIECES), 1 => Just(" ")];
-    proptest::collection::vec(piece, 0..count).prop_map(|pieces| pieces.concat())
+fn random_tokens(count: usize) -> impl Strategy<Value = String> {
+    let fragment = prop_oneof![8 => select(FRAGMENTS), 1 => Just(" ")];
+    proptest::collection::vec(fragment, 0..count).prop_map(|fragments| fragments.concat())
 }
 
 /// Generates well-formed expressions, which reach evaluation more often than random tokens do.
@@ -172,7 +172,7 @@ fn agree(text: &str, refused: &[ErrorCode]) {
     if outside_comparison(text) || reads_constant(text) {
         return;
     }
-    let theirs = evalexpr_says(text, &bindings());
+    let theirs = eval_with_evalexpr(text, &bindings());
     match (&ours, &theirs) {
         (Ok(ours), Ok(theirs)) => {
             assert!(same(ours, theirs, 4), "{text:?}: {ours:?} here, {theirs:?} in evalexpr");
@@ -191,7 +191,7 @@ fn agree(text: &str, refused: &[ErrorCode]) {
 }
 
 /// Returns a formula's tokens, without whitespace and comments.
-fn said(formula: &Formula) -> Vec<String> {
+fn token_texts(formula: &Formula) -> Vec<String> {
     let text = |token: &crate::scan::FormulaToken| match token.name.as_str() {
         "" => format!("{:?} {}", token.kind, &formula.text()[token.start..token.end]),
         name => format!("{:?} {name}", token.kind),
@@ -205,20 +205,20 @@ fn check_layout(text: &str, width: usize) {
     let laid_out = formula.layout(width);
     let again =
         Formula::parse(&laid_out, &limits).unwrap_or_else(|error| panic!("{text:?} became {laid_out:?}: {error}"));
-    assert_eq!(said(&again), said(&formula), "{text:?} became {laid_out:?}");
+    assert_eq!(token_texts(&again), token_texts(&formula), "{text:?} became {laid_out:?}");
     assert_eq!(again.layout(width), laid_out, "{text:?} changes when it is formatted again");
 }
 
 proptest! {
     #[test]
-    fn layout_is_lossless_fixed_point(soup in soup(12), formula in expression(), width in 1_usize..60) {
-        check_layout(&soup, width);
+    fn layout_is_lossless_fixed_point(tokens in random_tokens(12), formula in expression(), width in 1_usize..60) {
+        check_layout(&tokens, width);
         check_layout(&formula, width);
     }
 
     #[test]
-    fn random_tokens_match_evalexpr(text in soup(12)) {
-        agree(&text, REFUSED_IN_SOUP);
+    fn random_tokens_match_evalexpr(text in random_tokens(12)) {
+        agree(&text, REFUSED_IN_RANDOM_TOKENS);
     }
 
     #[test]
@@ -227,7 +227,7 @@ proptest! {
     }
 
     #[test]
-    fn long_random_token_sequences_terminate(text in soup(400)) {
+    fn long_random_token_sequences_terminate(text in random_tokens(400)) {
         let _ = eval_with(&text, &bindings());
     }
 
