@@ -30,8 +30,8 @@ enum CustomBody {
 
 /// A function that formulas may call beside the built-in ones.
 ///
-/// The function should be pure, because the number of calls is not guaranteed. Its arguments and result count against the limits,
-/// like those of built-in functions. The work inside its body is not metered.
+/// The function should be pure, because the number of calls is not guaranteed. Its arguments and result count
+/// against the limits, like those of built-in functions. The work inside its body is not metered.
 #[derive(Clone)]
 pub struct CustomFunction {
     name: Arc<str>,

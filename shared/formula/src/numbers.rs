@@ -87,8 +87,8 @@ pub(super) fn floor_div(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     divide(info, argument, Function2::FloorDiv, |_, quotient, _, is_below| quotient - i64::from(is_below))
 }
 
-/// Computes `mod` or `floor_div`. For ints, `ints` takes the remainder, the quotient, the divisor, and whether remainder
-/// and divisor differ in sign.
+/// Computes `mod` or `floor_div`. For ints, `ints` takes the remainder, the quotient, the divisor, and whether
+/// remainder and divisor differ in sign.
 fn divide(info: &FunctionInfo, argument: &Value, floats: Function2, ints: fn(i64, i64, i64, bool) -> i64) -> Outcome {
     let [dividend, divisor] = exactly(info, argument)?;
     if matches!(dividend, Value::Decimal(_)) || matches!(divisor, Value::Decimal(_)) {

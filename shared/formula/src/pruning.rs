@@ -38,7 +38,7 @@ impl Conjuncts {
 }
 
 impl Formula {
-    /// Returns the operands of the outermost `&&` operators from left to right, or the formula itself if there are none.
+    /// Returns the operands of the outermost `&&` operators in source order, or the formula itself if there are none.
     /// `limits` and `definitions` must be those of the original parse. Returns `None` if an operand does not parse.
     pub fn conjuncts(&self, limits: &FormulaLimits, definitions: &Arc<Definitions>) -> Option<Vec<Self>> {
         let (mut pending, mut conjuncts) = (vec![self.clone()], Vec::new());

@@ -27,7 +27,7 @@ pub struct HeldShard {
     pub rows: u64,
 }
 
-/// Leases that a worker may hold for each of its slots: one runs and one waits. More would only lengthen the worker's queue.
+/// Leases that a worker may hold for each of its slots: one runs and one waits. More would only be queued.
 pub const CREDITS_PER_SLOT: u32 = 2;
 
 /// Extra leases that a worker accepts beyond its credits, each with an extra executor. They serve namespaces that have

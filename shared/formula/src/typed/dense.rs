@@ -4,8 +4,8 @@
 use super::{BinaryOperation as B, Instruction, Operation, Register, TypedFormula, UnaryOperation as U};
 
 impl TypedFormula {
-    /// Returns the formula for columns without nulls, or `None` if it reads no null flags. The result has the same values
-    /// and failures on such columns, but no null mask.
+    /// Returns the formula for columns without nulls, or `None` if it reads no null flags. The result has the same
+    /// values and failures on such columns, but no null mask.
     pub fn without_null_flags(&self) -> Option<Self> {
         self.inputs.iter().find(|input| input.nulls)?;
         let (mut inputs, mut instructions) = (Vec::new(), Vec::<Instruction>::new());

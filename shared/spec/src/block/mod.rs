@@ -58,7 +58,7 @@ pub struct Values {
     pub column: Column,
     /// One state per row.
     pub states: Vec<RowState>,
-    /// Failed rows in row order, regardless of `--on-error`. Only the first few are guaranteed to have a code and a message.
+    /// Failed rows in row order, regardless of `--on-error`. All but the first few may lack a code and a message.
     pub errors: Vec<RowError>,
 }
 
