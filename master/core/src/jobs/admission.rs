@@ -269,7 +269,7 @@ impl Admission {
     /// Compiles the shards of a job that sorts or limits rows, as workers do, and checks that their output has its
     /// keys.
     fn compile_sorted(&self, spec: &JobSpec) -> Result<JobProgram, ServiceError> {
-        let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto)?;
+        let program = JobProgram::compile(&spec.shard_spec(), &self.limits.formula, TierChoice::Auto)?;
         let fields = program.output_types().into_iter().flat_map(|types| types.fields());
         let names = Vec::from_iter(fields.map(|field| field.name().as_str()));
         if spec.sort.len() > SORT_KEYS_MAX {

@@ -53,7 +53,7 @@ const ARGUMENT_ROWS_FACTOR: u64 = 4;
 impl Admission {
     /// Returns the plan of a job that was admitted earlier, or `None` if its spec no longer compiles.
     pub(crate) fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
-        let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto).ok()?;
+        let program = JobProgram::compile(&spec.shard_spec(), &self.limits.formula, TierChoice::Auto).ok()?;
         Some(self.plan(&program, spec))
     }
 

@@ -8,7 +8,7 @@ use quipu_node::files::SharedFolders;
 use quipu_node::objects::{SharedUrls, is_url};
 use quipu_plan::TableAccess;
 use quipu_spec::access::Namespace;
-use quipu_spec::dataset::{CommitMode, Dataset, DatasetSink, FILE_ROWS, PartPlace};
+use quipu_spec::dataset::{CommitMode, Dataset, DatasetSink, FILE_ROWS, PartLocation};
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,17 +27,17 @@ impl Admission {
     pub(super) fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
         let urls = self.urls_of(namespace);
         dataset.parts.iter().try_for_each(|part| match &part.place {
-            PartPlace::Shared { path, .. } => self.folder_of(namespace, path).map(drop),
-            PartPlace::Object(object) => urls
+            PartLocation::Shared { path, .. } => self.folder_of(namespace, path).map(drop),
+            PartLocation::Object(object) => urls
                 .check(&object.url, "cluster.shared_urls")
                 .map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string())),
-            PartPlace::Uploaded { .. } => Ok(()),
+            PartLocation::Uploaded { .. } => Ok(()),
         })
     }
 
     /// Refuses a sink that the namespace may not write to, or that does not fit its job.
     pub(super) fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
-        self.check_output(&spec.queue.namespace, &sink.folder)?;
+        self.check_output(&spec.queue.namespace, &sink.dir)?;
         let has_rows = !matches!(spec.kind, JobKind::Eval { .. });
         let has_run = sink.run.len() == 32 && sink.run.bytes().all(|digit| digit.is_ascii_hexdigit());
         let gets_run = sink.run.is_empty() && spec.worker_commits();
@@ -45,7 +45,7 @@ impl Admission {
             "takes the rows or groups of a map, sweep or sample as parquet, csv or ndjson".into()
         } else if spec.reduces() && spec.by.is_empty() {
             "takes rows or groups, and --reduce without --by has one result".into()
-        } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
+        } else if !sink.dir.ends_with('/') || sink.dir.starts_with("http") {
             "is a shared directory or one in object storage, with a trailing slash".into()
         } else if !has_run && !gets_run {
             "has a run of 32 hexadecimal digits".into()

@@ -178,7 +178,7 @@ impl JobProgram {
         tier: TierChoice,
     ) -> Result<Self, CompileError> {
         let definitions =
-            Definitions::of_policy(&spec.symbols, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
+            Definitions::from_policy(&spec.symbols, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
         let lean = Arc::new(lean(spec));
         let definitions = definitions.with_names(name_table(&lean));
         let mut job = Self {

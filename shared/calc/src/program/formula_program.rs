@@ -69,7 +69,7 @@ impl FormulaProgram {
     ) -> Result<Self, RefusedFormula> {
         let mut bindings = surroundings.bindings.to_vec();
         declare(&mut bindings, surroundings.symbols);
-        let formula = Definitions::of_policy(surroundings.symbols, limits, &[])
+        let formula = Definitions::from_policy(surroundings.symbols, limits, &[])
             .and_then(|definitions| Formula::parse_with(text, limits, &definitions))
             .map_err(|error| RefusedFormula { errors: vec![error], columns: Vec::new() })?;
         let columns = surroundings.columns(&formula);
