@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 /// Describes how a formula is evaluated.
 pub fn plain(program: &FormulaProgram) -> String {
-    let (form, tier) = (program.plan().form(), program.plan().long_run_tier());
+    let (form, tier) = (program.plan().facts(), program.plan().long_run_tier());
     let ty = form.result_type.map_or("depends on the row", ColumnType::name);
     let mut out = String::new();
     let mut line = |name: &str, value: &str| {

@@ -12,7 +12,7 @@ use arrow_array::types::{
 };
 use arrow_schema::{DataType, TimeUnit};
 use quipu_kernel::columns::{bounds, make_canonical};
-use quipu_kernel::decimal::{nearest_float, of_float, with_places};
+use quipu_kernel::decimal::{from_float, nearest_float, with_places};
 use quipu_kernel::math::canonical;
 use quipu_spec::block::{Column, Decimals, RowError, Texts};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
@@ -285,7 +285,7 @@ impl Cells<'_> {
                 .iter()
                 .for_each(|value| push(value.to_i128().and_then(|units| of_units(units, *scale)))),
             DataType::UInt64 => units!(UInt64Type, &0),
-            DataType::Float64 => self.primitive::<Float64Type>().iter().for_each(|value| push(of_float(*value))),
+            DataType::Float64 => self.primitive::<Float64Type>().iter().for_each(|value| push(from_float(*value))),
             // Use the shortest digits of the f32 itself, not those of its f64 value.
             DataType::Float32 => self
                 .primitive::<Float32Type>()

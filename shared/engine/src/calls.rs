@@ -61,13 +61,13 @@ impl CallContext {
                 unreachable!("the module `texts` runs string functions")
             }
             #[cfg(feature = "wasm")]
-            ExpensiveFunction::Module(place) => {
+            ExpensiveFunction::Module(index) => {
                 let module =
-                    self.functions[place as usize].module().expect("only WebAssembly functions declare their types");
+                    self.functions[index as usize].module().expect("only WebAssembly functions declare their types");
                 let (mut failed, limits) = (failed, (self.units, self.control.as_ref()));
                 for (out, first) in out.chunks_mut(CHUNK_ROWS).zip((0..).step_by(CHUNK_ROWS)) {
                     let rows = first..first + out.len();
-                    let argument = |place: usize, column: &mut [u64]| match arguments[place] {
+                    let argument = |index: usize, column: &mut [u64]| match arguments[index] {
                         Lanes::Each(values) => column.copy_from_slice(&values[rows.clone()]),
                         Lanes::All(value) => column.fill(value),
                     };
@@ -95,8 +95,8 @@ impl CallContext {
                 return;
             }
             let numbers =
-                std::array::from_fn(|place| arguments.get(place).map_or(0.0, |lanes| f64::from_bits(lanes.at(row))));
-            match function.units(numbers).filter(|units| *units <= self.units).map(|_| function.of(numbers)) {
+                std::array::from_fn(|index| arguments.get(index).map_or(0.0, |lanes| f64::from_bits(lanes.at(row))));
+            match function.units(numbers).filter(|units| *units <= self.units).map(|_| function.apply(numbers)) {
                 Some(count) if function.gives_counts() => out[row] = count as u64,
                 Some(value) => out[row] = value.to_bits(),
                 None => failed(row),

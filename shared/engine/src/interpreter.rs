@@ -72,12 +72,12 @@ impl RegisterProgram {
         for result in formula.results() {
             last_use[*result as usize] = instructions.len();
         }
-        let mut places = Vec::with_capacity(instructions.len());
+        let mut locations = Vec::with_capacity(instructions.len());
         let mut steps = Vec::new();
         let (mut free, mut registers) = (Vec::new(), 0);
         for (index, instruction) in instructions.iter().enumerate() {
             let operation = instruction.operation;
-            let place = match operation {
+            let location = match operation {
                 Operation::Input(input) => StepOperand::Input(input as usize),
                 Operation::Constant(bits) => StepOperand::Constant(bits),
                 _ => {
@@ -89,12 +89,12 @@ impl RegisterProgram {
                     let (operands, n) = operation.operands();
                     let mut at = [StepOperand::Constant(0); 3];
                     for (at, operand) in at.iter_mut().zip(&operands[..n]) {
-                        *at = places[*operand as usize];
+                        *at = locations[*operand as usize];
                     }
                     steps.push(RegisterStep { operation, operands: at, target });
                     for operand in &operands[..n] {
                         if last_use[*operand as usize] == index
-                            && let StepOperand::Register(register) = places[*operand as usize]
+                            && let StepOperand::Register(register) = locations[*operand as usize]
                             && !free.contains(&register)
                         {
                             free.push(register);
@@ -107,9 +107,9 @@ impl RegisterProgram {
                     StepOperand::Register(target)
                 }
             };
-            places.push(place);
+            locations.push(location);
         }
-        let result = |result: &u32| (places[*result as usize], formula.type_of(*result) == RegisterType::Float);
+        let result = |result: &u32| (locations[*result as usize], formula.type_of(*result) == RegisterType::Float);
         let results = formula.results().iter().map(result).collect();
         (registers <= REGISTERS_MAX).then_some(Self { steps, results, registers })
     }
@@ -147,7 +147,7 @@ impl RegisterProgram {
                     [only] if is_direct && index + 1 == self.steps.len() => &mut only[rows.clone()],
                     _ => &mut spare.0[..rows.len()],
                 };
-                let [a, b, c] = step.operands.map(|place| match place {
+                let [a, b, c] = step.operands.map(|location| match location {
                     StepOperand::Input(input) => Lanes::Each(&inputs[input][rows.clone()]),
                     StepOperand::Constant(bits) => Lanes::All(bits),
                     StepOperand::Register(register) => Lanes::Each(&values[register].0[..rows.len()]),

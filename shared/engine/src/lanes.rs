@@ -174,10 +174,10 @@ impl Lanes<'_> {
     /// Returns the bit length of the greatest magnitude, from 0 to 63.
     #[inline(always)]
     fn magnitude_bits(self) -> u32 {
-        let of = |value: u64| value ^ ((value as i64) >> 63) as u64;
+        let magnitude = |value: u64| value ^ ((value as i64) >> 63) as u64;
         let all = match self {
-            Self::Each(values) => values.iter().fold(0, |all, value| all | of(*value)),
-            Self::All(value) => of(value),
+            Self::Each(values) => values.iter().fold(0, |all, value| all | magnitude(*value)),
+            Self::All(value) => magnitude(value),
         };
         u64::BITS - all.leading_zeros()
     }
@@ -198,7 +198,7 @@ pub(super) fn unary(operation: UnaryOperation, a: Lanes<'_>, out: &mut [u64], ch
             false
         }
         (UnaryOperation::Math(function), Lanes::All(a)) => {
-            out.fill(function.of(float(a)).to_bits());
+            out.fill(function.apply(float(a)).to_bits());
             false
         }
         _ => unary_loop(operation, a, out, checks),
@@ -245,9 +245,9 @@ fn date_loop(
 ) -> bool {
     /// Applies a date function that cannot fail, as it involves no time zone.
     #[inline(always)]
-    fn of(precision: Precision, function: DateFunction, a: &[u64], out: &mut [u64]) -> bool {
+    fn apply_all(precision: Precision, function: DateFunction, a: &[u64], out: &mut [u64]) -> bool {
         for (out, a) in out.iter_mut().zip(a) {
-            *out = function.of(precision, *a as i64).unwrap_or_default() as u64;
+            *out = function.apply(precision, *a as i64).unwrap_or_default() as u64;
         }
         false
     }
@@ -255,22 +255,22 @@ fn date_loop(
     use Precision::{Day, Microsecond};
     match (precision, function, a) {
         (Day, Field(field), Lanes::Each(a)) => {
-            loops!(field, DateField: Year Quarter Month Week Day Weekday YearDay, |F| of(Day, Field(F), a, out));
+            loops!(field, DateField: Year Quarter Month Week Day Weekday YearDay, |F| apply_all(Day, Field(F), a, out));
         }
         (Microsecond, Field(field), Lanes::Each(a)) => {
-            loops!(field, DateField: Year Month Day Weekday Hour Minute Second, |F| of(Microsecond, Field(F), a, out));
+            loops!(field, DateField: Year Month Day Weekday Hour Minute Second, |F| apply_all(Microsecond, Field(F), a, out));
         }
         (Day, Truncate(unit), Lanes::Each(a)) => {
-            loops!(unit, DateUnit: Week Month Quarter Year, |U| of(Day, Truncate(U), a, out));
+            loops!(unit, DateUnit: Week Month Quarter Year, |U| apply_all(Day, Truncate(U), a, out));
         }
         (Microsecond, Truncate(unit), Lanes::Each(a)) => {
-            loops!(unit, DateUnit: Minute Hour Day Month, |U| of(Microsecond, Truncate(U), a, out));
+            loops!(unit, DateUnit: Minute Hour Day Month, |U| apply_all(Microsecond, Truncate(U), a, out));
         }
-        (Day, Convert, Lanes::Each(a)) => return of(Day, Convert, a, out),
-        (Microsecond, Convert, Lanes::Each(a)) => return of(Microsecond, Convert, a, out),
+        (Day, Convert, Lanes::Each(a)) => return apply_all(Day, Convert, a, out),
+        (Microsecond, Convert, Lanes::Each(a)) => return apply_all(Microsecond, Convert, a, out),
         _ => {}
     }
-    checked(a, Lanes::All(0), out, checks, |a, _| or_failed(function.of(precision, a as i64)))
+    checked(a, Lanes::All(0), out, checks, |a, _| or_failed(function.apply(precision, a as i64)))
 }
 
 fn date_pair_loop(
@@ -280,21 +280,21 @@ fn date_pair_loop(
     out: &mut [u64],
     checks: RowChecks<'_>,
 ) -> bool {
-    macro_rules! of {
+    macro_rules! apply_checked {
         ($precision:expr, $function:expr) => {
-            checked(a, b, out, checks, |a, b| or_failed($function.of($precision, a as i64, b as i64)))
+            checked(a, b, out, checks, |a, b| or_failed($function.apply($precision, a as i64, b as i64)))
         };
     }
     match (precision, function) {
         (Precision::Day, DatePair::Add(unit)) => {
-            loops!(unit, DateUnit: Day Month, |U| of!(Precision::Day, DatePair::Add(U)));
+            loops!(unit, DateUnit: Day Month, |U| apply_checked!(Precision::Day, DatePair::Add(U)));
         }
         (Precision::Day, DatePair::Difference(unit)) => {
-            loops!(unit, DateUnit: Day Month Year, |U| of!(Precision::Day, DatePair::Difference(U)));
+            loops!(unit, DateUnit: Day Month Year, |U| apply_checked!(Precision::Day, DatePair::Difference(U)));
         }
         _ => {}
     }
-    of!(precision, function)
+    apply_checked!(precision, function)
 }
 
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
@@ -335,7 +335,7 @@ fn unary_loop(operation: UnaryOperation, a: Lanes<'_>, out: &mut [u64], checks: 
         U::IsNormal => each(a, out, |a| u64::from(exponent(a) != EXPONENT) & u64::from(exponent(a) != 0)),
         U::BitNot => each(a, out, |a| !a),
         U::Date(precision, function) => return date_loop(precision, function, a, out, checks),
-        U::Math(function) => each(a, out, |a| function.of(float(a)).to_bits()),
+        U::Math(function) => each(a, out, |a| function.apply(float(a)).to_bits()),
         // The loops of decimal operations are in `wide`.
         U::IntToDecimal | U::FloatToDecimal | U::DecimalToInt | U::DecimalToFloat | U::Decimal(_) => {}
     }
@@ -348,15 +348,15 @@ fn compare<T: PartialOrd>(
     a: Lanes<'_>,
     b: Lanes<'_>,
     out: &mut [u64],
-    of: impl Fn(u64) -> T + Copy,
+    decode: impl Fn(u64) -> T + Copy,
 ) {
     match comparison {
-        Comparison::Equal => pairs(a, b, out, |a, b| (of(a) == of(b)).into()),
-        Comparison::NotEqual => pairs(a, b, out, |a, b| (of(a) != of(b)).into()),
-        Comparison::Less => pairs(a, b, out, |a, b| (of(a) < of(b)).into()),
-        Comparison::LessEqual => pairs(a, b, out, |a, b| (of(a) <= of(b)).into()),
-        Comparison::Greater => pairs(a, b, out, |a, b| (of(a) > of(b)).into()),
-        Comparison::GreaterEqual => pairs(a, b, out, |a, b| (of(a) >= of(b)).into()),
+        Comparison::Equal => pairs(a, b, out, |a, b| (decode(a) == decode(b)).into()),
+        Comparison::NotEqual => pairs(a, b, out, |a, b| (decode(a) != decode(b)).into()),
+        Comparison::Less => pairs(a, b, out, |a, b| (decode(a) < decode(b)).into()),
+        Comparison::LessEqual => pairs(a, b, out, |a, b| (decode(a) <= decode(b)).into()),
+        Comparison::Greater => pairs(a, b, out, |a, b| (decode(a) > decode(b)).into()),
+        Comparison::GreaterEqual => pairs(a, b, out, |a, b| (decode(a) >= decode(b)).into()),
     }
 }
 
@@ -442,7 +442,7 @@ fn binary_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut
             return checked(a, b, out, checks, |a, b| (((a as i64) >> (b & 63)) as u64, u64::from(b > 63)));
         }
         B::Whole(function) => {
-            return checked(a, b, out, checks, |a, b| or_failed(function.of(a as i64, b as i64)));
+            return checked(a, b, out, checks, |a, b| or_failed(function.apply(a as i64, b as i64)));
         }
         B::Date(precision, function) => return date_pair_loop(precision, function, [a, b], out, checks),
         B::MulInt

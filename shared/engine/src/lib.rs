@@ -140,7 +140,7 @@ impl Engine {
     }
 
     /// Charges the strings and tuples of blocks to `memory`, and stops evaluating a block when `control` ends the run.
-    pub fn of_run(mut self, memory: &Arc<RunMemory>, control: &Arc<RunControl>) -> Result<Self, OverBudget> {
+    pub fn for_run(mut self, memory: &Arc<RunMemory>, control: &Arc<RunControl>) -> Result<Self, OverBudget> {
         self.evaluator.charge_values(ValueCharge::new(memory)?);
         self.evaluator.end_with(control);
         self.explains_all = control.keeps_errors();

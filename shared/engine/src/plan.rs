@@ -76,8 +76,8 @@ impl Plan {
         let exact = typed.as_ref().ok().filter(|typed| !typed.has_texts());
         // Type inference on the tree does not track scales.
         let places = || {
-            let of_branches = |_| TypedFormula::places_of_branches(formula, variables, bindings);
-            typed.as_ref().map_or_else(of_branches, TypedFormula::places)
+            let from_branches = |_| TypedFormula::places_of_branches(formula, variables, bindings);
+            typed.as_ref().map_or_else(from_branches, TypedFormula::places)
         };
         let value_type = match exact.filter(|typed| !typed.mixes_decimals()) {
             Some(typed) if typed.is_mixed() => FormulaType::IntOrFloat,
@@ -122,7 +122,7 @@ impl Plan {
             compiled: Default::default(),
         };
         let scaled = if plan.interpreter.is_some() { plan.vectorised().and_then(TypedFormula::scaled) } else { None };
-        plan.scaled = scaled.and_then(|scaled| Self::of_typed(scaled, &plan)).map(Box::new);
+        plan.scaled = scaled.and_then(|scaled| Self::from_typed(scaled, &plan)).map(Box::new);
         plan
     }
 
@@ -137,11 +137,11 @@ impl Plan {
     /// Plans formulas that were joined into one intermediate representation. `like` is the plan of one of them. Returns
     /// `None` if they need too many registers.
     pub fn joined(typed: TypedFormula, like: &Self) -> Option<Self> {
-        Self::of_typed(if typed.has_decimals() { typed.scaled()? } else { typed }, like)
+        Self::from_typed(if typed.has_decimals() { typed.scaled()? } else { typed }, like)
     }
 
     /// Builds a plan that computes values, but cannot determine which rows are null or why a row fails.
-    fn of_typed(typed: TypedFormula, like: &Self) -> Option<Self> {
+    fn from_typed(typed: TypedFormula, like: &Self) -> Option<Self> {
         let interpreter = Interpreted::new(&typed)?;
         Some(Self {
             formula: like.formula.clone(),
@@ -189,7 +189,7 @@ impl Plan {
         if typed.inputs().iter().any(|input| input.nulls && matches!(block.nulls.get(input.column), Some(Some(_)))) {
             return self;
         }
-        let dense = self.dense.get_or_init(|| Self::of_typed(typed.without_null_flags()?, self).map(Box::new));
+        let dense = self.dense.get_or_init(|| Self::from_typed(typed.without_null_flags()?, self).map(Box::new));
         dense.as_deref().unwrap_or(self)
     }
 
@@ -251,7 +251,7 @@ impl Plan {
     }
 
     /// Returns what is known about the formula before it is evaluated.
-    pub fn form(&self) -> FormulaFacts {
+    pub fn facts(&self) -> FormulaFacts {
         let typed = self.typed.as_ref().ok();
         FormulaFacts {
             result_type: self.value_type.one(),
@@ -274,13 +274,13 @@ impl Plan {
     /// may fail at any length.
     pub(super) fn text_bytes_max(&self) -> Option<usize> {
         /// An upper bound on the fuel that one token costs, apart from its strings.
-        const PLACE_COST: usize = 64;
+        const TOKEN_COST: usize = 64;
         /// An upper bound on how often one token is charged for a string, as a value and as an argument.
         const PAYMENTS: usize = 4;
         let limits = self.limits.effective();
-        let places = self.formula.token_count().max(1);
+        let tokens = self.formula.token_count().max(1);
         let tests = self.typed.as_ref().map_or(&[][..], TypedFormula::tests);
-        let constants = PLACE_COST * places + tests.iter().map(TextTest::bytes).sum::<usize>();
+        let constants = TOKEN_COST * tokens + tests.iter().map(TextTest::bytes).sum::<usize>();
         // Calls share the other half of the fuel.
         let has_texts = self.vectorised().is_some_and(TypedFormula::has_texts);
         let fuel = usize::try_from(limits.fuel_max >> u8::from(has_texts)).unwrap_or(usize::MAX);
@@ -288,7 +288,7 @@ impl Plan {
             return None;
         }
         let left = fuel.checked_sub(PAYMENTS * constants)?;
-        Some(limits.value_bytes_max.min(left / (PAYMENTS * places))).filter(|max| self.longest_constant() <= *max)
+        Some(limits.value_bytes_max.min(left / (PAYMENTS * tokens))).filter(|max| self.longest_constant() <= *max)
     }
 
     fn longest_constant(&self) -> usize {

@@ -71,15 +71,15 @@ impl RowProgram {
 
     /// Appends the steps of `typed` that are not yet `known`. Returns the register of its result.
     fn append(&mut self, typed: &TypedFormula, known: &mut HashMap<Operation, Register>) -> usize {
-        let mut places: Vec<Register> = Vec::with_capacity(typed.instructions().len());
+        let mut targets: Vec<Register> = Vec::with_capacity(typed.instructions().len());
         for instruction in typed.instructions() {
-            let at = |operand: Register| places[operand as usize];
+            let at = |operand: Register| targets[operand as usize];
             let operation = match instruction.operation {
                 Operation::Input(input) => {
                     let input = typed.inputs()[input as usize];
                     let read = self.reads.iter().find(|read| read.column == input.column);
                     let register = read.map_or(0, |read| if input.nulls { read.null } else { read.value });
-                    places.push(register as Register);
+                    targets.push(register as Register);
                     continue;
                 }
                 Operation::Constant(bits) => Operation::Constant(bits),
@@ -87,7 +87,7 @@ impl RowProgram {
                 Operation::Binary(operation, a, b) => Operation::Binary(operation, at(a), at(b)),
                 Operation::Select(a, b, c) => Operation::Select(at(a), at(b), at(c)),
             };
-            places.push(*known.entry(operation).or_insert_with(|| {
+            targets.push(*known.entry(operation).or_insert_with(|| {
                 let target = self.registers.len() as Register;
                 if let Operation::Constant(bits) = operation {
                     self.registers.push(bits);
@@ -98,7 +98,7 @@ impl RowProgram {
                 target
             }));
         }
-        places[typed.result() as usize] as usize
+        targets[typed.result() as usize] as usize
     }
 
     /// Returns the columns that the formula reads, in order of first use.

@@ -33,23 +33,23 @@ const INTS: [i64; 12] = [i64::MIN, i64::MAX, -1, 0, 1, 2, 63, 64, -64, 3_037_000
 /// Returns a block that pairs every edge case with every other. If `small`, the ints are small instead.
 fn block(rows: usize, small: bool) -> Block {
     let ints = |step: usize| {
-        let of = |i: usize| if small { (i * step % 2001) as i64 - 1000 } else { INTS[i / step % INTS.len()] };
-        Column::Int((0..rows).map(of).collect())
+        let value = |i: usize| if small { (i * step % 2001) as i64 - 1000 } else { INTS[i / step % INTS.len()] };
+        Column::Int((0..rows).map(value).collect())
     };
     let floats = |step: usize| Column::Float((0..rows).map(|i| FLOATS[i / step % FLOATS.len()]).collect());
     // Both ends of the supported range, and values between them.
     let moments = |range: &RangeInclusive<i64>, step: usize| -> Vec<i64> {
         let span = range.end() - range.start();
-        let of = |i: usize| match i * step % 16 {
+        let value = |i: usize| match i * step % 16 {
             0 => *range.start(),
             1 => *range.end(),
             _ => range.start() + (i * step) as i64 * (span / 4096 / 16 + 1) % span,
         };
-        (0..rows).map(of).collect()
+        (0..rows).map(value).collect()
     };
     // Decimals with few and with the most digits. Without `places`, the scale varies by row.
     let decimals = |step: usize, places: Option<u8>| {
-        let of = |i: usize| {
+        let value = |i: usize| {
             let units = match i * step % 11 {
                 0 if !small => POWERS_OF_TEN[38] - 1,
                 1 if !small => -POWERS_OF_TEN[37],
@@ -58,7 +58,7 @@ fn block(rows: usize, small: bool) -> Block {
             };
             Decimal::new(units, places.unwrap_or((i % 7) as u8)).unwrap()
         };
-        Column::Decimal((0..rows).map(of).collect())
+        Column::Decimal((0..rows).map(value).collect())
     };
     Block {
         first_row: BLOCK_ROWS,

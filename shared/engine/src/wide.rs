@@ -190,7 +190,7 @@ impl WideProgram {
     ) -> DecimalLanes<'a> {
         match self.instructions[register as usize].operation {
             Operation::Input(input) => DecimalLanes::Each(&inputs.decimals[input as usize][rows.clone()]),
-            Operation::Constant(place) => DecimalLanes::All(self.decimals[place as usize]),
+            Operation::Constant(index) => DecimalLanes::All(self.decimals[index as usize]),
             _ => DecimalLanes::Each(&registers.decimals[register as usize][..rows.len()]),
         }
     }
@@ -323,20 +323,20 @@ impl WideProgram {
             }
             Operation::Unary(UnaryOperation::FloatToDecimal, a) => {
                 let a = bits(a);
-                each(to, checks, |row| decimal::of_rounded_float(f64::from_bits(a.at(row))))
+                each(to, checks, |row| decimal::from_rounded_float(f64::from_bits(a.at(row))))
             }
             Operation::Unary(UnaryOperation::Decimal(function), a) => {
                 let a = decimals(a);
-                each(to, checks, |row| function.of(a.at(row)))
+                each(to, checks, |row| function.apply(a.at(row)))
             }
             Operation::Binary(BinaryOperation::Decimal(pair), a, b) => {
                 let (a, b) = (decimals(a), decimals(b));
                 // Common functions get separate loops, in which the function is a constant.
                 match pair {
-                    DecimalPair::Add => pairs(a, b, to, checks, |a, b| DecimalPair::Add.of(a, b)),
-                    DecimalPair::Subtract => pairs(a, b, to, checks, |a, b| DecimalPair::Subtract.of(a, b)),
-                    DecimalPair::Multiply => pairs(a, b, to, checks, |a, b| DecimalPair::Multiply.of(a, b)),
-                    _ => pairs(a, b, to, checks, |a, b| pair.of(a, b)),
+                    DecimalPair::Add => pairs(a, b, to, checks, |a, b| DecimalPair::Add.apply(a, b)),
+                    DecimalPair::Subtract => pairs(a, b, to, checks, |a, b| DecimalPair::Subtract.apply(a, b)),
+                    DecimalPair::Multiply => pairs(a, b, to, checks, |a, b| DecimalPair::Multiply.apply(a, b)),
+                    _ => pairs(a, b, to, checks, |a, b| pair.apply(a, b)),
                 }
             }
             Operation::Select(condition, yes, no) => {
@@ -395,12 +395,12 @@ fn mark(failed: &[usize], checks: RowChecks<'_>) -> bool {
     !failed.is_empty()
 }
 
-/// Writes the value of each row. A row for which `of` returns `None` has failed. Returns whether any has.
+/// Writes the value of each row. A row for which `compute` returns `None` has failed. Returns whether any has.
 #[inline(always)]
-fn each<T>(out: &mut [T], mut checks: RowChecks<'_>, of: impl Fn(usize) -> Option<T>) -> bool {
+fn each<T>(out: &mut [T], mut checks: RowChecks<'_>, compute: impl Fn(usize) -> Option<T>) -> bool {
     let mut any = false;
     for (row, slot) in out.iter_mut().enumerate() {
-        match of(row) {
+        match compute(row) {
             Some(value) => *slot = value,
             None => {
                 any = true;
@@ -419,18 +419,18 @@ fn pairs(
     b: DecimalLanes<'_>,
     out: &mut [Decimal],
     checks: RowChecks<'_>,
-    of: impl Fn(Decimal, Decimal) -> Option<Decimal>,
+    compute: impl Fn(Decimal, Decimal) -> Option<Decimal>,
 ) -> bool {
     let n = out.len();
     match (a, b) {
         (DecimalLanes::Each(a), DecimalLanes::Each(b)) => {
             let (a, b) = (&a[..n], &b[..n]);
-            each(out, checks, |row| of(a[row], b[row]))
+            each(out, checks, |row| compute(a[row], b[row]))
         }
         (DecimalLanes::Each(a), DecimalLanes::All(b)) => {
             let a = &a[..n];
-            each(out, checks, |row| of(a[row], b))
+            each(out, checks, |row| compute(a[row], b))
         }
-        _ => each(out, checks, |row| of(a.at(row), b.at(row))),
+        _ => each(out, checks, |row| compute(a.at(row), b.at(row))),
     }
 }

@@ -70,7 +70,7 @@ pub fn become_type(value: &mut Scalar, ty: ColumnType) {
 fn as_decimal(value: &Scalar, places: Option<u8>) -> Option<Decimal> {
     let found = match value {
         Scalar::Int(int) => Decimal::from(*int),
-        Scalar::Float(float) => decimal::of_float(*float)?,
+        Scalar::Float(float) => decimal::from_float(*float)?,
         Scalar::String(text) => Decimal::parse(text.trim().as_bytes())?,
         Scalar::Decimal(decimal) => *decimal,
         _ => return None,

@@ -51,7 +51,7 @@ fn no_unit(name: &str, precision: Precision) -> String {
 
 fn unit(info: &FunctionInfo, value: &Value, precision: Precision) -> Result<DateUnit, ValueFailure> {
     let name = string(info, value)?;
-    let found = DateUnit::named(name).filter(|unit| unit.is_of(precision));
+    let found = DateUnit::named(name).filter(|unit| unit.applies_to(precision));
     found.ok_or_else(|| out_of_range(info, &no_unit(name, precision)))
 }
 
@@ -68,7 +68,7 @@ pub(super) fn wrong_text(info: &FunctionInfo, place: usize, text: &str) -> Optio
 /// Computes `date + days` or `date - days`, according to `sign`.
 pub(super) fn add_days(date: i64, sign: char, days: i64) -> Outcome {
     let change = if sign == '-' { days.checked_neg() } else { Some(days) };
-    let sum = change.and_then(|days| DatePair::Add(DateUnit::Day).of(Precision::Day, date, days));
+    let sum = change.and_then(|days| DatePair::Add(DateUnit::Day).apply(Precision::Day, date, days));
     sum.map(Value::Date).ok_or_else(|| {
         let message = format!("{} {sign} {days} is {RANGE}", Value::Date(date));
         ValueFailure::new(ErrorCode::ArgumentOutOfRange, message)
@@ -77,7 +77,7 @@ pub(super) fn add_days(date: i64, sign: char, days: i64) -> Outcome {
 
 /// Returns the number of days from one date to another.
 pub(super) fn days_between(from: i64, to: i64) -> i64 {
-    DatePair::Difference(DateUnit::Day).of(Precision::Day, from, to).unwrap_or_default()
+    DatePair::Difference(DateUnit::Day).apply(Precision::Day, from, to).unwrap_or_default()
 }
 
 /// Parses `text` as the type of `other`, the date or timestamp that it is compared with.
@@ -115,10 +115,10 @@ pub(super) fn field(info: &FunctionInfo, argument: &Value, field: DateField) -> 
         _ => return Err(wrong_count(info, argument)),
     };
     let (precision, number) = moment(info, value, zone)?;
-    if !field.is_of(precision) {
+    if !field.applies_to(precision) {
         return Err(wrong_type(info, "a timestamp", value));
     }
-    let found = DateFunction::Field(field).of(precision, number);
+    let found = DateFunction::Field(field).apply(precision, number);
     found.map(Value::Int).ok_or_else(|| out_of_range(info, RANGE))
 }
 
@@ -131,7 +131,7 @@ pub(super) fn date(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
         [date @ Value::Date(_)] => return Ok(date.clone()),
         [value @ Value::Timestamp(_), zone @ ..] if zone.len() < 2 => {
             let (precision, moment) = moment(info, value, zone.first())?;
-            let date = DateFunction::Convert.of(precision, moment);
+            let date = DateFunction::Convert.apply(precision, moment);
             return date
                 .map(Value::Date)
                 .ok_or_else(|| out_of_range(info, &format!("has no value for {value}: {RANGE}")));
@@ -159,7 +159,7 @@ pub(super) fn timestamp(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
         (Value::Timestamp(_), None) => Ok(value.clone()),
         (Value::Date(days), zone) => {
             let begin = zone.map_or(DateFunction::Convert, DateFunction::BeginIn);
-            let found = begin.of(Precision::Day, *days).map(Value::Timestamp);
+            let found = begin.apply(Precision::Day, *days).map(Value::Timestamp);
             found.ok_or_else(|| out_of_range(info, &format!("has no value for {value}: it is {RANGE}")))
         }
         _ => Err(wrong_type(info, "a text or a date", value)),
@@ -173,7 +173,7 @@ pub(super) fn date_add(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outc
         _ => return Err(wrong_count(info, argument)),
     };
     let ((precision, value), count) = (moment(info, start, zone)?, int(info, count)?);
-    let sum = DatePair::Add(unit(info, name, precision)?).of(precision, value, count);
+    let sum = DatePair::Add(unit(info, name, precision)?).apply(precision, value, count);
     sum.map(|sum| value_of(precision, sum)).ok_or_else(|| {
         let name = string(info, name).unwrap_or_default();
         out_of_range(info, &format!("has no value for {start} and {count} {name}: it is {RANGE}"))
@@ -190,7 +190,7 @@ pub(super) fn date_diff(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     if precision != other {
         return Err(wrong_type(info, "two dates or two timestamps", to));
     }
-    let difference = DatePair::Difference(unit(info, name, precision)?).of(precision, start, end);
+    let difference = DatePair::Difference(unit(info, name, precision)?).apply(precision, start, end);
     difference.map(Value::Int).ok_or_else(|| out_of_range(info, RANGE))
 }
 
@@ -206,7 +206,7 @@ pub(super) fn trunc(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome
         _ => return Err(wrong_count(info, argument)),
     };
     let (precision, number) = moment(info, value, zone)?;
-    let begin = DateFunction::Truncate(unit(info, name, precision)?).of(precision, number);
+    let begin = DateFunction::Truncate(unit(info, name, precision)?).apply(precision, number);
     let found = begin.map(|begin| value_of(precision, begin));
     found.ok_or_else(|| out_of_range(info, &format!("has no value for {value}: it is {RANGE}")))
 }

@@ -35,7 +35,7 @@ fn beside(what: &str, value: &Value) -> Result<Decimal, ValueFailure> {
     match value {
         Value::Decimal(decimal) => Ok(*decimal),
         Value::Int(int) => Ok(Decimal::from(*int)),
-        Value::Float(float) => decimal::of_rounded_float(*float).ok_or_else(|| {
+        Value::Float(float) => decimal::from_rounded_float(*float).ok_or_else(|| {
             let message = format!(
                 "{what} cannot convert {float:?} to a decimal of at most {DIGITS_MAX} digits: round it, or write float(..) \
                  around the decimal"
@@ -56,7 +56,7 @@ pub(super) fn arithmetic(sign: &str, a: &Value, b: &Value) -> Outcome {
         _ => return Err(ValueFailure::new(ErrorCode::WrongType, DIVISION)),
     };
     let (a, b) = (beside(sign, a)?, beside(sign, b)?);
-    pair.of(a, b).map(Value::Decimal).ok_or_else(|| match pair {
+    pair.apply(a, b).map(Value::Decimal).ok_or_else(|| match pair {
         DecimalPair::Remainder if b.units() == 0 => by_zero(&format!("{a} % {b}")),
         _ => overflow(&format!("{a} {sign} {b}")),
     })
@@ -75,7 +75,7 @@ pub(super) fn order(a: &Value, b: &Value) -> Option<Option<Ordering>> {
 }
 
 pub(super) fn of(info: &FunctionInfo, function: DecimalFunction, a: Decimal) -> Outcome {
-    function.of(a).map(Value::Decimal).ok_or_else(|| overflow(&format!("{}({a})", info.name)))
+    function.apply(a).map(Value::Decimal).ok_or_else(|| overflow(&format!("{}({a})", info.name)))
 }
 
 /// Folds the elements with `pair`. Returns `None` unless one of them is a decimal.
@@ -87,7 +87,7 @@ pub(super) fn folded(info: &FunctionInfo, elements: &[Value], pair: DecimalPair)
     let best = beside(info.name, first).and_then(|first| {
         rest.iter().try_fold(first, |best, next| {
             let next = beside(info.name, next)?;
-            pair.of(best, next).ok_or_else(|| overflow(&format!("{}({best}, {next})", info.name)))
+            pair.apply(best, next).ok_or_else(|| overflow(&format!("{}({best}, {next})", info.name)))
         })
     });
     Some(best.map(Value::Decimal))
@@ -142,11 +142,11 @@ pub(super) fn divide_whole(info: &FunctionInfo, a: &Value, b: &Value, function: 
         return Err(by_zero(&call()));
     }
     let found = if function == Function2::FloorDiv {
-        DecimalPair::Divide(0, Rounding::Floor).of(a, b)
+        DecimalPair::Divide(0, Rounding::Floor).apply(a, b)
     } else {
-        let rest = DecimalPair::Remainder.of(a, b);
+        let rest = DecimalPair::Remainder.apply(a, b);
         let is_other_side = |rest: Decimal| rest.units() != 0 && (rest.units() < 0) != (b.units() < 0);
-        rest.and_then(|rest| if is_other_side(rest) { DecimalPair::Add.of(rest, b) } else { Some(rest) })
+        rest.and_then(|rest| if is_other_side(rest) { DecimalPair::Add.apply(rest, b) } else { Some(rest) })
     };
     found.map(Value::Decimal).ok_or_else(|| overflow(&call()))
 }
@@ -177,14 +177,17 @@ fn divide(info: &FunctionInfo, argument: &Value, rounding: Rounding) -> Outcome 
     if b.units() == 0 {
         return Err(by_zero(&call()));
     }
-    DecimalPair::Divide(places.unsigned_abs(), rounding).of(a, b).map(Value::Decimal).ok_or_else(|| overflow(&call()))
+    DecimalPair::Divide(places.unsigned_abs(), rounding)
+        .apply(a, b)
+        .map(Value::Decimal)
+        .ok_or_else(|| overflow(&call()))
 }
 
 /// Formats `a` with `places` decimal places, which may exceed the maximum scale of a decimal.
 pub(super) fn text_with_places(a: Decimal, places: usize) -> String {
     let scale = usize::from(a.scale());
     if places < scale {
-        let rounded = DecimalFunction::Round(places as i8, Rounding::HalfUp).of(a);
+        let rounded = DecimalFunction::Round(places as i8, Rounding::HalfUp).apply(a);
         return rounded.unwrap_or(a).to_string();
     }
     let point = if scale == 0 && places > 0 { "." } else { "" };

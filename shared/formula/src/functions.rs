@@ -302,10 +302,10 @@ impl FunctionInfo {
             FunctionBody::Float(body) => Ok(Value::Float(body(calls::number(self, argument)?))),
             FunctionBody::Test(body) => Ok(Value::Boolean(body(calls::number(self, argument)?))),
             FunctionBody::Int(body) => Ok(Value::Int(body(calls::int(self, argument)?))),
-            FunctionBody::Math(body) => Ok(Value::Float(body.of(calls::number(self, argument)?))),
+            FunctionBody::Math(body) => Ok(Value::Float(body.apply(calls::number(self, argument)?))),
             FunctionBody::MathPair(body) => {
                 let [a, b] = calls::exactly(self, argument)?;
-                Ok(Value::Float(body.of(calls::number(self, a)?, calls::number(self, b)?)))
+                Ok(Value::Float(body.apply(calls::number(self, a)?, calls::number(self, b)?)))
             }
             FunctionBody::IntPair(body) => {
                 let [a, b] = calls::exactly(self, argument)?;

@@ -167,6 +167,6 @@ fn percent(decimal: String) -> String {
 
 /// Formats `x` with `places` decimal places, rounded as `round` does.
 fn decimal(x: f64, places: usize) -> String {
-    let rounded = if places as i64 <= PLACES_MAX { Function2::RoundTo.of(x, places as f64) } else { x };
+    let rounded = if places as i64 <= PLACES_MAX { Function2::RoundTo.apply(x, places as f64) } else { x };
     format!("{rounded:.places$}")
 }

@@ -50,7 +50,7 @@ fn to_places(info: &FunctionInfo, argument: &Value, function: Function2, roundin
         return decimals::round(info, *decimal, places, rounding, argument);
     }
     let Value::Tuple(_) = argument else {
-        return Ok(Value::Float(function.of(number(info, argument)?, 0.0)));
+        return Ok(Value::Float(function.apply(number(info, argument)?, 0.0)));
     };
     let [value, places] = exactly(info, argument)?;
     let (value, places) = (number(info, value)?, int(info, places)?);
@@ -58,7 +58,7 @@ fn to_places(info: &FunctionInfo, argument: &Value, function: Function2, roundin
         let message = format!("takes -{PLACES_MAX} to {PLACES_MAX} decimal places, not {places}");
         return Err(out_of_range(info, &message));
     }
-    Ok(Value::Float(function.of(value, places as f64)))
+    Ok(Value::Float(function.apply(value, places as f64)))
 }
 
 pub(super) fn sign(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
@@ -95,7 +95,7 @@ fn divide(info: &FunctionInfo, argument: &Value, floats: Function2, of: fn(i64, 
         return decimals::divide_whole(info, dividend, divisor, floats);
     }
     let (Value::Int(a), Value::Int(b)) = (dividend, divisor) else {
-        return Ok(Value::Float(floats.of(number(info, dividend)?, number(info, divisor)?)));
+        return Ok(Value::Float(floats.apply(number(info, dividend)?, number(info, divisor)?)));
     };
     match (a.checked_rem(*b), a.checked_div(*b)) {
         (Some(rest), Some(quotient)) => Ok(Value::Int(of(rest, quotient, *b, rest != 0 && (rest ^ b) < 0))),
@@ -154,7 +154,7 @@ pub(super) fn binomial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outc
 fn of_ints(info: &FunctionInfo, argument: &Value, function: IntFunction) -> Outcome {
     let [a, b] = exactly(info, argument)?;
     let (a, b) = (int(info, a)?, int(info, b)?);
-    function.of(a, b).map(Value::Int).ok_or_else(|| overflow(info, &format!("{a}, {b}")))
+    function.apply(a, b).map(Value::Int).ok_or_else(|| overflow(info, &format!("{a}, {b}")))
 }
 
 pub(super) fn factorial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
@@ -182,7 +182,7 @@ pub(super) fn of_distribution(
         return Err(ValueFailure::out_of_fuel(info.name));
     }
     meter.spend(units);
-    let value = function.of(numbers);
+    let value = function.apply(numbers);
     Ok(if function.gives_counts() { Value::Int(value as i64) } else { Value::Float(value) })
 }
 

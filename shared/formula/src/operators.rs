@@ -29,8 +29,8 @@ pub(super) fn binary(operator: &Operator, divides_as_floats: bool) -> Option<Bin
             _ => arithmetic("/", a, b, i64::checked_div, |a, b| a / b),
         },
         O::Div | O::DivAssign => |a, b, _| arithmetic("/", a, b, i64::checked_div, |a, b| a / b),
-        O::Mod | O::ModAssign => |a, b, _| arithmetic("%", a, b, i64::checked_rem, |a, b| Function2::Rem.of(a, b)),
-        O::Exp | O::ExpAssign => |a, b, _| Ok(Value::Float(Function2::Pow.of(number("^", a)?, number("^", b)?))),
+        O::Mod | O::ModAssign => |a, b, _| arithmetic("%", a, b, i64::checked_rem, |a, b| Function2::Rem.apply(a, b)),
+        O::Exp | O::ExpAssign => |a, b, _| Ok(Value::Float(Function2::Pow.apply(number("^", a)?, number("^", b)?))),
         O::Eq => |a, b, _| Ok(Value::Boolean(equality(a, b)?)),
         O::Neq => |a, b, _| Ok(Value::Boolean(!equality(a, b)?)),
         O::Lt => |a, b, _| order("<", a, b, Ordering::is_lt),
@@ -45,7 +45,7 @@ pub(super) fn negate(value: &Value) -> Outcome {
     match value {
         Value::Int(int) => int.checked_neg().map(Value::Int).ok_or_else(|| overflow(format!("-({int})"))),
         Value::Decimal(decimal) => DecimalFunction::Negate
-            .of(*decimal)
+            .apply(*decimal)
             .map(Value::Decimal)
             .ok_or_else(|| decimals::overflow(&format!("-({decimal})"))),
         value => Ok(Value::Float(-number("-", value)?)),

@@ -31,7 +31,7 @@ impl RunControl {
 
     /// Sets the run's namespace, whose WebAssembly modules are compiled alongside those of other namespaces.
     #[must_use]
-    pub fn of_namespace(self, namespace: Namespace) -> Self {
+    pub fn with_namespace(self, namespace: Namespace) -> Self {
         Self { namespace: Some(namespace), ..self }
     }
 

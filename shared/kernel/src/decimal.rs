@@ -79,7 +79,7 @@ pub enum DecimalPair {
 impl DecimalFunction {
     /// Applies the function. Returns `None` if the result needs more than 38 digits.
     #[inline]
-    pub fn of(self, a: Decimal) -> Option<Decimal> {
+    pub fn apply(self, a: Decimal) -> Option<Decimal> {
         match self {
             Self::Negate => Decimal::new(-a.units(), a.scale()),
             Self::Abs => Decimal::new(a.units().abs(), a.scale()),
@@ -91,7 +91,7 @@ impl DecimalFunction {
 impl DecimalPair {
     /// Applies the function. Returns `None` if the result needs more than 38 digits, or the divisor is 0.
     #[inline]
-    pub fn of(self, a: Decimal, b: Decimal) -> Option<Decimal> {
+    pub fn apply(self, a: Decimal, b: Decimal) -> Option<Decimal> {
         match self {
             Self::Add => add(a, b),
             Self::Subtract => add(a, Decimal::new(-b.units(), b.scale())?),
@@ -275,7 +275,7 @@ pub fn shortest(x: f64) -> Option<(i64, i32)> {
 
 /// Converts a float to the decimal that it prints as. Returns `None` beyond 38 digits, and for a float of more than 15
 /// digits that is not an exact integer, whose rounding noise would pass for significant digits.
-pub fn of_float(x: f64) -> Option<Decimal> {
+pub fn from_float(x: f64) -> Option<Decimal> {
     let (digits, exponent) = shortest(x)?;
     if digits.abs() >= FLOAT_DIGITS && (exponent < 0 || x.abs() > EXACT_WHOLE as f64) {
         return None;
@@ -284,12 +284,12 @@ pub fn of_float(x: f64) -> Option<Decimal> {
     Decimal::new(i128::from(digits).checked_mul(*zeros)?, u8::try_from(-exponent.min(0)).ok()?)
 }
 
-/// Converts a float that is an operand of decimal arithmetic. A float that [`of_float`] rejects for its length is
+/// Converts a float that is an operand of decimal arithmetic. A float that [`from_float`] rejects for its length is
 /// rounded to 15 significant digits, which removes the rounding error of `1.0 - 0.07`. Returns `None` for NaN, for
 /// infinities, and beyond 38 digits.
-pub fn of_rounded_float(x: f64) -> Option<Decimal> {
+pub fn from_rounded_float(x: f64) -> Option<Decimal> {
     let fraction_digits = f64::DIGITS as usize - 1;
-    of_float(x).or_else(|| of_float(format!("{x:.fraction_digits$e}").parse().ok()?))
+    from_float(x).or_else(|| from_float(format!("{x:.fraction_digits$e}").parse().ok()?))
 }
 
 /// Compares a decimal with the shortest decimal number that parses as `x`. Returns `None` for NaN.
@@ -305,9 +305,9 @@ pub fn order_float(a: Decimal, x: f64) -> Option<Ordering> {
     let (size, other) = (units.unsigned_abs(), digits.unsigned_abs());
     // Compare the positions of the leading digits, and then the digits themselves.
     let first = |size: u128, exponent: i32| size.ilog10() as i32 + exponent;
-    let by_place = first(size, -i32::from(a.scale())).cmp(&first(other, exponent));
+    let by_exponent = first(size, -i32::from(a.scale())).cmp(&first(other, exponent));
     let level = |size: u128, other: u128| size * 10_u128.pow(other.ilog10().saturating_sub(size.ilog10()));
-    let order = by_place.then_with(|| level(size, other).cmp(&level(other, size)));
+    let order = by_exponent.then_with(|| level(size, other).cmp(&level(other, size)));
     Some(if units < 0 { order.reverse() } else { order })
 }
 

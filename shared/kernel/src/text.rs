@@ -35,10 +35,10 @@ pub fn part<'t>(text: &'t str, separator: &str, number: i64) -> Option<&'t str> 
 
 /// A compiled pattern of SQL's `LIKE`: `%` stands for any characters, `_` for one, and a backslash escapes the next one.
 #[derive(Debug)]
-pub struct LikePattern(LikeForm);
+pub struct LikePattern(LikeMatcher);
 
 #[derive(Debug)]
-enum LikeForm {
+enum LikeMatcher {
     /// No wildcard.
     Equal(String),
     /// Literals between `%`.
@@ -66,22 +66,22 @@ impl LikePattern {
         let tokens = like_tokens(pattern);
         let parts = || tokens.split(|token| *token == LikeToken::Any);
         if tokens.contains(&LikeToken::One) || parts().count() > LITERALS_MAX {
-            return Self(LikeForm::General(tokens));
+            return Self(LikeMatcher::General(tokens));
         }
         let character = |token: &LikeToken| if let LikeToken::Exactly(own) = token { Some(*own) } else { None };
         let mut literals = parts().map(|part| part.iter().filter_map(character).collect::<String>());
         let prefix = literals.next().unwrap_or_default();
-        let Some(suffix) = literals.next_back() else { return Self(LikeForm::Equal(prefix)) };
+        let Some(suffix) = literals.next_back() else { return Self(LikeMatcher::Equal(prefix)) };
         let inner = literals.map(|literal| Finder::new(&literal).into_owned()).collect();
-        Self(LikeForm::Literals { prefix, inner, suffix })
+        Self(LikeMatcher::Literals { prefix, inner, suffix })
     }
 
     /// Returns whether the whole text matches.
     #[inline]
     pub fn matches(&self, text: &str) -> bool {
         match &self.0 {
-            LikeForm::Equal(literal) => text == literal,
-            LikeForm::Literals { prefix, inner, suffix } => {
+            LikeMatcher::Equal(literal) => text == literal,
+            LikeMatcher::Literals { prefix, inner, suffix } => {
                 let rest = text.strip_prefix(prefix.as_str()).and_then(|rest| rest.strip_suffix(suffix.as_str()));
                 let found = |rest: &str| {
                     let mut rest = rest.as_bytes();
@@ -91,13 +91,13 @@ impl LikePattern {
                 };
                 rest.is_some_and(found)
             }
-            LikeForm::General(tokens) => matches_tokens(text, tokens),
+            LikeMatcher::General(tokens) => matches_tokens(text, tokens),
         }
     }
 
     /// Returns a searcher for the longest literal between two `%`. A text without that literal cannot match.
     pub fn required(&self) -> Option<&Finder<'static>> {
-        let LikeForm::Literals { inner, .. } = &self.0 else { return None };
+        let LikeMatcher::Literals { inner, .. } = &self.0 else { return None };
         inner.iter().max_by_key(|finder| finder.needle().len()).filter(|finder| !finder.needle().is_empty())
     }
 }

@@ -33,7 +33,7 @@ struct Halves {
 
 /// The decimal section of a partial. It comes after the main section, and only if the column has decimals.
 #[derive(Serialize, Deserialize)]
-pub(super) struct DecimalsForm {
+pub(super) struct DecimalsRepr {
     #[serde(deserialize_with = "bounded_places")]
     pub(super) sums: Vec<(u8, i128, i128)>,
     pub(super) count: u64,
@@ -42,13 +42,13 @@ pub(super) struct DecimalsForm {
 }
 
 impl Halves {
-    fn of(units: i128) -> Self {
+    fn new(units: i128) -> Self {
         Self { low: (units as u64).into(), high: units >> 64 }
     }
 
     /// Carries the bits of `low` above 64 into `high`, so that equal sums have equal halves.
     fn add(&mut self, other: Self) {
-        let low = Self::of(self.low.saturating_add(other.low));
+        let low = Self::new(self.low.saturating_add(other.low));
         *self = Self { low: low.low, high: self.high.saturating_add(other.high).saturating_add(low.high) };
     }
 }
@@ -82,7 +82,7 @@ impl DecimalSums {
 
     /// Adds the sum of `count` values.
     pub(super) fn add_total(&mut self, units: i128, scale: u8, count: u64) {
-        self.add(scale, Halves::of(units));
+        self.add(scale, Halves::new(units));
         self.count = self.count.saturating_add(count);
     }
 
@@ -100,10 +100,10 @@ impl DecimalSums {
     }
 
     fn add(&mut self, scale: u8, sum: Halves) {
-        let short = Some(sum.low as i64).filter(|short| Halves::of((*short).into()) == sum);
+        let short = Some(sum.low as i64).filter(|short| Halves::new((*short).into()) == sum);
         if !short.is_some_and(|short| self.add_quickly(short, scale, 0)) {
             // Move the short sum into the map too, so that the next values can take the fast path.
-            let own = self.scale.map(|own| (own, Halves::of(std::mem::take(&mut self.units).into())));
+            let own = self.scale.map(|own| (own, Halves::new(std::mem::take(&mut self.units).into())));
             for (scale, sum) in own.into_iter().chain([(scale, sum)]) {
                 self.rest.get_or_insert_default().entry(scale).or_default().add(sum);
             }
@@ -112,7 +112,7 @@ impl DecimalSums {
 
     /// Returns the sum for each scale, in ascending order of scale.
     fn parts(&self) -> Vec<(u8, Halves)> {
-        let own = self.scale.map(|scale| (scale, Halves::of(self.units.into())));
+        let own = self.scale.map(|scale| (scale, Halves::new(self.units.into())));
         let Some(rest) = &self.rest else { return own.into_iter().collect() };
         let mut parts = BTreeMap::clone(rest);
         own.into_iter().for_each(|(scale, sum)| parts.entry(scale).or_default().add(sum));
@@ -162,12 +162,12 @@ impl DecimalSums {
         decimal::mean(total, scale, self.count.saturating_add(int_count))
     }
 
-    pub(super) fn to_form(&self) -> (Vec<(u8, i128, i128)>, u64) {
+    pub(super) fn to_repr(&self) -> (Vec<(u8, i128, i128)>, u64) {
         (self.parts().iter().map(|(scale, sum)| (*scale, sum.low, sum.high)).collect(), self.count)
     }
 
     /// Restores the sums from a partial. Returns `None` if they are invalid.
-    pub(super) fn from_form(sums: &[(u8, i128, i128)], count: u64) -> Option<Self> {
+    pub(super) fn from_repr(sums: &[(u8, i128, i128)], count: u64) -> Option<Self> {
         let is_sorted = sums.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let fits = |(scale, low, high): &(u8, i128, i128)| {
             let most = u128::from(count) << 64;
@@ -181,6 +181,6 @@ impl DecimalSums {
 }
 
 /// Deserializes the sums of decimals, at most one per scale.
-fn bounded_places<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<(u8, i128, i128)>, D::Error> {
+fn bounded_sums<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<(u8, i128, i128)>, D::Error> {
     bounded::<_, _, { DIGITS_MAX as usize + 1 }>(d)
 }

@@ -12,7 +12,7 @@ pub(super) fn ordered_bits(x: f64) -> u64 {
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }
 
-pub(super) fn of_ordered_bits(bits: u64) -> f64 {
+pub(super) fn from_ordered_bits(bits: u64) -> f64 {
     f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN })
 }
 

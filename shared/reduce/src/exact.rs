@@ -15,8 +15,8 @@ use super::lanes::Mask;
 use super::wide::Wide;
 
 /// Values per chunk, which share their grids. The bounds above hold for up to 2^10.
-const PIECE: usize = 1 << PIECE_BITS;
-const PIECE_BITS: i32 = 10;
+const CHUNK: usize = 1 << CHUNK_BITS;
+const CHUNK_BITS: i32 = 10;
 /// How often the residue is split before it is added value by value. Even data of all magnitudes leaves little by then.
 const ROUNDS: usize = 4;
 /// Bits that one grid extracts, allowing for the sign and the bound on its sum.
@@ -27,19 +27,19 @@ const GRID_MAX: i32 = 1020;
 const GRID_MIN: i32 = -1022;
 /// Calls `add` with floats whose exact sum equals that of the values.
 pub(super) fn sum<M: Mask>(values: &[f64], mask: M, mut add: impl FnMut(f64)) {
-    pieces(values, mask, |piece| sum_piece(piece, &mut add));
+    for_each_chunk(values, mask, |chunk| sum_chunk(chunk, &mut add));
 }
 
 /// Adds the squares of the values. A non-finite value adds a meaningless number.
 pub(super) fn squares<M: Mask>(values: &[f64], mask: M, total: &mut Wide) {
-    let (mut products, mut errors) = ([0.0; PIECE], [0.0; PIECE]);
-    pieces(values, mask, |piece| {
-        let (products, errors) = (&mut products[..piece.len()], &mut errors[..piece.len()]);
-        if kernels::squares(piece, products, errors) {
-            sum_piece(products, &mut |x| total.add(x));
-            sum_piece(errors, &mut |x| total.add(x));
+    let (mut products, mut errors) = ([0.0; CHUNK], [0.0; CHUNK]);
+    for_each_chunk(values, mask, |chunk| {
+        let (products, errors) = (&mut products[..chunk.len()], &mut errors[..chunk.len()]);
+        if kernels::squares(chunk, products, errors) {
+            sum_chunk(products, &mut |x| total.add(x));
+            sum_chunk(errors, &mut |x| total.add(x));
         } else {
-            piece.iter().for_each(|x| total.add_square(*x));
+            chunk.iter().for_each(|x| total.add_square(*x));
         }
     });
 }
@@ -59,29 +59,29 @@ pub(super) fn int_squares<M: Mask>(values: &[i64], mask: M, total: &mut Wide) {
 }
 
 /// Splits a block into chunks, with 0 in place of masked rows.
-fn pieces<M: Mask>(values: &[f64], mask: M, mut each: impl FnMut(&[f64])) {
+fn for_each_chunk<M: Mask>(values: &[f64], mask: M, mut each: impl FnMut(&[f64])) {
     if M::DENSE {
-        return values.chunks(PIECE).for_each(each);
+        return values.chunks(CHUNK).for_each(each);
     }
-    let mut buffer = [0.0; PIECE];
-    for (p, piece) in values.chunks(PIECE).enumerate() {
-        let chosen = &mut buffer[..piece.len()];
-        kernels::choose(piece, mask, p * PIECE, chosen);
+    let mut buffer = [0.0; CHUNK];
+    for (p, chunk) in values.chunks(CHUNK).enumerate() {
+        let chosen = &mut buffer[..chunk.len()];
+        kernels::choose(chunk, mask, p * CHUNK, chosen);
         each(chosen);
     }
 }
 
-fn sum_piece(piece: &[f64], add: &mut impl FnMut(f64)) {
-    let mut buffer = [0.0; PIECE];
-    let rests = &mut buffer[..piece.len()];
+fn sum_chunk(chunk: &[f64], add: &mut impl FnMut(f64)) {
+    let mut buffer = [0.0; CHUNK];
+    let rests = &mut buffer[..chunk.len()];
     for round in 0..ROUNDS {
-        let values = if round == 0 { piece } else { &*rests };
+        let values = if round == 0 { chunk } else { &*rests };
         let greatest = kernels::greatest_magnitude(values);
         if greatest == 0 {
             return;
         }
         // This overestimates the exponent of a subnormal, which is harmless.
-        let first = (greatest >> 52) as i32 - 1023 + PIECE_BITS;
+        let first = (greatest >> 52) as i32 - 1023 + CHUNK_BITS;
         if first > GRID_MAX {
             return values.iter().for_each(|x| add(*x));
         }
@@ -95,7 +95,7 @@ fn sum_piece(piece: &[f64], add: &mut impl FnMut(f64)) {
             return;
         }
         if round == 0 {
-            rests.copy_from_slice(piece);
+            rests.copy_from_slice(chunk);
         }
         kernels::keep_rests(rests, grids);
     }

@@ -136,12 +136,12 @@ pub(super) struct Extreme {
 
 const DATE: u64 = 1;
 const TIMESTAMP: u64 = 2;
-/// Tags a decimal. Its value exceeds 64 bits, so it is stored in [`super::decimals::DecimalsForm`].
+/// Tags a decimal. Its value exceeds 64 bits, so it is stored in [`super::decimals::DecimalsRepr`].
 const DECIMAL: u64 = 3;
 
 /// [`Extreme`] in a partial.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ExtremeForm {
+pub(super) struct ExtremeRepr {
     int: Option<i64>,
     /// The bits of the float if `int` is `None`. Otherwise the int's type: 0, [`DATE`], [`TIMESTAMP`] or [`DECIMAL`].
     float: u64,
@@ -264,7 +264,7 @@ impl Extreme {
         self.best.as_ref().map(|best| (best.value, best.row, &best.inputs[..]))
     }
 
-    pub(super) fn to_form(&self) -> Option<ExtremeForm> {
+    pub(super) fn to_repr(&self) -> Option<ExtremeRepr> {
         self.best.as_ref().map(|best| {
             let (int, float) = match best.value {
                 Number::Int(x) => (Some(x), 0),
@@ -273,7 +273,7 @@ impl Extreme {
                 Number::Decimal(_) => (Some(0), DECIMAL),
                 Number::Float(x) => (None, x.to_bits()),
             };
-            ExtremeForm { int, float, row: best.row, inputs: best.inputs.clone() }
+            ExtremeRepr { int, float, row: best.row, inputs: best.inputs.clone() }
         })
     }
 
@@ -286,30 +286,30 @@ impl Extreme {
     }
 
     /// Restores the state from a partial. `inputs` is the number of inputs per row, and `decimal` is the value if it is
-    /// a decimal. Returns `None` if `form` contradicts either.
-    pub(super) fn from_form(
+    /// a decimal. Returns `None` if `repr` contradicts either.
+    pub(super) fn from_repr(
         end: End,
-        form: Option<ExtremeForm>,
+        repr: Option<ExtremeRepr>,
         inputs: usize,
         decimal: Option<Decimal>,
     ) -> Option<Self> {
-        let is_decimal = form.as_ref().is_some_and(|form| (form.int, form.float) == (Some(0), DECIMAL));
+        let is_decimal = repr.as_ref().is_some_and(|repr| (repr.int, repr.float) == (Some(0), DECIMAL));
         if is_decimal != decimal.is_some() {
             return None;
         }
-        let best = match form {
+        let best = match repr {
             None => None,
-            Some(form) if form.inputs.len() == inputs => {
-                let float = f64::from_bits(form.float);
+            Some(repr) if repr.inputs.len() == inputs => {
+                let float = f64::from_bits(repr.float);
                 let float = if float.is_nan() { f64::NAN } else { float };
-                let value = match (decimal, form.int, form.float) {
+                let value = match (decimal, repr.int, repr.float) {
                     (Some(decimal), ..) => Number::Decimal(decimal),
                     (_, None, _) => Number::Float(float),
                     (_, Some(x), DATE) => Number::Date(x),
                     (_, Some(x), TIMESTAMP) => Number::Timestamp(x),
                     (_, Some(x), _) => Number::Int(x),
                 };
-                Some(Best { value, row: form.row, inputs: form.inputs })
+                Some(Best { value, row: repr.row, inputs: repr.inputs })
             }
             Some(_) => return None,
         };

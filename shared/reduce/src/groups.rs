@@ -113,13 +113,13 @@ impl GroupPlan {
     }
 }
 
-/// Returns the result type of a reduction over values of type `of`. A result with several values is JSON text.
-pub fn result_type(reduction: &Reduction, of: ColumnType) -> ColumnType {
+/// Returns the result type of a reduction over values of type `ty`. A result with several values is JSON text.
+pub fn result_type(reduction: &Reduction, ty: ColumnType) -> ColumnType {
     use Reduction as R;
     match reduction {
         R::Count | R::Distinct => ColumnType::Int,
-        R::Sum | R::Min | R::Max if of == ColumnType::Boolean => ColumnType::Int,
-        R::Sum | R::Min | R::Max | R::First | R::Last => of,
+        R::Sum | R::Min | R::Max if ty == ColumnType::Boolean => ColumnType::Int,
+        R::Sum | R::Min | R::Max | R::First | R::Last => ty,
         R::Any | R::All => ColumnType::Boolean,
         R::Top { .. } | R::Bottom { .. } | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram { .. } => {
             ColumnType::String
@@ -170,7 +170,7 @@ impl CompactedRuns {
     ) -> impl Iterator<Item = Result<Vec<u8>, ReduceError>> + use<> {
         let head = job.head_of_groups();
         let partial = move |run: Vec<u8>| [&head[..], &run, &(run.len() as u64).to_le_bytes()].concat();
-        Arc::clone(&self.run).pieces(bytes_min).map(move |run| run.map(&partial))
+        Arc::clone(&self.run).chunks(bytes_min).map(move |run| run.map(&partial))
     }
 }
 
@@ -181,10 +181,10 @@ impl GroupReducers {
     /// As [`GroupPlan::check`].
     pub fn new(plan: GroupPlan) -> Result<Self, ReduceError> {
         plan.check()?;
-        Ok(Self::of_runs(Arc::new(plan), Vec::new()))
+        Ok(Self::from_runs(Arc::new(plan), Vec::new()))
     }
 
-    fn of_runs(plan: Arc<GroupPlan>, runs: Vec<Arc<SortedRun>>) -> Self {
+    fn from_runs(plan: Arc<GroupPlan>, runs: Vec<Arc<SortedRun>>) -> Self {
         Self {
             states: plan.accumulators(0),
             plan,
@@ -436,7 +436,7 @@ impl GroupReducers {
             Ok(())
         })?;
         let runs = vec![SortedRun::new(run.into())?];
-        Ok(is_wanted.then(|| Self::of_runs(Arc::clone(&self.plan), runs)))
+        Ok(is_wanted.then(|| Self::from_runs(Arc::clone(&self.plan), runs)))
     }
 
     /// Renders a row for each group, in key order.

@@ -2,7 +2,7 @@
 
 use super::bounded::bounded;
 use super::error::ReduceError;
-use super::kernels::{self, PIECE};
+use super::kernels::{self, CHUNK};
 use super::lanes::Mask;
 use super::limits::BINS_MAX;
 use super::parse::argument;
@@ -23,7 +23,7 @@ pub(super) struct Histogram {
 
 /// [`Histogram`] in a partial; its edges follow from the reduction.
 #[derive(Serialize, Deserialize)]
-pub(super) struct HistogramForm {
+pub(super) struct HistogramRepr {
     #[serde(deserialize_with = "bounded_bins")]
     counts: Vec<u64>,
     under: u64,
@@ -85,14 +85,14 @@ impl Histogram {
         let bins = self.counts.len();
         let last = bins - 1;
         let (lo, hi) = (self.edges[0], self.edges[bins]);
-        let mut near = [0; PIECE];
+        let mut near = [0; CHUNK];
         // Counts of underflow, overflow and NaN, in the order in which the kernel numbers them after the last bin.
         let mut outside = [0_u64; 3];
-        for (p, piece) in values.chunks(PIECE).enumerate() {
+        for (p, chunk) in values.chunks(CHUNK).enumerate() {
             // At most BINS_MAX bins, far below 2^32.
-            kernels::bins_near(piece, &mut near, (lo, hi), self.bins_per_unit, last as u32);
-            for (i, (x, near)) in piece.iter().zip(near).enumerate() {
-                let counts = M::DENSE || mask.valid(p * PIECE + i);
+            kernels::bins_near(chunk, &mut near, (lo, hi), self.bins_per_unit, last as u32);
+            for (i, (x, near)) in chunk.iter().zip(near).enumerate() {
+                let counts = M::DENSE || mask.valid(p * CHUNK + i);
                 let mut bin = near as usize;
                 if bin > last {
                     if let Some(outside) = outside.get_mut(bin - bins) {
@@ -130,14 +130,14 @@ impl Histogram {
         })
     }
 
-    pub(super) fn to_form(&self) -> HistogramForm {
-        HistogramForm { counts: self.counts.clone(), under: self.under, over: self.over, nan: self.nan }
+    pub(super) fn to_repr(&self) -> HistogramRepr {
+        HistogramRepr { counts: self.counts.clone(), under: self.under, over: self.over, nan: self.nan }
     }
 
     /// Restores the counts from a partial. Returns `None` if their number differs from that of the bins.
-    pub(super) fn with_form(self, form: HistogramForm) -> Option<Self> {
-        let fits = form.counts.len() == self.counts.len();
-        fits.then_some(Self { counts: form.counts, under: form.under, over: form.over, nan: form.nan, ..self })
+    pub(super) fn with_repr(self, repr: HistogramRepr) -> Option<Self> {
+        let fits = repr.counts.len() == self.counts.len();
+        fits.then_some(Self { counts: repr.counts, under: repr.under, over: repr.over, nan: repr.nan, ..self })
     }
 }
 

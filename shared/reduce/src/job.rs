@@ -1,7 +1,7 @@
 //! The reductions of a job: of its one column, of several columns, or of groups of rows.
 
 use super::groups::{GROUPS, GroupReducers};
-use super::partial::ReductionForm;
+use super::partial::ReductionRepr;
 use super::{ReduceError, ReducerSet, parse};
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
@@ -53,7 +53,7 @@ pub struct NamedResult {
     /// The index among the reduced columns. A two-column reduction also reads the next one.
     pub column: usize,
     /// The reduction of the column's values.
-    #[serde(with = "ReductionForm")]
+    #[serde(with = "ReductionRepr")]
     pub reduction: Reduction,
 }
 
@@ -71,7 +71,7 @@ impl NamedResult {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ColumnsForm {
+struct ColumnsRepr {
     results: Vec<NamedResult>,
     sets: Vec<Vec<u8>>,
 }
@@ -177,9 +177,9 @@ impl JobReducers {
             Self::One(set) => set.to_bytes(),
             Self::Several(columns) => {
                 let sets = columns.sets.iter().map(ReducerSet::to_bytes).collect();
-                let form = ColumnsForm { results: columns.results.clone(), sets };
+                let repr = ColumnsRepr { results: columns.results.clone(), sets };
                 // Writing to memory cannot fail, and every length is known.
-                postcard::to_extend(&form, vec![SEVERAL]).unwrap_or_default()
+                postcard::to_extend(&repr, vec![SEVERAL]).unwrap_or_default()
             }
             Self::Groups(groups) => groups.to_bytes(vec![GROUPS]),
             Self::Further(pass, inner) => {
@@ -206,13 +206,13 @@ impl JobReducers {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ReduceError> {
         match bytes.split_first() {
             Some((&SEVERAL, rest)) => {
-                let form: ColumnsForm = postcard::from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
-                let fits = form.results.iter().all(|result| result.column < form.sets.len());
-                if !fits || form.sets.len() > COLUMNS_MAX {
+                let repr: ColumnsRepr = postcard::from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
+                let fits = repr.results.iter().all(|result| result.column < repr.sets.len());
+                if !fits || repr.sets.len() > COLUMNS_MAX {
                     return Err(ReduceError::Corrupt("it contradicts its reductions"));
                 }
-                let sets = form.sets.iter().map(|set| ReducerSet::from_bytes(set)).collect::<Result<_, _>>()?;
-                Ok(Self::Several(ColumnReducers { sets, results: form.results }))
+                let sets = repr.sets.iter().map(|set| ReducerSet::from_bytes(set)).collect::<Result<_, _>>()?;
+                Ok(Self::Several(ColumnReducers { sets, results: repr.results }))
             }
             Some((&FURTHER, rest)) => match postcard::take_from_bytes(rest) {
                 Ok((_, [FURTHER, ..])) | Err(_) => Err(ReduceError::DAMAGED),

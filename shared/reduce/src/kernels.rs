@@ -15,7 +15,7 @@ const SQUARE_MAX: f64 = f64::from_bits((1023 + 500) << 52);
 /// 2^27 + 1, which splits 53 bits into two halves of 26 bits and a sign.
 const SPLITTER: f64 = 134_217_729.0;
 /// Values that a histogram or a sketch processes in one batch.
-pub(super) const PIECE: usize = 1024;
+pub(super) const CHUNK: usize = 1024;
 
 /// Calls `f(lane, value, is_valid)` for each row of a block in order, and then with invalid padding up to a multiple of
 /// [`LANES`].
@@ -145,14 +145,14 @@ pub(super) fn position<M: Mask>(values: &[f64], mask: M, wanted: f64) -> Option<
 pub(super) fn truths<M: Mask>(values: &[bool], mask: M) -> u64 {
     // Sum chunks in a `u8`, because that vectorises.
     const BYTE: usize = u8::MAX as usize;
-    let count = |piece: &[bool], flags: Option<&[bool]>| match flags {
-        None => piece.iter().fold(0_u8, |n, truth| n.wrapping_add(u8::from(*truth))),
-        Some(flags) => piece.iter().zip(flags).fold(0_u8, |n, (a, b)| n.wrapping_add(u8::from(*a & *b))),
+    let count = |chunk: &[bool], flags: Option<&[bool]>| match flags {
+        None => chunk.iter().fold(0_u8, |n, truth| n.wrapping_add(u8::from(*truth))),
+        Some(flags) => chunk.iter().zip(flags).fold(0_u8, |n, (a, b)| n.wrapping_add(u8::from(*a & *b))),
     };
     match mask.flags() {
-        None => values.chunks(BYTE).map(|piece| u64::from(count(piece, None))).sum(),
+        None => values.chunks(BYTE).map(|chunk| u64::from(count(chunk, None))).sum(),
         Some(flags) => {
-            values.chunks(BYTE).zip(flags.chunks(BYTE)).map(|(piece, flags)| u64::from(count(piece, Some(flags)))).sum()
+            values.chunks(BYTE).zip(flags.chunks(BYTE)).map(|(chunk, flags)| u64::from(count(chunk, Some(flags)))).sum()
         }
     }
 }
@@ -168,17 +168,17 @@ pub(super) fn to_floats(ints: &[i64], floats: &mut [f64]) {
 /// Writes the approximate bin of each value, from 0 to `last`. A value below `lo` gets `last + 1`, one above `hi` gets
 /// `last + 2`, and NaN gets `last + 3`.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
-pub(super) fn bins_near(values: &[f64], bins: &mut [u32; PIECE], (lo, hi): (f64, f64), bins_per_unit: f64, last: u32) {
+pub(super) fn bins_near(values: &[f64], bins: &mut [u32; CHUNK], (lo, hi): (f64, f64), bins_per_unit: f64, last: u32) {
     /// Adding this leaves an integer in the lowest bits, which is faster than a range-checked conversion.
     const TO_BITS: f64 = 4_503_599_627_370_496.0; // 2^52
     /// Nearly a half. Subtracting it makes rounding to nearest round down, except for values just below an edge.
     const DOWN: f64 = 0.499_999;
     let top = f64::from(last);
     for (bin, &x) in bins.iter_mut().zip(values) {
-        let place = (x - lo) * bins_per_unit - DOWN;
-        let place = if place < top { place } else { top };
-        let place = if place > 0.0 { place } else { 0.0 };
-        let inside = (place + TO_BITS).to_bits() as u32;
+        let scaled = (x - lo) * bins_per_unit - DOWN;
+        let scaled = if scaled < top { scaled } else { top };
+        let scaled = if scaled > 0.0 { scaled } else { 0.0 };
+        let inside = (scaled + TO_BITS).to_bits() as u32;
         let outside = last.wrapping_add(if x < lo { 1 } else { 2 });
         let outside = if x.is_nan() { last.wrapping_add(3) } else { outside };
         *bin = if (x >= lo) & (x <= hi) { inside } else { outside };
@@ -256,6 +256,6 @@ pub(super) fn squares(values: &[f64], products: &mut [f64], errors: &mut [f64]) 
 
 /// Counts the rows that have a value. It sums chunks in a `u8`, because that vectorises.
 pub(super) fn count_valid(states: &[RowState]) -> usize {
-    let piece = |states: &[RowState]| states.iter().fold(0_u8, |n, s| n.wrapping_add(u8::from(*s == RowState::Valid)));
-    states.chunks(u8::MAX as usize).map(|states| usize::from(piece(states))).sum()
+    let count = |states: &[RowState]| states.iter().fold(0_u8, |n, s| n.wrapping_add(u8::from(*s == RowState::Valid)));
+    states.chunks(u8::MAX as usize).map(|states| usize::from(count(states))).sum()
 }

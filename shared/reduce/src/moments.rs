@@ -27,7 +27,7 @@ const fn undefined(n: u64) -> Moments {
 }
 
 impl Moments {
-    pub(super) fn of_block<M: Mask>(values: &[f64], mask: M, n: u64) -> Self {
+    pub(super) fn from_block<M: Mask>(values: &[f64], mask: M, n: u64) -> Self {
         let Some(origin) = (0..values.len()).find(|&i| mask.valid(i)).map(|i| values[i]) else { return EMPTY };
         if n == 0 {
             return EMPTY;
@@ -81,7 +81,7 @@ pub(super) struct MomentTree {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct NodeForm {
+pub(super) struct NodeRepr {
     first: u64,
     level: u8,
     n: u64,
@@ -167,30 +167,30 @@ impl MomentTree {
         (root.n >= 2).then(|| root.m2 / (root.n - 1) as f64)
     }
 
-    pub(super) fn to_form(&self) -> Vec<NodeForm> {
-        let form = |(first, node): (&u64, &Node)| NodeForm {
+    pub(super) fn to_repr(&self) -> Vec<NodeRepr> {
+        let repr = |(first, node): (&u64, &Node)| NodeRepr {
             first: *first,
             level: node.level,
             n: node.moments.n,
             mean: node.moments.mean.to_bits(),
             m2: node.moments.m2.to_bits(),
         };
-        self.nodes.iter().map(form).collect()
+        self.nodes.iter().map(repr).collect()
     }
 
-    pub(super) fn from_form(forms: &[NodeForm]) -> Option<Self> {
+    pub(super) fn from_repr(reprs: &[NodeRepr]) -> Option<Self> {
         let mut tree = Self::default();
-        for form in forms {
-            let fits = form.level <= LEVEL_MAX
-                && form.first >> LEVEL_MAX == 0
-                && form.first & ((1 << form.level) - 1) == 0
-                && form.n <= quipu_spec::BLOCK_ROWS << form.level.min(51);
+        for repr in reprs {
+            let fits = repr.level <= LEVEL_MAX
+                && repr.first >> LEVEL_MAX == 0
+                && repr.first & ((1 << repr.level) - 1) == 0
+                && repr.n <= quipu_spec::BLOCK_ROWS << repr.level.min(51);
             if !fits {
                 return None;
             }
-            let moments = Moments { n: form.n, mean: f64::from_bits(form.mean), m2: f64::from_bits(form.m2) };
-            let moments = if moments.m2.is_nan() { undefined(form.n) } else { moments };
-            tree.insert(form.first, Node { level: form.level, moments }).ok()?;
+            let moments = Moments { n: repr.n, mean: f64::from_bits(repr.mean), m2: f64::from_bits(repr.m2) };
+            let moments = if moments.m2.is_nan() { undefined(repr.n) } else { moments };
+            tree.insert(repr.first, Node { level: repr.level, moments }).ok()?;
         }
         Some(tree)
     }
@@ -205,7 +205,7 @@ mod tests {
 
     fn block(number: u64) -> Moments {
         let values = [number as f64 * 0.37 + 1e3, (number * number) as f64 / 7.0, -1.0 / (number + 1) as f64];
-        Moments::of_block(&values, Dense, 3)
+        Moments::from_block(&values, Dense, 3)
     }
 
     /// Computes a node of the aligned tree by its definition.
@@ -228,7 +228,7 @@ mod tests {
                 prop_assert_eq!(tree.push(number, block(number)), if known { Err(RepeatedBlock(number)) } else { Ok(()) });
             }
             prop_assert_eq!(tree.root(), node(&blocks, 8, 0));
-            prop_assert_eq!(MomentTree::from_form(&tree.to_form()), Some(tree));
+            prop_assert_eq!(MomentTree::from_repr(&tree.to_repr()), Some(tree));
         }
     }
 

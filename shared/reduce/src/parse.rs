@@ -98,7 +98,7 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         ("histogram", [_, _, _, _] | [_, "auto", _]) => arguments.split_at(1),
         ("quantile", [_, p, ..]) if !is_quantile_option(p) => arguments.split_at(1),
         // A column may well be called `lower` or `estimate`; see `median_option`.
-        ("median", [of, ..]) if *of != "exact" => arguments.split_at(1),
+        ("median", [first, ..]) if *first != "exact" => arguments.split_at(1),
         ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
         _ => arguments.split_at(arguments.len()),
     };
@@ -112,7 +112,7 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         reduction => reduction,
     };
     check_formulas(&reduction, formulas.len())?;
-    let [of, with] = [0, 1].map(|place| formulas.get(place).map(|text: &&str| (*text).to_owned()));
+    let [of, with] = [0, 1].map(|index| formulas.get(index).map(|text: &&str| (*text).to_owned()));
     Ok(Aggregate { reduction, of, with, name })
 }
 
@@ -181,9 +181,9 @@ pub fn check_aggregates(aggregates: &[Aggregate]) -> Result<(), ReduceError> {
     if aggregates.len() > REDUCTIONS_MAX {
         return Err(ReduceError::TooMany(aggregates.len()));
     }
-    for (place, aggregate) in aggregates.iter().enumerate() {
+    for (index, aggregate) in aggregates.iter().enumerate() {
         let name = aggregate_name(aggregate);
-        if aggregates[..place].iter().any(|earlier| aggregate_name(earlier) == name) {
+        if aggregates[..index].iter().any(|earlier| aggregate_name(earlier) == name) {
             return Err(ReduceError::Repeated(name));
         }
         check(std::slice::from_ref(&aggregate.reduction))?;
@@ -513,7 +513,7 @@ mod tests {
             ("count", None),
             ("histogram(x)", Some("x")),
         ];
-        assert_eq!(found, expected.map(|(name, of)| (name.to_owned(), of)));
+        assert_eq!(found, expected.map(|(name, formula)| (name.to_owned(), formula)));
         for text in [
             "sum(a,b)",
             "corr(a)",

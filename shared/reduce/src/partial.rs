@@ -2,15 +2,15 @@
 
 use super::aggregators::state_of_sketch;
 use super::bounded::bounded;
-use super::decimals::{DecimalSums, DecimalsForm};
+use super::decimals::{DecimalSums, DecimalsRepr};
 use super::error::ReduceError;
-use super::extremes::{End, Extreme, ExtremeForm};
-use super::histogram::HistogramForm;
+use super::extremes::{End, Extreme, ExtremeRepr};
+use super::histogram::HistogramRepr;
 use super::limits::{INPUTS_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
-use super::moments::{MomentTree, NodeForm};
+use super::moments::{MomentTree, NodeRepr};
 use super::set::{ReducerSet, Truth};
-use super::sketch::{Sketch, SketchForm};
-use super::sum::{Squares, Sums, SumsForm};
+use super::sketch::{Sketch, SketchRepr};
+use super::sum::{Squares, Sums, SumsRepr};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{QuantileMethod, Reduction};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ const NODES_MAX: usize = 1 << 18;
 /// The encoding of a reduction, as its index in this list. Append new variants at the end, and never remove one.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Reduction")]
-pub(super) enum ReductionForm {
+pub(super) enum ReductionRepr {
     Count,
     Sum,
     Mean,
@@ -57,10 +57,10 @@ pub(super) enum ReductionForm {
 }
 
 #[derive(Serialize, Deserialize)]
-struct WrittenReduction(#[serde(with = "ReductionForm")] Reduction);
+struct WrittenReduction(#[serde(with = "ReductionRepr")] Reduction);
 
 #[derive(Serialize, Deserialize)]
-struct PartialForm {
+struct PartialRepr {
     #[serde(deserialize_with = "bounded::<_, _, REDUCTIONS_MAX>")]
     reductions: Vec<WrittenReduction>,
     #[serde(deserialize_with = "bounded::<_, _, INPUTS_MAX>")]
@@ -69,22 +69,22 @@ struct PartialForm {
     count: u64,
     truths: u64,
     falsehoods: u64,
-    sums: Option<SumsForm>,
+    sums: Option<SumsRepr>,
     squares: Option<Vec<u8>>,
     #[serde(deserialize_with = "bounded::<_, _, NODES_MAX>")]
-    nodes: Vec<NodeForm>,
-    lowest: Option<ExtremeForm>,
-    highest: Option<ExtremeForm>,
-    histogram: Option<HistogramForm>,
-    others: OthersForm,
+    nodes: Vec<NodeRepr>,
+    lowest: Option<ExtremeRepr>,
+    highest: Option<ExtremeRepr>,
+    histogram: Option<HistogramRepr>,
+    others: OthersRepr,
 }
 
 /// The states of the reductions that use the aggregators of groups.
 #[derive(Serialize, Deserialize)]
-enum OthersForm {
+enum OthersRepr {
     None,
     /// Read but never written. Stores may hold quantiles in this older encoding, which keeps no values.
-    Sketch(SketchForm),
+    Sketch(SketchRepr),
     States(bytes::Bytes),
 }
 
@@ -93,31 +93,31 @@ impl ReducerSet {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut states = Vec::new();
         self.others.write(0, &mut states);
-        let form = PartialForm {
+        let repr = PartialRepr {
             reductions: self.reductions.iter().cloned().map(WrittenReduction).collect(),
             inputs: self.inputs.clone(),
             exact: self.exact,
             count: self.count,
             truths: self.truth.truths,
             falsehoods: self.truth.falsehoods,
-            sums: self.sums.as_ref().map(Sums::to_form),
+            sums: self.sums.as_ref().map(Sums::to_repr),
             squares: self.squares.as_ref().map(Squares::to_bytes),
-            nodes: self.moments.as_ref().map(MomentTree::to_form).unwrap_or_default(),
-            lowest: self.lowest.as_ref().and_then(Extreme::to_form),
-            highest: self.highest.as_ref().and_then(Extreme::to_form),
-            histogram: self.histogram.as_ref().map(super::histogram::Histogram::to_form),
-            others: if self.others.is_empty() { OthersForm::None } else { OthersForm::States(states.into()) },
+            nodes: self.moments.as_ref().map(MomentTree::to_repr).unwrap_or_default(),
+            lowest: self.lowest.as_ref().and_then(Extreme::to_repr),
+            highest: self.highest.as_ref().and_then(Extreme::to_repr),
+            histogram: self.histogram.as_ref().map(super::histogram::Histogram::to_repr),
+            others: if self.others.is_empty() { OthersRepr::None } else { OthersRepr::States(states.into()) },
         };
         // Writing to memory cannot fail, and every length is known.
-        let bytes = postcard::to_extend(&form, vec![PARTIAL_VERSION]).unwrap_or_default();
-        let (sums, count) = self.decimals.to_form();
+        let bytes = postcard::to_extend(&repr, vec![PARTIAL_VERSION]).unwrap_or_default();
+        let (sums, count) = self.decimals.to_repr();
         let [lowest, highest] = [&self.lowest, &self.highest].map(|extreme| extreme.as_ref()?.decimal());
         if count == 0 && lowest.is_none() && highest.is_none() {
             return bytes;
         }
-        let bytes = postcard::to_extend(&DecimalsForm { sums, count, lowest, highest }, bytes).unwrap_or_default();
+        let bytes = postcard::to_extend(&DecimalsRepr { sums, count, lowest, highest }, bytes).unwrap_or_default();
         match self.squares {
-            Some(_) => postcard::to_extend(&self.decimal_floats.to_form(), bytes).unwrap_or_default(),
+            Some(_) => postcard::to_extend(&self.decimal_floats.to_repr(), bytes).unwrap_or_default(),
             None => bytes,
         }
     }
@@ -141,15 +141,15 @@ impl ReducerSet {
         if version != PARTIAL_VERSION {
             return Err(ReduceError::Version { found: version, known: PARTIAL_VERSION });
         }
-        let (form, left): (PartialForm, _) = postcard::take_from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
+        let (repr, left): (PartialRepr, _) = postcard::take_from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
         if left.is_empty() {
-            return Self::from_form(form, None);
+            return Self::from_repr(repr, None);
         }
         const BEYOND: ReduceError = ReduceError::Corrupt("it has trailing bytes");
-        let (decimals, left): (DecimalsForm, _) = postcard::take_from_bytes(left).map_err(|_| BEYOND)?;
-        let (floats, left) = match form.squares {
+        let (decimals, left): (DecimalsRepr, _) = postcard::take_from_bytes(left).map_err(|_| BEYOND)?;
+        let (floats, left) = match repr.squares {
             Some(_) => postcard::take_from_bytes(left)
-                .map(|(sums, left)| (Sums::from_form(&sums), left))
+                .map(|(sums, left)| (Sums::from_repr(&sums), left))
                 .map_err(|_| BEYOND)?,
             None => (Some(Sums::default()), left),
         };
@@ -158,68 +158,68 @@ impl ReducerSet {
             return Err(BEYOND);
         }
         let decimal_floats = floats.ok_or(BEYOND)?;
-        Ok(Self { decimal_floats, ..Self::from_form(form, Some(decimals))? })
+        Ok(Self { decimal_floats, ..Self::from_repr(repr, Some(decimals))? })
     }
 
-    fn from_form(form: PartialForm, decimals: Option<DecimalsForm>) -> Result<Self, ReduceError> {
+    fn from_repr(repr: PartialRepr, decimals: Option<DecimalsRepr>) -> Result<Self, ReduceError> {
         const CONTRADICTION: ReduceError = ReduceError::Corrupt("it contradicts its reductions");
-        let reductions: Vec<Reduction> = form.reductions.into_iter().map(|WrittenReduction(written)| written).collect();
-        let empty = Self::new(&reductions, &form.inputs, form.exact)?;
-        let inputs = if empty.wants_inputs { form.inputs.len() } else { 0 };
-        let (lowest, highest) = decimals.as_ref().map_or((None, None), |form| (form.lowest, form.highest));
-        let extreme = |end, wanted: bool, form: Option<ExtremeForm>, decimal: Option<Decimal>| {
+        let reductions: Vec<Reduction> = repr.reductions.into_iter().map(|WrittenReduction(written)| written).collect();
+        let empty = Self::new(&reductions, &repr.inputs, repr.exact)?;
+        let inputs = if empty.wants_inputs { repr.inputs.len() } else { 0 };
+        let (lowest, highest) = decimals.as_ref().map_or((None, None), |repr| (repr.lowest, repr.highest));
+        let extreme = |end, wanted: bool, repr: Option<ExtremeRepr>, decimal: Option<Decimal>| {
             if wanted {
-                Extreme::from_form(end, form, inputs, decimal).map(Some).ok_or(CONTRADICTION)
-            } else if form.is_none() && decimal.is_none() {
+                Extreme::from_repr(end, repr, inputs, decimal).map(Some).ok_or(CONTRADICTION)
+            } else if repr.is_none() && decimal.is_none() {
                 Ok(None)
             } else {
                 Err(CONTRADICTION)
             }
         };
-        let present = form.sums.is_some() == empty.sums.is_some()
-            && form.squares.is_some() == empty.squares.is_some()
-            && (form.nodes.is_empty() || empty.moments.is_some())
-            && form.histogram.is_some() == empty.histogram.is_some()
-            && matches!(form.others, OthersForm::None) == empty.others.is_empty();
+        let present = repr.sums.is_some() == empty.sums.is_some()
+            && repr.squares.is_some() == empty.squares.is_some()
+            && (repr.nodes.is_empty() || empty.moments.is_some())
+            && repr.histogram.is_some() == empty.histogram.is_some()
+            && matches!(repr.others, OthersRepr::None) == empty.others.is_empty();
         if !present {
             return Err(CONTRADICTION);
         }
-        let sums = form.sums.as_ref().map(|form| Sums::from_form(form).ok_or(CONTRADICTION)).transpose()?;
-        let squares = form.squares.as_ref().map(|bytes| Squares::from_bytes(bytes).ok_or(CONTRADICTION)).transpose()?;
-        let tree = || MomentTree::from_form(&form.nodes).ok_or(CONTRADICTION);
+        let sums = repr.sums.as_ref().map(|repr| Sums::from_repr(repr).ok_or(CONTRADICTION)).transpose()?;
+        let squares = repr.squares.as_ref().map(|bytes| Squares::from_bytes(bytes).ok_or(CONTRADICTION)).transpose()?;
+        let tree = || MomentTree::from_repr(&repr.nodes).ok_or(CONTRADICTION);
         let decimals = match decimals {
-            Some(form) if empty.sums.is_some() || form.count == 0 => {
-                DecimalSums::from_form(&form.sums, form.count).ok_or(CONTRADICTION)?
+            Some(repr) if empty.sums.is_some() || repr.count == 0 => {
+                DecimalSums::from_repr(&repr.sums, repr.count).ok_or(CONTRADICTION)?
             }
             Some(_) => return Err(CONTRADICTION),
             None => DecimalSums::default(),
         };
         let mut others = empty.others;
-        match &form.others {
-            OthersForm::None => {}
-            OthersForm::Sketch(sketch) => {
-                others.absorb(0, &state_of_sketch(form.count, Sketch::from_form(sketch).ok_or(CONTRADICTION)?))?;
+        match &repr.others {
+            OthersRepr::None => {}
+            OthersRepr::Sketch(sketch) => {
+                others.absorb(0, &state_of_sketch(repr.count, Sketch::from_repr(sketch).ok_or(CONTRADICTION)?))?;
             }
-            OthersForm::States(states) => others.absorb(0, states)?,
+            OthersRepr::States(states) => others.absorb(0, states)?,
         }
         Ok(Self {
-            exact: form.exact,
+            exact: repr.exact,
             decimals,
             decimal_floats: empty.decimal_floats,
-            count: form.count,
-            truth: Truth { truths: form.truths, falsehoods: form.falsehoods },
+            count: repr.count,
+            truth: Truth { truths: repr.truths, falsehoods: repr.falsehoods },
             sums,
             squares,
             moments: empty.moments.is_some().then(tree).transpose()?,
-            lowest: extreme(End::Lowest, empty.lowest.is_some(), form.lowest, lowest)?,
-            highest: extreme(End::Highest, empty.highest.is_some(), form.highest, highest)?,
-            histogram: match (empty.histogram, form.histogram) {
-                (Some(histogram), Some(form)) => Some(histogram.with_form(form).ok_or(CONTRADICTION)?),
+            lowest: extreme(End::Lowest, empty.lowest.is_some(), repr.lowest, lowest)?,
+            highest: extreme(End::Highest, empty.highest.is_some(), repr.highest, highest)?,
+            histogram: match (empty.histogram, repr.histogram) {
+                (Some(histogram), Some(repr)) => Some(histogram.with_repr(repr).ok_or(CONTRADICTION)?),
                 _ => None,
             },
             others,
             reductions,
-            inputs: form.inputs,
+            inputs: repr.inputs,
             wants_inputs: empty.wants_inputs,
             wants_numbers: empty.wants_numbers,
             takes_dates: empty.takes_dates,

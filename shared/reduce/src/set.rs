@@ -398,7 +398,7 @@ impl ReducerSet {
     fn push_as_floats<M: Mask>(&mut self, number: u64, floats: &[f64], mask: M, valid: u64) {
         if let Some(tree) = &mut self.moments {
             // `push` has made sure that the block is new.
-            let _ = tree.push(number, Moments::of_block(floats, mask, valid));
+            let _ = tree.push(number, Moments::from_block(floats, mask, valid));
         }
         if valid == 0 {
             return;
@@ -508,7 +508,7 @@ impl ReducerSet {
             Reduction::Any => (self.truth.truths > 0).into(),
             Reduction::All => (self.truth.falsehoods == 0).into(),
             Reduction::Histogram { .. } => self.histogram.as_ref().map_or(Value::Null, Histogram::to_json),
-            _ => match self.others.result(0, self.others.place(reduction).ok_or(ReduceError::Mismatch)?)? {
+            _ => match self.others.result(0, self.others.index_of(reduction).ok_or(ReduceError::Mismatch)?)? {
                 AggregateResult::Scalar(Scalar::Int(estimate)) if *reduction == Reduction::Distinct => {
                     estimate.cast_unsigned().min(self.count).into()
                 }
@@ -524,7 +524,7 @@ impl ReducerSet {
         let is_large = self.count > VALUES_KEPT_MAX.min(DISTINCT_EXACT_MAX) as u64;
         if is_large && (*reduction == Reduction::Distinct || reduction.as_quantile().is_some()) {
             // Ignore an error here, because `finish` reports it.
-            if let Some(Ok(result)) = self.others.place(reduction).map(|place| self.others.result(0, place)) {
+            if let Some(Ok(result)) = self.others.index_of(reduction).map(|index| self.others.result(0, index)) {
                 result.note_estimate(name, reduction, estimates);
             }
         }

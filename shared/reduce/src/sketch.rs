@@ -113,7 +113,7 @@ pub(super) struct Sketch {
 
 /// [`Sketch`] in a partial. Buckets are delta-encoded, each with its count.
 #[derive(Serialize, Deserialize)]
-pub(super) struct SketchForm {
+pub(super) struct SketchRepr {
     #[serde(deserialize_with = "bounded_buckets")]
     negative: Vec<(u64, u64)>,
     #[serde(deserialize_with = "bounded_buckets")]
@@ -238,7 +238,7 @@ impl Sketch {
         None
     }
 
-    pub(super) fn to_form(&self) -> SketchForm {
+    pub(super) fn to_repr(&self) -> SketchRepr {
         let steps = |buckets: &Buckets| {
             let mut next = 0;
             let step = |(bucket, count)| {
@@ -248,7 +248,7 @@ impl Sketch {
             };
             buckets.iter().map(step).collect()
         };
-        SketchForm {
+        SketchRepr {
             negative: steps(&self.negative),
             positive: steps(&self.positive),
             zero: self.zero,
@@ -259,7 +259,7 @@ impl Sketch {
         }
     }
 
-    pub(super) fn from_form(form: &SketchForm) -> Option<Self> {
+    pub(super) fn from_repr(repr: &SketchRepr) -> Option<Self> {
         let buckets = |steps: &[(u64, u64)]| {
             let mut buckets = Buckets::default();
             let mut next = 0_u64;
@@ -270,19 +270,19 @@ impl Sketch {
             }
             Some(buckets)
         };
-        let range = match form.range.map(|(least, greatest)| (f64::from_bits(least), f64::from_bits(greatest))) {
+        let range = match repr.range.map(|(least, greatest)| (f64::from_bits(least), f64::from_bits(greatest))) {
             Some((least, greatest)) if !(least <= greatest && least.is_finite() && greatest.is_finite()) => {
                 return None;
             }
             range => range,
         };
         Some(Self {
-            negative: buckets(&form.negative)?,
-            positive: buckets(&form.positive)?,
-            zero: form.zero,
-            minus_infinity: form.minus_infinity,
-            plus_infinity: form.plus_infinity,
-            nan: form.nan,
+            negative: buckets(&repr.negative)?,
+            positive: buckets(&repr.positive)?,
+            zero: repr.zero,
+            minus_infinity: repr.minus_infinity,
+            plus_infinity: repr.plus_infinity,
+            nan: repr.nan,
             range,
         })
     }

@@ -34,7 +34,7 @@ pub(super) enum Total {
 
 /// [`Sums`] in a partial.
 #[derive(Serialize, Deserialize)]
-pub(super) struct SumsForm {
+pub(super) struct SumsRepr {
     ints: i128,
     int_count: u64,
     floats: Option<Vec<u8>>,
@@ -119,8 +119,8 @@ impl Sums {
         exact
     }
 
-    pub(super) fn to_form(&self) -> SumsForm {
-        SumsForm {
+    pub(super) fn to_repr(&self) -> SumsRepr {
+        SumsRepr {
             ints: self.ints,
             int_count: self.int_count,
             floats: (self.float_count > 0).then(|| self.floats.to_bytes().to_vec()),
@@ -128,14 +128,14 @@ impl Sums {
         }
     }
 
-    pub(super) fn from_form(form: &SumsForm) -> Option<Self> {
-        let floats = match &form.floats {
+    pub(super) fn from_repr(repr: &SumsRepr) -> Option<Self> {
+        let floats = match &repr.floats {
             None => SumF64::new(),
             Some(bytes) => SumF64::from_bytes(bytes.as_slice().try_into().ok()?)?,
         };
-        let fits = form.floats.is_some() == (form.float_count > 0)
-            && form.ints.unsigned_abs() <= u128::from(form.int_count) << 63;
-        fits.then_some(Self { ints: form.ints, int_count: form.int_count, floats, float_count: form.float_count })
+        let fits = repr.floats.is_some() == (repr.float_count > 0)
+            && repr.ints.unsigned_abs() <= u128::from(repr.int_count) << 63;
+        fits.then_some(Self { ints: repr.ints, int_count: repr.int_count, floats, float_count: repr.float_count })
     }
 }
 

@@ -11,7 +11,7 @@ pub(super) const WIDE_UNIT: i32 = -2148;
 const FLOAT_UNIT: i32 = -1074;
 const MANTISSA_BITS: i32 = 53;
 
-/// Returns `(mantissa, place)` such that the float's magnitude is `mantissa * 2^(place - 1074)`.
+/// Returns `(mantissa, position)` such that the float's magnitude is `mantissa * 2^(position - 1074)`.
 #[inline]
 pub(super) fn parts(x: f64) -> (u64, usize) {
     let bits = x.abs().to_bits();
@@ -31,23 +31,23 @@ impl Default for Wide {
 
 impl Wide {
     pub(super) fn add(&mut self, x: f64) {
-        let (mantissa, place) = parts(x);
-        self.add_at(place + FLOAT_UNIT.unsigned_abs() as usize, mantissa.into(), x < 0.0);
+        let (mantissa, position) = parts(x);
+        self.add_at(position + FLOAT_UNIT.unsigned_abs() as usize, mantissa.into(), x < 0.0);
     }
 
     pub(super) fn add_square(&mut self, x: f64) {
-        let (mantissa, place) = parts(x);
-        self.add_at(2 * place, u128::from(mantissa) * u128::from(mantissa), false);
+        let (mantissa, position) = parts(x);
+        self.add_at(2 * position, u128::from(mantissa) * u128::from(mantissa), false);
     }
 
-    /// Adds `x * 2^place`.
-    pub(super) fn add_integer(&mut self, x: u128, place: usize) {
-        self.add_at(WIDE_UNIT.unsigned_abs() as usize + place, x, false);
+    /// Adds `x * 2^position`.
+    pub(super) fn add_integer(&mut self, x: u128, position: usize) {
+        self.add_at(WIDE_UNIT.unsigned_abs() as usize + position, x, false);
     }
 
-    /// Adds or subtracts `part * 2^place` units. Overflow is discarded, since only a damaged partial can cause it.
-    fn add_at(&mut self, place: usize, part: u128, negative: bool) {
-        let (limb, shift) = (place / 64, place % 64);
+    /// Adds or subtracts `part * 2^position` units. Overflow is discarded, since only a damaged partial can cause it.
+    fn add_at(&mut self, position: usize, part: u128, negative: bool) {
+        let (limb, shift) = (position / 64, position % 64);
         let low = part << shift;
         let high = if shift == 0 { 0 } else { (part >> (128 - shift)) as u64 };
         let parts = [low as u64, (low >> 64) as u64, high];

@@ -478,7 +478,7 @@ impl WorkerCore {
         };
         // Keep all errors of window arguments, because the job's own shards report them later.
         let keeps_errors = matches!(Stage::of(lease.job), Some(Stage::Window(..))) && !job.spec.fails_with(1);
-        let control = RunControl::new(deadline).of_namespace(job.spec.queue.namespace.clone());
+        let control = RunControl::new(deadline).with_namespace(job.spec.queue.namespace.clone());
         let (control, runs) = (Arc::new(control.with_all_errors(keeps_errors)), RunSources::default());
         Ok((
             ShardTask {

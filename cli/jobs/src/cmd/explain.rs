@@ -185,7 +185,7 @@ impl ExplainArgs {
 }
 
 fn document(program: &FormulaProgram) -> String {
-    let (form, tier) = (program.plan().form(), program.plan().long_run_tier());
+    let (form, tier) = (program.plan().facts(), program.plan().long_run_tier());
     let columns: Vec<_> = program.columns().iter().map(|(name, ty)| json!({ "name": name, "type": ty })).collect();
     let document = json!({
         "version": 1,

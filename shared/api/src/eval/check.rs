@@ -116,7 +116,7 @@ impl CheckAnswer {
         };
         match FormulaProgram::compile(&request.formula, surroundings, limits, TierChoice::Auto) {
             Ok(program) => {
-                let form = program.plan().form();
+                let form = program.plan().facts();
                 Self {
                     valid: true,
                     errors: Vec::new(),

@@ -199,7 +199,7 @@ impl Expression {
     /// Returns the reason why the formula falls back to row-by-row evaluation on evalexpr, if it does: it uses text or
     /// tuples, calls a user-defined function, or has a type that depends on the row.
     pub fn slow_because(&self) -> Option<String> {
-        self.inner.plan.form().because
+        self.inner.plan.facts().because
     }
 
     /// Evaluates one row; see [`RowEvaluator::evaluate`], which is faster from the second row on.

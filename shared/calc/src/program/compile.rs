@@ -696,7 +696,7 @@ impl JobProgram {
         let read = self.variables.iter().filter(|(name, _)| formula.variables().contains(name)).cloned();
         let columns: Vec<_> = read.collect();
         let plan = Plan::new(&formula, &columns, &self.spec.bindings, &self.limits, TierChoice::Auto);
-        Some((plan.form(), columns))
+        Some((plan.facts(), columns))
     }
 
     /// Returns warnings about behaviour that may be unintended. Only the first 1,000 formulas of an `eval` are

@@ -232,7 +232,7 @@ impl DrawRun {
         let charge =
             memory.charge(draw.plans.len().saturating_sub(PARAMETERS_FREE) as u64 * BLOCK_ROWS * VALUE_BYTES)?;
         let engines =
-            draw.plans.iter().map(|plan| Engine::new(plan).of_run(memory, control)).collect::<Result<_, _>>()?;
+            draw.plans.iter().map(|plan| Engine::new(plan).for_run(memory, control)).collect::<Result<_, _>>()?;
         let parameters = vec![Values::default(); draw.plans.len()];
         Ok(Self { draw: Arc::clone(draw), engines, parameters, _charge: charge })
     }
@@ -308,7 +308,7 @@ impl StepRun {
     pub(super) fn new(step: &DrawStep, memory: &Arc<RunMemory>, control: &Arc<RunControl>) -> Result<Self, OverBudget> {
         match step {
             DrawStep::Dependent(draw) => DrawRun::new(draw, memory, control).map(Self::Dependent),
-            DrawStep::Transform(plan) => Engine::new(plan).of_run(memory, control).map(Box::new).map(Self::Transform),
+            DrawStep::Transform(plan) => Engine::new(plan).for_run(memory, control).map(Box::new).map(Self::Transform),
         }
     }
 

@@ -148,7 +148,7 @@ impl<'a> FilterRun<'a> {
         control: &Arc<RunControl>,
     ) -> Result<Self, StepError> {
         let run = |step: &'a FilterStep| -> Result<_, StepError> {
-            Ok(StepRun { step, engine: Engine::new(&step.plan).of_run(memory, control)?, tested: 0, removed: 0 })
+            Ok(StepRun { step, engine: Engine::new(&step.plan).for_run(memory, control)?, tested: 0, removed: 0 })
         };
         let whole = if let Rest::Whole(step) = &filter.rest { Some(run(step)?) } else { None };
         Ok(Self {

@@ -313,7 +313,7 @@ impl FormulaSet {
                 Reads::Chosen(reads) => reads.iter().map(name).collect(),
             };
             lines.push(format!("{} of ({})", values.join(", "), reads.join(", ")));
-            let form = plan.form();
+            let form = plan.facts();
             lines.extend(form.instructions.into_iter().flatten().map(|line| format!("  {line}")));
             lines.extend(form.because.map(|because| format!("  row by row: {because}")));
         }
@@ -600,7 +600,7 @@ impl<'a> FormulaRun<'a> {
             return Ok(false);
         }
         if self.joined[stage].is_none() {
-            self.joined[stage] = Some(Engine::new(&joined.plan).of_run(self.memory, self.control)?);
+            self.joined[stage] = Some(Engine::new(&joined.plan).for_run(self.memory, self.control)?);
         }
         lend(&joined.reads, block, values, &mut self.view);
         let has_nulls = self.view.nulls.iter().any(Option::is_some);
@@ -644,7 +644,7 @@ impl<'a> FormulaRun<'a> {
         let formula = &self.set.formulas[place];
         let engine = match &mut self.engines[place] {
             Some(engine) => engine,
-            none => none.insert(Engine::new(&formula.plan).of_run(self.memory, self.control)?),
+            none => none.insert(Engine::new(&formula.plan).for_run(self.memory, self.control)?),
         };
         let mut own = std::mem::take(&mut values[place]);
         let selected = self.selected.as_deref();
@@ -710,7 +710,7 @@ impl<'a> FormulaRun<'a> {
         let Some(condition) = &self.set.condition else { return Ok(Vec::new()) };
         let engine = match &mut self.condition {
             Some(engine) => engine,
-            none => none.insert(Engine::new(&condition.plan).of_run(self.memory, self.control)?),
+            none => none.insert(Engine::new(&condition.plan).for_run(self.memory, self.control)?),
         };
         let before = self.selected.take();
         let tested = &mut self.tested;
@@ -720,12 +720,12 @@ impl<'a> FormulaRun<'a> {
         if let Some(plan) = self.set.guard.as_ref()
             && !tested.errors.is_empty()
         {
-            let mut guard = Engine::new(plan).of_run(self.memory, self.control)?;
+            let mut guard = Engine::new(plan).for_run(self.memory, self.control)?;
             let remaining = guard::remaining_rows(&mut guard, read, before.as_deref());
             guard.check_memory()?;
             if tested.errors.iter().any(|error| !remaining[(error.row - read.first_row) as usize]) {
                 // An engine explains only its first errors, and may have spent them on rows that are dropped.
-                *engine = Engine::new(&condition.plan).of_run(self.memory, self.control)?;
+                *engine = Engine::new(&condition.plan).for_run(self.memory, self.control)?;
                 engine.evaluate(read, Some(&remaining), on_error, tested);
             }
         }

@@ -506,7 +506,7 @@ impl<'b> CellGraph<'b> {
             return None;
         }
         let plan = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto);
-        let (form, node) = (plan.form(), &self.nodes[place]);
+        let (form, node) = (plan.facts(), &self.nodes[place]);
         let is_by_group = node.cell.kind == BookCellKind::Reduce && node.owner != REDUCE;
         let ty = match node.caller {
             Some(_) => plan.value_type().in_groups(),

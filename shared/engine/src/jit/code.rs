@@ -61,12 +61,12 @@ impl MachineCode {
             if !emit::segment(&shape, segment, &mut context.func, &mut builder_context, config) {
                 return Err(JitError::Compile("a value has no place".into()));
             }
-            let id = module.declare_anonymous_function(&context.func.signature).map_err(of_module)?;
-            module.define_function(id, &mut context).map_err(of_module)?;
+            let id = module.declare_anonymous_function(&context.func.signature).map_err(jit_error)?;
+            module.define_function(id, &mut context).map_err(jit_error)?;
             module.clear_context(&mut context);
             ids.push(id);
         }
-        module.finalize_definitions().map_err(of_module)?;
+        module.finalize_definitions().map_err(jit_error)?;
         for id in ids {
             let address = module.get_finalized_function(id);
             // SAFETY: the function was declared with `emit::signature`, which is `Entry`'s: two words in, one out, in
@@ -112,7 +112,7 @@ impl std::fmt::Debug for MachineCode {
     }
 }
 
-fn of_module(error: ModuleError) -> JitError {
+fn jit_error(error: ModuleError) -> JitError {
     match error {
         ModuleError::Allocation { .. } | ModuleError::Backend(_) => JitError::Memory(error.to_string()),
         other => JitError::Compile(other.to_string()),

@@ -61,8 +61,8 @@ impl AddressTable {
         index as usize
     }
 
-    pub(super) fn result(self, place: usize) -> usize {
-        self.inputs + place
+    pub(super) fn result(self, index: usize) -> usize {
+        self.inputs + index
     }
 
     pub(super) fn slot(self, slot: usize) -> usize {
@@ -172,8 +172,8 @@ pub(super) fn segment(
                 body.store(*register, shape.table.slot(slot));
             }
         }
-        for place in &segment.results {
-            body.store_result(*place);
+        for index in &segment.results {
+            body.store_result(*index);
         }
         let outcome = body.finish();
         is_sound &= outcome.is_sound;
@@ -213,11 +213,11 @@ fn bases(shape: &Shape<'_>, segment: &Segment, builder: &mut FunctionBuilder<'_>
         used.extend(operands[..count].iter().filter_map(|operand| shape.position(*operand)));
         used.extend(shape.position(*register));
     }
-    for (place, result) in
-        shape.formula.results().iter().enumerate().filter(|(place, _)| segment.results.contains(place))
+    for (index, result) in
+        shape.formula.results().iter().enumerate().filter(|(index, _)| segment.results.contains(index))
     {
         used.extend(shape.position(*result));
-        used.insert(shape.table.result(place));
+        used.insert(shape.table.result(index));
     }
     let mut bases = vec![None; shape.table.slot(shape.plan.slots)];
     for position in used {

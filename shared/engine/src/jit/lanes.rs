@@ -51,7 +51,7 @@ pub(super) struct Body<'a, 'f> {
     anchor: StackSlot,
     noted: usize,
     /// Whether a required value had no location. That is a bug, and the code must not run.
-    misplaced: bool,
+    lacks_location: bool,
 }
 
 /// The failure flags of a [`Body`], which the enclosing loop accumulates.
@@ -95,7 +95,7 @@ impl<'a, 'f> Body<'a, 'f> {
             failed_pair: None,
             anchor,
             noted: 0,
-            misplaced: false,
+            lacks_location: false,
         }
     }
 
@@ -149,7 +149,7 @@ impl<'a, 'f> Body<'a, 'f> {
     }
 
     pub(super) fn finish(self) -> LaneOutcome {
-        LaneOutcome { signs: self.failed_vector, failed: self.failed_pair, is_sound: !self.misplaced }
+        LaneOutcome { signs: self.failed_vector, failed: self.failed_pair, is_sound: !self.lacks_location }
     }
 
     pub(crate) fn vector(&mut self, register: Register) -> Value {
@@ -242,9 +242,9 @@ impl<'a, 'f> Body<'a, 'f> {
     }
 
     /// Stores one of the formula's results: floats with the canonical NaN, booleans as 0 or 1.
-    pub(crate) fn store_result(&mut self, place: usize) {
-        let register = self.shape.formula.results()[place];
-        let position = self.shape.table.result(place);
+    pub(crate) fn store_result(&mut self, index: usize) {
+        let register = self.shape.formula.results()[index];
+        let position = self.shape.table.result(index);
         let lanes = self.known[register as usize];
         match (self.ty(register), lanes.vector, lanes.pair) {
             (RegisterType::Float, ..) => {
@@ -299,7 +299,7 @@ impl<'a, 'f> Body<'a, 'f> {
         match position.and_then(|position| self.bases[position]) {
             Some(base) => self.ins().iadd(base, offset),
             None => {
-                self.misplaced = true;
+                self.lacks_location = true;
                 offset
             }
         }

@@ -245,7 +245,7 @@ impl Compiled {
                     match kernel.call {
                         Call::One(function, a) => match each(a) {
                             Argument::Each(a) => function.over_prefetching(a, out, prefetcher),
-                            Argument::All(a) => out.fill(function.of(a)),
+                            Argument::All(a) => out.fill(function.apply(a)),
                         },
                         Call::Two(function, a, b) => function.over(each(a), each(b), out),
                     }

@@ -215,7 +215,7 @@ fn binary_one(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: 
         B::AddInt => body.ins().iadd(a, b),
         B::SubInt => body.ins().isub(a, b),
         B::MulInt => body.ins().imul(a, b),
-        B::CompareInt(comparison) => body.ins().icmp(of_ints(comparison), a, b),
+        B::CompareInt(comparison) => body.ins().icmp(int_condition(comparison), a, b),
         B::EqualBoolean => body.ins().icmp(IntCC::Equal, a, b),
         B::NotEqualBoolean | B::BitXor => body.ins().bxor(a, b),
         B::MinInt => body.ins().smin(a, b),
@@ -240,8 +240,8 @@ fn divide(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Valu
     } else {
         let by_zero = body.ins().icmp_imm_s(IntCC::Equal, b, 0);
         let by_minus_one = body.ins().icmp_imm_s(IntCC::Equal, b, -1);
-        let of_least = body.ins().icmp_imm_s(IntCC::Equal, a, i64::MIN);
-        let overflow = body.ins().band(by_minus_one, of_least);
+        let is_least = body.ins().icmp_imm_s(IntCC::Equal, a, i64::MIN);
+        let overflow = body.ins().band(by_minus_one, is_least);
         let failed = body.ins().bor(by_zero, overflow);
         if body.shape.checked {
             body.fail_one(failed);
@@ -278,8 +278,8 @@ fn binary_vector(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, 
         B::SubFloat => body.ins().fsub(a, b),
         B::MulFloat => body.ins().fmul(a, b),
         B::DivFloat => body.ins().fdiv(a, b),
-        B::CompareInt(comparison) => body.ins().icmp(of_ints(comparison), a, b),
-        B::CompareFloat(comparison) => body.ins().fcmp(of_floats(comparison), a, b),
+        B::CompareInt(comparison) => body.ins().icmp(int_condition(comparison), a, b),
+        B::CompareFloat(comparison) => body.ins().fcmp(float_condition(comparison), a, b),
         B::EqualBoolean => body.ins().icmp(IntCC::Equal, a, b),
         B::NotEqualBoolean | B::BitXor => body.ins().bxor(a, b),
         B::Or | B::BitOr => body.ins().bor(a, b),
@@ -310,8 +310,8 @@ fn compare_mixed(body: &mut Body<'_, '_>, comparison: Comparison, int: Register,
     let (nearest, lost) = (body.join(types::F64X2, nearest), body.join(types::I64X2, lost));
     let float = body.vector(float);
     let nothing = body.splat(RegisterType::Int, 0);
-    let by_loss = body.ins().icmp(of_ints(comparison), lost, nothing);
-    let as_floats = body.ins().fcmp(of_floats(comparison), nearest, float);
+    let by_loss = body.ins().icmp(int_condition(comparison), lost, nothing);
+    let as_floats = body.ins().fcmp(float_condition(comparison), nearest, float);
     let is_equal = body.ins().fcmp(FloatCC::Equal, nearest, float);
     body.blend(is_equal, by_loss, as_floats)
 }
@@ -331,7 +331,7 @@ fn extreme_float(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, 
     body.blend(equal, zero, value)
 }
 
-fn of_ints(comparison: Comparison) -> IntCC {
+fn int_condition(comparison: Comparison) -> IntCC {
     match comparison {
         Comparison::Equal => IntCC::Equal,
         Comparison::NotEqual => IntCC::NotEqual,
@@ -342,7 +342,7 @@ fn of_ints(comparison: Comparison) -> IntCC {
     }
 }
 
-fn of_floats(comparison: Comparison) -> FloatCC {
+fn float_condition(comparison: Comparison) -> FloatCC {
     match comparison {
         Comparison::Equal => FloatCC::Equal,
         Comparison::NotEqual => FloatCC::NotEqual,

@@ -56,11 +56,11 @@ impl CodePlan {
     /// Plans the steps of `formula`. `None` indicates a bug in this module.
     pub(super) fn new(formula: &TypedFormula) -> Option<Self> {
         let levels = levels(formula);
-        let places = places(formula, &levels);
-        let last = places.iter().copied().max().unwrap_or(0);
-        let mut planner = Planner::new(formula, &places);
+        let schedule = schedule(formula, &levels);
+        let last = schedule.iter().copied().max().unwrap_or(0);
+        let mut planner = Planner::new(formula, &schedule);
         for level in 0..=last {
-            for register in registers(formula).filter(|register| places[*register as usize] == level) {
+            for register in registers(formula).filter(|register| schedule[*register as usize] == level) {
                 if let Some(call) = kernel(operation(formula, register)) {
                     planner.kernel(register, call)?;
                 }
@@ -116,29 +116,29 @@ fn levels(formula: &TypedFormula) -> Vec<usize> {
 
 /// Returns the level at which each register is computed: kernels as early as possible, and everything else just before
 /// its first reader.
-fn places(formula: &TypedFormula, levels: &[usize]) -> Vec<usize> {
+fn schedule(formula: &TypedFormula, levels: &[usize]) -> Vec<usize> {
     let mut needed_by = vec![usize::MAX; levels.len()];
-    let mut places = levels.to_vec();
+    let mut schedule = levels.to_vec();
     for register in registers(formula).rev() {
         let operation = operation(formula, register);
         let index = register as usize;
         let is_kernel = kernel(operation).is_some();
         if !is_kernel && needed_by[index] != usize::MAX {
-            places[index] = needed_by[index];
+            schedule[index] = needed_by[index];
         }
         // A kernel runs before the segment of its level, so its arguments must be ready one level earlier.
-        let before = places[index].saturating_sub(usize::from(is_kernel));
+        let before = schedule[index].saturating_sub(usize::from(is_kernel));
         for operand in operands(operation) {
             let needed = &mut needed_by[operand as usize];
             *needed = before.min(*needed);
         }
     }
-    places
+    schedule
 }
 
 struct Planner<'a> {
     formula: &'a TypedFormula,
-    places: &'a [usize],
+    schedule: &'a [usize],
     /// For each register, the [`time`] of the last step that reads it from its slot.
     read_until: Vec<Option<usize>>,
     /// Slots whose value is no longer read.
@@ -152,15 +152,15 @@ fn time(level: usize, is_kernel: bool) -> usize {
 }
 
 impl<'a> Planner<'a> {
-    fn new(formula: &'a TypedFormula, places: &'a [usize]) -> Self {
-        let mut read_until = vec![None; places.len()];
+    fn new(formula: &'a TypedFormula, schedule: &'a [usize]) -> Self {
+        let mut read_until = vec![None; schedule.len()];
         for register in registers(formula) {
             let reader = operation(formula, register);
-            let at = time(places[register as usize], kernel(reader).is_some());
+            let at = time(schedule[register as usize], kernel(reader).is_some());
             for operand in operands(reader) {
                 let computed = operation(formula, operand);
-                let place = places[operand as usize];
-                let same_code = kernel(reader).is_none() && kernel(computed).is_none() && place == at / 2;
+                let level = schedule[operand as usize];
+                let same_code = kernel(reader).is_none() && kernel(computed).is_none() && level == at / 2;
                 if !is_free(computed) && !same_code {
                     let until: &mut Option<usize> = &mut read_until[operand as usize];
                     *until = Some(until.map_or(at, |until| until.max(at)));
@@ -168,12 +168,12 @@ impl<'a> Planner<'a> {
             }
         }
         for result in formula.results().iter().filter(|result| kernel(operation(formula, **result)).is_some()) {
-            let at = time(places[*result as usize], false);
+            let at = time(schedule[*result as usize], false);
             let until = &mut read_until[*result as usize];
             *until = Some(until.map_or(at, |until| until.max(at)));
         }
-        let plan = CodePlan { slot_of: vec![None; places.len()], ..CodePlan::default() };
-        Self { formula, places, read_until, unused: Vec::new(), plan }
+        let plan = CodePlan { slot_of: vec![None; schedule.len()], ..CodePlan::default() };
+        Self { formula, schedule, read_until, unused: Vec::new(), plan }
     }
 
     fn source(&self, register: Register) -> Option<Operand> {
@@ -205,7 +205,7 @@ impl<'a> Planner<'a> {
 
     fn segment(&mut self, level: usize) {
         let mut segment = Segment::default();
-        for register in registers(self.formula).filter(|register| self.places[*register as usize] == level) {
+        for register in registers(self.formula).filter(|register| self.schedule[*register as usize] == level) {
             let operation = operation(self.formula, register);
             if kernel(operation).is_none() && !is_free(operation) {
                 segment.computed.push(register);
@@ -215,10 +215,10 @@ impl<'a> Planner<'a> {
             }
         }
         let is_written_here = |result: Register| {
-            if is_free(operation(self.formula, result)) { level == 0 } else { self.places[result as usize] == level }
+            if is_free(operation(self.formula, result)) { level == 0 } else { self.schedule[result as usize] == level }
         };
         let results = self.formula.results().iter().enumerate().filter(|(_, result)| is_written_here(**result));
-        segment.results = results.map(|(place, _)| place).collect();
+        segment.results = results.map(|(index, _)| index).collect();
         if !segment.results.is_empty() || !segment.computed.is_empty() {
             self.plan.steps.push(CodeStep::Segment(segment));
         }

@@ -76,13 +76,13 @@ fn logarithmic(start: f64, stop: f64, count: u64) -> Result<AxisValues, String> 
     if count > LIST_LEN_MAX as u64 {
         return Err(format!("a logarithmic axis has at most {LIST_LEN_MAX} points"));
     }
-    let (first, last) = (Function1::Log10.of(start), Function1::Log10.of(stop));
+    let (first, last) = (Function1::Log10.apply(start), Function1::Log10.apply(stop));
     let point = |index: u64| {
         let exponent = first + (last - first) * index as f64 / (count - 1) as f64;
         match index {
             0 => start,
             _ if index == count - 1 => stop,
-            _ => format!("1e{exponent}").parse().unwrap_or_else(|_| Function2::Pow.of(10.0, exponent)),
+            _ => format!("1e{exponent}").parse().unwrap_or_else(|_| Function2::Pow.apply(10.0, exponent)),
         }
     };
     Ok(AxisValues::List((0..count).map(point).map(Scalar::Float).collect()))

@@ -58,7 +58,7 @@ fn check(correlation: &Correlation) -> Result<(), String> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Mixture {
     /// Indexes of the correlated variables, in the order of the factor's rows.
-    places: Vec<usize>,
+    indexes: Vec<usize>,
     /// The Cholesky factor. Each row has a variable's coefficients for the variables up to itself.
     factor: Vec<Vec<f64>>,
 }
@@ -70,62 +70,62 @@ impl Mixture {
         for correlation in correlations {
             let fail = |problem| SourceError::Correlation { input: correlation_text(correlation), problem };
             check(correlation).map_err(fail)?;
-            let place = |name: &String| {
+            let index = |name: &String| {
                 names.binary_search(&name).map_err(|_| fail(format!("no draw is called {name}; add it, or correct it")))
             };
-            let (a, b) = (place(&correlation.first)?, place(&correlation.second)?);
+            let (a, b) = (index(&correlation.first)?, index(&correlation.second)?);
             if pairs.insert((a.max(b), a.min(b)), correlation.r).is_some() {
                 return Err(fail("the pair is given twice; leave one out".into()));
             }
         }
-        let mut places: Vec<usize> = pairs.keys().flat_map(|(a, b)| [*a, *b]).collect();
-        places.sort_unstable();
-        places.dedup();
-        if places.len() > CORRELATED_MAX {
-            let found = places.len().to_string();
+        let mut indexes: Vec<usize> = pairs.keys().flat_map(|(a, b)| [*a, *b]).collect();
+        indexes.sort_unstable();
+        indexes.dedup();
+        if indexes.len() > CORRELATED_MAX {
+            let found = indexes.len().to_string();
             return Err(SourceError::TooMany { what: "correlated variables", found, max: CORRELATED_MAX as u64 });
         }
         let mut factor: Vec<Vec<f64>> = Vec::new();
-        for (at, place) in places.iter().enumerate() {
+        for (at, index) in indexes.iter().enumerate() {
             let mut parts = Vec::with_capacity(at + 1);
-            for (other, other_parts) in places.iter().zip(&factor) {
-                let r = pairs.get(&(*place, *other)).copied().unwrap_or_default();
+            for (other, other_parts) in indexes.iter().zip(&factor) {
+                let r = pairs.get(&(*index, *other)).copied().unwrap_or_default();
                 let known: f64 = parts.iter().zip(other_parts).map(|(a, b)| a * b).sum();
                 parts.push((r - known) / other_parts.last().unwrap_or(&1.0));
             }
             let rest = 1.0 - parts.iter().map(|part| part * part).sum::<f64>();
             if rest.is_nan() || rest <= VARIANCE_MIN {
-                let with = places[..at].iter().filter(|other| pairs.contains_key(&(*place, **other)));
+                let with = indexes[..at].iter().filter(|other| pairs.contains_key(&(*index, **other)));
                 let with: Vec<&str> = with.map(|other| names[*other].as_str()).collect();
-                return Err(SourceError::Contradiction { name: names[*place].clone(), others: with.join(", ") });
+                return Err(SourceError::Contradiction { name: names[*index].clone(), others: with.join(", ") });
             }
             parts.push(rest.sqrt());
             factor.push(parts);
         }
-        Ok(Self { places, factor })
+        Ok(Self { indexes, factor })
     }
 
     /// Returns the indexes of the variables that have [`Self::scores`].
-    pub(super) fn mixed_places(&self) -> impl Iterator<Item = usize> {
+    pub(super) fn mixed_indexes(&self) -> impl Iterator<Item = usize> {
         let is_mixed = |parts: &[f64]| parts.iter().filter(|part| **part != 0.0).count() > 1;
-        self.places.iter().zip(&self.factor).filter(move |(_, parts)| is_mixed(parts)).map(|(place, _)| *place)
+        self.indexes.iter().zip(&self.factor).filter(move |(_, parts)| is_mixed(parts)).map(|(index, _)| *index)
     }
 
     /// Returns the latent normal values of each variable that depends on others, by index. The first variable of each
     /// correlated group depends on none.
     pub(super) fn scores(&self, spreads: &[Spread], first_row: u64, len: usize) -> BTreeMap<usize, Vec<f64>> {
-        if self.places.is_empty() {
+        if self.indexes.is_empty() {
             return BTreeMap::new();
         }
         let mut words = vec![0; len];
-        let mut independent = Vec::with_capacity(self.places.len());
-        for place in &self.places {
+        let mut independent = Vec::with_capacity(self.indexes.len());
+        for index in &self.indexes {
             let mut values = vec![0.0; len];
-            spreads[*place].words(first_row, &mut words);
+            spreads[*index].words(first_row, &mut words);
             normal::quantiles(&words, &mut values, 0.0, 1.0);
             independent.push(values);
         }
-        let mixed = |(place, parts): (&usize, &Vec<f64>)| {
+        let mixed = |(index, parts): (&usize, &Vec<f64>)| {
             let parts = parts.iter().zip(&independent).filter(|(part, _)| **part != 0.0);
             if parts.clone().count() == 1 {
                 return None;
@@ -134,9 +134,9 @@ impl Mixture {
             for (part, values) in parts {
                 sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += part * value);
             }
-            Some((*place, sums))
+            Some((*index, sums))
         };
-        self.places.iter().zip(&self.factor).filter_map(mixed).collect()
+        self.indexes.iter().zip(&self.factor).filter_map(mixed).collect()
     }
 }
 

@@ -97,14 +97,14 @@ impl Inversion {
         let is_exponential = matches!(self.distribution, Exponential(_) | Weibull(..) | Geometric(_));
         match &self.method {
             Method::Untruncated if is_exponential => {
-                self.transform(0.0 - Function1::Ln.of(fraction(!word) + SPACING_53), is_reused)
+                self.transform(0.0 - Function1::Ln.apply(fraction(!word) + SPACING_53), is_reused)
             }
             Method::Untruncated => self.transform(fraction(word), is_reused),
             Method::Rescaled { below, kept, bounds } => {
                 let p = (below + fraction(word).max(PROBABILITY_MIN) * kept).min(1.0_f64.next_down());
                 let standard = match self.distribution {
-                    Normal(..) | LogNormal(..) => Function1::NormInv.of(p),
-                    _ if is_exponential => -Function1::Log1p.of(-p),
+                    Normal(..) | LogNormal(..) => Function1::NormInv.apply(p),
+                    _ if is_exponential => -Function1::Log1p.apply(-p),
                     _ => p,
                 };
                 match self.transform(standard, is_reused) {
@@ -112,7 +112,7 @@ impl Inversion {
                     DrawNumber::Float(x) => DrawNumber::Float(lower(higher(x, bounds.lo), bounds.hi)),
                 }
             }
-            Method::Literal(law) => law.draw_one(word),
+            Method::Literal(sampler) => sampler.draw_one(word),
         }
     }
 
@@ -120,13 +120,13 @@ impl Inversion {
     #[inline(always)]
     fn transform(&self, x: f64, is_reused: bool) -> DrawNumber {
         use {Distribution as D, DistributionFamily as F};
-        let quantile = |family, p, a, b| DistributionFunction::Quantile(family).of([p, a, b]);
+        let quantile = |family, p, a, b| DistributionFunction::Quantile(family).apply([p, a, b]);
         DrawNumber::Float(match self.distribution {
             D::Uniform(a, b) => (a + (b - a) * x).min(b.next_down()),
             D::Normal(mean, sd) => mean + sd * x,
-            D::LogNormal(mean, sd) => Function1::Exp.of(mean + sd * x),
+            D::LogNormal(mean, sd) => Function1::Exp.apply(mean + sd * x),
             D::Exponential(rate) => x / rate,
-            D::Weibull(shape, scale) => scale * Function2::Pow.of(x, 1.0 / shape),
+            D::Weibull(shape, scale) => scale * Function2::Pow.apply(x, 1.0 / shape),
             D::Triangular(lo, mode, hi) if x * (hi - lo) < mode - lo => lo + (x * (hi - lo) * (mode - lo)).sqrt(),
             D::Triangular(lo, mode, hi) => hi - ((1.0 - x) * (hi - lo) * (hi - mode)).sqrt(),
             D::Pert(lo, mode, hi) => {
@@ -138,7 +138,7 @@ impl Inversion {
             D::Student(df) => quantile(F::Student, x.max(PROBABILITY_MIN), df, 0.0),
             D::Bernoulli(p) => return DrawNumber::Int((x < p).into()),
             D::Integer(lo, hi) => return DrawNumber::Int(lo + (x * (hi - lo + 1) as f64) as i64),
-            D::Geometric(p) => return DrawNumber::Int(1 + (x / -Function1::Log1p.of(-p)) as i64),
+            D::Geometric(p) => return DrawNumber::Int(1 + (x / -Function1::Log1p.apply(-p)) as i64),
             D::Poisson(mean) => return self.count(F::Poisson, x, [mean, 0.0], is_reused),
             D::Binomial { n, p } => return self.count(F::Binomial, x, [n as f64, p], is_reused),
             D::Discrete(ref weights) => {
@@ -157,7 +157,7 @@ impl Inversion {
     fn count(&self, family: DistributionFamily, p: f64, [a, b]: [f64; 2], is_reused: bool) -> DrawNumber {
         let cache = is_reused.then(|| self.cache.get_or_init(|| CountCache::new(family.count_moments(a, b))));
         let cdf = |count: f64| {
-            let compute = || DistributionFunction::Cdf(family).of([count, a, b]);
+            let compute = || DistributionFunction::Cdf(family).apply([count, a, b]);
             cache.map_or_else(compute, |cache| cache.get(count, compute))
         };
         DrawNumber::Int(family.least_count(p, a, b, |count| cdf(count) < p) as i64)
@@ -222,29 +222,29 @@ fn pert_shapes(lo: f64, mode: f64, hi: f64) -> [f64; 2] {
 /// Returns the probability of a value up to `at`, which is whole for a distribution of ints.
 fn cdf(distribution: &Distribution, at: f64) -> f64 {
     use {Distribution as D, DistributionFamily as F, Function1 as F1};
-    let of_family = |family, x, a, b| DistributionFunction::Cdf(family).of([x, a, b]);
+    let family_cdf = |family, x, a, b| DistributionFunction::Cdf(family).apply([x, a, b]);
     let square = |x: f64| x * x;
     let probability = match *distribution {
         D::Uniform(a, b) => (at - a) / (b - a),
-        D::Normal(mean, sd) => F1::NormCdf.of((at - mean) / sd),
-        D::LogNormal(mean, sd) => F1::NormCdf.of((F1::Ln.of(higher(at, 0.0)) - mean) / sd),
-        D::Exponential(rate) => -F1::Expm1.of(-at * rate),
-        D::Weibull(shape, scale) => -F1::Expm1.of(-Function2::Pow.of(higher(at, 0.0) / scale, shape)),
+        D::Normal(mean, sd) => F1::NormCdf.apply((at - mean) / sd),
+        D::LogNormal(mean, sd) => F1::NormCdf.apply((F1::Ln.apply(higher(at, 0.0)) - mean) / sd),
+        D::Exponential(rate) => -F1::Expm1.apply(-at * rate),
+        D::Weibull(shape, scale) => -F1::Expm1.apply(-Function2::Pow.apply(higher(at, 0.0) / scale, shape)),
         D::Triangular(lo, ..) if at <= lo => 0.0,
         D::Triangular(.., hi) if at >= hi => 1.0,
         D::Triangular(lo, mode, hi) if at < mode => square(at - lo) / (hi - lo) / (mode - lo),
         D::Triangular(lo, mode, hi) => 1.0 - square(hi - at) / (hi - lo) / (hi - mode),
         D::Pert(lo, mode, hi) => {
             let [a, b] = pert_shapes(lo, mode, hi);
-            of_family(F::Beta, (at - lo) / (hi - lo), a, b)
+            family_cdf(F::Beta, (at - lo) / (hi - lo), a, b)
         }
-        D::Beta(a, b) => of_family(F::Beta, at, a, b),
-        D::Gamma(shape, scale) => of_family(F::Gamma, at / scale, shape, 0.0),
-        D::Student(df) => of_family(F::Student, at, df, 0.0),
+        D::Beta(a, b) => family_cdf(F::Beta, at, a, b),
+        D::Gamma(shape, scale) => family_cdf(F::Gamma, at / scale, shape, 0.0),
+        D::Student(df) => family_cdf(F::Student, at, df, 0.0),
         D::Integer(lo, hi) => (at - lo as f64 + 1.0) / (hi - lo + 1) as f64,
-        D::Geometric(p) => -F1::Expm1.of(at * F1::Log1p.of(-p)),
-        D::Poisson(mean) => of_family(F::Poisson, at, mean, 0.0),
-        D::Binomial { n, p } => of_family(F::Binomial, at, n as f64, p),
+        D::Geometric(p) => -F1::Expm1.apply(at * F1::Log1p.apply(-p)),
+        D::Poisson(mean) => family_cdf(F::Poisson, at, mean, 0.0),
+        D::Binomial { n, p } => family_cdf(F::Binomial, at, n as f64, p),
         D::Discrete(ref weights) => {
             weights.iter().take((at + 1.0) as usize).fold(0.0, |sum, weight| sum + weight) / weights.iter().sum::<f64>()
         }

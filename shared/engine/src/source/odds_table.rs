@@ -33,23 +33,23 @@ type Octave = [[f64; NODES.len()]; PARTS];
 /// Polynomial approximations of the quantiles of log-odds, built on first use.
 #[derive(Clone, Debug)]
 pub(super) struct OddsTable {
-    pub(super) law: LogOdds,
+    pub(super) log_odds: LogOdds,
     /// Octaves of the lower and the upper tail, interleaved.
     octaves: Arc<[OnceLock<Box<Octave>>]>,
 }
 
 impl OddsTable {
-    pub(super) fn new(law: LogOdds, octaves: usize) -> Self {
-        Self { law, octaves: (0..2 * octaves).map(|_| OnceLock::new()).collect() }
+    pub(super) fn new(log_odds: LogOdds, octaves: usize) -> Self {
+        Self { log_odds, octaves: (0..2 * octaves).map(|_| OnceLock::new()).collect() }
     }
 
     /// Returns the quantile, with an absolute or relative error below 1e-10.
     #[inline(always)]
-    pub(super) fn of(&self, tail: Tail) -> f64 {
+    pub(super) fn quantile(&self, tail: Tail) -> f64 {
         let bits = tail.p.to_bits();
         let octave = FIRST_EXPONENT.wrapping_sub(bits >> 52);
         let index = octave.wrapping_mul(2).wrapping_add(tail.above.into()) as usize;
-        let Some(polynomials) = self.octaves.get(index) else { return self.law.quantile(tail.p, tail.above) };
+        let Some(polynomials) = self.octaves.get(index) else { return self.log_odds.quantile(tail.p, tail.above) };
         let polynomials = polynomials.get_or_init(|| self.octave(octave, tail.above));
         let part = (bits & FRACTION) >> 49;
         let x = 2.0 * f64::from_bits(((bits << 3) & FRACTION) | 1.0_f64.to_bits()) - 3.0;
@@ -62,7 +62,7 @@ impl OddsTable {
         let least = f64::from_bits((FIRST_EXPONENT - octave) << 52);
         let polynomial = |part: usize| {
             let middle = 1.0 + (part as f64 + 0.5) / PARTS as f64;
-            let mut terms = NODES.map(|x| self.law.quantile(least * (middle + x / (2 * PARTS) as f64), above));
+            let mut terms = NODES.map(|x| self.log_odds.quantile(least * (middle + x / (2 * PARTS) as f64), above));
             // Divided differences.
             for order in 1..terms.len() {
                 for k in (order..terms.len()).rev() {
@@ -84,16 +84,16 @@ mod tests {
     fn tables_meet_documented_accuracy() {
         let gammas = [0.05, 0.2, 0.5, 1.0, 30.0, 1e4, 1e9].map(LogOdds::gamma);
         let betas = [(0.5, 0.05), (0.5, 2.5), (0.05, 0.05), (2.0, 3.0), (1e3, 0.2), (1e9, 1e9)];
-        for law in gammas.into_iter().chain(betas.map(|(a, b)| LogOdds::beta(a, b))) {
-            let table = OddsTable::new(law, OCTAVES);
+        for log_odds in gammas.into_iter().chain(betas.map(|(a, b)| LogOdds::beta(a, b))) {
+            let table = OddsTable::new(log_odds, OCTAVES);
             for i in 0..OCTAVES * PARTS {
                 let start = 0.5_f64.powi((i / PARTS) as i32 + 2);
                 for part in [0.0, 0.02, 0.56, 0.999_999] {
                     let p = start * (1.0 + ((i % PARTS) as f64 + part) / PARTS as f64);
                     for above in [false, true] {
-                        let (found, exact) = (table.of(Tail { p, above }), law.quantile(p, above));
+                        let (found, exact) = (table.quantile(Tail { p, above }), log_odds.quantile(p, above));
                         let error = (found - exact).abs() / exact.abs().max(1.0);
-                        assert!(error < 1e-10, "{law:?} {p} {above}: {found} and not {exact}");
+                        assert!(error < 1e-10, "{log_odds:?} {p} {above}: {found} and not {exact}");
                     }
                 }
             }

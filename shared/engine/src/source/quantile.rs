@@ -26,7 +26,7 @@ impl Tail {
 
     /// Converts the upper 52 bits of a word to the probability at the midpoint of their interval.
     #[inline(always)]
-    pub(super) fn of_word(word: u64) -> Self {
+    pub(super) fn from_word(word: u64) -> Self {
         let below = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
         let above = word >> 63 == 1;
         Self { p: if above { 1.0 - below } else { below }, above }
@@ -116,7 +116,7 @@ impl Truncation {
         Ok(Self { bounds, below: lo[0], above: hi[1], between })
     }
 
-    /// Maps a word into the truncated range, using the midpoint of its interval as [`Tail::of_word`] does.
+    /// Maps a word into the truncated range, using the midpoint of its interval as [`Tail::from_word`] does.
     #[inline(always)]
     fn tail(&self, word: u64) -> Tail {
         let u = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
@@ -125,8 +125,8 @@ impl Truncation {
 
     /// Writes the draw of each random word.
     pub(super) fn over(&self, quantile: &Quantile, words: &[u64], out: &mut [f64]) {
-        let mut tails = [Tail::ENDS[0]; PIECE];
-        for (words, out) in words.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+        let mut tails = [Tail::ENDS[0]; BATCH];
+        for (words, out) in words.chunks(BATCH).zip(out.chunks_mut(BATCH)) {
             let tails = &mut tails[..words.len()];
             tails.iter_mut().zip(words).for_each(|(tail, word)| *tail = self.tail(*word));
             quantile.over(tails, out);
@@ -196,7 +196,7 @@ impl Quantile {
     }
 
     fn with_octaves(distribution: &Distribution, bounds: Bounds, octaves: usize) -> Option<Self> {
-        let table = |law| OddsTable::new(law, octaves);
+        let table = |log_odds| OddsTable::new(log_odds, octaves);
         let beta = |a: f64, b: f64, lo, hi| Self::Beta { odds: a / b, lo, hi, table: table(LogOdds::beta(a, b)) };
         Some(match *distribution {
             Distribution::Normal(mean, sd) => Self::Normal { mean, sd },
@@ -216,7 +216,7 @@ impl Quantile {
             Distribution::Student(df) => Self::Student { table: table(LogOdds::beta(0.5, df / 2.0)) },
             Distribution::Poisson(mean) => Self::Steps(Steps::poisson(mean, bounds)),
             Distribution::Binomial { n, p } => Self::Steps(Steps::binomial(n as f64, p, bounds)),
-            Distribution::Geometric(p) => Self::Geometric { rate: -Function1::Log1p.of(-p) },
+            Distribution::Geometric(p) => Self::Geometric { rate: -Function1::Log1p.apply(-p) },
             Distribution::Discrete(ref weights) => Self::Steps(Steps::discrete(weights, bounds)),
             Distribution::Uniform(..)
             | Distribution::Bernoulli(_)
@@ -239,15 +239,15 @@ impl Quantile {
     /// Returns the probabilities below and above `x`, which must be within the support. For a count, `x` itself is on
     /// the inner side of the bound: below an upper bound, and above a lower one.
     fn tails_at(&self, x: f64, is_upper: bool) -> [f64; 2] {
-        let normal = |z: f64| [z, -z].map(|z| Function1::NormCdf.of(z));
+        let normal = |z: f64| [z, -z].map(|z| Function1::NormCdf.apply(z));
         // The tails of an exponential variable of rate 1.
-        let exponential = |x: f64| [-Function1::Expm1.of(-x), Function1::Exp.of(-x)];
-        let ln = |x: f64| Function1::Ln.of(x);
+        let exponential = |x: f64| [-Function1::Expm1.apply(-x), Function1::Exp.apply(-x)];
+        let ln = |x: f64| Function1::Ln.apply(x);
         match self {
             Self::Normal { mean, sd } => normal((x - mean) / sd),
             Self::LogNormal { mean, sd } => normal((ln(x) - mean) / sd),
             Self::Exponential { rate } => exponential(x * rate),
-            Self::Weibull { shape, scale } => exponential(Function1::Exp.of(shape * (ln(x) - ln(*scale)))),
+            Self::Weibull { shape, scale } => exponential(Function1::Exp.apply(shape * (ln(x) - ln(*scale)))),
             Self::Geometric { rate } => exponential(rate * if is_upper { x } else { x - 1.0 }),
             Self::Triangular { lo, mode, hi } => {
                 let width = hi - lo;
@@ -259,11 +259,11 @@ impl Quantile {
                     [1.0 - above, above]
                 }
             }
-            Self::Gamma { mean, table } => table.law.tails(ln(x) - ln(*mean)),
-            Self::Beta { odds, lo, hi, table } => table.law.tails(ln((x - lo) / (hi - x)) - ln(*odds)),
+            Self::Gamma { mean, table } => table.log_odds.tails(ln(x) - ln(*mean)),
+            Self::Beta { odds, lo, hi, table } => table.log_odds.tails(ln((x - lo) / (hi - x)) - ln(*odds)),
             Self::Student { table } => {
                 // The tails of the square, whose upper tail covers both tails of the variable.
-                let [within, beyond] = table.law.tails(2.0 * ln(x.abs()));
+                let [within, beyond] = table.log_odds.tails(2.0 * ln(x.abs()));
                 let (longer, shorter) = (0.5 + 0.5 * within, 0.5 * beyond);
                 if x < 0.0 { [shorter, longer] } else { [longer, shorter] }
             }
@@ -306,12 +306,12 @@ impl Quantile {
                 out.iter_mut().for_each(|x| *x = (*x / rate).ceil().max(1.0));
             }
             Self::Gamma { mean, table } => {
-                each(tails, out, |tail| table.of(tail));
+                each(tails, out, |tail| table.quantile(tail));
                 apply(Function1::Exp, out);
                 out.iter_mut().for_each(|x| *x *= mean);
             }
             Self::Beta { odds, lo, hi, table } => {
-                each(tails, out, |tail| table.of(tail));
+                each(tails, out, |tail| table.quantile(tail));
                 apply(Function1::Exp, out);
                 let width = hi - lo;
                 out.iter_mut().for_each(|x| *x = (lo + width / (1.0 + 1.0 / (odds * *x))).min(*hi));
@@ -321,14 +321,14 @@ impl Quantile {
                     // Twice the tail is the probability that the magnitude is greater.
                     let (beyond, within) = (2.0 * tail.p, 1.0 - 2.0 * tail.p);
                     let above = beyond <= 0.5;
-                    0.5 * table.of(Tail { p: if above { beyond } else { within }, above })
+                    0.5 * table.quantile(Tail { p: if above { beyond } else { within }, above })
                 });
                 apply(Function1::Exp, out);
                 for (t, tail) in out.iter_mut().zip(tails) {
                     *t = if tail.above { *t } else { -*t };
                 }
             }
-            Self::Steps(steps) => each(tails, out, |tail| steps.of(tail)),
+            Self::Steps(steps) => each(tails, out, |tail| steps.quantile(tail)),
         }
     }
 }
@@ -341,22 +341,22 @@ fn each(tails: &[Tail], out: &mut [f64], value: impl Fn(Tail) -> f64) {
 }
 
 /// Values computed in one batch, few enough to stay in the L1 cache.
-const PIECE: usize = 512;
+const BATCH: usize = 512;
 
 /// Applies `function` to each value in place.
 fn apply(function: Function1, values: &mut [f64]) {
-    let mut arguments = [0.0; PIECE];
-    for piece in values.chunks_mut(PIECE) {
-        let arguments = &mut arguments[..piece.len()];
-        arguments.copy_from_slice(piece);
-        function.over(arguments, piece);
+    let mut arguments = [0.0; BATCH];
+    for batch in values.chunks_mut(BATCH) {
+        let arguments = &mut arguments[..batch.len()];
+        arguments.copy_from_slice(batch);
+        function.over(arguments, batch);
     }
 }
 
 /// Writes the quantiles of the exponential distribution of rate 1.
 fn exponentials(tails: &[Tail], out: &mut [f64]) {
-    let mut logs = [0.0; PIECE];
-    for (tails, out) in tails.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+    let mut logs = [0.0; BATCH];
+    for (tails, out) in tails.chunks(BATCH).zip(out.chunks_mut(BATCH)) {
         let logs = &mut logs[..tails.len()];
         each(tails, out, |tail| tail.p);
         Function1::Ln.over(out, logs);

@@ -52,7 +52,7 @@ struct Variable {
     /// The variable's index in alphabetical order, so that the order of the draws does not affect them.
     rank: usize,
     stream: Stream,
-    law: Sampler,
+    sampler: Sampler,
 }
 
 /// The sampler of a distribution, with its precomputed state.
@@ -173,12 +173,12 @@ impl SampleSource {
         let mut names: Vec<&String> = variables.iter().collect();
         names.sort_unstable();
         let mut types = Vec::with_capacity(draws.len());
-        let mut laws = Vec::with_capacity(draws.len());
+        let mut samplers = Vec::with_capacity(draws.len());
         let mut tabled = 0;
         for draw in draws {
-            let (law, ty) = Sampler::new(draw)
+            let (sampler, ty) = Sampler::new(draw)
                 .map_err(|error| SourceError::Draw { input: draw.name.clone(), problem: error.to_string() })?;
-            if let Sampler::Int(quantile, _) = &law {
+            if let Sampler::Int(quantile, _) = &sampler {
                 tabled += quantile.table_len();
             }
             if tabled > TABLED_MAX {
@@ -187,9 +187,9 @@ impl SampleSource {
             }
             types.push(ty);
             let rank = names.binary_search(&&draw.name).unwrap_or_default();
-            laws.push(Variable { rank, stream: Stream::new(seed, &draw.name), law });
+            samplers.push(Variable { rank, stream: Stream::new(seed, &draw.name), sampler });
         }
-        let source = Self { variables, types, draws: laws, spreads: Vec::new(), mixture: Mixture::default(), rows };
+        let source = Self { variables, types, draws: samplers, spreads: Vec::new(), mixture: Mixture::default(), rows };
         Ok(source.spread(SampleMethod::Random))
     }
 
@@ -199,7 +199,7 @@ impl SampleSource {
         let mut streams: Vec<(usize, Stream)> = self.draws.iter().map(|draw| (draw.rank, draw.stream)).collect();
         streams.sort_unstable_by_key(|(rank, _)| *rank);
         let streams: Vec<Stream> = streams.into_iter().map(|(_, stream)| stream).collect();
-        self.spreads = Spread::of_all(method, self.rows, &streams);
+        self.spreads = Spread::for_streams(method, self.rows, &streams);
         self
     }
 
@@ -218,7 +218,7 @@ impl SampleSource {
     pub fn mixed_variables(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.variables.iter().map(String::as_str).collect();
         names.sort_unstable();
-        self.mixture.mixed_places().map(|place| names[place]).collect()
+        self.mixture.mixed_indexes().map(|index| names[index]).collect()
     }
 }
 
@@ -236,7 +236,7 @@ impl RowSource for SampleSource {
     }
 
     fn text_bytes_max(&self) -> u64 {
-        let choices = self.draws.iter().filter_map(|draw| match &draw.law {
+        let choices = self.draws.iter().filter_map(|draw| match &draw.sampler {
             Sampler::Choice(values) => Some(longest_text(values)),
             _ => None,
         });
@@ -248,14 +248,14 @@ impl RowSource for SampleSource {
         let scores = self.mixture.scores(&self.spreads, first_row, len);
         for (draw, column) in self.draws.iter().zip(&mut block.columns) {
             let scores = scores.get(&draw.rank).map(Vec::as_slice);
-            if let (Sampler::Normal { mean, sd }, Some(scores)) = (&draw.law, scores) {
+            if let (Sampler::Normal { mean, sd }, Some(scores)) = (&draw.sampler, scores) {
                 let out = floats(column);
                 out.clear();
                 out.extend(scores.iter().map(|z| mean + sd * z));
                 continue;
             }
             let words = Words { spread: &self.spreads[draw.rank], scores, first_row };
-            fill(&draw.law, draw.stream, words, len, column);
+            fill(&draw.sampler, draw.stream, words, len, column);
         }
     }
 }
@@ -278,16 +278,18 @@ impl Words<'_> {
     }
 }
 
-fn fill(law: &Sampler, stream: Stream, words: Words<'_>, len: usize, column: &mut Column) {
-    match law {
+fn fill(sampler: &Sampler, stream: Stream, words: Words<'_>, len: usize, column: &mut Column) {
+    match sampler {
         Sampler::Uniform { a, b } => {
-            pieces(words, len, floats(column), |_, words, piece| uniform(words, piece, *a, *b));
+            in_chunks(words, len, floats(column), |_, words, chunk| uniform(words, chunk, *a, *b));
         }
         Sampler::Normal { mean, sd } => {
-            pieces(words, len, floats(column), |_, words, piece| normal::quantiles(words, piece, *mean, *sd));
+            in_chunks(words, len, floats(column), |_, words, chunk| normal::quantiles(words, chunk, *mean, *sd));
         }
         Sampler::Exponential { rate } => exponential(words, len, *rate, floats(column)),
-        Sampler::Bernoulli { p } => pieces(words, len, booleans(column), |_, words, piece| bernoulli(words, piece, *p)),
+        Sampler::Bernoulli { p } => {
+            in_chunks(words, len, booleans(column), |_, words, chunk| bernoulli(words, chunk, *p))
+        }
         Sampler::Integer { lo, span } => {
             each(words, len, ints(column), |i, word| lo.wrapping_add(below(stream, *span, i, word) as i64));
         }
@@ -302,14 +304,14 @@ fn fill(law: &Sampler, stream: Stream, words: Words<'_>, len: usize, column: &mu
             unreachable!("a choice has values of one type, no dates and no decimals")
         }
         Sampler::Float(quantile, truncation) => {
-            pieces(words, len, floats(column), |_, words, piece| quantiles(words, piece, quantile, truncation));
+            in_chunks(words, len, floats(column), |_, words, chunk| quantiles(words, chunk, quantile, truncation));
         }
         Sampler::Int(quantile, truncation) => {
             let mut values = [0.0; CHUNK];
-            pieces(words, len, ints(column), |_, words, piece| {
-                let values = &mut values[..piece.len()];
+            in_chunks(words, len, ints(column), |_, words, chunk| {
+                let values = &mut values[..chunk.len()];
                 quantiles(words, values, quantile, truncation);
-                piece.iter_mut().zip(values).for_each(|(slot, value)| *slot = *value as i64);
+                chunk.iter_mut().zip(values).for_each(|(slot, value)| *slot = *value as i64);
             });
         }
     }
@@ -367,33 +369,33 @@ fn quantiles(words: &[u64], out: &mut [f64], quantile: &Quantile, truncation: &O
     }
     let mut tails = [Tail::ENDS[0]; CHUNK];
     let tails = &mut tails[..words.len()];
-    tails.iter_mut().zip(words).for_each(|(tail, word)| *tail = Tail::of_word(*word));
+    tails.iter_mut().zip(words).for_each(|(tail, word)| *tail = Tail::from_word(*word));
     quantile.over(tails, out);
 }
 
-/// Writes a draw for each row, chunk by chunk, by calling `law(first row, words, draws)`.
+/// Writes a draw for each row, chunk by chunk, by calling `sampler(first row, words, draws)`.
 #[inline(always)]
-fn pieces<T: Clone + Default>(
+fn in_chunks<T: Clone + Default>(
     source: Words<'_>,
     len: usize,
     out: &mut Vec<T>,
-    mut law: impl FnMut(u64, &[u64], &mut [T]),
+    mut sampler: impl FnMut(u64, &[u64], &mut [T]),
 ) {
     out.resize(len, T::default());
     let mut words = [0; CHUNK];
-    for (first, piece) in (0..).step_by(CHUNK).zip(out.chunks_mut(CHUNK)) {
-        let words = &mut words[..piece.len()];
+    for (first, chunk) in (0..).step_by(CHUNK).zip(out.chunks_mut(CHUNK)) {
+        let words = &mut words[..chunk.len()];
         source.write(first, words);
-        law(source.first_row + first as u64, words, piece);
+        sampler(source.first_row + first as u64, words, chunk);
     }
 }
 
-/// Writes a draw for each row: `law(row, word)`.
+/// Writes a draw for each row: `sampler(row, word)`.
 #[inline(always)]
-fn each<T: Copy + Default>(words: Words<'_>, len: usize, out: &mut Vec<T>, law: impl Fn(u64, u64) -> T) {
-    pieces(words, len, out, |row, words, piece| {
-        for (i, (slot, word)) in (row..).zip(piece.iter_mut().zip(words)) {
-            *slot = law(i, *word);
+fn each<T: Copy + Default>(words: Words<'_>, len: usize, out: &mut Vec<T>, sampler: impl Fn(u64, u64) -> T) {
+    in_chunks(words, len, out, |row, words, chunk| {
+        for (i, (slot, word)) in (row..).zip(chunk.iter_mut().zip(words)) {
+            *slot = sampler(i, *word);
         }
     });
 }
@@ -401,10 +403,10 @@ fn each<T: Copy + Default>(words: Words<'_>, len: usize, out: &mut Vec<T>, law: 
 fn exponential(words: Words<'_>, len: usize, rate: f64, out: &mut Vec<f64>) {
     each(words, len, out, |_, word| ((!word >> 11) + 1) as i64 as f64 * SPACING_53);
     let mut logs = [0.0; CHUNK];
-    for piece in out.chunks_mut(CHUNK) {
-        let logs = &mut logs[..piece.len()];
-        Function1::Ln.over(piece, logs);
-        for (slot, log) in piece.iter_mut().zip(logs) {
+    for chunk in out.chunks_mut(CHUNK) {
+        let logs = &mut logs[..chunk.len()];
+        Function1::Ln.over(chunk, logs);
+        for (slot, log) in chunk.iter_mut().zip(logs) {
             // Subtract from 0, so that ln 1 gives +0.
             *slot = (0.0 - *log) / rate;
         }

@@ -20,7 +20,7 @@ pub(super) enum Spread {
 
 impl Spread {
     /// Returns a generator for each variable. `streams` must be in alphabetical order of the variables' names.
-    pub(super) fn of_all(method: SampleMethod, rows: u64, streams: &[Stream]) -> Vec<Self> {
+    pub(super) fn for_streams(method: SampleMethod, rows: u64, streams: &[Stream]) -> Vec<Self> {
         match method {
             SampleMethod::Random => streams.iter().copied().map(Self::Random).collect(),
             SampleMethod::Latin => streams.iter().map(|stream| Self::Latin(Latin::new(*stream, rows))).collect(),
@@ -194,7 +194,7 @@ mod tests {
 
     fn all(method: SampleMethod, rows: u64, variables: usize) -> Vec<Vec<u64>> {
         let streams: Vec<Stream> = (0..variables).map(|i| Stream::new(7, &format!("x{i:03}"))).collect();
-        let points = Spread::of_all(method, rows, &streams);
+        let points = Spread::for_streams(method, rows, &streams);
         assert_eq!(points.len(), variables);
         let words = |points: &Spread| {
             let mut words = vec![0; rows as usize];

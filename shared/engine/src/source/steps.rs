@@ -72,7 +72,7 @@ impl Steps {
         self.above.len()
     }
 
-    pub(super) fn of(&self, tail: Tail) -> f64 {
+    pub(super) fn quantile(&self, tail: Tail) -> f64 {
         let index = if tail.above {
             self.above.partition_point(|above| *above > tail.p)
         } else {

@@ -65,11 +65,11 @@ impl RowSource for SweepSource {
     }
 
     fn text_bytes_max(&self) -> u64 {
-        let of_walk = |walk: &Walk| match &walk.points.kind {
+        let text_bytes = |walk: &Walk| match &walk.points.kind {
             PointsKind::List(values) => longest_text(values),
             PointsKind::Ints { .. } | PointsKind::Floats { .. } => 0,
         };
-        self.walks.iter().map(of_walk).sum()
+        self.walks.iter().map(text_bytes).sum()
     }
 
     fn fill(&self, first_row: u64, len: usize, block: &mut Block) {
@@ -90,11 +90,11 @@ impl RowSource for SweepSource {
                     };
                     walk.fill(first_row, len, floats(column), at, |i, out| {
                         // Indexes stay below 2^53, so adding them as floats is exact, and 32-bit conversions are fast.
-                        for (chunk, piece) in out.chunks_mut(BLOCK_ROWS as usize).enumerate() {
-                            let base = (i + chunk as u64 * BLOCK_ROWS) as f64;
-                            write_floats(piece, start, base, step);
+                        for (number, chunk) in out.chunks_mut(BLOCK_ROWS as usize).enumerate() {
+                            let base = (i + number as u64 * BLOCK_ROWS) as f64;
+                            write_floats(chunk, start, base, step);
                             if divisor != 1.0 {
-                                divide(piece, divisor);
+                                divide(chunk, divisor);
                             }
                         }
                         if let Some(last) = last

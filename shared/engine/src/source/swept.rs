@@ -55,12 +55,12 @@ impl RowSource for SweptSample {
         let axes = block.columns.len();
         block.columns.extend(self.sample.column_types().iter().map(|ty| Column::of_type(*ty)));
         block.nulls.resize(self.variables.len(), None);
-        let (mut row, end, mut piece) = (first_row, first_row + len as u64, Block::default());
+        let (mut row, end, mut drawn) = (first_row, first_row + len as u64, Block::default());
         while row < end {
             let draw = row % self.sample.rows();
             let count = (self.sample.rows() - draw).min(end - row);
-            self.sample.fill(draw, count as usize, &mut piece);
-            block.columns[axes..].iter_mut().zip(&mut piece.columns).for_each(|(all, more)| all.append(more));
+            self.sample.fill(draw, count as usize, &mut drawn);
+            block.columns[axes..].iter_mut().zip(&mut drawn.columns).for_each(|(all, more)| all.append(more));
             row += count;
         }
     }

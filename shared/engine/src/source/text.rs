@@ -76,7 +76,7 @@ pub(super) fn list_type(values: &[Scalar]) -> Result<ColumnType, ValueListError>
     if values.len() > LIST_LEN_MAX {
         return Err(ValueListError::TooManyValues { count: values.len() });
     }
-    let of = |value: &Scalar| match value {
+    let value_type = |value: &Scalar| match value {
         Scalar::Int(_) => Ok(ColumnType::Int),
         Scalar::Float(_) => Ok(ColumnType::Float),
         Scalar::Boolean(_) => Ok(ColumnType::Boolean),
@@ -88,7 +88,7 @@ pub(super) fn list_type(values: &[Scalar]) -> Result<ColumnType, ValueListError>
     let mut first = None;
     let mut bytes = 0_usize;
     for (i, value) in values.iter().enumerate() {
-        let ty = of(value)?;
+        let ty = value_type(value)?;
         if *first.get_or_insert(ty) != ty {
             return Err(ValueListError::MixedTypes { position: i + 1 });
         }

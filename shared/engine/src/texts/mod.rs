@@ -102,11 +102,11 @@ struct CallRows<'a> {
 }
 
 impl CallRows<'_> {
-    /// Writes the value of each row. A row for which `of` returns `None` has failed.
+    /// Writes the value of each row. A row for which `compute` returns `None` has failed.
     #[inline(always)]
-    fn values<T>(&mut self, out: &mut [T], mut of: impl FnMut(usize) -> Option<T>) {
+    fn values<T>(&mut self, out: &mut [T], mut compute: impl FnMut(usize) -> Option<T>) {
         for (row, (out, _)) in out.iter_mut().zip(self.skipped).enumerate().filter(|(_, (_, skipped))| **skipped == 0) {
-            match of(row) {
+            match compute(row) {
                 Some(value) => *out = value,
                 None => self.failed.push(row),
             }
@@ -150,7 +150,7 @@ pub(super) fn call(
     limits: TextLimits<'_>,
     target: Target<'_>,
 ) -> Vec<usize> {
-    let combinations = if matches!(target, Target::Decimal(_)) { None } else { Combinations::of(arguments, skipped) };
+    let combinations = if matches!(target, Target::Decimal(_)) { None } else { Combinations::new(arguments, skipped) };
     let Some(Combinations { count, columns, codes }) = combinations else {
         return call_rows(function, arguments, skipped, limits, target);
     };
@@ -195,7 +195,7 @@ struct Combinations {
 
 impl Combinations {
     /// Returns `None` unless all arguments are constant or dictionary-encoded, with fewer combinations than rows.
-    fn of(arguments: &[CallArgument<'_>], skipped: &[u64]) -> Option<Self> {
+    fn new(arguments: &[CallArgument<'_>], skipped: &[u64]) -> Option<Self> {
         let mut coded = Vec::new();
         for argument in arguments.iter().filter(|argument| !argument.is_constant()) {
             let CallArgument::Text(TextLanes::Each(Texts::Coded { dictionary, codes })) = argument else { return None };
@@ -308,8 +308,8 @@ pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut V
     answers.clear();
     match texts {
         Texts::Coded { dictionary, codes } if dictionary.len() < len => {
-            let of_entries: Vec<u64> = dictionary.iter().map(|text| test.holds(text).into()).collect();
-            answers.extend(codes[..len].iter().map(|code| of_entries[*code as usize]));
+            let entry_answers: Vec<u64> = dictionary.iter().map(|text| test.holds(text).into()).collect();
+            answers.extend(codes[..len].iter().map(|code| entry_answers[*code as usize]));
         }
         _ => answers.extend(texts.iter().take(len).map(|text| u64::from(test.holds(text)))),
     }

@@ -28,8 +28,8 @@ pub fn apply_unary(operation: UnaryOperation, a: u64) -> Option<u64> {
         U::IsNormal => float.is_normal().into(),
         U::BitNot => !a,
         U::Factorial => math::factorial(int)? as u64,
-        U::Date(precision, function) => function.of(precision, int)? as u64,
-        U::Math(function) => function.of(float).to_bits(),
+        U::Date(precision, function) => function.apply(precision, int)? as u64,
+        U::Math(function) => function.apply(float).to_bits(),
         // Decimals do not fit in 64 bits: `lower::decimals` folds them, and `quipu_engine::wide` computes them.
         U::IntToDecimal | U::FloatToDecimal | U::DecimalToInt | U::DecimalToFloat | U::Decimal(_) => return None,
     })
@@ -52,7 +52,7 @@ pub fn apply_binary(operation: BinaryOperation, a: u64, b: u64) -> Option<u64> {
         B::SubFloat => (x - y).to_bits(),
         B::MulFloat => (x * y).to_bits(),
         B::DivFloat => (x / y).to_bits(),
-        B::Math(function) => function.of(x, y).to_bits(),
+        B::Math(function) => function.apply(x, y).to_bits(),
         B::CompareInt(comparison) => comparison.holds(Some(i.cmp(&j))).into(),
         B::CompareFloat(comparison) => comparison.holds(x.partial_cmp(&y)).into(),
         B::CompareMixed(comparison) => comparison.holds(math::order(i, y)).into(),
@@ -67,8 +67,8 @@ pub fn apply_binary(operation: BinaryOperation, a: u64, b: u64) -> Option<u64> {
         B::BitXor => a ^ b,
         B::ShiftLeft => (i << bits()?) as u64,
         B::ShiftRight => (i >> bits()?) as u64,
-        B::Whole(function) => function.of(i, j)? as u64,
-        B::Date(precision, function) => function.of(precision, i, j)? as u64,
+        B::Whole(function) => function.apply(i, j)? as u64,
+        B::Date(precision, function) => function.apply(precision, i, j)? as u64,
         B::CompareDecimal(_) | B::Decimal(_) | B::Argument | B::Call(_) => return None,
     })
 }

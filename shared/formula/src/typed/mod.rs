@@ -128,7 +128,7 @@ pub enum UnaryOperation {
     Date(Precision, DateFunction),
     /// An int as a decimal.
     IntToDecimal,
-    /// [`quipu_kernel::decimal::of_rounded_float`]; fails if that returns `None`.
+    /// [`quipu_kernel::decimal::from_rounded_float`]; fails if that returns `None`.
     FloatToDecimal,
     /// Truncates a decimal to an int; fails on overflow.
     DecimalToInt,

@@ -121,12 +121,12 @@ impl DateUnit {
 
     /// Lists the units that apply to `precision`, for messages.
     pub fn names(precision: Precision) -> String {
-        let units = Self::NAMES.iter().filter(|(_, unit)| unit.is_of(precision));
+        let units = Self::NAMES.iter().filter(|(_, unit)| unit.applies_to(precision));
         units.map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns whether the unit applies to values of `precision`.
-    pub fn is_of(self, precision: Precision) -> bool {
+    pub fn applies_to(self, precision: Precision) -> bool {
         precision != Precision::Day || matches!(self.length(), Length::Months(_) | Length::Days(_))
     }
 
@@ -252,10 +252,10 @@ fn days_of(year: i64, month: i64, day: i64) -> i64 {
 impl DateFunction {
     /// Applies the function to a date or timestamp. Returns `None` if the result is out of range.
     #[inline(always)]
-    pub fn of(self, precision: Precision, value: i64) -> Option<i64> {
+    pub fn apply(self, precision: Precision, value: i64) -> Option<i64> {
         let (days, rest) = precision.split(value);
         match self {
-            Self::Field(field) => Some(field.of(days, rest)),
+            Self::Field(field) => Some(field.extract(days, rest)),
             Self::Convert => match precision {
                 Precision::Day => Precision::Microsecond.join(days, 0),
                 _ => Precision::Day.join(days, 0),
@@ -287,12 +287,12 @@ impl DateFunction {
 
 impl DateField {
     /// Returns whether values of `precision` have this field.
-    pub fn is_of(self, precision: Precision) -> bool {
+    pub fn applies_to(self, precision: Precision) -> bool {
         precision != Precision::Day || !matches!(self, Self::Hour | Self::Minute | Self::Second)
     }
 
     #[inline(always)]
-    fn of(self, days: i64, rest: i64) -> i64 {
+    fn extract(self, days: i64, rest: i64) -> i64 {
         match self {
             Self::Year => civil(days)[0],
             Self::Quarter => (civil(days)[1] + 2) / 3,
@@ -315,7 +315,7 @@ impl DateField {
 impl DatePair {
     /// Applies the function. Returns `None` if the result does not exist.
     #[inline(always)]
-    pub fn of(self, precision: Precision, a: i64, b: i64) -> Option<i64> {
+    pub fn apply(self, precision: Precision, a: i64, b: i64) -> Option<i64> {
         match self {
             Self::Add(unit) => add(precision, a, b, unit),
             Self::Difference(unit) => Some(difference(precision, a, b, unit)),

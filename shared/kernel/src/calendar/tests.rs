@@ -17,13 +17,13 @@ fn fields_match_day_by_day_count() {
     let (mut year, mut month, mut day, mut yearday, mut weekday, mut week) = (1, 1, 1, 1, 1, 1);
     for days in DATES {
         assert_eq!(civil(days), quipu_spec::calendar::civil(days));
-        let of = |field| DateFunction::Field(field).of(Precision::Day, days).unwrap();
-        let found = [DateField::Year, DateField::Month, DateField::Day, DateField::YearDay].map(of);
+        let extract = |field| DateFunction::Field(field).apply(Precision::Day, days).unwrap();
+        let found = [DateField::Year, DateField::Month, DateField::Day, DateField::YearDay].map(extract);
         assert_eq!(found, [year, month, day, yearday]);
-        assert_eq!([of(DateField::Weekday), of(DateField::Week)], [weekday, week], "{}", date_text(days));
-        assert_eq!(of(DateField::Quarter), [1, 1, 1, 2, 2, 2, 3, 3, 3, 4, 4, 4][month as usize - 1]);
+        assert_eq!([extract(DateField::Weekday), extract(DateField::Week)], [weekday, week], "{}", date_text(days));
+        assert_eq!(extract(DateField::Quarter), [1, 1, 1, 2, 2, 2, 3, 3, 3, 4, 4, 4][month as usize - 1]);
         assert_eq!(date_of(year, month, day), Some(days));
-        let begin = |unit| DateFunction::Truncate(unit).of(Precision::Day, days).unwrap();
+        let begin = |unit| DateFunction::Truncate(unit).apply(Precision::Day, days).unwrap();
         assert_eq!(begin(DateUnit::Month), days - day + 1);
         assert_eq!(begin(DateUnit::Year), days - yearday + 1);
         assert_eq!(begin(DateUnit::Week), days - weekday + 1);
@@ -116,9 +116,9 @@ fn date_difference_inverts_addition() {
         // Mix near and distant pairs.
         let near = if round % 3 == 0 { i64::MAX } else { 100 * precision.join(1, 0).unwrap() };
         let to = next(precision.range()).clamp(from.saturating_sub(near), from.saturating_add(near));
-        for (name, unit) in DateUnit::NAMES.into_iter().filter(|(_, unit)| unit.is_of(precision)) {
-            let count = DatePair::Difference(unit).of(precision, from, to).unwrap();
-            let add = |count| DatePair::Add(unit).of(precision, from, count);
+        for (name, unit) in DateUnit::NAMES.into_iter().filter(|(_, unit)| unit.applies_to(precision)) {
+            let count = DatePair::Difference(unit).apply(precision, from, to).unwrap();
+            let add = |count| DatePair::Add(unit).apply(precision, from, count);
             let sign = if to < from { -1 } else { 1 };
             let is_within = |sum: i64| if to < from { sum >= to } else { sum <= to };
             assert!(add(count).is_some_and(is_within), "{from} {to} {name} {count}");
@@ -129,7 +129,7 @@ fn date_difference_inverts_addition() {
 
 #[test]
 fn out_of_range_sum_has_no_value() {
-    let add = |text: &str, count, unit| DatePair::Add(unit).of(Precision::Day, date(text), count).map(date_text);
+    let add = |text: &str, count, unit| DatePair::Add(unit).apply(Precision::Day, date(text), count).map(date_text);
     assert_eq!(add("2024-01-31", 1, DateUnit::Month).as_deref(), Some("2024-02-29"));
     assert_eq!(add("2024-02-29", -1, DateUnit::Year).as_deref(), Some("2023-02-28"));
     for count in [i64::MAX, i64::MIN, 8_000, -2_100] {
@@ -138,14 +138,14 @@ fn out_of_range_sum_has_no_value() {
     assert_eq!(add("9999-12-31", 1, DateUnit::Day), None);
     assert_eq!(add("0001-01-01", -1, DateUnit::Day), None);
     let last = *TIMESTAMPS.end();
-    assert_eq!(DatePair::Add(DateUnit::Microsecond).of(Precision::Microsecond, last, 1), None);
-    assert_eq!(DatePair::Add(DateUnit::Hour).of(Precision::Microsecond, last, i64::MAX), None);
+    assert_eq!(DatePair::Add(DateUnit::Microsecond).apply(Precision::Microsecond, last, 1), None);
+    assert_eq!(DatePair::Add(DateUnit::Hour).apply(Precision::Microsecond, last, i64::MAX), None);
     // Inputs that are typed as dates but out of range.
     for value in [i64::MIN, i64::MAX] {
         for precision in [Precision::Day, Precision::Microsecond] {
-            let year = DateFunction::Field(DateField::Year).of(precision, value);
+            let year = DateFunction::Field(DateField::Year).apply(precision, value);
             assert!(year.is_some_and(|year| YEARS.contains(&year)));
-            let _ = DatePair::Difference(DateUnit::Month).of(precision, value, !value);
+            let _ = DatePair::Difference(DateUnit::Month).apply(precision, value, !value);
         }
     }
 }
@@ -212,13 +212,13 @@ fn zone_shift_out_of_range_has_no_value() {
     let [first, last] = [*TIMESTAMPS.start(), *TIMESTAMPS.end()];
     for (zone, end) in [(west, first), (east, last)] {
         let seen = Precision::Zoned(zone);
-        assert_eq!(DateFunction::Convert.of(seen, end), None);
-        assert!(DateFunction::Field(DateField::Hour).of(seen, end).is_some());
-        assert!(DatePair::Difference(DateUnit::Month).of(seen, end, 0).is_some());
-        assert_eq!(DatePair::Add(DateUnit::Day).of(seen, end, 0), Some(end));
+        assert_eq!(DateFunction::Convert.apply(seen, end), None);
+        assert!(DateFunction::Field(DateField::Hour).apply(seen, end).is_some());
+        assert!(DatePair::Difference(DateUnit::Month).apply(seen, end, 0).is_some());
+        assert_eq!(DatePair::Add(DateUnit::Day).apply(seen, end, 0), Some(end));
     }
-    assert_eq!(DateFunction::BeginIn(east).of(Precision::Day, *DATES.start()), None);
-    assert_eq!(DateFunction::Truncate(DateUnit::Year).of(Precision::Zoned(east), first), None);
+    assert_eq!(DateFunction::BeginIn(east).apply(Precision::Day, *DATES.start()), None);
+    assert_eq!(DateFunction::Truncate(DateUnit::Year).apply(Precision::Zoned(east), first), None);
     assert_eq!(parse_timestamp_in(b"0001-01-01", Some(east)), None);
 }
 
@@ -226,7 +226,7 @@ fn zone_shift_out_of_range_has_no_value() {
 fn day_arithmetic_follows_time_zone() {
     let berlin = Zone::named("Europe/Berlin").unwrap();
     let seen = Precision::Zoned(berlin);
-    let add = |text: &str, count, unit| timestamp_text(DatePair::Add(unit).of(seen, moment(text), count).unwrap());
+    let add = |text: &str, count, unit| timestamp_text(DatePair::Add(unit).apply(seen, moment(text), count).unwrap());
     // A day of 23 hours, and one of 25.
     assert_eq!(add("2024-03-30T12:00:00Z", 1, DateUnit::Day), "2024-03-31T11:00:00Z");
     assert_eq!(add("2024-03-30T12:00:00Z", 24, DateUnit::Hour), "2024-03-31T12:00:00Z");
@@ -234,10 +234,10 @@ fn day_arithmetic_follows_time_zone() {
     // 02:30 is skipped in spring, and occurs twice in autumn.
     assert_eq!(add("2024-03-30T01:30:00Z", 1, DateUnit::Day), "2024-03-31T01:30:00Z");
     assert_eq!(add("2024-10-26T00:30:00Z", 1, DateUnit::Day), "2024-10-27T00:30:00Z");
-    let begin = |text: &str, unit| timestamp_text(DateFunction::Truncate(unit).of(seen, moment(text)).unwrap());
+    let begin = |text: &str, unit| timestamp_text(DateFunction::Truncate(unit).apply(seen, moment(text)).unwrap());
     assert_eq!(begin("2024-03-31T22:30:00Z", DateUnit::Month), "2024-03-31T22:00:00Z");
     assert_eq!(begin("2024-10-27T01:40:00Z", DateUnit::Hour), "2024-10-27T01:00:00Z");
-    let days = |from: &str, to: &str| DatePair::Difference(DateUnit::Day).of(seen, moment(from), moment(to));
+    let days = |from: &str, to: &str| DatePair::Difference(DateUnit::Day).apply(seen, moment(from), moment(to));
     assert_eq!(days("2024-03-30T12:00:00Z", "2024-03-31T11:00:00Z"), Some(1));
     assert_eq!(days("2024-10-26T12:00:00Z", "2024-10-27T12:30:00Z"), Some(0));
 }

@@ -46,11 +46,11 @@ pub fn parse_timestamp_in(text: &[u8], zone: Option<Zone>) -> Option<i64> {
     let found = if let Some(days) = calendar::parse_date(text) {
         moment(days * MICROSECONDS_A_DAY)
     } else if text.len() <= TEXT_BYTES_MAX {
-        let pieces = Pieces::parse(text).ok().filter(|pieces| pieces.time_zone_annotation().is_none())?;
-        let (date, time) = (pieces.date(), pieces.time()?);
+        let parsed = Pieces::parse(text).ok().filter(|parsed| parsed.time_zone_annotation().is_none())?;
+        let (date, time) = (parsed.date(), parsed.time()?);
         let days = calendar::date_of(date.year().into(), date.month().into(), date.day().into())?;
         let local = days * MICROSECONDS_A_DAY + microseconds_of(time);
-        match pieces.to_numeric_offset() {
+        match parsed.to_numeric_offset() {
             Some(offset) => Some(local - 1_000_000 * i64::from(offset.seconds())),
             None => moment(local),
         }

@@ -1,6 +1,8 @@
 //! Tests of decimals against Python's, and of their conversions to and from floats.
 
-use super::{DecimalFunction, DecimalPair, Rounding, i256, mean, of_float, order, order_float, to_float, with_places};
+use super::{
+    DecimalFunction, DecimalPair, Rounding, from_float, i256, mean, order, order_float, to_float, with_places,
+};
 use proptest::prelude::{any, prop_assert_eq, proptest};
 use quipu_spec::decimal::Decimal;
 use std::cmp::Ordering;
@@ -23,12 +25,12 @@ fn results_match_python_decimal() {
             panic!("{line} has the wrong number of fields")
         };
         let (a, b, places) = (read(a), read(b), places.parse::<u8>().unwrap());
-        let round = |rounding| written(DecimalFunction::Round(places as i8, rounding).of(a));
-        let divide = |rounding| written(DecimalPair::Divide(places, rounding).of(a, b));
+        let round = |rounding| written(DecimalFunction::Round(places as i8, rounding).apply(a));
+        let divide = |rounding| written(DecimalPair::Divide(places, rounding).apply(a, b));
         for (found, expected) in [
-            (written(DecimalPair::Add.of(a, b)), sum),
-            (written(DecimalPair::Subtract.of(a, b)), difference),
-            (written(DecimalPair::Multiply.of(a, b)), product),
+            (written(DecimalPair::Add.apply(a, b)), sum),
+            (written(DecimalPair::Subtract.apply(a, b)), difference),
+            (written(DecimalPair::Multiply.apply(a, b)), product),
             (divide(Rounding::HalfUp), up),
             (divide(Rounding::HalfEven), even),
             (round(Rounding::HalfUp), round_up),
@@ -45,7 +47,7 @@ fn results_match_python_decimal() {
 #[test]
 fn operations_keep_every_digit_or_fail() {
     let most = "9".repeat(38);
-    let pair = |pair: DecimalPair, a: &str, b: &str| written(pair.of(read(a), read(b)));
+    let pair = |pair: DecimalPair, a: &str, b: &str| written(pair.apply(read(a), read(b)));
     for (function, a, b, expected) in [
         (DecimalPair::Add, "0.10", "0.2", "0.30"),
         (DecimalPair::Add, &most, "1", ""),
@@ -71,7 +73,7 @@ fn operations_keep_every_digit_or_fail() {
     ] {
         assert_eq!(pair(function, a, b), expected, "{function:?} of {a} and {b}");
     }
-    let round = |places, rounding, a: &str| written(DecimalFunction::Round(places, rounding).of(read(a)));
+    let round = |places, rounding, a: &str| written(DecimalFunction::Round(places, rounding).apply(read(a)));
     for (places, rounding, a, expected) in [
         (-2, Rounding::HalfUp, "1250.00", "1300"),
         (-2, Rounding::HalfEven, "1250", "1200"),
@@ -102,10 +104,10 @@ fn floats_convert_as_they_print() {
         (0.0, "0"),
         (-0.0, "0"),
     ] {
-        assert_eq!(of_float(float).map(|decimal| decimal.to_string()).as_deref(), Some(text));
+        assert_eq!(from_float(float).map(|decimal| decimal.to_string()).as_deref(), Some(text));
     }
     for float in [0.1 + 0.2, f64::NAN, f64::INFINITY, 1e38, 1e-39, 1.0 / 3.0, 1.2e18 + 256.0] {
-        assert_eq!(of_float(float), None, "{float:?}");
+        assert_eq!(from_float(float), None, "{float:?}");
     }
 }
 
@@ -147,7 +149,7 @@ proptest! {
     #[test]
     fn order_matches_sign_of_difference(a in any::<i64>(), b in any::<i64>(), places in 0_u8..19, others in 0_u8..19) {
         let (a, b) = (Decimal::new(a.into(), places).unwrap(), Decimal::new(b.into(), others).unwrap());
-        let difference = DecimalPair::Subtract.of(a, b).expect("few digits");
+        let difference = DecimalPair::Subtract.apply(a, b).expect("few digits");
         prop_assert_eq!(order(a, b), difference.units().cmp(&0));
         prop_assert_eq!(order(b, a), order(a, b).reverse());
     }

@@ -49,7 +49,7 @@ pub(super) trait Kernel1 {
 
     /// Computes the function of one value.
     #[inline(always)]
-    fn of(x: f64) -> f64 {
+    fn apply(x: f64) -> f64 {
         if Self::is_hard(x) { Self::slow(x) } else { Self::fast(x) }
     }
 }
@@ -72,7 +72,7 @@ pub(super) trait Kernel2 {
 
     /// Computes the function of one pair.
     #[inline(always)]
-    fn of(x: f64, y: f64) -> f64 {
+    fn apply(x: f64, y: f64) -> f64 {
         if Self::is_hard(x, y) { Self::slow(x, y) } else { Self::fast(x, y) }
     }
 }

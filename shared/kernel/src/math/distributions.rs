@@ -93,7 +93,7 @@ impl DistributionFunction {
     }
 
     /// Evaluates the function. [`Self::units`] must have accepted the arguments.
-    pub fn of(self, [x, a, b]: [f64; 3]) -> f64 {
+    pub fn apply(self, [x, a, b]: [f64; 3]) -> f64 {
         match self {
             Self::Beta => exp(LogOdds::beta(x, a).ln_beta()),
             Self::Cdf(family) => family.cdf(x, a, b).clamp(0.0, 1.0),
@@ -190,9 +190,9 @@ fn beta_tails(x: f64, a: f64, b: f64) -> [f64; 2] {
 }
 
 /// Returns the quantile with these tail probabilities, computed from the smaller one, which is more precise.
-fn log_odds(law: LogOdds, below: f64, above: f64) -> f64 {
+fn log_odds(distribution: LogOdds, below: f64, above: f64) -> f64 {
     let tail = below.min(above);
-    if tail == 0.0 { f64::INFINITY.copysign(below - above) } else { law.quantile(tail, above < below) }
+    if tail == 0.0 { f64::INFINITY.copysign(below - above) } else { distribution.quantile(tail, above < below) }
 }
 
 /// Returns the least integer that is not `is_low`, by exponential search from `guess` and then bisection.

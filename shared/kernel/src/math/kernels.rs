@@ -67,7 +67,7 @@ macro_rules! plain2 {
 }
 
 /// Defines kernels of two floats that build on their exact remainder, for which processors have no instruction.
-macro_rules! of_remainder {
+macro_rules! with_remainder {
     ($($name:ident = $function:path),+ $(,)?) => {$(
         pub(super) struct $name;
 
@@ -134,7 +134,7 @@ plain2!(
     RoundEven = round::half_even,
 );
 
-of_remainder!(Rem = round::remainder, Mod = round::modulo, FloorDiv = round::floor_div);
+with_remainder!(Rem = round::remainder, Mod = round::modulo, FloorDiv = round::floor_div);
 
 pub(super) struct Pow;
 

@@ -212,8 +212,8 @@ impl Function1 {
     }
 
     /// Applies the function to one value.
-    pub fn of(self, x: f64) -> f64 {
-        with_kernel1!(self, K => K::of(x))
+    pub fn apply(self, x: f64) -> f64 {
+        with_kernel1!(self, K => K::apply(x))
     }
 
     /// Applies the function to each value of a block. `out` must be as long as `x`.
@@ -243,8 +243,8 @@ impl Function2 {
     ];
 
     /// Applies the function to one pair. `Pow` of (1, y) and (x, 0) is 1 for every x and y, NaN included.
-    pub fn of(self, x: f64, y: f64) -> f64 {
-        with_kernel2!(self, K => K::of(x, y))
+    pub fn apply(self, x: f64, y: f64) -> f64 {
+        with_kernel2!(self, K => K::apply(x, y))
     }
 
     /// Applies the function to each pair of a block. Slices must be as long as `out`.
@@ -255,7 +255,7 @@ impl Function2 {
             (Argument::All(x), Argument::Each(y)) => {
                 with_kernel2!(self, K => blocks::each_first::<Swapped<K>>(y, x, out));
             }
-            (Argument::All(x), Argument::All(y)) => out.fill(self.of(x, y)),
+            (Argument::All(x), Argument::All(y)) => out.fill(self.apply(x, y)),
         }
     }
 

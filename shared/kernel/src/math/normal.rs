@@ -131,27 +131,27 @@ const STEP: f64 = 1.0 / 4_503_599_627_370_496.0;
 /// The results have a relative error of at most 1e-11 against [`quantile`], and are several times faster: a wider
 /// central region covers 96 % of all probabilities, and the tails are batched.
 pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64, sd: f64) {
-    let (mut places, mut tails) = ([0; PIECE], [0.0; PIECE]);
-    for (probabilities, out) in probabilities.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+    let (mut indexes, mut tails) = ([0; BATCH], [0.0; BATCH]);
+    for (probabilities, out) in probabilities.chunks(BATCH).zip(out.chunks_mut(BATCH)) {
         wide_middles(probabilities, out, mean, sd);
-        let places = tail_places(probabilities, &mut places);
-        let probability = |place: &u16| probabilities[usize::from(*place)];
-        for (tail, place) in tails.iter_mut().zip(places) {
-            *tail = probability(place).tail();
+        let indexes = tail_indexes(probabilities, &mut indexes);
+        let probability = |index: &u16| probabilities[usize::from(*index)];
+        for (tail, index) in tails.iter_mut().zip(indexes) {
+            *tail = probability(index).tail();
         }
         // Round up to whole vectors. The extra values are ignored.
-        near_tails(&mut tails[..places.len().next_multiple_of(LANES)]);
-        for (z, place) in tails.iter().zip(places) {
-            let probability = probability(place);
+        near_tails(&mut tails[..indexes.len().next_multiple_of(LANES)]);
+        for (z, index) in tails.iter().zip(indexes) {
+            let probability = probability(index);
             let below = if probability.tail() > FAR_TAIL_MAX { *z } else { quantile(probability.tail()) };
             let z = if probability.above_half() < 0.0 { below } else { -below };
-            out[usize::from(*place)] = mean + sd * z;
+            out[usize::from(*index)] = mean + sd * z;
         }
     }
 }
 
 /// Values computed in one batch.
-const PIECE: usize = 512;
+const BATCH: usize = 512;
 /// Floats in the widest vector.
 const LANES: usize = 8;
 /// The half-width of the central region of [`quantiles`].
@@ -192,15 +192,15 @@ fn wide_middles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64,
 }
 
 /// Returns the indexes of the probabilities outside the central region.
-fn tail_places<'a, P: Probability>(probabilities: &[P], places: &'a mut [u16; PIECE]) -> &'a [u16] {
-    let mut marks = [0; PIECE];
+fn tail_indexes<'a, P: Probability>(probabilities: &[P], indexes: &'a mut [u16; BATCH]) -> &'a [u16] {
+    let mut marks = [0; BATCH];
     mark_tails(probabilities, &mut marks);
     let mut count = 0;
     for (first, marks) in (0..).step_by(8).zip(marks.as_chunks::<8>().0) {
         let mut marks = u64::from_le_bytes(*marks);
         // The first index of each eight is written unconditionally, because a branch would be unpredictable.
         loop {
-            places[count] = first + (marks.trailing_zeros() / 8) as u16;
+            indexes[count] = first + (marks.trailing_zeros() / 8) as u16;
             count += usize::from(marks != 0);
             marks &= marks.wrapping_sub(1);
             if marks == 0 {
@@ -208,11 +208,11 @@ fn tail_places<'a, P: Probability>(probabilities: &[P], places: &'a mut [u16; PI
             }
         }
     }
-    &places[..count]
+    &indexes[..count]
 }
 
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
-fn mark_tails<P: Probability>(probabilities: &[P], marks: &mut [u8; PIECE]) {
+fn mark_tails<P: Probability>(probabilities: &[P], marks: &mut [u8; BATCH]) {
     for (mark, probability) in marks.iter_mut().zip(probabilities) {
         *mark = u8::from(probability.above_half().abs() > WIDE_MAX);
     }
@@ -267,7 +267,7 @@ mod tests {
         }
         // A result does not depend on its neighbours.
         let mut alone = vec![0.0; words.len()];
-        words.chunks(7).zip(alone.chunks_mut(7)).for_each(|(of, out)| super::quantiles(of, out, 0.0, 1.0));
+        words.chunks(7).zip(alone.chunks_mut(7)).for_each(|(words, out)| super::quantiles(words, out, 0.0, 1.0));
         assert_eq!(found, alone);
     }
 

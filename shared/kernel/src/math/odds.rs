@@ -239,7 +239,7 @@ mod tests {
     fn quantiles_converge_for_extreme_shapes() {
         for a in [1e-3, 0.02, 0.4, 0.6, 1.0, 3.0, 50.0, 1e3, 1e6, 1e9] {
             for b in [1e-3, 0.02, 0.4, 0.6, 1.0, 3.0, 50.0, 1e3, 1e6, 1e9, GAMMA] {
-                let law = LogOdds::beta(a, b);
+                let distribution = LogOdds::beta(a, b);
                 let mut last = f64::NEG_INFINITY;
                 for (p, above) in [
                     (1e-300, false),
@@ -251,7 +251,7 @@ mod tests {
                     (1e-16, true),
                     (1e-300, true),
                 ] {
-                    let d = law.quantile(p, above);
+                    let d = distribution.quantile(p, above);
                     assert!(d > last && d.is_finite(), "{a} {b} {p} {above}: {d} after {last}");
                     last = d;
                 }

@@ -16,7 +16,7 @@ pub enum IntFunction {
 
 impl IntFunction {
     /// Applies the function. Returns `None` on overflow, or if a binomial coefficient has a negative argument.
-    pub fn of(self, a: i64, b: i64) -> Option<i64> {
+    pub fn apply(self, a: i64, b: i64) -> Option<i64> {
         match self {
             Self::Gcd => i64::try_from(gcd(a.unsigned_abs(), b.unsigned_abs())).ok(),
             Self::Lcm if a == 0 || b == 0 => Some(0),
@@ -72,15 +72,15 @@ pub fn factorial(n: i64) -> Option<i64> {
 
 #[test]
 fn int_functions_are_exact_or_fail() {
-    let of = IntFunction::of;
-    assert_eq!((of(IntFunction::Gcd, -12, 18), of(IntFunction::Gcd, 0, 0)), (Some(6), Some(0)));
-    assert_eq!((of(IntFunction::Gcd, i64::MIN, 0), of(IntFunction::Gcd, i64::MIN, 6)), (None, Some(2)));
-    assert_eq!((of(IntFunction::Lcm, -4, 6), of(IntFunction::Lcm, i64::MAX, 2)), (Some(12), None));
-    assert_eq!((of(IntFunction::Binomial, 49, 6), of(IntFunction::Binomial, 5, 9)), (Some(13_983_816), Some(0)));
-    assert_eq!(of(IntFunction::Binomial, 66, 33), Some(7_219_428_434_016_265_740));
-    assert_eq!((of(IntFunction::Binomial, 67, 33), of(IntFunction::Binomial, i64::MAX, 1 << 62)), (None, None));
+    let apply = IntFunction::apply;
+    assert_eq!((apply(IntFunction::Gcd, -12, 18), apply(IntFunction::Gcd, 0, 0)), (Some(6), Some(0)));
+    assert_eq!((apply(IntFunction::Gcd, i64::MIN, 0), apply(IntFunction::Gcd, i64::MIN, 6)), (None, Some(2)));
+    assert_eq!((apply(IntFunction::Lcm, -4, 6), apply(IntFunction::Lcm, i64::MAX, 2)), (Some(12), None));
+    assert_eq!((apply(IntFunction::Binomial, 49, 6), apply(IntFunction::Binomial, 5, 9)), (Some(13_983_816), Some(0)));
+    assert_eq!(apply(IntFunction::Binomial, 66, 33), Some(7_219_428_434_016_265_740));
+    assert_eq!((apply(IntFunction::Binomial, 67, 33), apply(IntFunction::Binomial, i64::MAX, 1 << 62)), (None, None));
     assert_eq!(
-        (of(IntFunction::Binomial, -1, 1), of(IntFunction::Binomial, i64::MAX, i64::MAX - 1)),
+        (apply(IntFunction::Binomial, -1, 1), apply(IntFunction::Binomial, i64::MAX, i64::MAX - 1)),
         (None, Some(i64::MAX))
     );
     assert_eq!([-1, 0, 20, 21].map(factorial), [None, Some(1), Some(2_432_902_008_176_640_000), None]);

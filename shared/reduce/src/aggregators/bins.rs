@@ -4,7 +4,7 @@ use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
 use crate::encoding::{put, take};
 use crate::histogram;
-use crate::histogram::{Histogram, HistogramForm};
+use crate::histogram::{Histogram, HistogramRepr};
 use crate::lanes::Dense;
 use quipu_spec::block::Column;
 use quipu_spec::job::Reduction;
@@ -46,8 +46,8 @@ impl BinsAggregator {
     fn edges(&self, state: &BinsState) -> Result<(f64, f64), ReduceError> {
         let fitting = |lo, hi| histogram::check(lo, hi, self.bins).map(|()| (lo, hi));
         let (lo, hi) = state.range.unwrap_or((0.0, 1.0));
-        let room = (lo.abs() * 1e-9).max(0.5);
-        fitting(lo, hi).or_else(|error| fitting(lo - room, hi + room).map_err(|_| error))
+        let margin = (lo.abs() * 1e-9).max(0.5);
+        fitting(lo, hi).or_else(|error| fitting(lo - margin, hi + margin).map_err(|_| error))
     }
 }
 
@@ -71,21 +71,21 @@ impl Aggregator for BinsAggregator {
     }
 
     fn write(&self, state: &BinsState, out: &mut Vec<u8>) {
-        put(out, &(state.range, state.counted().map(|histogram| histogram.to_form())));
+        put(out, &(state.range, state.counted().map(|histogram| histogram.to_repr())));
     }
 
     fn absorb(&self, state: &mut BinsState, bytes: &mut &[u8]) -> Option<()> {
-        let (range, form): (Option<(f64, f64)>, Option<HistogramForm>) = take(bytes)?;
-        let Some((lo, hi)) = range else { return form.is_none().then_some(()) };
+        let (range, repr): (Option<(f64, f64)>, Option<HistogramRepr>) = take(bytes)?;
+        let Some((lo, hi)) = range else { return repr.is_none().then_some(()) };
         state.widen(lo);
         state.widen(hi);
-        if let Some(form) = form {
+        if let Some(repr) = repr {
             histogram::check(lo, hi, self.bins).ok()?;
             if state.range != range {
                 return None;
             }
             let empty = Histogram::new(lo, hi, self.bins);
-            let theirs = empty.clone().with_form(form)?;
+            let theirs = empty.clone().with_repr(repr)?;
             state.histogram.get_or_insert(empty).merge(&theirs);
         }
         Some(())

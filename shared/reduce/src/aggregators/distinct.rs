@@ -83,7 +83,7 @@ impl SeenValues {
 
 /// Hashes a value. XXH3 of eight bytes is a permutation, so two ints, or two floats, never collide.
 fn hash_of(value: &Scalar) -> u64 {
-    match (value, Numeric::of(value)) {
+    match (value, Numeric::from_scalar(value)) {
         (Scalar::String(text), _) => xxh3_64(text.as_bytes()),
         (Scalar::Decimal(x), _) => xxh3_64(&decimal_key(*x)),
         (_, Numeric::Int(x)) => xxh3_64_with_seed(&x.to_le_bytes(), 0x5851_f42d_4c95_7f2d),

@@ -94,9 +94,9 @@ pub(super) fn term(x: Numeric) -> Option<(i64, i32)> {
     match x {
         Numeric::Int(x) => Some((x, 0)),
         Numeric::Float(x) => {
-            let (mantissa, place) = wide::parts(x);
+            let (mantissa, position) = wide::parts(x);
             let units = mantissa.cast_signed();
-            x.is_finite().then_some((if x < 0.0 { units.wrapping_neg() } else { units }, place as i32 - 1074))
+            x.is_finite().then_some((if x < 0.0 { units.wrapping_neg() } else { units }, position as i32 - 1074))
         }
     }
 }

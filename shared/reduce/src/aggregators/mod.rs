@@ -150,7 +150,7 @@ enum AggregatorKind {
 }
 
 impl AggregatorKind {
-    fn of(reduction: &Reduction, ty: Option<ColumnType>, exact: bool) -> Self {
+    fn new(reduction: &Reduction, ty: Option<ColumnType>, exact: bool) -> Self {
         use Reduction as R;
         match (reduction, ty) {
             (R::Sum | R::Mean, Some(ColumnType::Decimal(_))) => Self::DecimalSum,
@@ -216,7 +216,7 @@ impl Accumulators {
     /// Creates accumulators without groups. The columns' `types` may be unknown. `inputs` names the columns of a block.
     pub(super) fn new(wanted: &[(usize, &Reduction)], types: &[ColumnType], inputs: &[String], exact: bool) -> Self {
         let aggregator_of = |&(column, reduction): &(usize, &Reduction)| {
-            (column, AggregatorKind::of(reduction, types.get(column).copied(), exact))
+            (column, AggregatorKind::new(reduction, types.get(column).copied(), exact))
         };
         let mut all = Self { aggregators: Vec::new(), results: Vec::new() };
         for result in wanted {
@@ -279,19 +279,19 @@ impl Accumulators {
     }
 
     /// Returns the index of a reduction among the results.
-    pub(super) fn place(&self, reduction: &Reduction) -> Option<usize> {
+    pub(super) fn index_of(&self, reduction: &Reduction) -> Option<usize> {
         self.results.iter().position(|(_, known)| known == reduction)
     }
 
     /// See [`Aggregator::short_result`].
     #[inline]
-    pub(super) fn short_result(&self, group: usize, place: usize) -> Option<(i64, u8)> {
-        let (aggregator, reduction) = &self.results[place];
+    pub(super) fn short_result(&self, group: usize, index: usize) -> Option<(i64, u8)> {
+        let (aggregator, reduction) = &self.results[index];
         self.aggregators[*aggregator].2.short_result(group, reduction)
     }
 
-    pub(super) fn result(&self, group: usize, place: usize) -> Result<AggregateResult, ReduceError> {
-        let (aggregator, reduction) = &self.results[place];
+    pub(super) fn result(&self, group: usize, index: usize) -> Result<AggregateResult, ReduceError> {
+        let (aggregator, reduction) = &self.results[index];
         let (column, kind, states) = &self.aggregators[*aggregator];
         let result = states.result(group, reduction)?;
         if let (AggregatorKind::Distinct, AggregateResult::Scalar(Scalar::Int(estimate))) = (kind, &result)
@@ -323,11 +323,11 @@ impl Numeric {
             Column::Float(all) => Self::Float(all[row]),
             Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => Self::Int(all[row]),
             Column::Boolean(all) => Self::Int(all[row].into()),
-            column => Self::of(&column.get(row)),
+            column => Self::from_scalar(&column.get(row)),
         }
     }
 
-    fn of(value: &Scalar) -> Self {
+    fn from_scalar(value: &Scalar) -> Self {
         match *value {
             Scalar::Float(x) => Self::Float(x),
             Scalar::Int(x) | Scalar::Date(x) | Scalar::Timestamp(x) => Self::Int(x),

@@ -7,11 +7,11 @@
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
 use crate::encoding::{
-    absorb_count, of_ordered_bits, ordered_bits, put, put_count, put_sorted, take, take_count, take_words,
+    absorb_count, from_ordered_bits, ordered_bits, put, put_count, put_sorted, take, take_count, take_words,
 };
 use crate::lanes::Dense;
 use crate::sketch;
-use crate::sketch::{Sketch, SketchForm};
+use crate::sketch::{Sketch, SketchRepr};
 use quipu_spec::block::Column;
 use quipu_spec::job::{QuantileMethod, Reduction};
 
@@ -29,14 +29,14 @@ type QuantileSpec = (f64, QuantileMethod);
 /// Returns the two ranks among `count` values that enclose a quantile, and its fractional distance from the first.
 fn ranks((p, method): QuantileSpec, count: u64) -> ([u64; 2], f64) {
     let last = count.saturating_sub(1);
-    let place = p * last as f64;
-    let place = match method {
-        QuantileMethod::Linear => place,
-        QuantileMethod::Lower => place.floor(),
-        QuantileMethod::Higher => place.ceil(),
-        QuantileMethod::Nearest => place.round_ties_even(),
+    let position = p * last as f64;
+    let position = match method {
+        QuantileMethod::Linear => position,
+        QuantileMethod::Lower => position.floor(),
+        QuantileMethod::Higher => position.ceil(),
+        QuantileMethod::Nearest => position.round_ties_even(),
     };
-    ([place.floor(), place.ceil()].map(|rank| (rank as u64).min(last)), place.fract())
+    ([position.floor(), position.ceil()].map(|rank| (rank as u64).min(last)), position.fract())
 }
 
 /// Interpolates from the nearer end, so that the result never leaves the interval.
@@ -203,7 +203,7 @@ impl QuantileState {
 
     fn write(&self, out: &mut Vec<u8>) {
         put_count(out, self.count);
-        put(out, &self.whole_sketch().map(|sketch| sketch.to_form()));
+        put(out, &self.whole_sketch().map(|sketch| sketch.to_repr()));
         let kept: &[f64] = if self.sketch.is_none() { &self.values } else { &[] };
         put_sorted(out, kept.iter().map(|x| bits_of(*x)).collect());
         put_count(out, self.windows.len() as u64);
@@ -231,8 +231,8 @@ impl Aggregator for QuantileAggregator {
 
     #[inline(always)]
     fn add_quickly(&self, state: &mut QuantileState, x: Numeric) -> bool {
-        let has_room = state.values.len() < state.values.capacity().min(VALUES_KEPT_MAX);
-        let is_kept = has_room && state.sketch.is_none() && state.windows.is_empty();
+        let has_capacity = state.values.len() < state.values.capacity().min(VALUES_KEPT_MAX);
+        let is_kept = has_capacity && state.sketch.is_none() && state.windows.is_empty();
         if is_kept {
             state.values.push(x.float());
             state.count += 1;
@@ -252,20 +252,20 @@ impl Aggregator for QuantileAggregator {
 
     fn absorb(&self, state: &mut QuantileState, bytes: &mut &[u8]) -> Option<()> {
         absorb_count(&mut state.count, bytes)?;
-        if let Some(form) = take::<Option<SketchForm>>(bytes)? {
-            state.sketch.get_or_insert_default().merge(&Sketch::from_form(&form)?);
+        if let Some(repr) = take::<Option<SketchRepr>>(bytes)? {
+            state.sketch.get_or_insert_default().merge(&Sketch::from_repr(&repr)?);
             state.fill_sketch();
         }
-        state.values.extend(take_words(bytes)?.map(of_ordered_bits));
+        state.values.extend(take_words(bytes)?.map(from_ordered_bits));
         state.bound();
         let windows = take_count(bytes).filter(|windows| *windows <= 2 * self.questions.len() as u64)?;
-        for place in 0..windows as usize {
+        for position in 0..windows as usize {
             let (first, free) = take::<(u64, u32)>(bytes).filter(|(_, free)| *free <= sketch::SHIFT)?;
             let range = BitRange { first, free };
-            if place == state.windows.len() {
+            if position == state.windows.len() {
                 state.windows.push(RankWindow { range, ..RankWindow::default() });
             }
-            state.windows.get_mut(place).filter(|window| window.range == range)?.absorb(bytes)?;
+            state.windows.get_mut(position).filter(|window| window.range == range)?.absorb(bytes)?;
         }
         Some(())
     }
@@ -280,13 +280,13 @@ impl Aggregator for QuantileAggregator {
             Some(_) if self.exact => [None; 2],
             Some(sketch) => ranks.map(|rank| sketch.at_rank(rank).map(|(x, _)| x)),
             None if !state.windows.is_empty() => ranks.map(|rank| {
-                state.narrow(rank).filter(|range| range.free == 0).map(|range| of_ordered_bits(range.first))
+                state.narrow(rank).filter(|range| range.free == 0).map(|range| from_ordered_bits(range.first))
             }),
             None if state.values.len() as u64 != state.count => return Err(ReduceError::DAMAGED),
             None if state.values.iter().any(|x| x.is_nan()) => [Some(f64::NAN); 2],
             None => {
                 let mut all: Vec<u64> = state.values.iter().map(|x| bits_of(*x)).collect();
-                ranks.map(|rank| Some(of_ordered_bits(*all.select_nth_unstable(rank as usize).1)))
+                ranks.map(|rank| Some(from_ordered_bits(*all.select_nth_unstable(rank as usize).1)))
             }
         };
         let [Some(low), Some(high)] = found else { return Err(ReduceError::NeedsPasses("an exact quantile")) };

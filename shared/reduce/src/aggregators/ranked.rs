@@ -2,7 +2,7 @@
 
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
-use crate::encoding::{SIGN, of_ordered_bits, ordered_bits, put, put_count, take};
+use crate::encoding::{SIGN, from_ordered_bits, ordered_bits, put, put_count, take};
 use crate::extremes::{InputCell, input_cell};
 use crate::json::cell_json;
 use crate::limits::INPUTS_MAX;
@@ -113,7 +113,7 @@ impl Aggregator for BoundAggregator {
             (Some(x), ColumnType::Int | ColumnType::Boolean) => AggregateResult::Scalar(Scalar::Int(x)),
             (Some(x), ColumnType::Date) => AggregateResult::Scalar(Scalar::Date(x)),
             (Some(x), ColumnType::Timestamp) => AggregateResult::Scalar(Scalar::Timestamp(x)),
-            (x, _) => x.map(|x| of_ordered_bits(x.cast_unsigned() ^ SIGN)).into(),
+            (x, _) => x.map(|x| from_ordered_bits(x.cast_unsigned() ^ SIGN)).into(),
         })
     }
 }
@@ -200,7 +200,7 @@ enum Threshold {
 }
 
 impl Threshold {
-    fn of(value: &InputCell) -> Self {
+    fn new(value: &InputCell) -> Self {
         match *value {
             InputCell::Float(bits) => Self::Float(f64::from_bits(bits)),
             InputCell::Int(int) | InputCell::Date(int) | InputCell::Timestamp(int) => Self::Int(int),
@@ -238,14 +238,14 @@ impl RankedAggregator {
             }
             state.input_bytes -= state.rows.pop_back().map_or(0, |worst| worst.heap_bytes());
         }
-        let place = state.rows.partition_point(is_better);
+        let index = state.rows.partition_point(is_better);
         let ranked = RankedRow { value, row, inputs: inputs() };
         state.input_bytes += ranked.heap_bytes();
         if state.rows.capacity() == 0 {
             state.rows.reserve_exact(self.rows_max().min(4));
         }
-        state.rows.insert(place, ranked);
-        state.worst = state.rows.get(self.rows_max() - 1).map_or(Threshold::None, |worst| Threshold::of(&worst.value));
+        state.rows.insert(index, ranked);
+        state.worst = state.rows.get(self.rows_max() - 1).map_or(Threshold::None, |worst| Threshold::new(&worst.value));
     }
 }
 

@@ -81,9 +81,9 @@ impl<L: Aggregator> AggregatorStates<L> {
                 refused.push(row);
             }
         }
-        for (place, row) in refused.iter().copied().enumerate() {
+        for (index, row) in refused.iter().copied().enumerate() {
             if !ahead.is_empty()
-                && let Some(later) = refused.get(place + ROWS_AHEAD / 2)
+                && let Some(later) = refused.get(index + ROWS_AHEAD / 2)
             {
                 L::prefetch_heap(&self.states[groups[*later] as usize]);
             }
@@ -111,7 +111,7 @@ impl<L: Aggregator> AggregatorStates<L> {
     fn move_totals(&mut self) {
         let totals = std::mem::take(&mut self.totals);
         for group in 0..self.groups {
-            if let Some((layout, own)) = totals.of(group) {
+            if let Some((layout, own)) = totals.get(group) {
                 self.change(group, |aggregator, state| aggregator.add_totals(state, layout, own));
             }
         }
@@ -121,7 +121,7 @@ impl<L: Aggregator> AggregatorStates<L> {
     #[inline(always)]
     fn state(&self, group: usize) -> Cow<'_, L::State> {
         let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
-        if let Some((layout, totals)) = L::NEEDS.and_then(|_| self.totals.of(group)) {
+        if let Some((layout, totals)) = L::NEEDS.and_then(|_| self.totals.get(group)) {
             self.aggregator.add_totals(state.to_mut(), layout, totals);
         }
         state

@@ -158,7 +158,7 @@ impl Aggregator for DecimalSumAggregator {
                 out.push(0);
                 put_count(out, count);
             }
-            _ => put(out, &sums.to_form()),
+            _ => put(out, &sums.to_repr()),
         }
     }
 
@@ -174,7 +174,7 @@ impl Aggregator for DecimalSumAggregator {
             return Some(());
         }
         let (parts, count): (Vec<_>, u64) = take(bytes)?;
-        sums.merge(&DecimalSums::from_form(&parts, count)?);
+        sums.merge(&DecimalSums::from_repr(&parts, count)?);
         Some(())
     }
 

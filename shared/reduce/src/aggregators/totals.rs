@@ -11,7 +11,7 @@ use quipu_spec::block::{Column, Decimals};
 /// A float is split into two terms of this many bits.
 pub(super) const FLOAT_TERM_BITS: i32 = 42;
 /// Later floats may be this many bits larger than those from which the unit was chosen.
-const FLOAT_HEADROOM_BITS: i32 = 2;
+const FLOAT_MARGIN_BITS: i32 = 2;
 /// If a block's floats are more than this many bits smaller than the unit allows, the unit came from an outlier.
 const FLOAT_SLACK_BITS: i32 = 24;
 /// Floats are split only if the greatest has an exponent within this bound, so that no term overflows or is subnormal.
@@ -136,7 +136,7 @@ impl Totals {
             {
                 Some(exponent)
             }
-            _ => (top.abs() <= FLOAT_EXPONENT_MAX).then_some(top + FLOAT_HEADROOM_BITS - 2 * FLOAT_TERM_BITS),
+            _ => (top.abs() <= FLOAT_EXPONENT_MAX).then_some(top + FLOAT_MARGIN_BITS - 2 * FLOAT_TERM_BITS),
         }
     }
 
@@ -186,7 +186,7 @@ impl Totals {
 
     /// Returns the totals of a group, or `None` if they contain none of its rows.
     #[inline(always)]
-    pub(super) fn of(&self, group: usize) -> Option<(TotalsLayout, &[i64])> {
+    pub(super) fn get(&self, group: usize) -> Option<(TotalsLayout, &[i64])> {
         let width = self.layout.width();
         Some((self.layout, self.cells.get(group * width..(group + 1) * width).filter(|cell| cell[0] > 0)?))
     }

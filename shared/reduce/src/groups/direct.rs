@@ -37,7 +37,7 @@ enum Axis {
 }
 
 impl Axis {
-    fn of(column: &Column) -> Option<Self> {
+    fn for_column(column: &Column) -> Option<Self> {
         let (ints, scale) = match column {
             Column::String(Texts::Coded { dictionary, .. }) => return Some(Self::Dictionary(Arc::clone(dictionary))),
             Column::Boolean(_) => return Some(Self::Boolean),
@@ -110,7 +110,7 @@ fn ints_of(column: &Column) -> Option<(&[i64], u8)> {
 impl DirectIndex {
     /// Returns the cell of each row, or `None` if the keys are not suitable.
     pub(super) fn cells_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Option<Vec<u32>> {
-        let axes: Vec<Axis> = keys.iter().map(|key| Axis::of(key.column)).collect::<Option<_>>()?;
+        let axes: Vec<Axis> = keys.iter().map(|key| Axis::for_column(key.column)).collect::<Option<_>>()?;
         if self.axes.len() != axes.len() || !self.axes.iter().zip(&axes).all(|(own, other)| own.covers(other)) {
             let axes: Vec<Axis> = axes.into_iter().map(Axis::widened).collect();
             let cells = axes.iter().try_fold(1_usize, |cells, axis| cells.checked_mul(axis.cells()))?;

@@ -7,7 +7,7 @@
 //! Keys are sampled by their hash. The set of distinct samples therefore does not depend on the sharding, and neither
 //! do the ranges nor the files that are written for them.
 
-use super::keys::sorted_places;
+use super::keys::sorted_indexes;
 use super::runs::{SortedRun, entries_of};
 use super::{GROUPS, GroupPlan, GroupReducers};
 use crate::ReduceError;
@@ -126,9 +126,9 @@ fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'
             entries.push((entry.prefix, &all[..all.len() - rest.len()]));
         }
     }
-    let key = |place: usize| (entries[place].0, take_slice(&mut { entries[place].1 }).unwrap_or_default());
-    let places = Vec::from_iter(sorted_places(entries.len(), key));
-    places.into_iter().map(move |place| entries[place].1)
+    let key = |index: usize| (entries[index].0, take_slice(&mut { entries[index].1 }).unwrap_or_default());
+    let indexes = Vec::from_iter(sorted_indexes(entries.len(), key));
+    indexes.into_iter().map(move |index| entries[index].1)
 }
 
 /// Appends an index to `run`, and samples its keys. `weight` maps the size of an entry to its sampling weight.

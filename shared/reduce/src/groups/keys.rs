@@ -2,7 +2,7 @@
 //!
 //! No key is a prefix of another, so padding a key with zeros changes neither its identity nor its order.
 
-use crate::encoding::{of_ordered_bits, ordered_bits};
+use crate::encoding::{from_ordered_bits, ordered_bits};
 use crate::key_column::{KeyColumn, decimal_key, scaling};
 use quipu_kernel::decimal::i256;
 use quipu_spec::block::Column;
@@ -96,9 +96,9 @@ fn short_text(text: &str) -> ShortKey {
 /// Appends the values of these rows to their keys, as [`write_key`] does, but without going through memory byte by byte.
 pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: &[usize]) {
     #[inline(always)]
-    fn append(keys: &mut [ShortKey], nulls: &[bool], rows: &[usize], of: impl Fn(usize) -> ShortKey) {
+    fn append(keys: &mut [ShortKey], nulls: &[bool], rows: &[usize], encode: impl Fn(usize) -> ShortKey) {
         for ((bits, len), row) in keys.iter_mut().zip(rows) {
-            let more = if nulls.get(*row) == Some(&true) { (u128::from(NULL) << 120, 1) } else { of(*row) };
+            let more = if nulls.get(*row) == Some(&true) { (u128::from(NULL) << 120, 1) } else { encode(*row) };
             *bits |= if *len == 0 { more.0 } else { more.0.unbounded_shr(8 * *len as u32) };
             *len += more.1;
         }
@@ -132,7 +132,7 @@ pub(super) fn read_key(key: &mut &[u8], ty: ColumnType) -> Option<Scalar> {
     Some(match ty {
         _ if tag == NULL => Scalar::Empty,
         ColumnType::Boolean => Scalar::Boolean(tag != 0),
-        ColumnType::Float => Scalar::Float(of_ordered_bits(u64::from_be_bytes(key.split_off(..8)?.try_into().ok()?))),
+        ColumnType::Float => Scalar::Float(from_ordered_bits(u64::from_be_bytes(key.split_off(..8)?.try_into().ok()?))),
         ColumnType::Decimal(places) => {
             let units = i256::from_be_bytes(key.split_off(..32)?.try_into().ok()?) ^ i256::MIN;
             let is_enough = |places: &u8| units.wrapping_rem(scaling(*places)) == i256::ZERO;
@@ -167,10 +167,10 @@ pub(super) fn take_int(key: &mut &[u8]) -> Option<i64> {
 ///
 /// Plain words sort several times faster than anything else. So each word holds the first bits in which the keys
 /// differ, followed by the index. Only keys that tie in those bits are compared in full.
-pub(super) fn sorted_places<'a>(count: usize, key: impl Fn(usize) -> (u128, &'a [u8])) -> impl Iterator<Item = usize> {
-    let common = (1..count).fold(0, |differ, place| differ | (key(place).0 ^ key(0).0)).leading_zeros();
+pub(super) fn sorted_indexes<'a>(count: usize, key: impl Fn(usize) -> (u128, &'a [u8])) -> impl Iterator<Item = usize> {
+    let common = (1..count).fold(0, |differ, index| differ | (key(index).0 ^ key(0).0)).leading_zeros();
     let low = count.next_power_of_two() as u64 - 1;
-    let word = |place: usize| (key(place).0.wrapping_shl(common) >> 64) as u64 & !low | place as u64;
+    let word = |index: usize| (key(index).0.wrapping_shl(common) >> 64) as u64 & !low | index as u64;
     let mut words: Vec<u64> = (0..count).map(word).collect();
     words.sort_unstable();
     for alike in words.chunk_by_mut(|a, b| a ^ b <= low) {

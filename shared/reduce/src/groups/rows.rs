@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The initial capacity for the text of a range of groups, which is doubled as needed.
-const ROOM_BYTES: usize = 1024 * 1024;
+const CAPACITY_BYTES: usize = 1024 * 1024;
 /// A Parquet row group ends early once it has this many bytes.
 const ROW_GROUP_BYTES: u64 = 32 << 20;
 /// Strings are charged in batches of at least this many bytes.
@@ -62,15 +62,15 @@ impl<'a> GroupRows<'a> {
         let renderer = || RowRenderer::new(&names, &self.layout, self.plan.format);
         out(&renderer().header().unwrap_or_default())?;
         let render = |groups: RangeGroups<'_, '_>| {
-            let (mut renderer, mut room, mut rows, mut held) = (renderer(), ROOM_BYTES, 0, 0);
-            let mut text = RowText::with_limit(room);
+            let (mut renderer, mut capacity, mut rows, mut held) = (renderer(), CAPACITY_BYTES, 0, 0);
+            let mut text = RowText::with_limit(capacity);
             while let Some(columns) = self.next_columns(groups, &mut held)? {
                 let (block, witness) = block_of(columns, 0);
                 while !renderer.render(&block, &witness, &mut text) {
                     // Half of the current capacity was already counted.
-                    self.hold(&mut held, room / 2)?;
-                    room *= 2;
-                    text.set_room(room);
+                    self.hold(&mut held, capacity / 2)?;
+                    capacity *= 2;
+                    text.set_room(capacity);
                 }
                 rows += block.len;
             }
@@ -107,10 +107,10 @@ impl<'a> GroupRows<'a> {
             out(&std::mem::take(&mut bytes))
         };
         let compute = |groups: RangeGroups<'_, '_>| self.all_columns(groups);
-        for_ranges(runs, self.sizes(), compute, |(pieces, held)| {
+        for_ranges(runs, self.sizes(), compute, |(blocks, held)| {
             pending_bytes += held;
-            for piece in pieces {
-                pending.iter_mut().zip(piece).for_each(|(to, from)| to.append(from));
+            for columns in blocks {
+                pending.iter_mut().zip(columns).for_each(|(to, from)| to.append(from));
                 if rows_of(&pending) >= BLOCK_ROWS as usize {
                     let rest = pending.iter_mut().map(|column| column.split_off(BLOCK_ROWS as usize)).collect();
                     write(std::mem::replace(&mut pending, rest))?;
@@ -133,8 +133,8 @@ impl<'a> GroupRows<'a> {
     ) -> Result<(), ReduceError> {
         let mut count = 0;
         let compute = |groups: RangeGroups<'_, '_>| self.all_columns(groups);
-        for_ranges(runs, self.sizes(), compute, |(pieces, held)| {
-            for columns in pieces {
+        for_ranges(runs, self.sizes(), compute, |(blocks, held)| {
+            for columns in blocks {
                 count += rows_of(&columns);
                 self.plan.check_count(count)?;
                 take(block_of(columns, 0).0)?;
@@ -176,8 +176,8 @@ impl<'a> GroupRows<'a> {
         for entries in groups.take(BLOCK_ROWS as usize) {
             super::merge_entries(&mut states, entries)?;
             let mut key = entries[0].key;
-            for (place, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
-                let result = place.checked_sub(self.plan.keys.len());
+            for (index, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
+                let result = index.checked_sub(self.plan.keys.len());
                 let short = match (result, ty) {
                     (None, ColumnType::Int) => take_int(&mut key).map(|int| (int, 0)),
                     (Some(result), ColumnType::Int | ColumnType::Decimal(Some(_))) => states.short_result(0, result),

@@ -152,7 +152,7 @@ enum RunLocation {
 
 #[derive(Debug)]
 pub(super) struct SortedRun {
-    place: RunLocation,
+    location: RunLocation,
     index: RunIndex,
 }
 
@@ -161,7 +161,7 @@ impl SortedRun {
     pub(super) fn new(bytes: Bytes) -> Result<Arc<Self>, ReduceError> {
         let mut index = RunIndex::default();
         index.extend(&bytes)?;
-        Ok(Arc::new(Self { place: RunLocation::Memory(bytes), index }))
+        Ok(Arc::new(Self { location: RunLocation::Memory(bytes), index }))
     }
 
     pub(super) fn groups(&self) -> usize {
@@ -173,7 +173,7 @@ impl SortedRun {
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
-        matches!(self.place, RunLocation::Memory(_))
+        matches!(self.location, RunLocation::Memory(_))
     }
 
     /// Returns the memory that the run needs. For a file, that is its index and its largest span, the unit of reading.
@@ -188,7 +188,7 @@ impl SortedRun {
 
     fn read(&self, spans: Range<usize>) -> Result<Cow<'_, [u8]>, ReduceError> {
         let (start, end) = (self.index.start(spans.start), self.index.start(spans.end));
-        let bytes = match &self.place {
+        let bytes = match &self.location {
             RunLocation::Memory(bytes) => return Ok(bytes[start..end].into()),
             RunLocation::File(file) => file.read(start..end)?,
         };
@@ -200,7 +200,7 @@ impl SortedRun {
     }
 
     /// Yields the run in one or more chunks of whole entries. Each chunk but the last has at least `bytes_min` bytes.
-    pub(super) fn pieces(
+    pub(super) fn chunks(
         self: Arc<Self>,
         bytes_min: usize,
     ) -> impl Iterator<Item = Result<Vec<u8>, ReduceError>> + use<> {
@@ -213,9 +213,9 @@ impl SortedRun {
                 let all = &bytes[start - self.index.start(first)..];
                 let mut rest = all;
                 while RunEntry::take(&mut rest).is_some() && all.len() - rest.len() < bytes_min {}
-                let piece = &all[..all.len() - rest.len()];
-                next = Some(start + piece.len()).filter(|next| *next < self.len());
-                piece.to_vec()
+                let chunk = &all[..all.len() - rest.len()];
+                next = Some(start + chunk.len()).filter(|next| *next < self.len());
+                chunk.to_vec()
             }))
         })
     }
@@ -253,8 +253,8 @@ impl<'a> RunWriter<'a> {
 
     pub(super) fn finish(self) -> Arc<SortedRun> {
         let Self { bytes, file, index, .. } = self;
-        let place = file.map_or_else(|| RunLocation::Memory(bytes.into_boxed_slice().into()), RunLocation::File);
-        Arc::new(SortedRun { place, index })
+        let location = file.map_or_else(|| RunLocation::Memory(bytes.into_boxed_slice().into()), RunLocation::File);
+        Arc::new(SortedRun { location, index })
     }
 }
 
@@ -282,8 +282,8 @@ pub(super) fn for_ranges<T: Send>(
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     // Each thread has one result waiting and one in progress, and one more is being taken.
     let firsts = range_firsts(runs, group_bytes, RANGE_BYTES.min(bytes_max / (2 * threads + 1) / RANGE_GROWTH));
-    let range = |place: usize| {
-        let (first, end) = (&firsts[place], firsts.get(place + 1));
+    let range = |number: usize| {
+        let (first, end) = (&firsts[number], firsts.get(number + 1));
         let spans = runs.iter().map(|run| run.read(run.index.spans_between(first, end)));
         let spans = spans.collect::<Result<Vec<_>, _>>()?;
         let (mut entries, mut sources) = (Vec::new(), 0);
@@ -298,12 +298,13 @@ pub(super) fn for_ranges<T: Send>(
     let (range, ranges) = (&range, firsts.len());
     let threads = threads.min(ranges);
     if threads <= 1 {
-        return (0..ranges).try_for_each(|place| take(range(place)?));
+        return (0..ranges).try_for_each(|number| take(range(number)?));
     }
     std::thread::scope(|scope| {
         let begin = |first: usize| {
             let (sender, results) = mpsc::sync_channel(1);
-            scope.spawn(move || (first..ranges).step_by(threads).try_for_each(|place| sender.send(range(place)).ok()));
+            scope
+                .spawn(move || (first..ranges).step_by(threads).try_for_each(|number| sender.send(range(number)).ok()));
             results
         };
         let results: Vec<_> = (0..threads).map(begin).collect();
@@ -317,9 +318,9 @@ pub(super) fn for_ranges<T: Send>(
 fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: usize) -> Vec<RunEntry<'_>> {
     let mut spans = Vec::new();
     for SortedRun { index, .. } in runs.iter().map(Arc::as_ref) {
-        let bytes = |place: usize| index.spans[place].end - index.start(place) + SPAN_GROUPS * group_bytes;
+        let bytes = |number: usize| index.spans[number].end - index.start(number) + SPAN_GROUPS * group_bytes;
         spans.extend(
-            index.spans.iter().zip(0..).filter_map(|(span, place)| Some((index.first_of(span)?, bytes(place)))),
+            index.spans.iter().zip(0..).filter_map(|(span, number)| Some((index.first_of(span)?, bytes(number)))),
         );
     }
     // Each run is already sorted, which the stable sort exploits.
@@ -338,6 +339,6 @@ fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: us
 }
 
 fn sorted<'a>(entries: &[RunEntry<'a>]) -> Vec<RunEntry<'a>> {
-    let places = super::keys::sorted_places(entries.len(), |place| (entries[place].prefix, entries[place].key));
-    places.map(|place| entries[place]).collect()
+    let order = super::keys::sorted_indexes(entries.len(), |index| (entries[index].prefix, entries[index].key));
+    order.map(|index| entries[index]).collect()
 }

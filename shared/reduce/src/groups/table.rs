@@ -4,7 +4,7 @@
 //! ascending order, as they do from a sorted file, they are only appended and there are no slots.
 
 use super::direct::DirectIndex;
-use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_places, write_key, write_short};
+use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_indexes, write_key, write_short};
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
@@ -27,8 +27,8 @@ struct KeyList {
 impl KeyList {
     /// Returns the key at an index, with its prefix.
     #[inline(always)]
-    fn get(&self, place: usize) -> (u128, &[u8]) {
-        let (start, end) = (place.checked_sub(1).map_or(0, |before| self.ends[before]), self.ends[place]);
+    fn get(&self, index: usize) -> (u128, &[u8]) {
+        let (start, end) = (index.checked_sub(1).map_or(0, |before| self.ends[before]), self.ends[index]);
         (prefix(&self.bytes[start..], end - start), &self.bytes[start..end])
     }
 }
@@ -74,7 +74,7 @@ impl KeyTable {
 
     /// Returns the group of a key, given with its prefix. Adds the group if it is new.
     pub(super) fn group_of(&mut self, key: (u128, &[u8])) -> u32 {
-        self.make_room();
+        self.ensure_capacity();
         match key {
             (first, short) if short.len() <= PREFIX_BYTES => self.group_of_short(self.hash(key), (first, short.len())),
             _ => self.group_of_long(self.hash(key), key),
@@ -121,13 +121,13 @@ impl KeyTable {
         let group = self.len() as u32;
         self.keys.ends.push(self.keys.bytes.len());
         self.slots[at] = KeySlot { prefix: first.to_ne_bytes(), group: group | mark };
-        self.make_room();
+        self.ensure_capacity();
         group
     }
 
     /// Grows the table if needed to keep more than half of its slots free.
     #[inline(always)]
-    fn make_room(&mut self) {
+    fn ensure_capacity(&mut self) {
         if 2 * self.len() >= self.slots.len() {
             self.grow();
         }
@@ -156,11 +156,11 @@ impl KeyTable {
         }
     }
 
-    /// Prefetches the slot of the key a few rows after index `place`.
+    /// Prefetches the slot of the key a few rows after index `index`.
     #[inline(always)]
-    fn look_ahead(&self, hashes: &[u64], place: usize) {
+    fn look_ahead(&self, hashes: &[u64], index: usize) {
         if is_beyond_cache(&self.slots)
-            && let Some(hash) = hashes.get(place + ROWS_AHEAD)
+            && let Some(hash) = hashes.get(index + ROWS_AHEAD)
         {
             prefetch(&self.slots[*hash as usize & (self.slots.len() - 1)]);
         }
@@ -191,29 +191,29 @@ impl KeyTable {
             return groups;
         }
         let mut groups = vec![NO_GROUP; open.len()];
-        self.make_room();
+        self.ensure_capacity();
         let (mut scratch, mut long) = (std::mem::take(&mut self.scratch), Vec::new());
         scratch.bytes.clear();
         scratch.ends.clear();
         let hashes: Vec<u64> = short.iter().map(|(key, _)| self.hasher.hash_one(*key)).collect();
-        for (place, (row, (key, len))) in open.iter().zip(short).enumerate() {
-            self.look_ahead(&hashes, place);
+        for (index, (row, (key, len))) in open.iter().zip(short).enumerate() {
+            self.look_ahead(&hashes, index);
             if len > PREFIX_BYTES {
                 keys.iter().for_each(|key| write_key(&mut scratch.bytes, key, *row));
                 scratch.ends.push(scratch.bytes.len());
-                long.push(place);
+                long.push(index);
                 continue;
             }
-            groups[place] = self.group_of_short(hashes[place], (key, len));
+            groups[index] = self.group_of_short(hashes[index], (key, len));
         }
         // Keys are written first and looked up afterwards: reading a word right after its bytes were written is slow.
-        let hashes: Vec<u64> = (0..long.len()).map(|place| self.hash(scratch.get(place))).collect();
-        for (place, row) in long.into_iter().enumerate() {
-            self.look_ahead(&hashes, place);
-            groups[row] = match scratch.get(place) {
-                long if long.1.len() > PREFIX_BYTES => self.group_of_long(hashes[place], long),
+        let hashes: Vec<u64> = (0..long.len()).map(|index| self.hash(scratch.get(index))).collect();
+        for (index, row) in long.into_iter().enumerate() {
+            self.look_ahead(&hashes, index);
+            groups[row] = match scratch.get(index) {
+                long if long.1.len() > PREFIX_BYTES => self.group_of_long(hashes[index], long),
                 // Keys with floats or decimals are presumed long, but may turn out short.
-                (first, short) => self.group_of_short(hashes[place], (first, short.len())),
+                (first, short) => self.group_of_short(hashes[index], (first, short.len())),
             };
         }
         self.scratch = scratch;
@@ -239,7 +239,7 @@ impl KeyTable {
     /// Returns each key with its group, in key order.
     pub(super) fn sorted(&self) -> impl Iterator<Item = (&[u8], usize)> {
         let (in_order, to_sort) = if self.slots.is_empty() { (self.len(), 0) } else { (0, self.len()) };
-        let groups = (0..in_order).chain(sorted_places(to_sort, |group| self.keys.get(group)));
+        let groups = (0..in_order).chain(sorted_indexes(to_sort, |group| self.keys.get(group)));
         groups.map(|group| (self.keys.get(group).1, group))
     }
 }

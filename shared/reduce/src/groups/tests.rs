@@ -208,9 +208,9 @@ fn damaged_partials_are_refused() {
     for end in 0..bytes.len() {
         assert!(GroupReducers::from_bytes(&bytes[..end]).is_err(), "{end}");
     }
-    for place in 0..bytes.len() {
+    for offset in 0..bytes.len() {
         let mut damaged = bytes.clone();
-        damaged[place] ^= 0xff;
+        damaged[offset] ^= 0xff;
         // Whatever is decoded must finish without a panic.
         if let Ok(groups) = GroupReducers::from_bytes(&damaged) {
             let _ = groups.finish(u64::MAX);

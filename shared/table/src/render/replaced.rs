@@ -9,7 +9,7 @@ use arrow_array::{
 use arrow_buffer::{Buffer, i256};
 use arrow_schema::{ArrowError, DataType, TimeUnit};
 use arrow_select::zip::zip;
-use quipu_kernel::decimal::{nearest_float, of_float, with_places};
+use quipu_kernel::decimal::{from_float, nearest_float, with_places};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{Scalar, TableSchema};
 use std::sync::Arc;
@@ -139,7 +139,7 @@ fn units(value: &Scalar, ty: &DataType) -> Option<i128> {
             return (nanoseconds % unit_ns == 0).then_some(nanoseconds / unit_ns);
         }
         (&Scalar::Int(int), _) => Decimal::from(int),
-        (&Scalar::Float(float), _) => of_float(float)?,
+        (&Scalar::Float(float), _) => from_float(float)?,
         (&Scalar::Decimal(decimal), _) => decimal,
         _ => return None,
     };

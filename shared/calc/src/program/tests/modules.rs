@@ -120,7 +120,7 @@ fn tiers_agree_on_failing_wasm_calls() {
         let formula = Formula::parse_with(text, &limits, &definitions).expect(text);
         let [tree, vectorised] = [TierChoice::Evalexpr, TierChoice::Auto].map(|tier| {
             let plan = Plan::new(&formula, &[("x".into(), ColumnType::Int)], &[], &limits, tier);
-            assert_eq!(plan.form().because, None);
+            assert_eq!(plan.facts().because, None);
             let mut values = Values::default();
             Engine::new(&Arc::new(plan)).evaluate(&block, None, OnError::Null, &mut values);
             let value = |row: usize| (values.states[row] == RowState::Valid).then(|| values.column.get(row));

@@ -47,8 +47,8 @@ fn numeric_tables_are_vectorised() {
         Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Auto)
     };
     for text in [SET, "interpolate(y, (0, 1), (x, 2), (3, 4))", "lookup(x, (1, 2), (2, 2.5), 0)"] {
-        assert_eq!(plan(text).form().because, None, "{text}");
+        assert_eq!(plan(text).facts().because, None, "{text}");
     }
     // The plan has only comparisons, and costs no more than they do.
-    assert!(plan(SET).form().cost_ns < 1.0, "{:?}", plan(SET).form());
+    assert!(plan(SET).facts().cost_ns < 1.0, "{:?}", plan(SET).facts());
 }

@@ -3,7 +3,7 @@
 use super::generator::Generator;
 use super::{ROW_COUNTS, both, compare, compare_all, typed};
 
-const OF_FLOATS: [&str; 36] = [
+const FLOAT_FORMULAS: [&str; 36] = [
     "x",
     "-x",
     "math::abs(x)",
@@ -42,7 +42,7 @@ const OF_FLOATS: [&str; 36] = [
     "math::log(x, y)",
 ];
 
-const OF_INTS: [&str; 64] = [
+const INT_FORMULAS: [&str; 64] = [
     "i",
     "-i",
     "math::abs(i)",
@@ -109,7 +109,7 @@ const OF_INTS: [&str; 64] = [
     "if(x < y, i + 1, j)",
 ];
 
-const OF_BOOLEANS: [&str; 10] = [
+const BOOLEAN_FORMULAS: [&str; 10] = [
     "p",
     "!p",
     "p && q",
@@ -125,7 +125,7 @@ const OF_BOOLEANS: [&str; 10] = [
 #[test]
 fn vector_operations_match_definitions() {
     let mut generator = Generator(1);
-    for text in OF_FLOATS.iter().chain(&OF_INTS).chain(&OF_BOOLEANS) {
+    for text in FLOAT_FORMULAS.iter().chain(&INT_FORMULAS).chain(&BOOLEAN_FORMULAS) {
         compare_all(text, &mut generator);
     }
 }
@@ -133,7 +133,7 @@ fn vector_operations_match_definitions() {
 #[test]
 fn scalar_operations_match_definitions() {
     let mut generator = Generator(2);
-    for text in OF_INTS.iter().chain(&OF_BOOLEANS) {
+    for text in INT_FORMULAS.iter().chain(&BOOLEAN_FORMULAS) {
         let ty = typed(text).result_type().name();
         // An int product has no vector instruction, so it forces scalar code. Small factors keep it from failing.
         let beside = format!("a = bitand(k, 255) * bitand(k, 15); {text}");

@@ -346,9 +346,10 @@ fn dependent_draws(text: &str, is_constant: bool) -> Vec<Scalar> {
 fn formula_parameters_match_literals() {
     let all = "uniform(0,k) normal(k,2) lognormal(0,k) exponential(k) weibull(2,k) triangular(0,1,k) pert(0,k,9) beta(k,2) \
         gamma(k,2) student(k) poisson(k) binomial(k,0.3) integer(-2,k) discrete(1,k,2,4)";
-    let forms = |whole: &str| [whole.into(), format!("truncated({whole},0.5,2.5)"), format!("truncated({whole},,k)")];
+    let variants =
+        |whole: &str| [whole.into(), format!("truncated({whole},0.5,2.5)"), format!("truncated({whole},,k)")];
     let far = "normal(k,1),20, normal(k,1),,-20 gamma(k,1),60, student(k),1e5, poisson(k),100, geometric(0.999),k,";
-    for text in all.split(' ').flat_map(forms).chain(far.split(' ').map(|far| format!("truncated({far})"))) {
+    for text in all.split(' ').flat_map(variants).chain(far.split(' ').map(|far| format!("truncated({far})"))) {
         let draws = dependent_draws(&text, true);
         assert_eq!(draws, dependent_draws(&text, false), "{text}");
         let literal = rows(&sample(&[&format!("x={}", text.replace('k', "3"))], 300, 5), 0, 300);

@@ -79,7 +79,7 @@ impl Lowerer<'_> {
             }
             (Call::OfUnit(unit, zone), [first, rest @ ..]) => {
                 let precision = self.precision(*first, *zone, info.name)?;
-                if !unit.is_of(precision) {
+                if !unit.applies_to(precision) {
                     return untyped(format!("{} with a unit that dates don't have fails in every row", info.name));
                 }
                 self.of_unit(info, precision, *unit, *first, rest.first().copied())
@@ -120,7 +120,7 @@ impl Lowerer<'_> {
     }
 
     fn date_field(&mut self, field: DateField, name: &str, precision: Precision, a: Register) -> Lowered<Register> {
-        if !field.is_of(precision) {
+        if !field.applies_to(precision) {
             return untyped(format!("{name} of a date fails in every row"));
         }
         self.unary(UnaryOperation::Date(precision, DateFunction::Field(field)), a, RegisterType::Int)

@@ -36,7 +36,7 @@ impl Lowerer<'_> {
                 Some(bits) => self.decimal(Decimal::from(bits.cast_signed())),
                 None => self.unary(UnaryOperation::IntToDecimal, register, RegisterType::Decimal),
             },
-            RegisterType::Float => match bits.and_then(|bits| decimal::of_rounded_float(f64::from_bits(bits))) {
+            RegisterType::Float => match bits.and_then(|bits| decimal::from_rounded_float(f64::from_bits(bits))) {
                 Some(value) => self.decimal(value),
                 None => self.unary(UnaryOperation::FloatToDecimal, register, RegisterType::Decimal),
             },
@@ -53,7 +53,7 @@ impl Lowerer<'_> {
     }
 
     pub(super) fn of_decimal(&mut self, function: DecimalFunction, a: Register) -> Lowered<Register> {
-        match self.known(a).and_then(|a| function.of(a)) {
+        match self.known(a).and_then(|a| function.apply(a)) {
             Some(value) => self.decimal(value),
             None => self.unary(UnaryOperation::Decimal(function), a, RegisterType::Decimal),
         }
@@ -61,7 +61,7 @@ impl Lowerer<'_> {
 
     fn of_decimals(&mut self, pair: DecimalPair, a: Register, b: Register, what: &str) -> Lowered<Register> {
         let (a, b) = (self.beside(a, what)?, self.beside(b, what)?);
-        match self.known(a).zip(self.known(b)).and_then(|(a, b)| pair.of(a, b)) {
+        match self.known(a).zip(self.known(b)).and_then(|(a, b)| pair.apply(a, b)) {
             Some(value) => self.decimal(value),
             None => self.binary(BinaryOperation::Decimal(pair), a, b, RegisterType::Decimal),
         }
@@ -100,7 +100,7 @@ impl Lowerer<'_> {
             // A comparison does not round its float, so only a constant that converts exactly is lowered.
             (Float, Decimal) | (Decimal, Float) => {
                 let float = self.bits(if self.is_decimal(a) { b } else { a }).map(f64::from_bits);
-                if float.and_then(decimal::of_float).is_none() {
+                if float.and_then(decimal::from_float).is_none() {
                     return Some(untyped("it compares a decimal with a float that depends on the row"));
                 }
             }

@@ -85,7 +85,7 @@ fn unary_functions_meet_ulp_bounds() {
             if x == 0.0 {
                 continue;
             }
-            let found = function.of(x);
+            let found = function.apply(x);
             worst.add(error_in_ulps(found, &reference.one(function, x)), || format!("{x:?}"));
         }
         worst.report(&format!("{function:?}").to_lowercase(), seed, function.ulps_max());
@@ -110,7 +110,7 @@ fn binary_functions_are_within_one_ulp() {
                 continue;
             }
             if let Some(exact) = reference.two(function, x, y) {
-                worst.add(error_in_ulps(function.of(x, y), &exact), || format!("{x:?}, {y:?}"));
+                worst.add(error_in_ulps(function.apply(x, y), &exact), || format!("{x:?}, {y:?}"));
             }
         }
         worst.report(&format!("{function:?}").to_lowercase(), seed, ULPS_MAX);

@@ -38,7 +38,7 @@ fn unary_blocks_match_single_values() {
             let mut out = vec![0.0; length];
             function.over(&x, &mut out);
             for (x, out) in x.iter().zip(&out) {
-                assert_same(&format!("{function:?}"), (*x, 0.0), *out, function.of(*x));
+                assert_same(&format!("{function:?}"), (*x, 0.0), *out, function.apply(*x));
             }
         }
     }
@@ -56,7 +56,7 @@ fn staged_kernels_match_single_values() {
     for function in [Function1::Exp, Function1::Ln, Function1::Sin, Function1::Cos] {
         function.over(&x, &mut out);
         let name = format!("{function:?}");
-        x.iter().zip(&out).for_each(|(x, out)| assert_same(&name, (*x, 0.0), *out, function.of(*x)));
+        x.iter().zip(&out).for_each(|(x, out)| assert_same(&name, (*x, 0.0), *out, function.apply(*x)));
     }
 }
 
@@ -73,7 +73,7 @@ fn binary_blocks_match_single_pairs() {
             let mut out = vec![0.0; x.len()];
             function.over(Argument::Each(&x), Argument::Each(&y), &mut out);
             for ((x, y), out) in x.iter().zip(&y).zip(&out) {
-                assert_same(&name, (*x, *y), *out, function.of(*x, *y));
+                assert_same(&name, (*x, *y), *out, function.apply(*x, *y));
             }
         }
     }
@@ -90,15 +90,15 @@ fn constant_argument_matches_single_pairs() {
         for one in SPECIAL.iter().flat_map(|special| [*special, -special]).chain(random) {
             function.over(Argument::Each(&many), Argument::All(one), &mut out);
             for (x, out) in many.iter().zip(&out) {
-                assert_same(&name, (*x, one), *out, function.of(*x, one));
+                assert_same(&name, (*x, one), *out, function.apply(*x, one));
             }
             function.over(Argument::All(one), Argument::Each(&many), &mut out);
             for (y, out) in many.iter().zip(&out) {
-                assert_same(&name, (one, *y), *out, function.of(one, *y));
+                assert_same(&name, (one, *y), *out, function.apply(one, *y));
             }
         }
         function.over(Argument::All(2.5), Argument::All(-1.5), &mut out);
-        assert!(out.iter().all(|out| out.to_bits() == function.of(2.5, -1.5).to_bits()));
+        assert!(out.iter().all(|out| out.to_bits() == function.apply(2.5, -1.5).to_bits()));
     }
 }
 
@@ -108,14 +108,14 @@ fn every_nan_is_canonical() {
     let canonical = f64::NAN.to_bits();
     for nan in nans {
         for function in Function1::ALL {
-            assert_eq!(function.of(nan).to_bits(), canonical, "{function:?}");
+            assert_eq!(function.apply(nan).to_bits(), canonical, "{function:?}");
         }
         for function in Function2::ALL {
-            assert_eq!(function.of(nan, 3.0).to_bits(), canonical, "{function:?}");
-            assert_eq!(function.of(3.0, nan).to_bits(), canonical, "{function:?}");
+            assert_eq!(function.apply(nan, 3.0).to_bits(), canonical, "{function:?}");
+            assert_eq!(function.apply(3.0, nan).to_bits(), canonical, "{function:?}");
         }
     }
     for (function, x) in [(Function1::Ln, -1.0), (Function1::Sin, f64::INFINITY), (Function1::Asin, 2.0)] {
-        assert_eq!(function.of(x).to_bits(), canonical, "{function:?}");
+        assert_eq!(function.apply(x).to_bits(), canonical, "{function:?}");
     }
 }

@@ -196,10 +196,10 @@ const ODD: &[Function1] = &[
 #[test]
 fn edge_cases_follow_annex_f() {
     for (function, x, result) in ONE {
-        assert_eq!(function.of(*x).to_bits(), result.to_bits(), "{function:?} of {x:?} is {:?}", function.of(*x));
+        assert_eq!(function.apply(*x).to_bits(), result.to_bits(), "{function:?} of {x:?} is {:?}", function.apply(*x));
     }
     for (function, x, y, result) in TWO {
-        let found = function.of(*x, *y);
+        let found = function.apply(*x, *y);
         assert_eq!(found.to_bits(), result.to_bits(), "{function:?} of {x:?}, {y:?} is {found:?}, not {result:?}");
     }
 }
@@ -208,12 +208,12 @@ fn edge_cases_follow_annex_f() {
 fn odd_functions_are_exact_near_zero() {
     for function in ODD {
         for x in [0.0, -0.0] {
-            assert_eq!(function.of(x).to_bits(), x.to_bits(), "{function:?} of {x:?}");
+            assert_eq!(function.apply(x).to_bits(), x.to_bits(), "{function:?} of {x:?}");
         }
         for x in [5e-324, 1e-310, f64::MIN_POSITIVE, 1e-200, 0.3, 0.9] {
-            assert_eq!(function.of(-x).to_bits(), (-function.of(x)).to_bits(), "{function:?} of {x:?}");
+            assert_eq!(function.apply(-x).to_bits(), (-function.apply(x)).to_bits(), "{function:?} of {x:?}");
             if *function != Function1::Cbrt && x < 1e-9 {
-                assert_eq!(function.of(x), x, "{function:?} of {x:?}");
+                assert_eq!(function.apply(x), x, "{function:?} of {x:?}");
             }
         }
     }
@@ -222,9 +222,9 @@ fn odd_functions_are_exact_near_zero() {
 #[test]
 fn simple_powers_equal_single_operation() {
     for x in [3.3, -0.1, 1e200, 1e-200, 5e-324, -7.7e-310] {
-        assert_eq!(Function2::Pow.of(x, 2.0), x * x);
-        assert_eq!(Function2::Pow.of(x, -1.0), 1.0 / x);
-        assert_eq!(Function2::Pow.of(x, 1.0), x);
-        assert_eq!(Function2::Pow.of(f64::abs(x), 0.5), f64::abs(x).sqrt());
+        assert_eq!(Function2::Pow.apply(x, 2.0), x * x);
+        assert_eq!(Function2::Pow.apply(x, -1.0), 1.0 / x);
+        assert_eq!(Function2::Pow.apply(x, 1.0), x);
+        assert_eq!(Function2::Pow.apply(f64::abs(x), 0.5), f64::abs(x).sqrt());
     }
 }

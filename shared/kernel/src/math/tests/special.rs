@@ -97,7 +97,7 @@ impl Special<'_> {
 
     /// Refines the value under test by one step of Newton's method, which squares its error.
     fn norm_inv(&mut self, p: f64) -> BigFloat {
-        let near = Function1::NormInv.of(p);
+        let near = Function1::NormInv.apply(p);
         let z = big(near);
         let miss = self.norm_cdf(near).sub(&big(p), PRECISION_WIDE, ROUNDING);
         let root = int(2).sqrt(PRECISION, ROUNDING);
