@@ -628,7 +628,7 @@ impl JobProgram {
         let read = self.variables.iter().filter(|(name, _)| formula.variables().contains(name)).cloned();
         let columns: Vec<_> = read.collect();
         let plan = Plan::new(&formula, &columns, &self.spec.bindings, &self.limits, TierChoice::Auto);
-        Some((plan.form(), columns))
+        Some((plan.facts(), columns))
     }
 }
 

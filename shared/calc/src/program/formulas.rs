@@ -303,7 +303,7 @@ impl FormulaSet {
                 PlanReads::Chosen(reads) => reads.iter().map(name).collect(),
             };
             lines.push(format!("{} of ({})", values.join(", "), reads.join(", ")));
-            let form = plan.form();
+            let form = plan.facts();
             lines.extend(form.instructions.into_iter().flatten().map(|line| format!("  {line}")));
             lines.extend(form.because.map(|because| format!("  row by row: {because}")));
         }
