@@ -71,9 +71,9 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     let index = DatasetIndex::new(parts.into(), schema.clone(), Arc::new(Held(bytes.to_vec())));
     index.build(|_, _| {})?;
     let rows = 0..index.rows_known().min(quipu_spec::BLOCK_ROWS);
-    let (pieces, memory) = (Arc::new(index.pieces(&rows)?), RunMemory::new(ByteBudget::new("memory", 64 << 20)));
-    pieces.places(&schema, &Vec::from_iter(rows.clone()))?;
-    let summary = TableSummary::of(pieces, &schema, rows.clone(), &memory)?;
+    let (pieces, memory) = (Arc::new(index.slices(&rows)?), RunMemory::new(ByteBudget::new("memory", 64 << 20)));
+    pieces.locations(&schema, &Vec::from_iter(rows.clone()))?;
+    let summary = TableSummary::from_slices(pieces, &schema, rows.clone(), &memory)?;
     if let Some(Some(of_path)) = summary.columns.last() {
         // A JSON object keeps its own member of that name if the path supplies no value.
         let may_keep = name != FOREIGN_NAME && schema.format == TableFormat::Ndjson;

@@ -10,7 +10,7 @@ use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError, group_file};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::range_index::{RangeIndex, index_range};
-use quipu_calc::table::dataset::{PartBytes, Pieces};
+use quipu_calc::table::dataset::{PartBytes, PartSlices};
 use quipu_dataset::encode::RunSorter;
 use quipu_net::wire::{FileRange, RunBytes};
 use quipu_spec::BLOCK_ROWS;
@@ -33,7 +33,7 @@ pub(crate) fn index_file(task: &ShardTask, file: TableFile, range: &FileRange) -
 }
 
 /// Finds the records in byte ranges of a dataset's files.
-pub(crate) fn index_pieces(task: &ShardTask, pieces: &Pieces) -> Result<ProgramOutput, RunError> {
+pub(crate) fn index_pieces(task: &ShardTask, pieces: &PartSlices) -> Result<ProgramOutput, RunError> {
     index_output(task, pieces.index(task.job.schema()?, &|| task.control.check().is_ok()).as_deref())
 }
 

@@ -7,7 +7,7 @@
 use crate::commit;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::program::{ProgramInput, ProgramOutput};
-use quipu_calc::table::dataset::Pieces;
+use quipu_calc::table::dataset::PartSlices;
 use quipu_dataset::SharedStorage;
 use quipu_node::files::SharedFolders;
 use quipu_node::probe::ProbedStorage;
@@ -97,8 +97,8 @@ fn inputs_of(task: &ShardTask, storage: &Arc<SharedStorage>) -> Vec<PinnedInput>
             vec![PinnedInput::File { path: range.path.clone(), version: range.version }]
         }
         TaskInput::Here(ProgramInput::Records(list)) if has_pieces => {
-            let pieces = Pieces::parse(list, storage.clone());
-            pieces.iter().flat_map(Pieces::part_places).filter_map(PinnedInput::from_place).collect()
+            let pieces = PartSlices::parse(list, storage.clone());
+            pieces.iter().flat_map(PartSlices::part_locations).filter_map(PinnedInput::from_place).collect()
         }
         _ => Vec::new(),
     }

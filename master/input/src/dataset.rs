@@ -196,7 +196,7 @@ impl PartOpener for AdmittedParts {
     fn open(&self, part: &TablePart, _folder: Option<&str>) -> Result<PartBytes, TableError> {
         match part.place {
             PartPlace::Shared { ref path, version } => {
-                PartBytes::of_file(self.folders.open(None, Path::new(path)).map_err(io::Error::other)?, version)
+                PartBytes::from_file(self.folders.open(None, Path::new(path)).map_err(io::Error::other)?, version)
             }
             PartPlace::Object(ref object) => Ok(PartBytes::Ranges(self.stores.open(object))),
             PartPlace::Uploaded { offset, bytes } => {
@@ -207,7 +207,7 @@ impl PartOpener for AdmittedParts {
         }
     }
 
-    fn folder(&self, part: &TablePart) -> Option<String> {
+    fn dir(&self, part: &TablePart) -> Option<String> {
         let PartPlace::Shared { path, .. } = &part.place else { return None };
         Some(self.folders.folder_of(Path::new(path)).ok()??.to_str()?.to_owned())
     }
@@ -250,7 +250,7 @@ mod tests {
     impl PartOpener for CountingOpener {
         fn open(&self, _: &TablePart, _: Option<&str>) -> Result<PartBytes, TableError> {
             self.0.fetch_add(1, Ordering::Relaxed);
-            PartBytes::of_file(File::open(TABLE)?, None)
+            PartBytes::from_file(File::open(TABLE)?, None)
         }
     }
 

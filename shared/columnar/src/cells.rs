@@ -268,7 +268,7 @@ impl Cells<'_> {
         };
         macro_rules! units {
             ($ty:ty, $scale:expr) => {
-                self.primitive::<$ty>().iter().for_each(|value| push(of_units(i128::from(*value), *$scale)))
+                self.primitive::<$ty>().iter().for_each(|value| push(decimal_from_units(i128::from(*value), *$scale)))
             };
         }
         macro_rules! whole {
@@ -283,7 +283,7 @@ impl Cells<'_> {
             DataType::Decimal256(_, scale) => self
                 .primitive::<Decimal256Type>()
                 .iter()
-                .for_each(|value| push(value.to_i128().and_then(|units| of_units(units, *scale)))),
+                .for_each(|value| push(value.to_i128().and_then(|units| decimal_from_units(units, *scale)))),
             DataType::UInt64 => units!(UInt64Type, &0),
             DataType::Float64 => self.primitive::<Float64Type>().iter().for_each(|value| push(of_float(*value))),
             // Use the shortest digits of the f32 itself, not those of its f64 value.
@@ -354,7 +354,7 @@ impl Cells<'_> {
 }
 
 /// Returns the decimal `units * 10^-scale`. The scale may be negative.
-fn of_units(units: i128, scale: i8) -> Option<Decimal> {
+fn decimal_from_units(units: i128, scale: i8) -> Option<Decimal> {
     match u8::try_from(scale) {
         Ok(scale) => Decimal::new(units, scale),
         Err(_) => Decimal::new(units.checked_mul(*POWERS_OF_TEN.get(usize::from(scale.unsigned_abs()))?)?, 0),

@@ -116,8 +116,12 @@ pub fn null_bytes(ty: &DataType) -> u64 {
     match ty {
         DataType::FixedSizeBinary(bytes) => size(bytes),
         DataType::FixedSizeList(field, len) => null_bytes(field.data_type()).saturating_mul(size(len)),
-        DataType::Struct(fields) => fields.iter().map(|of| null_bytes(of.data_type())).fold(1, u64::saturating_add),
-        DataType::Union(fields, _) => fields.iter().map(|of| null_bytes(of.1.data_type())).fold(1, u64::saturating_add),
+        DataType::Struct(fields) => {
+            fields.iter().map(|child| null_bytes(child.data_type())).fold(1, u64::saturating_add)
+        }
+        DataType::Union(fields, _) => {
+            fields.iter().map(|child| null_bytes(child.1.data_type())).fold(1, u64::saturating_add)
+        }
         ty => ty.primitive_width().unwrap_or(size_of::<u128>()) as u64,
     }
 }

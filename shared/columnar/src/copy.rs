@@ -51,8 +51,8 @@ impl ChunkCopy {
             return None;
         }
         let is_duckdb = file.metadata().file_metadata().created_by().is_some_and(|name| name.starts_with("DuckDB"));
-        let leaf = |(place, cell): (usize, &Option<usize>)| {
-            let (column, field) = ((*cell)?, types.fields().get(place)?);
+        let leaf = |(position, cell): (usize, &Option<usize>)| {
+            let (column, field) = ((*cell)?, types.fields().get(position)?);
             let leaf = file.leaf_of(column)?;
             if with_parquet_units(field).data_type() != field.data_type() {
                 return None;
@@ -64,7 +64,8 @@ impl ChunkCopy {
                 group.column(leaf).encodings().any(|encoding| encoding == Encoding::DELTA_BINARY_PACKED)
             };
             let may_overflow = is_duckdb && stored.physical_type() == Type::INT32 && groups.iter().any(has_deltas);
-            (is_snappy && !may_overflow && is_alike(&stored, &written.column(place), field.data_type())).then_some(leaf)
+            (is_snappy && !may_overflow && is_alike(&stored, &written.column(position), field.data_type()))
+                .then_some(leaf)
         };
         let leaves: Vec<Option<usize>> = cells.iter().enumerate().map(leaf).collect();
         let is_small = groups.iter().all(|group| {

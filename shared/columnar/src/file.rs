@@ -34,7 +34,7 @@ const OPENED_FACTOR: u64 = 8;
 /// An open file whose footer is read and checked.
 #[derive(Debug)]
 pub struct ColumnarFile {
-    form: ColumnarFormat,
+    inner: ColumnarFormat,
 }
 
 #[derive(Debug)]
@@ -49,12 +49,12 @@ impl ColumnarFile {
     /// # Errors
     /// The file is not in this format, or exceeds a limit.
     pub fn open(format: TableFormat, source: Source) -> Result<Self, TableError> {
-        let form = match format {
+        let inner = match format {
             TableFormat::Parquet => ColumnarFormat::Parquet(Arc::new(ParquetFile::open(source)?)),
             TableFormat::Arrow => ColumnarFormat::Arrow(Arc::new(IpcFile::open(source)?)),
             other => return Err(invalid(other, "it is not a columnar file")),
         };
-        Ok(Self { form })
+        Ok(Self { inner })
     }
 
     /// Estimates the memory that [`Self::open`] uses, from the length of the footer. The result is meaningless for a
@@ -75,7 +75,7 @@ impl ColumnarFile {
 
     /// Returns the columns and their types, with dictionaries resolved.
     pub fn types(&self) -> &SchemaRef {
-        match &self.form {
+        match &self.inner {
             ColumnarFormat::Parquet(file) => file.types(),
             ColumnarFormat::Arrow(file) => file.types(),
         }
@@ -83,7 +83,7 @@ impl ColumnarFile {
 
     /// Returns the number of rows.
     pub fn rows(&self) -> u64 {
-        match &self.form {
+        match &self.inner {
             ColumnarFormat::Parquet(file) => file.rows(),
             ColumnarFormat::Arrow(file) => file.rows(),
         }
@@ -91,7 +91,7 @@ impl ColumnarFile {
 
     /// Returns the first row at or after `row` that begins a row group or a record batch, or else the number of rows.
     pub fn next_group_start(&self, row: u64) -> u64 {
-        let starts = match &self.form {
+        let starts = match &self.inner {
             ColumnarFormat::Parquet(file) => &file.starts,
             ColumnarFormat::Arrow(file) => &file.starts,
         };
@@ -100,19 +100,19 @@ impl ColumnarFile {
 
     /// Returns the file's length.
     pub fn bytes(&self) -> u64 {
-        match &self.form {
+        match &self.inner {
             ColumnarFormat::Parquet(file) => file.bytes(),
             ColumnarFormat::Arrow(file) => file.bytes(),
         }
     }
 
     pub(super) fn parquet(&self) -> Option<&Arc<ParquetFile>> {
-        if let ColumnarFormat::Parquet(file) = &self.form { Some(file) } else { None }
+        if let ColumnarFormat::Parquet(file) = &self.inner { Some(file) } else { None }
     }
 
     /// Returns the source of the file's bytes.
     pub fn source(&self) -> &Source {
-        match &self.form {
+        match &self.inner {
             ColumnarFormat::Parquet(file) => file.source(),
             ColumnarFormat::Arrow(file) => file.source(),
         }
@@ -121,7 +121,7 @@ impl ColumnarFile {
     /// Returns the parts of the file that a reader of `rows` needs: the metadata, and the record batches or row groups
     /// that have these rows. For Parquet, only `columns` are included, which must be sorted; `None` means all.
     pub fn packing(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Packing {
-        let parts = match &self.form {
+        let parts = match &self.inner {
             ColumnarFormat::Parquet(file) => file.parts_of(rows, columns),
             ColumnarFormat::Arrow(file) => file.parts_of(rows),
         };
@@ -204,15 +204,15 @@ impl ColumnarFile {
                 });
             }
         }
-        let room = (memory, kept);
-        let batches = match &self.form {
+        let resources = (memory, kept);
+        let batches = match &self.inner {
             _ if columns.is_empty() => Batches::Bare,
             ColumnarFormat::Parquet(file) => {
-                Batches::Parquet(Box::new(file.rows_of(&request, &types, &columns, room)?))
+                Batches::Parquet(Box::new(file.rows_of(&request, &types, &columns, resources)?))
             }
             ColumnarFormat::Arrow(file) => {
                 let file = Arc::clone(file);
-                Batches::Arrow(IpcRows::new(file, columns.clone(), range.clone(), whole_blocks, room)?)
+                Batches::Arrow(IpcRows::new(file, columns.clone(), range.clone(), whole_blocks, resources)?)
             }
         };
         let types =

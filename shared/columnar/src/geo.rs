@@ -60,7 +60,7 @@ impl GeoMetadata {
             } else {
                 let predicate = "has different GeoParquet metadata in the files, so the output has none; convert each \
                                  file alone, or leave it out with --select";
-                losses.push(MetadataLoss::of_column(name, predicate));
+                losses.push(MetadataLoss::for_column(name, predicate));
             }
         }
         united.with_primary_column()

@@ -4,7 +4,7 @@ use super::guard::{guarded, invalid};
 use super::ipc_layout::{FORMAT, IpcLayout, bad, block_bytes, check_block, read_layout, rows_of_block, unpacked_bytes};
 use super::metadata::with_retained_metadata;
 use super::schema::without_dictionaries;
-use super::{BATCH_BYTES_MAX, MemoryTable, PIECE_BYTES, part_of_block};
+use super::{BATCH_BYTES_MAX, MemoryTable, ROW_BYTES_AT_ONCE, part_of_block};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryViewArray, RecordBatch, StringViewArray};
 use arrow_buffer::Buffer;
@@ -224,12 +224,12 @@ impl IpcRows {
         columns: Vec<usize>,
         rows: Range<u64>,
         whole_blocks: bool,
-        room: (&Arc<RunMemory>, &Arc<KeptPages>),
+        resources: (&Arc<RunMemory>, &Arc<KeptPages>),
     ) -> Result<Self, TableError> {
         let row_bytes = columns.iter().map(|column| copied_bytes(file.stored.field(*column).data_type()));
         let row_bytes = row_bytes.sum::<u64>().max(1);
-        let batch_rows = if whole_blocks { BLOCK_ROWS } else { part_of_block(PIECE_BYTES / row_bytes) };
-        let (memory, kept) = room;
+        let batch_rows = if whole_blocks { BLOCK_ROWS } else { part_of_block(ROW_BYTES_AT_ONCE / row_bytes) };
+        let (memory, kept) = resources;
         let rows_bytes = (2 * row_bytes).saturating_mul(batch_rows.min(rows.end - rows.start));
         let rows_charge = memory.charge(rows_bytes.saturating_add(file.dictionary_bytes))?;
         let (memory, kept) = (Arc::clone(memory), Arc::clone(kept));

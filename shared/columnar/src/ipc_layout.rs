@@ -129,9 +129,9 @@ fn walk_stream(source: &Source) -> Result<IpcLayout, String> {
 
 /// Checks that a block lies in the file and is not too large.
 pub(super) fn check_block(block: &Block, data_end: u64) -> Result<(), TableError> {
-    let place = u64::try_from(block.offset()).ok();
+    let offset = u64::try_from(block.offset()).ok();
     let lens = u64::try_from(block.metaDataLength()).ok().zip(u64::try_from(block.bodyLength()).ok());
-    let end = place.zip(lens).and_then(|(start, (head, body))| start.checked_add(head)?.checked_add(body));
+    let end = offset.zip(lens).and_then(|(start, (head, body))| start.checked_add(head)?.checked_add(body));
     if end.is_none_or(|end| end > data_end) {
         return Err(bad("a record batch does not lie in the file"));
     }

@@ -68,7 +68,7 @@ const FOOTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Number of nested values decoded at once if rows need not come in whole blocks: one row may have millions.
 const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
 /// Bytes of rows decoded or copied at once if rows need not come in whole blocks.
-pub const PIECE_BYTES: u64 = 8 * 1024 * 1024;
+pub const ROW_BYTES_AT_ONCE: u64 = 8 * 1024 * 1024;
 /// Maximum size of an Arrow IPC record batch, and of all dictionaries of a file, because each is decoded as a whole.
 const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Maximum number of values in one chunk of a nested column, where one row may hold any number.

@@ -37,12 +37,12 @@ pub(super) struct MetadataLoss {
 }
 
 impl MetadataLoss {
-    pub(super) fn of_table(warning: String) -> Self {
+    pub(super) fn for_table(warning: String) -> Self {
         Self { column: None, warning }
     }
 
     /// Creates a loss for a column. `predicate` continues a sentence that begins with the column's name.
-    pub(super) fn of_column(name: &str, predicate: &str) -> Self {
+    pub(super) fn for_column(name: &str, predicate: &str) -> Self {
         Self { column: Some(name.to_owned()), warning: format!("column {name:?} {predicate}") }
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn with_retained_metadata(types: Schema, stored: &Metadata, format: T
     metadata.retain(|_, value| value.len() <= VALUE_BYTES_MAX);
     let is_dropped = |key: &&str| stored.contains_key(key) && !metadata.contains_key(key);
     let dropped = [PANDAS, PANDAS_ATTRIBUTES, GEO, FEATURES].into_iter().filter(is_dropped).map(|key| {
-        MetadataLoss::of_table(format!(
+        MetadataLoss::for_table(format!(
             "the schema metadata {key:?} is dropped, because it is invalid or longer than {VALUE_BYTES_MAX} bytes; \
              write the input without it"
         ))
@@ -114,7 +114,7 @@ fn user_defined_types(stored: &Metadata) -> Vec<MetadataLoss> {
     let predicate = "has a user-defined type of Spark, which the output does not declare; leave it out with --select";
     fields
         .filter(|field| field["type"].to_string().contains(r#""type":"udt""#))
-        .filter_map(|field| Some(MetadataLoss::of_column(field["name"].as_str()?, predicate)))
+        .filter_map(|field| Some(MetadataLoss::for_column(field["name"].as_str()?, predicate)))
         .collect()
 }
 
@@ -240,7 +240,7 @@ pub fn output_losses(schema: &TableSchema, unchanged: &[usize], adds_columns: bo
         };
         let has_geo = geo.as_ref().is_some_and(|geo| geo.describes(field.name()));
         let predicates = categories.map(str::to_owned).into_iter().chain(lost_logical_type(field, format, has_geo));
-        losses.extend(predicates.map(|predicate| MetadataLoss::of_column(field.name(), &predicate)));
+        losses.extend(predicates.map(|predicate| MetadataLoss::for_column(field.name(), &predicate)));
     }
     let names: HashSet<&String> = fields.iter().map(|field| field.name()).collect();
     losses.retain(|loss| loss.column.as_ref().is_none_or(|name| names.contains(name)));

@@ -69,9 +69,9 @@ fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t Field)
 /// ancestors is, or a list is too short.
 pub(super) fn values_of(mut array: &ArrayRef, path: &str) -> Result<ArrayRef, ArrowError> {
     let Some((steps, _)) = steps(array.data_type(), path) else { return Ok(Arc::clone(array)) };
-    let mut places: Vec<Option<usize>> = (0..array.len()).map(Some).collect();
+    let mut indexes: Vec<Option<usize>> = (0..array.len()).map(Some).collect();
     for step in steps {
-        let (inner, place): (&ArrayRef, &dyn Fn(usize) -> Option<usize>) = match array.data_type() {
+        let (inner, child_index): (&ArrayRef, &dyn Fn(usize) -> Option<usize>) = match array.data_type() {
             DataType::List(_) => (array.as_list::<i32>().values(), &|row| element::<i32>(array, row, step)),
             DataType::LargeList(_) => (array.as_list::<i64>().values(), &|row| element::<i64>(array, row, step)),
             DataType::FixedSizeList(_, len) => (array.as_fixed_size_list().values(), &move |row| {
@@ -79,13 +79,13 @@ pub(super) fn values_of(mut array: &ArrayRef, path: &str) -> Result<ArrayRef, Ar
             }),
             _ => (array.as_struct().column(step), &Some),
         };
-        places.iter_mut().for_each(|at| *at = at.filter(|row| array.is_valid(*row)).and_then(place));
+        indexes.iter_mut().for_each(|at| *at = at.filter(|row| array.is_valid(*row)).and_then(child_index));
         array = inner;
     }
     if array.is_empty() {
-        return Ok(arrow_array::new_null_array(array.data_type(), places.len()));
+        return Ok(arrow_array::new_null_array(array.data_type(), indexes.len()));
     }
-    take(array, &places.into_iter().map(|at| at.map(|at| at as u64)).collect::<UInt64Array>(), None)
+    take(array, &indexes.into_iter().map(|at| at.map(|at| at as u64)).collect::<UInt64Array>(), None)
 }
 
 fn element<O: OffsetSizeTrait>(lists: &ArrayRef, row: usize, index: usize) -> Option<usize> {

@@ -68,9 +68,9 @@ impl Packing {
                 _ => apart.push(part),
             }
         }
-        let places = apart.iter().map(|part| (part.start, part.end - part.start)).collect();
+        let spans = apart.iter().map(|part| (part.start, part.end - part.start)).collect();
         // Serialising into memory cannot fail, because the list's length is known.
-        let contents = postcard::to_stdvec(&Contents { file_bytes, parts: places }).unwrap_or_default();
+        let contents = postcard::to_stdvec(&Contents { file_bytes, parts: spans }).unwrap_or_default();
         let mut head = u32::try_from(contents.len()).unwrap_or(u32::MAX).to_le_bytes().to_vec();
         head.extend_from_slice(&contents);
         Self { head, parts: apart }
@@ -143,10 +143,10 @@ mod tests {
         let file: Vec<u8> = (0..=255).collect();
         let source = Source::bytes(Bytes::from(file.clone()));
         let packing = Packing::new(256, vec![200..256, 10..20, 15..40, 7..7]);
-        for piece in [1, 7, 1000] {
+        for chunk_bytes in [1, 7, 1000] {
             let mut packed = Vec::new();
             while (packed.len() as u64) < packing.bytes() {
-                packed.extend(packing.read(&source, packed.len() as u64, piece).unwrap());
+                packed.extend(packing.read(&source, packed.len() as u64, chunk_bytes).unwrap());
             }
             let parts = unpack(TableFormat::Parquet, &packed.into()).unwrap();
             assert_eq!(parts.len(), 256);

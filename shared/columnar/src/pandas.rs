@@ -121,7 +121,7 @@ impl PandasMetadata {
         };
         let warning = "pandas reads the column labels of the output as strings, and those of the input as numbers, dates \
                        or tuples; write the input with string labels";
-        (!are_strings).then(|| MetadataLoss::of_table(warning.to_owned()))
+        (!are_strings).then(|| MetadataLoss::for_table(warning.to_owned()))
     }
 
     fn use_string_labels(&mut self) {
@@ -171,7 +171,7 @@ impl PandasMetadata {
             united.index_columns.clear();
             let warning = "the files have different pandas indexes, so pandas reads these as columns of the output; \
                            write all files with to_parquet(index=True) and one index";
-            losses.push(MetadataLoss::of_table(warning.to_owned()));
+            losses.push(MetadataLoss::for_table(warning.to_owned()));
         }
         // pandas itself renumbers the rows of several files, so only a named range is a loss.
         let named = parts.iter().flat_map(|(_, part)| levels(*part)).find(|level| !level["name"].is_null());
@@ -203,7 +203,7 @@ impl PandasMetadata {
             united.columns.push(PandasColumn { name: entry.name.clone(), ..PandasColumn::plain(field) });
             let predicate = "has different types in the files, so its pandas dtype is lost; write all files with one \
                              dtype, or leave it out with --select";
-            losses.extend(entry.has_own_dtype().then(|| MetadataLoss::of_column(field.name(), predicate)));
+            losses.extend(entry.has_own_dtype().then(|| MetadataLoss::for_column(field.name(), predicate)));
         }
         if let Some(loss) = united.lost_labels()
             && types.fields().len() != first_types.fields().len()
@@ -217,7 +217,7 @@ impl PandasMetadata {
 
 fn lost_range(range: &Value) -> MetadataLoss {
     let name = range["name"].as_str().map_or(String::new(), |name| format!(" {name:?}"));
-    MetadataLoss::of_table(format!(
+    MetadataLoss::for_table(format!(
         "the pandas index{name} is stored as a range, which is kept only from one file to one file with all rows in \
          order; write the input with to_parquet(index=True)"
     ))

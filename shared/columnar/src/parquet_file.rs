@@ -5,7 +5,7 @@ use super::logical::{annotated, with_int96_as_microseconds, with_logical_types, 
 use super::metadata::with_retained_metadata;
 use super::schema::{map_types, without_dictionaries};
 use super::{
-    ColumnBound, FOOTER_BYTES_MAX, KeptPages, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MAX, PIECE_BYTES, RowsRequest,
+    ColumnBound, FOOTER_BYTES_MAX, KeptPages, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MAX, ROW_BYTES_AT_ONCE, RowsRequest,
     part_of_block,
 };
 use arrow_array::{RecordBatch, RecordBatchReader, new_null_array};
@@ -75,7 +75,7 @@ impl ParquetFile {
             .ok_or_else(|| bad(format!("its footer has {footer_bytes} bytes, more than the file")))?;
         let footer = read(footer_at, footer_bytes as usize)?;
         let metadata = super::footers::decoded(&footer, footer_at, || {
-            check_footer(&footer).map_err(|trouble| match trouble {
+            check_footer(&footer).map_err(|error| match error {
                 ThriftError::Short => bad("its footer is cut off".into()),
                 ThriftError::Bad(reason) => bad(format!("its footer: {reason}")),
             })?;
@@ -184,7 +184,7 @@ impl ParquetFile {
         &RowsRequest { ref rows, whole_blocks, bounds, .. }: &RowsRequest<'_>,
         types: &Schema,
         columns: &[usize],
-        room: (&Arc<RunMemory>, &Arc<KeptPages>),
+        resources: (&Arc<RunMemory>, &Arc<KeptPages>),
     ) -> Result<ParquetRows, TableError> {
         let is_flat = columns.iter().all(|column| !self.types.field(*column).data_type().is_nested());
         let (mut groups, mut spans, mut selectors) = (Vec::new(), VecDeque::new(), Vec::new());
@@ -208,9 +208,9 @@ impl ParquetFile {
         let batch_rows = if whole_blocks {
             BLOCK_ROWS
         } else {
-            part_of_block((PIECE_BYTES / row_bytes).min(rows_at_once(&groups, &leaves)))
+            part_of_block((ROW_BYTES_AT_ONCE / row_bytes).min(rows_at_once(&groups, &leaves)))
         };
-        let (memory, kept) = room;
+        let (memory, kept) = resources;
         // The caller may still use the last rows while the next ones are decoded.
         let rows_charge = memory.charge((2 * row_bytes).saturating_mul(batch_rows.min(rows.end - rows.start)))?;
         let charges = PageCharges::new(Arc::clone(memory), Arc::clone(kept), batch_rows);
@@ -282,12 +282,12 @@ pub(super) fn nullable(types: &Schema) -> SchemaRef {
 
 /// Returns the number of rows that, on average, hold [`NESTED_VALUES_AT_ONCE`] values of a nested column.
 fn rows_at_once(groups: &[RowGroupMetaData], leaves: &[usize]) -> u64 {
-    let of_chunk = |group: &RowGroupMetaData, leaf: usize| {
+    let chunk_rows = |group: &RowGroupMetaData, leaf: usize| {
         let chunk = group.columns().get(leaf).filter(|chunk| chunk.column_descr().max_rep_level() > 0)?;
         let (rows, values) = (group.num_rows().cast_unsigned(), chunk.num_values().cast_unsigned());
         Some(NESTED_VALUES_AT_ONCE.saturating_mul(rows) / values.max(1))
     };
-    let rows = groups.iter().flat_map(|group| leaves.iter().filter_map(move |leaf| of_chunk(group, *leaf)));
+    let rows = groups.iter().flat_map(|group| leaves.iter().filter_map(move |leaf| chunk_rows(group, *leaf)));
     rows.min().unwrap_or(u64::MAX)
 }
 
@@ -371,8 +371,8 @@ fn check_size(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, Tab
         for chunk in group.columns() {
             let name = chunk.column_path().string();
             let start = chunk.dictionary_page_offset().unwrap_or_else(|| chunk.data_page_offset());
-            let place = u64::try_from(start).ok().zip(u64::try_from(chunk.compressed_size()).ok());
-            let within = place.and_then(|(start, len)| start.checked_add(len)).is_some_and(|end| end <= data_end);
+            let extent = u64::try_from(start).ok().zip(u64::try_from(chunk.compressed_size()).ok());
+            let within = extent.and_then(|(start, len)| start.checked_add(len)).is_some_and(|end| end <= data_end);
             if !within || chunk.file_path().is_some() {
                 return Err(bad(format!("column {name:?} does not lie in this file")));
             }

@@ -8,7 +8,7 @@ use super::nested::values_of;
 use super::parquet_file::ParquetRows;
 use super::retype::retyped;
 use super::selected::{SelectedColumn, selected_rows};
-use super::{ColumnBound, PIECE_BYTES, RowsRequest, unfolded_bytes};
+use super::{ColumnBound, ROW_BYTES_AT_ONCE, RowsRequest, unfolded_bytes};
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
 use quipu_kernel::budget::Charge;
@@ -118,7 +118,7 @@ impl ColumnarReader {
     }
 
     /// Reads the rows of a shard of a dataset.
-    pub fn of_parts<P: DatasetParts>(
+    pub fn from_parts<P: DatasetParts>(
         parts: (Arc<P>, Arc<P::Open>),
         schema: &TableSchema,
         request: RowsRequest<'_>,
@@ -155,7 +155,7 @@ impl ColumnarReader {
             return Ok(None);
         }
         let decoded = self.rest.take().map_or_else(|| self.decode(), Ok)?;
-        let len = if self.whole_blocks { decoded.num_rows() } else { rows_within(&decoded, PIECE_BYTES) };
+        let len = if self.whole_blocks { decoded.num_rows() } else { rows_within(&decoded, ROW_BYTES_AT_ONCE) };
         let batch = decoded.slice(0, len);
         self.rest = (len < decoded.num_rows()).then(|| decoded.slice(len, decoded.num_rows() - len));
         self.block_rows = self.rows.start..self.rows.start + len as u64;
@@ -222,7 +222,7 @@ impl ColumnarReader {
         let mut rest = selected_rows(columns, (batch, &self.block_rows), offsets)?;
         let copies = columns.iter().zip(rest.columns()).filter(|(from, _)| matches!(from, SelectedColumn::Pages(_)));
         self.memory.grow(&mut self.texts, copies.map(|(_, array)| array.get_buffer_memory_size() as u64).sum())?;
-        while let len = rows_within(&rest, PIECE_BYTES)
+        while let len = rows_within(&rest, ROW_BYTES_AT_ONCE)
             && len < rest.num_rows()
         {
             parts.push(rest.slice(0, len));

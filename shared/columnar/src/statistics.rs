@@ -55,31 +55,32 @@ impl ColumnBound {
         };
         let values = read(chunk.column_index_offset(), chunk.column_index_length())?;
         let values = guarded(TableFormat::Parquet, || decode_column_index(&values, chunk.column_type())).ok()?;
-        let places = read(chunk.offset_index_offset(), chunk.offset_index_length())?;
-        let places = guarded(TableFormat::Parquet, || decode_offset_index(&places)).ok()?;
-        let starts = places.page_locations().iter().map(|page| page.first_row_index).chain([chunk.num_values()]);
+        let offsets = read(chunk.offset_index_offset(), chunk.offset_index_length())?;
+        let offsets = guarded(TableFormat::Parquet, || decode_offset_index(&offsets)).ok()?;
+        let starts = offsets.page_locations().iter().map(|page| page.first_row_index).chain([chunk.num_values()]);
         let starts: Vec<i64> = starts.collect();
         if starts[0] != 0 || !starts.is_sorted() || starts.len() as u64 != values.num_pages() + 1 {
             return None;
         }
-        let is_excluded = |page: &usize| of_page(&values, *page).is_some_and(|page| self.excludes(&page, ty));
+        let is_excluded = |page: &usize| page_statistics(&values, *page).is_some_and(|page| self.excludes(&page, ty));
         let rows = |page: usize| starts[page].cast_unsigned()..starts[page + 1].cast_unsigned();
         Some((0..starts.len() - 1).filter(is_excluded).map(rows).collect())
     }
 }
 
 /// Returns the minimum and maximum of a page, in the representation of a chunk's statistics.
-fn of_page(index: &ColumnIndexMetaData, page: usize) -> Option<Statistics> {
-    fn both<T: Copy>(of: &PrimitiveColumnIndex<T>, page: usize) -> ValueStatistics<T> {
-        ValueStatistics::new(of.min_value(page).copied(), of.max_value(page).copied(), None, None, false)
+fn page_statistics(index: &ColumnIndexMetaData, page: usize) -> Option<Statistics> {
+    fn both<T: Copy>(typed: &PrimitiveColumnIndex<T>, page: usize) -> ValueStatistics<T> {
+        ValueStatistics::new(typed.min_value(page).copied(), typed.max_value(page).copied(), None, None, false)
     }
     Some(match index {
-        ColumnIndexMetaData::INT32(of) => Statistics::Int32(both(of, page)),
-        ColumnIndexMetaData::INT64(of) => Statistics::Int64(both(of, page)),
-        ColumnIndexMetaData::FLOAT(of) => Statistics::Float(both(of, page)),
-        ColumnIndexMetaData::DOUBLE(of) => Statistics::Double(both(of, page)),
-        ColumnIndexMetaData::BYTE_ARRAY(of) => {
-            let [least, greatest] = [of.min_value(page), of.max_value(page)].map(|text| Some(text?.to_vec().into()));
+        ColumnIndexMetaData::INT32(typed) => Statistics::Int32(both(typed, page)),
+        ColumnIndexMetaData::INT64(typed) => Statistics::Int64(both(typed, page)),
+        ColumnIndexMetaData::FLOAT(typed) => Statistics::Float(both(typed, page)),
+        ColumnIndexMetaData::DOUBLE(typed) => Statistics::Double(both(typed, page)),
+        ColumnIndexMetaData::BYTE_ARRAY(typed) => {
+            let [least, greatest] =
+                [typed.min_value(page), typed.max_value(page)].map(|text| Some(text?.to_vec().into()));
             Statistics::byte_array(least, greatest, None, None, false)
         }
         _ => return None,
@@ -88,8 +89,8 @@ fn of_page(index: &ColumnIndexMetaData, page: usize) -> Option<Statistics> {
 
 /// Returns the minimum and maximum as formulas see them.
 pub(super) fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]> {
-    fn both<T>(of: &ValueStatistics<T>, scalar: impl Fn(&T) -> Option<Scalar>) -> Option<[Scalar; 2]> {
-        Some([scalar(of.min_opt()?)?, scalar(of.max_opt()?)?])
+    fn both<T>(typed: &ValueStatistics<T>, scalar: impl Fn(&T) -> Option<Scalar>) -> Option<[Scalar; 2]> {
+        Some([scalar(typed.min_opt()?)?, scalar(typed.max_opt()?)?])
     }
     let microseconds = |unit: &TimeUnit, value: i64| match unit {
         TimeUnit::Second => value.checked_mul(1_000_000),
@@ -98,21 +99,21 @@ pub(super) fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]
         TimeUnit::Nanosecond => Some(value.div_euclid(1_000)),
     };
     match (statistics, ty) {
-        (Statistics::Int32(of), DataType::Int8 | DataType::Int16 | DataType::Int32) => {
-            both(of, |int| Some(Scalar::Int((*int).into())))
+        (Statistics::Int32(typed), DataType::Int8 | DataType::Int16 | DataType::Int32) => {
+            both(typed, |int| Some(Scalar::Int((*int).into())))
         }
-        (Statistics::Int32(of), DataType::Date32) => both(of, |days| Some(Scalar::Date((*days).into()))),
-        (Statistics::Int64(of), DataType::Int64) => both(of, |int| Some(Scalar::Int(*int))),
-        (Statistics::Int64(of), DataType::Timestamp(unit, _)) => {
-            both(of, |moment| microseconds(unit, *moment).map(Scalar::Timestamp))
+        (Statistics::Int32(typed), DataType::Date32) => both(typed, |days| Some(Scalar::Date((*days).into()))),
+        (Statistics::Int64(typed), DataType::Int64) => both(typed, |int| Some(Scalar::Int(*int))),
+        (Statistics::Int64(typed), DataType::Timestamp(unit, _)) => {
+            both(typed, |moment| microseconds(unit, *moment).map(Scalar::Timestamp))
         }
-        (Statistics::Float(of), DataType::Float32) => both(of, |float| Some(Scalar::Float((*float).into()))),
-        (Statistics::Double(of), DataType::Float64) => both(of, |float| Some(Scalar::Float(*float))),
+        (Statistics::Float(typed), DataType::Float32) => both(typed, |float| Some(Scalar::Float((*float).into()))),
+        (Statistics::Double(typed), DataType::Float64) => both(typed, |float| Some(Scalar::Float(*float))),
         // Early writers compared bytes as signed numbers.
-        (Statistics::ByteArray(of), DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
+        (Statistics::ByteArray(typed), DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
             if !statistics.is_min_max_deprecated() =>
         {
-            both(of, |text| Some(Scalar::String(text.as_utf8().ok()?.to_owned())))
+            both(typed, |text| Some(Scalar::String(text.as_utf8().ok()?.to_owned())))
         }
         _ => None,
     }

@@ -86,7 +86,7 @@ fn written(batch: &RecordBatch, properties: WriterProperties) -> Bytes {
 }
 
 /// Returns writer settings that cover how real writers differ.
-fn ways(group_rows: usize) -> Vec<WriterProperties> {
+fn writer_settings(group_rows: usize) -> Vec<WriterProperties> {
     let builder = || WriterProperties::builder().set_max_row_group_row_count(Some(group_rows));
     vec![
         builder().build(),
@@ -208,7 +208,7 @@ fn rows_do_not_depend_on_file_layout() {
     let wanted = [6, 0, 3, 8];
     let mut expected: Option<Vec<Vec<Option<String>>>> = None;
     for group_rows in [1_000, 7_777, 1 << 20] {
-        for properties in ways(group_rows) {
+        for properties in writer_settings(group_rows) {
             let bytes = written(&batch, properties);
             let schema = schema(&bytes);
             let shards = [(BLOCK_ROWS, Decode::Wanted), (3 * BLOCK_ROWS, Decode::AllTyped), (1 << 20, Decode::All)];
@@ -236,7 +236,7 @@ fn direct_decoder_matches_arrow_reader() {
     // The last writer fills its dictionaries in the middle of a chunk, and falls back to plain pages.
     let small_dictionaries =
         WriterProperties::builder().set_dictionary_page_size_limit(2_000).set_write_batch_size(100);
-    for properties in ways(5_000).into_iter().chain([small_dictionaries.build()]) {
+    for properties in writer_settings(5_000).into_iter().chain([small_dictionaries.build()]) {
         let bytes = written(&batch, properties);
         let schema = schema(&bytes);
         let as_text =
@@ -282,8 +282,8 @@ fn arrow_rows_match_parquet_rows() {
     let batch = table(rows);
     let wanted: Vec<usize> = (0..12).collect();
     let parquet = written(&batch, WriterProperties::default());
-    let of_parquet = schema(&parquet);
-    let expected = read(&parquet, &of_parquet, &wanted, Decode::Wanted, 0, rows as u64);
+    let parquet_schema = schema(&parquet);
+    let expected = read(&parquet, &parquet_schema, &wanted, Decode::Wanted, 0, rows as u64);
     let expected = Vec::from_iter((0..wanted.len()).map(|slot| cells(&expected, slot)));
     for batch_rows in [1_000, 1_001, 4_096, 5_000, 9_999, 10_000] {
         let batches: Vec<_> = (0..rows as usize)
@@ -296,7 +296,7 @@ fn arrow_rows_match_parquet_rows() {
             _ => arrow_file(&batches),
         };
         let schema = describe(TableFormat::Arrow, Source::bytes(file.clone())).unwrap().schema;
-        assert_eq!(schema.columns, of_parquet.columns);
+        assert_eq!(schema.columns, parquet_schema.columns);
         for (decode, shard_rows) in [(Decode::Wanted, BLOCK_ROWS), (Decode::AllTyped, 2 * BLOCK_ROWS)] {
             let firsts = (0..rows as u64).step_by(shard_rows as usize);
             let blocks: Vec<Block> = firsts
@@ -423,7 +423,7 @@ fn survives(format: TableFormat, bytes: Bytes) -> bool {
 #[test]
 fn corrupt_parquet_files_never_panic() {
     let batch = table(400);
-    let files: Vec<Bytes> = ways(150).into_iter().map(|properties| written(&batch, properties)).collect();
+    let files: Vec<Bytes> = writer_settings(150).into_iter().map(|properties| written(&batch, properties)).collect();
     assert!(files.iter().all(|file| survives(TableFormat::Parquet, file.clone())));
     let mut random = random();
     let mut broken = 0;
@@ -453,16 +453,16 @@ fn corrupt_parquet_files_never_panic() {
 
 #[test]
 fn non_parquet_input_is_diagnosed() {
-    let said = |bytes: &[u8]| {
+    let message = |bytes: &[u8]| {
         let source = Source::bytes(Bytes::copy_from_slice(bytes));
         describe(TableFormat::Parquet, source).unwrap_err().to_string()
     };
-    assert!(said(b"").contains("too short"));
-    assert!(said(b"a,b\n1,2\n3,4\n").contains("not valid Parquet"));
-    assert!(said(b"PAR1\xff\xff\xff\xffPAR1").contains("over"));
-    assert!(said(b"PAR1\xff\xff\0\0PAR1").contains("more than the file"));
-    assert!(said(b"PAR1\0\0\0\0PAR1").contains("cut off"));
-    assert!(said(b"PARE\0\0\0\0PARE").contains("encrypted"));
+    assert!(message(b"").contains("too short"));
+    assert!(message(b"a,b\n1,2\n3,4\n").contains("not valid Parquet"));
+    assert!(message(b"PAR1\xff\xff\xff\xffPAR1").contains("over"));
+    assert!(message(b"PAR1\xff\xff\0\0PAR1").contains("more than the file"));
+    assert!(message(b"PAR1\0\0\0\0PAR1").contains("cut off"));
+    assert!(message(b"PARE\0\0\0\0PARE").contains("encrypted"));
 }
 
 /// Returns a file with a thousand rows of one long text, which is stored once. The pages are built directly, because a
@@ -507,7 +507,7 @@ fn repeated_text() -> Bytes {
 #[test]
 fn selected_rows_match_arrow_reader() {
     let batch = table(24_000);
-    for properties in ways(5_000) {
+    for properties in writer_settings(5_000) {
         let bytes = written(&batch, properties);
         let (schema, mut block) = (schema(&bytes), Block::default());
         let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
@@ -718,7 +718,7 @@ fn out_of_range_times_are_written_exactly() {
 #[test]
 fn packing_omits_unread_columns() {
     let (rows, wanted) = (BLOCK_ROWS..2 * BLOCK_ROWS, [0, 6]);
-    let bytes = written(&table(10_000), ways(3_000).remove(0));
+    let bytes = written(&table(10_000), writer_settings(3_000).remove(0));
     let (schema, file) =
         (schema(&bytes), ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes.clone())).unwrap());
     let packing = file.packing(&rows, Some(&wanted));
@@ -732,7 +732,7 @@ fn packing_omits_unread_columns() {
 
 #[test]
 fn packing_omits_other_page_indexes() {
-    let bytes = written(&table(9_000), ways(3_000).remove(1));
+    let bytes = written(&table(9_000), writer_settings(3_000).remove(1));
     let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes)).unwrap();
     let packed = file.packing(&(3_000..6_000), None).read(file.source(), 0, usize::MAX).unwrap().into();
     let part = super::unpack(TableFormat::Parquet, &packed).unwrap();

@@ -58,7 +58,7 @@ impl PartOpener for SharedStorage {
         match &part.place {
             PartPlace::Shared { path, version } => {
                 let file = self.folders.open(folder.map(Path::new), Path::new(path));
-                PartBytes::of_file(file.map_err(io::Error::other)?, *version)
+                PartBytes::from_file(file.map_err(io::Error::other)?, *version)
             }
             PartPlace::Object(object) => {
                 self.stores.inputs.check(&object.url, "cluster.shared_urls of this worker").map_err(io::Error::from)?;

@@ -44,7 +44,7 @@ impl Codec {
     }
 
     /// Returns the `parquet` crate's equivalent of the codec.
-    pub fn of_parquet(self) -> Compression {
+    pub fn to_parquet(self) -> Compression {
         match self {
             Self::None => Compression::UNCOMPRESSED,
             Self::Snappy => Compression::SNAPPY,
@@ -53,6 +53,12 @@ impl Codec {
             Self::Lz4 => Compression::LZ4_RAW,
             Self::Zstd => Compression::ZSTD(Default::default()),
         }
+    }
+
+    /// The name of [`Self::to_parquet`] in earlier releases.
+    #[doc(hidden)]
+    pub fn of_parquet(self) -> Compression {
+        self.to_parquet()
     }
 
     /// Compresses a Parquet page. The output is one gzip member or Zstandard frame, of which a file may have any
@@ -131,7 +137,7 @@ fn page_length_must_match_header() {
     frame.write_all(&page).unwrap();
     let legacy =
         [frame.finish().unwrap(), Codec::Lz4.compress(&page).unwrap()].map(|packed| (Compression::LZ4, packed));
-    let all = Codec::NAMES[1..].iter().map(|(_, codec)| (codec.of_parquet(), codec.compress(&page).unwrap()));
+    let all = Codec::NAMES[1..].iter().map(|(_, codec)| (codec.to_parquet(), codec.compress(&page).unwrap()));
     for (codec, packed) in all.chain(legacy) {
         for len in [10, page.len(), page.len() + 1] {
             let mut out = vec![1; len];

@@ -99,7 +99,7 @@ impl Bits<'_> {
         // Sum in 32 bits, as the `parquet` crate's decoder does.
         let mut value = self.zigzag()? as i32;
         let mut longest = u32::try_from(value).ok()?;
-        let of_mini = block.checked_div(minis).filter(|values| *values > 0)?;
+        let per_mini = block.checked_div(minis).filter(|values| *values > 0)?;
         let mut left = count.saturating_sub(1);
         while left > 0 {
             let least = self.zigzag()? as i32;
@@ -113,12 +113,12 @@ impl Bits<'_> {
                 self.at = widths + mini * 8;
                 let width = self.take(8).filter(|width| *width <= 64)? as u32;
                 self.at = start;
-                for _ in 0..of_mini.min(left) {
+                for _ in 0..per_mini.min(left) {
                     value = value.wrapping_add(least).wrapping_add(self.take(width)? as i32);
                     longest = longest.max(u32::try_from(value).ok()?);
                 }
-                left = left.saturating_sub(of_mini);
-                self.at = start.checked_add(of_mini.checked_mul(u64::from(width))?)?;
+                left = left.saturating_sub(per_mini);
+                self.at = start.checked_add(per_mini.checked_mul(u64::from(width))?)?;
             }
         }
         Some(longest.into())

@@ -256,7 +256,7 @@ impl MomentKind {
     const FRACTION_DIGITS_MAX: usize = 6;
 
     /// Returns the kind of a cell in ISO 8601, or `None` unless inference accepts it as a date or timestamp.
-    pub fn of(cell: &[u8]) -> Option<Self> {
+    pub fn from_cell(cell: &[u8]) -> Option<Self> {
         let cell = trim(cell);
         let (date, time) = cell.split_at_checked(Self::DATE_BYTES)?;
         parse_date(date)?;

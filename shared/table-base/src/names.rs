@@ -14,7 +14,7 @@ use std::collections::{HashMap, HashSet};
 const NUMBER_BYTES: usize = 8;
 
 /// Whether the name stays within the length limit with a numeric suffix.
-fn has_room(name: &str) -> bool {
+fn fits_suffix(name: &str) -> bool {
     name.len() + NUMBER_BYTES <= VARIABLE_BYTES_MAX
 }
 
@@ -30,7 +30,7 @@ fn replacement(header: &str, number: usize) -> String {
     if name.starts_with(|c: char| c.is_ascii_digit() || c == '.') || is_literal(&name) {
         name.insert(0, '_');
     }
-    if is_identifier(&name) && has_room(&name) { name } else { format!("column_{number}") }
+    if is_identifier(&name) && fits_suffix(&name) { name } else { format!("column_{number}") }
 }
 
 /// Returns the variables of columns with these headers.
@@ -48,8 +48,11 @@ pub fn variables(headers: &[String]) -> Vec<String> {
             continue;
         }
         let header = headers[index].trim();
-        let base =
-            if is_identifier(header) && has_room(header) { header.to_string() } else { replacement(header, index + 1) };
+        let base = if is_identifier(header) && fits_suffix(header) {
+            header.to_string()
+        } else {
+            replacement(header, index + 1)
+        };
         let mut name = base.clone();
         while !taken.insert(name.clone()) {
             let number = numbers.entry(base.clone()).or_insert(1);
@@ -84,7 +87,7 @@ mod tests {
     use super::{is_identifier, variables};
     use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
-    fn of(headers: &[&str]) -> Vec<String> {
+    fn variables_for(headers: &[&str]) -> Vec<String> {
         variables(&headers.iter().map(|header| header.to_string()).collect::<Vec<_>>())
     }
 
@@ -114,18 +117,18 @@ mod tests {
             ("a\nb", "a_b"),
         ];
         for (header, variable) in table {
-            assert_eq!(of(&[header]), [variable], "{header:?}");
+            assert_eq!(variables_for(&[header]), [variable], "{header:?}");
         }
-        assert_eq!(of(&[&"x".repeat(300)]), ["column_1"]);
+        assert_eq!(variables_for(&[&"x".repeat(300)]), ["column_1"]);
     }
 
     #[test]
     fn duplicate_names_get_numeric_suffix() {
-        assert_eq!(of(&["x", "x", "x"]), ["x", "x_2", "x_3"]);
-        assert_eq!(of(&["x", "x", "x_2"]), ["x", "x_3", "x_2"]);
-        assert_eq!(of(&["a b", "a_b"]), ["a_b_2", "a_b"]);
-        assert_eq!(of(&["", "", "column_2"]), ["column_1", "column_2_2", "column_2"]);
-        assert_eq!(of(&["x", " x"]), ["x", "x_2"]);
+        assert_eq!(variables_for(&["x", "x", "x"]), ["x", "x_2", "x_3"]);
+        assert_eq!(variables_for(&["x", "x", "x_2"]), ["x", "x_3", "x_2"]);
+        assert_eq!(variables_for(&["a b", "a_b"]), ["a_b_2", "a_b"]);
+        assert_eq!(variables_for(&["", "", "column_2"]), ["column_1", "column_2_2", "column_2"]);
+        assert_eq!(variables_for(&["x", " x"]), ["x", "x_2"]);
     }
 
     #[test]

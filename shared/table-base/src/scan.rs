@@ -72,8 +72,8 @@ struct Found {
 pub fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks) -> ScanState {
     let (blocks, rest) = bytes.as_chunks::<BLOCK>();
     let mut padded = [0; BLOCK];
-    if let Some(room) = padded.get_mut(..rest.len()) {
-        room.copy_from_slice(rest);
+    if let Some(head) = padded.get_mut(..rest.len()) {
+        head.copy_from_slice(rest);
     }
     let (mut strays, mut closes_quote) = (0, marks.closes_quote);
     for word in 0..bytes.len().div_ceil(BLOCK).min(BLOCKS) {
@@ -237,16 +237,16 @@ mod tests {
         (delimiters, ends, state)
     }
 
-    /// Finds delimiters and line ends with [`scan`], in chunks of `piece` bytes.
-    fn scanned(bytes: &[u8], delimiter: u8, mut state: ScanState, piece: usize) -> Bits {
+    /// Finds delimiters and line ends with [`scan`], in chunks of `chunk_bytes` bytes.
+    fn scanned(bytes: &[u8], delimiter: u8, mut state: ScanState, chunk_bytes: usize) -> Bits {
         let (mut delimiters, mut ends) = (Vec::new(), Vec::new());
-        for piece in bytes.chunks(piece) {
+        for chunk in bytes.chunks(chunk_bytes) {
             let mut marks = Marks::NONE;
-            state = scan(piece, delimiter, state, &mut marks);
-            for index in 0..piece.len() {
+            state = scan(chunk, delimiter, state, &mut marks);
+            for index in 0..chunk.len() {
                 let bit = |words: &[u64]| words[index / BLOCK] >> (index % BLOCK) & 1 == 1;
-                assert_eq!(bit(&marks.line_feeds), piece[index] == b'\n');
-                assert_eq!(bit(&marks.blanks), b" \t".contains(&piece[index]));
+                assert_eq!(bit(&marks.line_feeds), chunk[index] == b'\n');
+                assert_eq!(bit(&marks.blanks), b" \t".contains(&chunk[index]));
                 delimiters.push(bit(&marks.delimiters));
                 ends.push(bit(&marks.ends));
             }
@@ -293,11 +293,11 @@ mod tests {
     proptest! {
         #[test]
         fn random_text_scans_like_state_machine(
-            text in "[\",\r\nab;]{0,200}", semicolon in any::<bool>(), state in state(), piece in 1_usize..=WINDOW
+            text in "[\",\r\nab;]{0,200}", semicolon in any::<bool>(), state in state(), chunk_bytes in 1_usize..=WINDOW
         ) {
             let delimiter = if semicolon { b';' } else { b',' };
-            let piece = if piece > 400 { WINDOW } else { piece };
-            prop_assert_eq!(scanned(text.as_bytes(), delimiter, state, piece), expected(text.as_bytes(), delimiter, state));
+            let chunk_bytes = if chunk_bytes > 400 { WINDOW } else { chunk_bytes };
+            prop_assert_eq!(scanned(text.as_bytes(), delimiter, state, chunk_bytes), expected(text.as_bytes(), delimiter, state));
         }
 
         #[test]
@@ -308,9 +308,9 @@ mod tests {
             )
         ) {
             let text = cells.concat();
-            for piece in [1, 63, 64, 65, 200, WINDOW] {
+            for chunk_bytes in [1, 63, 64, 65, 200, WINDOW] {
                 prop_assert_eq!(
-                    scanned(text.as_bytes(), b',', ScanState::Open, piece), expected(text.as_bytes(), b',', ScanState::Open)
+                    scanned(text.as_bytes(), b',', ScanState::Open, chunk_bytes), expected(text.as_bytes(), b',', ScanState::Open)
                 );
             }
         }

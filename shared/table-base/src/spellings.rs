@@ -28,7 +28,7 @@ impl<'n> Spellings<'n> {
     }
 
     /// Returns the spelling that the table has for `name`.
-    pub fn of(&self, name: &'n str) -> &'n str {
+    pub fn resolve(&self, name: &'n str) -> &'n str {
         self.0.get(&folded(name)).copied().flatten().unwrap_or(name)
     }
 }

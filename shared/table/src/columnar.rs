@@ -2,8 +2,8 @@
 //! of it, and gives a file's schema the same type as that of a text table.
 
 pub use quipu_columnar::{
-    ChunkCopy, Codec, ColumnBound, ColumnarFile, ColumnarReader, CopyTarget, Decode, KeptPages, MemoryTable,
-    PIECE_BYTES, Packing, RowsRequest, ShardColumns, Source, StoredTime, arrow_schema, check_formula_inputs,
+    ChunkCopy, Codec, ColumnBound, ColumnarFile, ColumnarReader, CopyTarget, Decode, KeptPages, MemoryTable, Packing,
+    ROW_BYTES_AT_ONCE, RowsRequest, ShardColumns, Source, StoredTime, arrow_schema, check_formula_inputs,
     check_text_output, default_type, drop_row_metadata, fill, has_whole_microseconds, is_arrow_stream,
     nested_variables, output_losses, part_of_block, period_columns, reads_as, unfolded_bytes, unpack,
 };

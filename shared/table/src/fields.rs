@@ -30,31 +30,31 @@ impl<'r> Visitor<'r> for Elements<'_, 'r> {
     }
 }
 
-fn each_element<'r>(array: &'r [u8], tell: &mut dyn FnMut(&str, &'r str)) -> bool {
-    serde_json::Deserializer::from_slice(array).deserialize_seq(Elements(tell)).is_ok()
+fn each_element<'r>(array: &'r [u8], visit: &mut dyn FnMut(&str, &'r str)) -> bool {
+    serde_json::Deserializer::from_slice(array).deserialize_seq(Elements(visit)).is_ok()
 }
 
-/// Calls `enters` with the dotted name and text of each value of a record, and descends into the value if it returns
-/// true. Invalid JSON ends the walk; the reader of the row reports that error.
-pub(super) fn walk<'r>(record: &'r [u8], enters: &mut dyn FnMut(&str, &'r str) -> bool) {
-    descend(record, &mut String::new(), DEPTH_MAX, enters);
+/// Calls `should_descend` with the dotted name and text of each value of a record, and descends into the value if
+/// it returns true. Invalid JSON ends the walk; the reader of the row reports that error.
+pub(super) fn walk<'r>(record: &'r [u8], should_descend: &mut dyn FnMut(&str, &'r str) -> bool) {
+    descend(record, &mut String::new(), DEPTH_MAX, should_descend);
 }
 
-fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, enters: &mut dyn FnMut(&str, &'r str) -> bool) {
+fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, should_descend: &mut dyn FnMut(&str, &'r str) -> bool) {
     let outer = name.len();
-    let mut tell = |key: &str, value: &'r str| {
+    let mut visit = |key: &str, value: &'r str| {
         name.truncate(outer);
         name.push_str(key);
-        if name.len() <= VARIABLE_BYTES_MAX && enters(name, value) && depth > 0 {
+        if name.len() <= VARIABLE_BYTES_MAX && should_descend(name, value) && depth > 0 {
             name.push('.');
-            descend(value.as_bytes(), name, depth - 1, enters);
+            descend(value.as_bytes(), name, depth - 1, should_descend);
         }
     };
     let _is_json = match json.first() {
-        Some(b'{') => each_member(json, &mut tell),
-        Some(b'[') => match MaskedJson::of(json) {
-            Some(masked) => each_element(&masked.bytes, &mut |key, value| tell(key, masked.original(value))),
-            None => each_element(json, &mut tell),
+        Some(b'{') => each_member(json, &mut visit),
+        Some(b'[') => match MaskedJson::new(json) {
+            Some(masked) => each_element(&masked.bytes, &mut |key, value| visit(key, masked.original(value))),
+            None => each_element(json, &mut visit),
         },
         _ => true,
     };
@@ -63,7 +63,7 @@ fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, enters: &mut dyn
 /// The column names that contain a dot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NestedNames {
-    places: HashMap<String, usize>,
+    slots: HashMap<String, usize>,
     /// Names of the objects and arrays that enclose these columns.
     outer: HashSet<String>,
 }
@@ -71,10 +71,9 @@ pub(crate) struct NestedNames {
 impl NestedNames {
     pub(crate) fn among<'n>(names: impl Iterator<Item = &'n str>) -> Self {
         let mut nested = Self::default();
-        for (place, name) in
-            names.enumerate().filter(|(_, name)| name.len() <= VARIABLE_BYTES_MAX && name.contains('.'))
+        for (slot, name) in names.enumerate().filter(|(_, name)| name.len() <= VARIABLE_BYTES_MAX && name.contains('.'))
         {
-            nested.places.entry(name.to_owned()).or_insert(place);
+            nested.slots.entry(name.to_owned()).or_insert(slot);
             nested.outer.extend(name.match_indices('.').map(|(dot, _)| name[..dot].to_owned()));
         }
         nested
@@ -82,10 +81,10 @@ impl NestedNames {
 
     /// Fills in the values of these columns, unless the record's top-level keys already supplied all of them.
     pub(crate) fn fill<'r>(&self, record: &'r [u8], values: &mut [Option<&'r str>]) {
-        if self.places.values().any(|place| values[*place].is_none()) {
+        if self.slots.values().any(|slot| values[*slot].is_none()) {
             walk(record, &mut |name, json| {
-                if let Some(place) = self.places.get(name) {
-                    values[*place] = Some(json);
+                if let Some(slot) = self.slots.get(name) {
+                    values[*slot] = Some(json);
                 }
                 self.outer.contains(name)
             });

@@ -93,8 +93,8 @@ impl TableFile {
             return Ok(());
         }
         // Allow for a byte order mark and the line end.
-        let room = HEADER_BYTES_MAX + 16;
-        let head = self.read(0, usize::try_from(self.version.bytes).unwrap_or(room).min(room))?;
+        let head_bytes = HEADER_BYTES_MAX + 16;
+        let head = self.read(0, usize::try_from(self.version.bytes).unwrap_or(head_bytes).min(head_bytes))?;
         let found = csv_headers(head.strip_prefix(BOM).unwrap_or(&head), schema.delimiter)?;
         let same = found.iter().eq(schema.columns.iter().map(|column| &column.name));
         if same { Ok(()) } else { Err(TableError::OtherColumns { found: found.join(", ") }) }
@@ -115,29 +115,29 @@ mod tests {
 
     #[test]
     fn read_of_changed_file_fails() {
-        let place = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&place, "x\n1\n").unwrap();
-        let open = |version| TableFile::new("a.csv".into(), File::open(&place).unwrap(), version);
+        let temporary = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&temporary, "x\n1\n").unwrap();
+        let open = |version| TableFile::new("a.csv".into(), File::open(&temporary).unwrap(), version);
         let table = open(None).unwrap();
         assert_eq!(table.read(2, 2).unwrap(), b"1\n");
-        fs::write(&place, "x\n2\n").unwrap();
+        fs::write(&temporary, "x\n2\n").unwrap();
         let later = SystemTime::now() + Duration::from_secs(1);
-        File::options().write(true).open(&place).unwrap().set_modified(later).unwrap();
+        File::options().write(true).open(&temporary).unwrap().set_modified(later).unwrap();
         assert!(matches!(table.read(2, 2), Err(TableError::Changed)), "a change of equal length is detected");
         assert!(matches!(open(Some(table.version())), Err(TableError::Changed)));
-        fs::write(&place, "").unwrap();
+        fs::write(&temporary, "").unwrap();
         assert!(matches!(table.read(2, 2), Err(TableError::Changed)), "truncation is reported as a change");
     }
 
     #[test]
     fn reordered_columns_are_detected() {
-        let place = tempfile::NamedTempFile::new().unwrap();
+        let temporary = tempfile::NamedTempFile::new().unwrap();
         let schema = infer_bytes(b"a,\"b \"\"c\"\"\"\n1,2\n", true, Default::default()).unwrap().schema;
         for (text, fits) in
             [("a,\"b \"\"c\"\"\"\n", true), ("\"a\",b \"c\"\n3,4\n", true), ("b,a\n1,2\n", false), ("a\n1\n", false)]
         {
-            fs::write(&place, text).unwrap();
-            let table = TableFile::new("a.csv".into(), File::open(&place).unwrap(), None).unwrap();
+            fs::write(&temporary, text).unwrap();
+            let table = TableFile::new("a.csv".into(), File::open(&temporary).unwrap(), None).unwrap();
             assert_eq!(table.check_columns(&schema).is_ok(), fits, "{text}");
         }
     }

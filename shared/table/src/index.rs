@@ -108,7 +108,7 @@ impl RecordIndexer {
     }
 
     /// Numbers the rows as if `records` rows of other files preceded them.
-    pub(super) fn behind(self, records: u64) -> Self {
+    pub(super) fn after_records(self, records: u64) -> Self {
         Self { records, ..self }
     }
 

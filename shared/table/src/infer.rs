@@ -130,10 +130,10 @@ impl Inferred {
     /// Records the notes, warnings and hints of a column.
     fn report(&mut self, reading: ColumnReading) {
         let ColumnReading { column, note, warning, hint, order_doubt, is_stored_as_text, .. } = reading;
-        let of_column = |text| TableWarning { column: Some(column.name.clone()), text };
+        let column_warning = |text| TableWarning { column: Some(column.name.clone()), text };
         self.notes.extend(note);
-        self.warnings.extend(warning.map(of_column));
-        self.sample.order_doubts.extend(order_doubt.map(of_column));
+        self.warnings.extend(warning.map(column_warning));
+        self.sample.order_doubts.extend(order_doubt.map(column_warning));
         self.sample.stored_as_text.extend(is_stored_as_text.then_some(column.name));
         self.sample.hints.extend(hint.map(|hint| (column.variable, hint)));
     }
@@ -176,7 +176,8 @@ impl Inferred {
                 holds_others
             });
         }
-        let is_new = |name: &str| is_identifier(name) && self.schema.columns.iter().all(|of| of.variable != name);
+        let is_new =
+            |name: &str| is_identifier(name) && self.schema.columns.iter().all(|column| column.variable != name);
         let new = keys.headers.into_iter().zip(keys.seen).filter(|(name, _)| is_new(name));
         let (names, evidence) = new.map(|(name, seen)| ((name.clone(), name), seen)).unzip();
         self.add_columns(names, evidence);
@@ -248,30 +249,30 @@ fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8, rules: Arc<InferRules>
 /// Looks for twins, which are two cells of a column that differ only in spelling: quoted numbers such as `"1.10"` and
 /// `"1.1"`, or a string with and without blanks around it.
 fn find_twins(bytes: &[u8], delimiter: u8, rows: u64, seen: &mut [Evidence]) {
-    let places = seen.iter().enumerate().filter(|(_, seen)| seen.may_have_twins());
-    let mut columns: Vec<_> = places.map(|(place, _)| (place, HashMap::new())).collect();
-    let Some(fields_max) = columns.last().map(|(place, _)| place + 1) else { return };
+    let candidates = seen.iter().enumerate().filter(|(_, seen)| seen.may_have_twins());
+    let mut columns: Vec<_> = candidates.map(|(index, _)| (index, HashMap::new())).collect();
+    let Some(fields_max) = columns.last().map(|(index, _)| index + 1) else { return };
     let (mut cursor, mut fields) = (CsvCursor::new(bytes, delimiter), Vec::new());
-    let mut room = TWIN_VALUES_MAX;
+    let mut values_left = TWIN_VALUES_MAX;
     cursor.next_record(&mut fields, 0);
     for _ in 0..rows {
         if cursor.next_record(&mut fields, fields_max).is_none_or(|record| record.fields != seen.len()) {
             continue;
         }
-        for (place, firsts) in &mut columns {
-            let seen = &mut seen[*place];
+        for (index, firsts) in &mut columns {
+            let seen = &mut seen[*index];
             if seen.twins.is_some() {
                 continue;
             }
-            let Some(field) = fields.get(*place) else { continue };
+            let Some(field) = fields.get(*index) else { continue };
             let text = field.text(bytes);
             let Some(value) = seen.twin_key(&text) else { continue };
             match firsts.get(&value).map(|first: &Field| first.text(bytes)) {
                 Some(first) if first != text && (!seen.is_numeric() || trim(&first) != trim(&text)) => {
                     seen.twins = Some(format!("{} and {}", shorten(&first), shorten(&text)).into());
                 }
-                None if room > 0 => {
-                    room -= 1;
+                None if values_left > 0 => {
+                    values_left -= 1;
                     firsts.insert(value, *field);
                 }
                 _ => {}

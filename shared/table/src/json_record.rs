@@ -69,13 +69,13 @@ pub(crate) trait KeySink<'a> {
 /// Python writes, count as numbers; in that case the sink may receive a member twice.
 pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), InvalidObject> {
     scan_strictly(record, sink).or_else(|error| {
-        let masked = MaskedJson::of(record).ok_or(error)?;
-        let mut tell = |key: &str, value: &str| {
+        let masked = MaskedJson::new(record).ok_or(error)?;
+        let mut visit = |key: &str, value: &str| {
             if let Some(slot) = sink.key(key) {
                 sink.value(slot, masked.original(value));
             }
         };
-        scan_strictly(&masked.bytes, &mut Members { key: String::new(), tell: &mut tell })
+        scan_strictly(&masked.bytes, &mut Members { key: String::new(), visit: &mut visit })
     })
 }
 
@@ -87,7 +87,7 @@ pub(super) struct MaskedJson<'a> {
 
 impl<'a> MaskedJson<'a> {
     /// Masks `original`. Returns `None` if it has no bare `NaN` or `Infinity`.
-    pub(super) fn of(original: &'a [u8]) -> Option<Self> {
+    pub(super) fn new(original: &'a [u8]) -> Option<Self> {
         let (mut bytes, mut is_text, mut at) = (Vec::new(), false, 0);
         while let Some(byte) = original.get(at) {
             match byte {
@@ -173,14 +173,14 @@ impl<'a, S: KeySink<'a>> Visitor<'a> for KeySeed<'_, S> {
     }
 }
 
-/// Calls `tell` with the key and the value's text of each member. Returns false if the record is not an object.
-pub(super) fn each_member<'a>(record: &'a [u8], tell: &mut dyn FnMut(&str, &'a str)) -> bool {
-    scan_object(record, &mut Members { key: String::new(), tell }).is_ok()
+/// Calls `visit` with the key and the value's text of each member. Returns false if the record is not an object.
+pub(super) fn each_member<'a>(record: &'a [u8], visit: &mut dyn FnMut(&str, &'a str)) -> bool {
+    scan_object(record, &mut Members { key: String::new(), visit }).is_ok()
 }
 
 struct Members<'t, 'a> {
     key: String,
-    tell: &'t mut dyn FnMut(&str, &'a str),
+    visit: &'t mut dyn FnMut(&str, &'a str),
 }
 
 impl<'a> KeySink<'a> for Members<'_, 'a> {
@@ -190,7 +190,7 @@ impl<'a> KeySink<'a> for Members<'_, 'a> {
     }
 
     fn value(&mut self, _slot: usize, json: &'a str) {
-        (self.tell)(&self.key, json);
+        (self.visit)(&self.key, json);
     }
 }
 
@@ -255,10 +255,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn scanner_agrees_with_serde_json(bytes in proptest::collection::vec(any::<u8>(), 0..40), soup in r#"[{}",:a1\[\]\\]{0,12}"#) {
+        fn scanner_agrees_with_serde_json(bytes in proptest::collection::vec(any::<u8>(), 0..40), json_like in r#"[{}",:a1\[\]\\]{0,12}"#) {
             let _ = scan_object(&bytes, &mut Collect::default());
-            let object = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&soup);
-            prop_assert_eq!(scan_object(soup.as_bytes(), &mut Collect::default()).is_ok(), object.is_ok());
+            let object = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&json_like);
+            prop_assert_eq!(scan_object(json_like.as_bytes(), &mut Collect::default()).is_ok(), object.is_ok());
         }
     }
 }

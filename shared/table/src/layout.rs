@@ -42,9 +42,9 @@ fn sniff_delimiter(head: &[u8], complete: bool, decimal: Option<u8>) -> (u8, Opt
     let mut ranked: Vec<(Misfits, u8)> = even.iter().map(|sign| (Misfits::count(head, *sign, &even), *sign)).collect();
     ranked.sort_by_key(|(misfits, _)| *misfits);
     match (&ranked[..], &found[..]) {
-        ([(best, delimiter), (second, rival), ..], _) => {
+        ([(best, delimiter), (second, alternative), ..], _) => {
             let is_clean = best.unsplit == 0 && second.unsplit > 0 && b";\t".contains(delimiter);
-            (*delimiter, (best.stray_quotes == second.stray_quotes && !is_clean).then_some(*rival))
+            (*delimiter, (best.stray_quotes == second.stray_quotes && !is_clean).then_some(*alternative))
         }
         ([(_, delimiter)], _) | ([], [(delimiter, _)]) => (*delimiter, None),
         ([], []) if decimal == Some(b',') && cuts(b',') == Some((b',', true)) && has_quoted_comma(head) => (b',', None),
@@ -115,7 +115,7 @@ pub struct TextLayout {
     /// Whether quoted fields follow a blank after their delimiter.
     pub has_padded_quotes: bool,
     /// Another delimiter that fits the lines about as well.
-    pub rival_delimiter: Option<u8>,
+    pub alternative_delimiter: Option<u8>,
     /// Why the line at `start` may not be the header that the user means.
     pub header_doubt: Option<HeaderDoubt>,
 }
@@ -139,7 +139,7 @@ impl TextLayout {
     ///
     /// Titles are detected only if `is_named` is given, which returns whether the job refers to a column with this
     /// header.
-    pub fn of(
+    pub fn detect(
         head: &[u8],
         complete: bool,
         delimiter: Option<u8>,
@@ -148,7 +148,7 @@ impl TextLayout {
     ) -> Self {
         let (declared, mut start) = separator_line(head).map_or((None, 0), |(sign, len)| (Some(sign), len));
         let known = delimiter.or(declared);
-        let (mut delimiter, mut rival_delimiter) =
+        let (mut delimiter, mut alternative_delimiter) =
             known.map_or_else(|| sniff_delimiter(head, complete, decimal), |sign| (sign, None));
         let mut header_doubt = None;
         if is_named.is_some() {
@@ -171,7 +171,7 @@ impl TextLayout {
                 let table = &body[offset..];
                 let mut widths = lines(table, complete, sign).take(SNIFFED_RECORDS).map(|line| line.cells.len());
                 let splits_evenly = widths.next().is_some_and(|header| header > 1 && widths.all(|row| row == header));
-                (delimiter, rival_delimiter) = if known.is_none() && splits_evenly {
+                (delimiter, alternative_delimiter) = if known.is_none() && splits_evenly {
                     sniff_delimiter(table, complete, decimal)
                 } else {
                     (sign, None)
@@ -193,7 +193,7 @@ impl TextLayout {
         let width = width_without_trailing(lines(body, complete, delimiter));
         let mut lengths = lines(body, complete, delimiter).map(|line| line.cells.len());
         let is_even = width.is_some() && lengths.next().is_some_and(|header| lengths.all(|row| row == header));
-        Self { delimiter, start, width, trails_evenly: is_even, has_padded_quotes, rival_delimiter, header_doubt }
+        Self { delimiter, start, width, trails_evenly: is_even, has_padded_quotes, alternative_delimiter, header_doubt }
     }
 }
 
@@ -253,7 +253,7 @@ fn is_value(cell: &[u8]) -> bool {
 }
 
 fn is_moment(cell: &[u8]) -> bool {
-    MomentKind::of(cell).is_some() || WrittenMoment::parse(cell).is_some()
+    MomentKind::from_cell(cell).is_some() || WrittenMoment::parse(cell).is_some()
 }
 
 fn is_year(cell: &[u8]) -> bool {
@@ -289,10 +289,10 @@ fn header_below_title(lines: &[Line<'_>], is_named: Option<&dyn Fn(&str) -> bool
             is_named.is_some_and(|is_named| has_unnamed_columns || above.iter().any(|line| line.names(is_named)));
         // In the first row of a table with row names, `NA` is a missing value and not the name of a column.
         let may_be_row = adjoins && above[0].cells.len() + 1 == header.cells.len();
-        let is_missing = |place: usize| may_be_row && header.cells.get(place).is_some_and(|cell| is_null_word(cell));
+        let is_missing = |column: usize| may_be_row && header.cells.get(column).is_some_and(|cell| is_null_word(cell));
         let has_values = below
             .iter()
-            .any(|row| (0..).zip(&row.cells).any(|(place, cell)| is_value(trim(cell)) && !is_missing(place)));
+            .any(|row| (0..).zip(&row.cells).any(|(column, cell)| is_value(trim(cell)) && !is_missing(column)));
         let is_narrower = |line: &Line<'_>| {
             line.filled() < filled && (line.extent() < extent || 2 * line.filled() <= filled && filled > 2)
         };
@@ -322,8 +322,8 @@ fn lacks_row_names(lines: &[Line<'_>]) -> bool {
 fn starts_with_data(lines: &[Line<'_>]) -> bool {
     let [first, rows @ ..] = lines else { return false };
     let mut above_values = Vec::new();
-    for (place, own) in first.cells.iter().map(|cell| trim(cell)).enumerate() {
-        let cells = rows.iter().filter_map(|row| row.cells.get(place)).map(|cell| trim(cell));
+    for (column, own) in first.cells.iter().map(|cell| trim(cell)).enumerate() {
+        let cells = rows.iter().filter_map(|row| row.cells.get(column)).map(|cell| trim(cell));
         let mut cells = cells.filter(|cell| !cell.is_empty() && !is_null_word(cell)).peekable();
         let Some(is_dates) = cells.peek().map(|cell| is_moment(cell)) else { continue };
         if cells.all(is_value) {
@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     fn layout(text: &str, named: &str) -> TextLayout {
-        TextLayout::of(text.as_bytes(), true, None, None, Some(&|name| name == named))
+        TextLayout::detect(text.as_bytes(), true, None, None, Some(&|name| name == named))
     }
 
     #[test]
@@ -407,15 +407,20 @@ mod tests {
             ("a,b\nx,1,\ny,2,\n", None),
             ("sep=;\na;b\n1;2\n", None),
         ] {
-            let found =
-                TextLayout::of(text.as_bytes(), true, None, None, Some(&|name: &str| name.eq_ignore_ascii_case("qty")));
+            let found = TextLayout::detect(
+                text.as_bytes(),
+                true,
+                None,
+                None,
+                Some(&|name: &str| name.eq_ignore_ascii_case("qty")),
+            );
             assert_eq!(found.header_doubt, doubt, "{text}");
         }
     }
 
     #[test]
     fn field_contents_break_delimiter_ties() {
-        for (text, delimiter, rival) in [
+        for (text, delimiter, alternative) in [
             ("Name;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
             ("Liste\nName;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
             ("Name;Preis,netto\nx;2,5\n", b';', Some(b',')),
@@ -424,7 +429,7 @@ mod tests {
             ("id,a|b\n1,2|3\n", b',', Some(b'|')),
         ] {
             let found = layout(text, "");
-            assert_eq!((found.delimiter, found.rival_delimiter), (delimiter, rival), "{text}");
+            assert_eq!((found.delimiter, found.alternative_delimiter), (delimiter, alternative), "{text}");
         }
     }
 

@@ -23,9 +23,9 @@ pub fn quote_warning(schema: &TableSchema, head: &[u8], is_used: &dyn Fn(usize) 
         if is_several_rows(schema, &head[record.range]) {
             break "has a quoted cell whose lines look like rows of their own".to_owned();
         }
-        let loses_quotes = |(place, field): &(usize, &Field)| {
+        let loses_quotes = |(column, field): &(usize, &Field)| {
             let parts = field.raw(head).strip_prefix(b"\"").and_then(split_at_closing_quote);
-            parts.is_some_and(|(quoted, rest)| !trim(rest).is_empty() && (quoted.contains(&b'\n') || is_used(*place)))
+            parts.is_some_and(|(quoted, rest)| !trim(rest).is_empty() && (quoted.contains(&b'\n') || is_used(*column)))
         };
         if let Some((_, field)) = fields.iter().enumerate().find(loses_quotes) {
             break format!("holds {}, which is read as {}", shorten(field.raw(head)), shorten(&field.text(head)));

@@ -25,7 +25,7 @@ pub struct TableReader<'a> {
     bytes: &'a [u8],
     next_row: u64,
     wanted: Vec<WantedColumn>,
-    form: RowCursor<'a>,
+    row_cursor: RowCursor<'a>,
 }
 
 #[derive(Debug)]
@@ -86,7 +86,7 @@ impl<'a> TableReader<'a> {
             })
         };
         let wanted = wanted.iter().chain(texts).enumerate().map(column).collect::<Result<Vec<_>, TableError>>()?;
-        let form = match schema.format {
+        let row_cursor = match schema.format {
             TableFormat::Csv => {
                 check_delimiter(schema.delimiter)?;
                 let fields_max = wanted.iter().map(|wanted| wanted.index + 1).max().unwrap_or(0);
@@ -99,14 +99,14 @@ impl<'a> TableReader<'a> {
             }
             other => return Err(TableError::NotText { format: format_name(other) }),
         };
-        Ok(Self { bytes, next_row: first_row, wanted, form })
+        Ok(Self { bytes, next_row: first_row, wanted, row_cursor })
     }
 
     /// Makes rows fail if this output could not represent them: CSV that is not UTF-8, for JSON output; JSON objects
     /// that already have a key in `names`; and, if the output's columns are fixed, objects with keys that inference has
     /// not seen.
     pub fn for_output(mut self, format: RowFormat, names: &[String]) -> Self {
-        match (&mut self.form, format) {
+        match (&mut self.row_cursor, format) {
             (RowCursor::Csv(csv), RowFormat::Ndjson) => csv.becomes_json = true,
             (RowCursor::Ndjson { keys, .. }, RowFormat::Ndjson) => keys.output_names = names.iter().cloned().collect(),
             (RowCursor::Ndjson { keys, .. }, RowFormat::Csv | RowFormat::Parquet | RowFormat::Arrow) => {
@@ -145,7 +145,7 @@ impl<'a> TableReader<'a> {
         }
         let mut faults = Faults::new();
         let Self { bytes, wanted, .. } = self;
-        match &mut self.form {
+        match &mut self.row_cursor {
             RowCursor::Csv(csv) => while csv.read_rows(bytes, wanted, block, records, &mut faults) {},
             RowCursor::Ndjson { cursor, keys } => {
                 while let Some(range) = ((records.len() as u64) < BLOCK_ROWS).then(|| cursor.next_record()).flatten() {

@@ -63,16 +63,16 @@ pub fn totals_warning(
     }
     // A label that other rows have too is a category, unless the sums agree.
     let last = last.filter(|row| row.is_sum || table.labelled == 1);
-    let (place, row) = within.map(|row| ("a row", row)).or(last.map(|row| ("the last row", row)))?;
+    let (subject, row) = within.map(|row| ("a row", row)).or(last.map(|row| ("the last row", row)))?;
     let remedy = match &row.label {
         Some((_, label)) if label.split([' ', '-', ':']).any(is_named) => return None,
-        Some((column, label)) if place == "a row" => {
+        Some((column, label)) if subject == "a row" => {
             format!("--where '{} != {}' leaves it out", columns[*column].variable, shorten(label.as_bytes()))
         }
         _ => "--skip-footer 1 leaves it out".to_owned(),
     };
     let label = row.label.map(|(_, label)| format!(" ({})", shorten(label.as_bytes()))).unwrap_or_default();
-    let text = format!("{place}{label} looks like a total of other rows, and is counted with them; {remedy}");
+    let text = format!("{subject}{label} looks like a total of other rows, and is counted with them; {remedy}");
     Some(TableWarning { column: None, text })
 }
 
@@ -97,14 +97,14 @@ struct Sums<'s> {
 impl Sums<'_> {
     fn add(&mut self, fields: &[Field], bytes: &[u8]) -> Option<Candidate> {
         let (mut label, mut has_other_text, mut numbers, mut equal) = (None, false, 0, 0);
-        for (place, ((field, column), sum)) in fields.iter().zip(&self.schema.columns).zip(&mut self.sums).enumerate() {
+        for (index, ((field, column), sum)) in fields.iter().zip(&self.schema.columns).zip(&mut self.sums).enumerate() {
             let text = field.text(bytes);
             if let Some(value) = spelling::float(column.spelling, &text).filter(|value| value.is_finite()) {
                 numbers += 1;
                 equal += u32::from(value != 0.0 && (value - *sum).abs() <= value.abs() * RELATIVE_TOLERANCE);
                 *sum += value;
             } else if !has_other_text && label.is_none() && is_label(trim(&text)) {
-                label = Some((place, String::from_utf8_lossy(&text).into_owned()));
+                label = Some((index, String::from_utf8_lossy(&text).into_owned()));
             } else {
                 has_other_text |= !trim(&text).is_empty();
             }

@@ -16,7 +16,7 @@ use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{JobProgram, ProgramInput, ProgramOutput, RunError};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::range_index::record_after;
-use quipu_calc::table::dataset::{PartBytes, Pieces};
+use quipu_calc::table::dataset::{PartBytes, PartSlices};
 use quipu_dataset::SharedStorage;
 use quipu_net::wire::FileRange;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
@@ -205,8 +205,8 @@ fn run(
     Ok(output)
 }
 
-fn pieces(pulled: &Bytes, storage: &Arc<SharedStorage>) -> Result<Pieces, RunError> {
-    Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))
+fn pieces(pulled: &Bytes, storage: &Arc<SharedStorage>) -> Result<PartSlices, RunError> {
+    PartSlices::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))
 }
 
 fn open(range: &FileRange, storage: &SharedStorage) -> Result<TableFile, RunError> {

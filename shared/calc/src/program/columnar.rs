@@ -75,7 +75,7 @@ impl OpenFile {
                 return Err(RunError::Input("a shard of a columnar table arrived without its file".into()).into());
             };
             let parts = (Arc::clone(pieces), Arc::clone(&self.parts));
-            return Ok(("the table", ColumnarReader::of_parts(parts, schema, request, memory)?));
+            return Ok(("the table", ColumnarReader::from_parts(parts, schema, request, memory)?));
         };
         // A record batch of an uploaded table keeps the whole input of its shard alive.
         let own: Arc<KeptPages> = Arc::default();

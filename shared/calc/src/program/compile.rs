@@ -429,7 +429,7 @@ impl JobProgram {
             let results = layout.formulas().map(|place| result_column(formulas.formulas[place].value_type())).collect();
             let (output, inputs) = match &spec.kind {
                 JobKind::Map { schema, .. } => {
-                    let output = OutputColumns::of_table(schema, &layout, results);
+                    let output = OutputColumns::for_table(schema, &layout, results);
                     let output = output.map(|output| self.with_filled_types(schema, output));
                     let inputs = if schema.format.is_columnar() {
                         self.rows_request(0..0).columns(schema)
@@ -439,7 +439,7 @@ impl JobProgram {
                     (output.map_err(|error| refuse(Code::BadSchema)(&error))?, inputs)
                 }
                 _ => {
-                    let output = OutputColumns::of_inputs(&self.variables, &layout, results);
+                    let output = OutputColumns::for_inputs(&self.variables, &layout, results);
                     (output, (0..self.variables.len()).collect())
                 }
             };

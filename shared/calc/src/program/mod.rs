@@ -47,7 +47,7 @@ use quipu_kernel::budget::Charge;
 use quipu_spec::block::RowError;
 use quipu_spec::evaluation::EvalTier;
 use quipu_table::TableFile;
-use quipu_table::dataset::Pieces;
+use quipu_table::dataset::PartSlices;
 use std::sync::Arc;
 
 /// The locally available input of a shard.
@@ -69,7 +69,7 @@ pub enum ProgramInput {
     /// Whole records.
     Records(Bytes),
     /// Rows of the parts of a dataset.
-    Pieces(Arc<Pieces>),
+    Pieces(Arc<PartSlices>),
 }
 
 /// The output of a shard.

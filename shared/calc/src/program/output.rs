@@ -37,7 +37,7 @@ impl ShardText {
             self.memory
                 .grow(&mut self.charge, more)
                 .or_else(|_| self.memory.grow(&mut self.charge, ROOM_STEP_BYTES))?;
-            self.text.set_room(usize::try_from(self.charge.bytes()).unwrap_or(usize::MAX));
+            self.text.set_capacity(usize::try_from(self.charge.bytes()).unwrap_or(usize::MAX));
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, TableSchema};
 use quipu_table::TableReader;
-use quipu_table::columnar::{PIECE_BYTES, part_of_block};
+use quipu_table::columnar::{ROW_BYTES_AT_ONCE, part_of_block};
 use quipu_table::render::{MapRenderer, RESULT_BYTES_GUESS, ReplacedCells, RowRenderer};
 use std::ops::Range;
 use std::sync::Arc;
@@ -109,7 +109,7 @@ impl ShardRun<'_> {
             && !self.control.keeps_errors()
         {
             let rows: Vec<u64> = output.errors.iter().map(|error| error.row - self.range.start).collect();
-            for (error, place) in output.errors.iter_mut().zip(pieces.places(schema, &rows)?) {
+            for (error, place) in output.errors.iter_mut().zip(pieces.locations(schema, &rows)?) {
                 error.message = format!("{place}: {}", error.message);
             }
         }
@@ -307,8 +307,11 @@ impl<'a> GeneratedRows<'a> {
         let text_bytes = prepared.source.as_ref().map_or(0, |source| source.text_bytes_max());
         let numbers = prepared.columns.len().saturating_sub(COLUMNS_FREE) * size_of::<f64>();
         let row_bytes = text_bytes.saturating_add(numbers as u64);
-        let rows_at_once =
-            if prepared.needs_whole_blocks() { BLOCK_ROWS } else { part_of_block(PIECE_BYTES / row_bytes.max(1)) };
+        let rows_at_once = if prepared.needs_whole_blocks() {
+            BLOCK_ROWS
+        } else {
+            part_of_block(ROW_BYTES_AT_ONCE / row_bytes.max(1))
+        };
         let (next_row, end) = (task.range.start, task.range.end);
         let charge = task.memory.charge(row_bytes.saturating_mul(rows_at_once.min(end - next_row)))?;
         let step = |(column, step): &(usize, _)| Ok((*column, StepRun::new(step, task.memory, task.control)?));

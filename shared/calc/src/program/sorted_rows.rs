@@ -50,7 +50,7 @@ impl<'a> SortedRows<'a> {
         let renderer = RowRenderer::new(&names, &layout, format);
         let mut writer = None;
         if format.is_columnar() {
-            let output = OutputColumns::of_inputs(columns, &layout, Vec::new());
+            let output = OutputColumns::for_inputs(columns, &layout, Vec::new());
             out(&columnar_header(format, &output).map_err(|error| ReduceError::Write(error.to_string()))?)?;
             writer = ColumnarWriter::new(format, output).map_err(|error| ReduceError::Write(error.to_string()))?;
         } else {
@@ -144,7 +144,7 @@ impl<'a> SortedRows<'a> {
                         return Err(ReduceError::ResultTooLarge(self.bytes_max));
                     }
                     room *= 4;
-                    text.set_room(room);
+                    text.set_capacity(room);
                 }
                 bytes = text.into_bytes();
             }

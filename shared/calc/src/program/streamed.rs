@@ -9,7 +9,7 @@ use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::{TableFormat, TableSchema};
-use quipu_table::dataset::PieceRecords;
+use quipu_table::dataset::SliceRecords;
 use std::ops::Range;
 
 /// The minimum size of a read, in bytes.
@@ -54,7 +54,7 @@ impl<'a> StreamedRows<'a> {
                 (*offset..offset.saturating_add(*len), Box::new(read))
             }
             ProgramInput::Pieces(pieces) => {
-                let mut records = PieceRecords::new(pieces, schema, memory)?;
+                let mut records = SliceRecords::new(pieces, schema, memory)?;
                 (0..u64::MAX, Box::new(move |_, out| Ok(records.read(out)?)))
             }
             _ => return Ok(None),

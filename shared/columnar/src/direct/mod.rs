@@ -52,7 +52,7 @@ impl DirectColumn {
         if super::default_type(&stored) != Some(ty) {
             return None;
         }
-        let storage = Storage::of(&file.metadata().file_metadata().schema_descr().column(leaf), &stored)?;
+        let storage = Storage::for_column(&file.metadata().file_metadata().schema_descr().column(leaf), &stored)?;
         let groups = file.groups_of(rows);
         #[expect(deprecated, reason = "writers list it for levels that a flat column does not have")]
         let is_known = |encoding| {
@@ -101,7 +101,7 @@ impl DirectColumn {
         // Visit the row groups in reverse, so that the first chunk stays open.
         groups.rev().all(|group| {
             let longest = self.guarded(|this| Ok(this.open(group)?.0.longest_text_bound()));
-            longest.is_ok_and(|bytes| bytes <= super::PIECE_BYTES / quipu_spec::BLOCK_ROWS)
+            longest.is_ok_and(|bytes| bytes <= super::ROW_BYTES_AT_ONCE / quipu_spec::BLOCK_ROWS)
         })
     }
 

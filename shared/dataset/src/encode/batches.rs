@@ -164,7 +164,7 @@ pub(super) fn render_text(
     while !render(&mut text) {
         if text.is_empty() {
             capacity *= 2;
-            text.set_room(capacity);
+            text.set_capacity(capacity);
         } else {
             write(&text)?;
             text.clear();
@@ -195,7 +195,7 @@ pub(super) fn columnar_writer(
     out: &mut dyn Write,
 ) -> io::Result<ColumnarWriter> {
     let layout = all_columns(schema.columns.len());
-    let columns = OutputColumns::of_table(schema, &layout, Vec::new()).map_err(unconvertible)?;
+    let columns = OutputColumns::for_table(schema, &layout, Vec::new()).map_err(unconvertible)?;
     out.write_all(&columnar_header(format, &columns).map_err(unconvertible)?)?;
     ColumnarWriter::new(format, columns).map_err(unconvertible)?.ok_or_else(|| unconvertible("the format is text"))
 }

@@ -272,9 +272,9 @@ impl Dialect {
         let decimal = self.numbers().map(|format| format.decimal).filter(|sign| *sign == b',');
         let has_usual_header = !self.no_header && self.names.is_empty() && self.quote.is_none();
         let finds_titles = has_usual_header && self.skip_lines.is_none() && self.comment.is_none();
-        let mut layout = TextLayout::of(&text, is_whole, delimiter, decimal, finds_titles.then_some(&is_named));
+        let mut layout = TextLayout::detect(&text, is_whole, delimiter, decimal, finds_titles.then_some(&is_named));
         if is_tsv && facts.delimiter.is_none() && !text.contains(&b'\t') {
-            layout.rival_delimiter = even_delimiter(&text);
+            layout.alternative_delimiter = even_delimiter(&text);
         }
         if head.get(..layout.start) != uncommented.get(..layout.start) {
             layout.start = 0;

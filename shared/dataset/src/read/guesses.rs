@@ -66,7 +66,7 @@ impl LayoutGuesses {
                 shown(table)
             )),
         });
-        let delimiter = layout.rival_delimiter.map(|rival| {
+        let delimiter = layout.alternative_delimiter.map(|rival| {
             let (own, rival) = (char::from(layout.delimiter), char::from(rival));
             format!("the columns are split at {own:?}, but {rival:?} fits too; --delimiter {own:?} confirms that, and --delimiter {rival:?} takes the other")
         });

@@ -5,7 +5,7 @@ use crate::error::DatasetError;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::reduce::ReduceError;
-use quipu_calc::table::dataset::{DatasetIndex, Pieces, RowPlace, TableSummary, in_parallel};
+use quipu_calc::table::dataset::{DatasetIndex, PartSlices, RowLocation, TableSummary, in_parallel};
 use quipu_node::config::Config;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::Block;
@@ -48,12 +48,12 @@ impl LocalTable {
     }
 
     /// Returns the input for a range of rows that [`count_rows`](Self::count_rows) has indexed.
-    pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<Pieces>, DatasetError> {
-        self.index.pieces(rows).map(Arc::new).map_err(DatasetError::Table)
+    pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<PartSlices>, DatasetError> {
+        self.index.slices(rows).map(Arc::new).map_err(DatasetError::Table)
     }
 
     /// Returns the file and line of a row. Stops indexing permanently after that row's block.
-    pub fn place_of(&self, row: u64) -> Option<RowPlace> {
+    pub fn place_of(&self, row: u64) -> Option<RowLocation> {
         let stop_behind = |known, _| {
             if known > row {
                 self.index.stop();
@@ -61,8 +61,8 @@ impl LocalTable {
         };
         self.index.build(stop_behind).ok()?;
         let first = row / BLOCK_ROWS * BLOCK_ROWS;
-        let pieces = self.index.pieces(&(first..self.index.rows_known().min(first + BLOCK_ROWS))).ok()?;
-        pieces.places(&self.schema, &[row - first]).ok()?.pop()
+        let pieces = self.index.slices(&(first..self.index.rows_known().min(first + BLOCK_ROWS))).ok()?;
+        pieces.locations(&self.schema, &[row - first]).ok()?.pop()
     }
 
     /// Returns the number of rows in the first block, and whether it is the only block. Stops indexing permanently.

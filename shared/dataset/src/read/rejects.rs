@@ -9,7 +9,7 @@ use crate::error::DatasetError;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
 use quipu_calc::render::record::csv_line;
-use quipu_calc::table::dataset::RowPlace;
+use quipu_calc::table::dataset::RowLocation;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -48,7 +48,7 @@ impl LocalTable {
                 let output =
                     program.run_with(shard.clone(), &input, lookups, &control, &self.memory).map_err(internal)?;
                 let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();
-                let places = pieces.places(&self.schema, &failed)?;
+                let places = pieces.locations(&self.schema, &failed)?;
                 for (error, place) in output.errors.iter().zip(places) {
                     out.write_all(&csv_line(record(error, place), b',')).map_err(internal)?;
                 }
@@ -66,7 +66,7 @@ fn internal(error: impl std::fmt::Display) -> DatasetError {
     DatasetError::Rejects(error.to_string())
 }
 
-fn record(error: &RowError, RowPlace { file, row, line, text }: RowPlace) -> impl Iterator<Item = Vec<u8>> {
+fn record(error: &RowError, RowLocation { file, row, line, text }: RowLocation) -> impl Iterator<Item = Vec<u8>> {
     let line = line.map(|line| line.to_string()).unwrap_or_default();
     let fields = [file, line, row.to_string(), error.code.to_string(), error.message.clone()];
     fields.into_iter().map(String::into_bytes).chain([text.into()])

@@ -143,7 +143,7 @@ fn unpack(bytes: &[u8], mut bit: usize, width: usize, mut out: &mut [u32]) {
 #[multiversion(targets("x86_64+avx2"))]
 fn unpack_groups(bytes: &[u8], width: usize, out: &mut [[u32; 8]]) -> usize {
     #[inline(always)]
-    fn of_width<const WIDTH: usize>(bytes: &[u8], out: &mut [[u32; 8]]) -> usize {
+    fn unpack_width<const WIDTH: usize>(bytes: &[u8], out: &mut [[u32; 8]]) -> usize {
         let groups = out.len().min(bytes.len().saturating_sub(8) / WIDTH);
         for (group, values) in out[..groups].iter_mut().enumerate() {
             let own = &bytes[group.wrapping_mul(WIDTH)..][..WIDTH + 8];
@@ -159,7 +159,7 @@ fn unpack_groups(bytes: &[u8], width: usize, out: &mut [[u32; 8]]) -> usize {
     macro_rules! widths {
         ($($width:literal)+) => {
             match width {
-                $($width => of_width::<$width>(bytes, out),)+
+                $($width => unpack_width::<$width>(bytes, out),)+
                 _ => 0,
             }
         };

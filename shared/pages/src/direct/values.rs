@@ -23,7 +23,7 @@ pub enum Storage {
 
 impl Storage {
     /// Returns `None` unless the column is flat, and is stored in a way that this module decodes.
-    pub fn of(leaf: &ColumnDescriptor, stored: &DataType) -> Option<Self> {
+    pub fn for_column(leaf: &ColumnDescriptor, stored: &DataType) -> Option<Self> {
         use DataType as T;
         if leaf.max_rep_level() != 0 || leaf.max_def_level() > 1 {
             return None;

@@ -69,7 +69,7 @@ impl<'a> GroupRows<'a> {
                     // Half of the current capacity was already counted.
                     self.hold(&mut held, room / 2)?;
                     room *= 2;
-                    text.set_room(room);
+                    text.set_capacity(room);
                 }
                 rows += block.len;
             }
@@ -88,7 +88,7 @@ impl<'a> GroupRows<'a> {
     /// Writes a columnar format. Ranges depend on the sharding, and the file's bytes depend on its blocks, so the rows
     /// are regrouped into full blocks.
     fn write_columns(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
-        let output = OutputColumns::of_inputs(&self.types, &self.layout, Vec::new());
+        let output = OutputColumns::for_inputs(&self.types, &self.layout, Vec::new());
         let mut bytes =
             columnar_header(self.plan.format, &output).map_err(|error| ReduceError::Write(error.to_string()))?;
         let Some(mut writer) =

@@ -1,8 +1,8 @@
 //! Reads columnar parts as record batches, in the dataset's columns and aligned to its blocks.
 
-use super::pieces::Piece;
-use super::schema::{places_in_part, stored_type};
-use super::{PartBytes, Pieces};
+use super::schema::{positions_in_part, stored_type};
+use super::slices::PartSlice;
+use super::{PartBytes, PartSlices};
 use crate::read::scalar_of;
 use crate::{TableError, arrow_schema};
 use arrow_array::{
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_columnar::{
     BatchSource, ColumnBound, ColumnarFile, ColumnarReader, ColumnarSchema, DatasetParts, Decode, KeptPages,
-    PIECE_BYTES, RowsRequest, converted, default_type, null_bytes, unfolded_bytes, unpack,
+    ROW_BYTES_AT_ONCE, RowsRequest, converted, default_type, null_bytes, unfolded_bytes, unpack,
 };
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
@@ -59,23 +59,23 @@ enum ColumnOrigin {
     Constant(Scalar),
 }
 
-struct PieceRows {
+struct SliceRows {
     part: Arc<OpenPart>,
     reader: ColumnarReader,
     origins: Vec<ColumnOrigin>,
 }
 
 struct PartBatches {
-    pieces: Arc<Pieces>,
+    slices: Arc<PartSlices>,
     open: Arc<OpenParts>,
     schema: TableSchema,
     /// The columns that are decoded, and their types.
     columns: Vec<usize>,
     types: SchemaRef,
     bounds: Vec<ColumnBound>,
-    /// The index of the piece that is being read, or is opened next.
+    /// The index of the slice that is being read, or is opened next.
     at: usize,
-    current: Option<PieceRows>,
+    current: Option<SliceRows>,
     /// Decoded rows past the end of the last block.
     rest: Option<RecordBatch>,
     memory: Arc<RunMemory>,
@@ -86,7 +86,7 @@ fn misfit(error: ArrowError) -> TableError {
     TableError::BadSchema { reason: error.to_string() }
 }
 
-impl DatasetParts for Pieces {
+impl DatasetParts for PartSlices {
     type Open = OpenParts;
 
     fn batches(
@@ -106,7 +106,7 @@ impl BatchSource for PartBatches {
         let mut lacking = (rows.end - rows.start).min(BLOCK_ROWS - rows.start % BLOCK_ROWS) as usize;
         let (mut batches, mut bytes) = (Vec::new(), 0);
         self.memory.resize(&mut self.charge, 0)?;
-        while lacking > 0 && (whole || bytes < PIECE_BYTES) {
+        while lacking > 0 && (whole || bytes < ROW_BYTES_AT_ONCE) {
             let decoded = match self.rest.take() {
                 Some(rest) => rest,
                 None => self.decode()?.ok_or_else(|| TableError::Parts("the files have too few rows".into()))?,
@@ -129,7 +129,7 @@ impl BatchSource for PartBatches {
 
 impl PartBatches {
     fn new(
-        (pieces, open): (Arc<Pieces>, Arc<OpenParts>),
+        (slices, open): (Arc<PartSlices>, Arc<OpenParts>),
         schema: &TableSchema,
         columns: Vec<usize>,
         bounds: &[ColumnBound],
@@ -139,13 +139,13 @@ impl PartBatches {
         let types = Arc::new(types.project(&columns).map_err(misfit)?);
         let (schema, charge, memory) = (schema.clone(), memory.charge(0)?, Arc::clone(memory));
         let bounds = bounds.to_vec();
-        Ok(Self { pieces, open, schema, columns, types, bounds, at: 0, current: None, rest: None, memory, charge })
+        Ok(Self { slices, open, schema, columns, types, bounds, at: 0, current: None, rest: None, memory, charge })
     }
 
     fn decode(&mut self) -> Result<Option<RecordBatch>, TableError> {
-        let pieces = Arc::clone(&self.pieces);
-        while let Some((piece, sent)) = pieces.pieces.get(self.at) {
-            match self.decode_piece(piece, sent.as_ref()).map_err(|error| error.in_part(&piece.part.name))? {
+        let slices = Arc::clone(&self.slices);
+        while let Some((slice, sent)) = slices.slices.get(self.at) {
+            match self.decode_slice(slice, sent.as_ref()).map_err(|error| error.in_part(&slice.part.name))? {
                 None => self.at += 1,
                 batch => return Ok(batch),
             }
@@ -153,8 +153,8 @@ impl PartBatches {
         Ok(None)
     }
 
-    fn decode_piece(&mut self, piece: &Piece, sent: Option<&Bytes>) -> Result<Option<RecordBatch>, TableError> {
-        let mut rows = self.current.take().map_or_else(|| self.begin(piece, sent), Ok)?;
+    fn decode_slice(&mut self, slice: &PartSlice, sent: Option<&Bytes>) -> Result<Option<RecordBatch>, TableError> {
+        let mut rows = self.current.take().map_or_else(|| self.begin(slice, sent), Ok)?;
         let own = match rows.reader.next_block(&mut Block::default()) {
             Ok(Some(own)) => own,
             ended => return rows.part.check(ended),
@@ -163,9 +163,9 @@ impl PartBatches {
         for (origin, field) in rows.origins.iter().zip(self.types.fields()) {
             let (ty, len) = (field.data_type(), own.num_rows());
             arrays.push(match origin {
-                ColumnOrigin::Decoded(place) => {
-                    converted(own.column(*place), field, &mut |bytes| Ok(self.memory.grow(&mut self.charge, bytes)?))?
-                }
+                ColumnOrigin::Decoded(position) => converted(own.column(*position), field, &mut |bytes| {
+                    Ok(self.memory.grow(&mut self.charge, bytes)?)
+                })?,
                 ColumnOrigin::Constant(value) => {
                     let text = if let Scalar::String(text) = value { text.len() as u64 } else { 0 };
                     self.memory
@@ -178,8 +178,8 @@ impl PartBatches {
         RecordBatch::try_new(Arc::clone(&self.types), arrays).map(Some).map_err(misfit)
     }
 
-    fn open(&self, piece: &Piece, sent: Option<&Bytes>) -> Result<Arc<OpenPart>, TableError> {
-        let (format, number) = (self.schema.format, piece.number);
+    fn open(&self, slice: &PartSlice, sent: Option<&Bytes>) -> Result<Arc<OpenPart>, TableError> {
+        let (format, number) = (self.schema.format, slice.number);
         let part = |file: ColumnarFile, bytes| -> Result<_, TableError> {
             let schema = ColumnarSchema::new(format, file.types())?.schema;
             Ok(Arc::new(OpenPart { number, bytes, file, schema, kept: Arc::default() }))
@@ -190,9 +190,9 @@ impl PartBatches {
         if let Some(known) = self.open.0.lock().iter().find(|part| part.number == number) {
             return Ok(Arc::clone(known));
         }
-        let bytes = self.pieces.opener.open(&piece.part, piece.folder.as_deref())?;
+        let bytes = self.slices.opener.open(&slice.part, slice.dir.as_deref())?;
         let part = part(bytes.check(ColumnarFile::open(format, bytes.source()?))?, Some(bytes))?;
-        if piece.rows.end < part.file.rows() {
+        if slice.rows.end < part.file.rows() {
             let mut open = self.open.0.lock();
             open.push_front(Arc::clone(&part));
             open.truncate(PARTS_KEPT_MAX);
@@ -200,37 +200,38 @@ impl PartBatches {
         Ok(part)
     }
 
-    fn begin(&self, piece: &Piece, sent: Option<&Bytes>) -> Result<PieceRows, TableError> {
-        self.pieces.read_ahead(self.at);
-        let part = self.open(piece, sent)?;
+    fn begin(&self, slice: &PartSlice, sent: Option<&Bytes>) -> Result<SliceRows, TableError> {
+        self.slices.read_ahead(self.at);
+        let part = self.open(slice, sent)?;
         let names: Vec<&str> = part.schema.columns.iter().map(|column| column.name.as_str()).collect();
-        let places = places_in_part(&self.schema, piece.part.values.len(), &names)?;
-        let own_type = |place: usize| part.file.types().field(place).data_type();
-        let place_of = |column: &usize| (*places.get(*column)?).filter(|place| !own_type(*place).is_null());
-        let mut decoded: Vec<usize> = self.columns.iter().filter_map(place_of).collect();
+        let positions = positions_in_part(&self.schema, slice.part.values.len(), &names)?;
+        let own_type = |position: usize| part.file.types().field(position).data_type();
+        let position_of = |column: &usize| (*positions.get(*column)?).filter(|position| !own_type(*position).is_null());
+        let mut decoded: Vec<usize> = self.columns.iter().filter_map(position_of).collect();
         decoded.sort_unstable();
         let mut origins = Vec::new();
         for column in &self.columns {
-            origins.push(match place_of(column) {
-                Some(place) => ColumnOrigin::Decoded(decoded.partition_point(|other| *other < place)),
+            origins.push(match position_of(column) {
+                Some(position) => ColumnOrigin::Decoded(decoded.partition_point(|other| *other < position)),
                 None => {
-                    let text = column.checked_sub(places.len()).and_then(|at| piece.part.values.get(at)?.as_deref());
+                    let text = column.checked_sub(positions.len()).and_then(|at| slice.part.values.get(at)?.as_deref());
                     ColumnOrigin::Constant(scalar_of(&self.schema.columns[*column], text)?)
                 }
             });
         }
         let decode = if decoded.is_empty() { Decode::Wanted } else { Decode::AllTyped };
-        let (kept, rows) = (Some(decoded), piece.rows.clone());
+        let (kept, rows) = (Some(decoded), slice.rows.clone());
         // Statistics apply only where the conversion to the dataset's type changes no value.
         let own = |bound: &ColumnBound| {
-            let is_exact = |place: &usize| default_type(own_type(*place)) == Some(self.schema.columns[bound.column].ty);
-            Some(ColumnBound { column: place_of(&bound.column).filter(is_exact)?, ..bound.clone() })
+            let is_exact =
+                |position: &usize| default_type(own_type(*position)) == Some(self.schema.columns[bound.column].ty);
+            Some(ColumnBound { column: position_of(&bound.column).filter(is_exact)?, ..bound.clone() })
         };
         let bounds: Vec<ColumnBound> = self.bounds.iter().filter_map(own).collect();
         let request = RowsRequest { wanted: &[], decode, kept, whole_blocks: false, rows, bounds: &bounds };
         self.memory.keep(&part.kept);
         let reader = part.check(part.file.read(&part.schema, request, &self.memory, &part.kept))?;
-        Ok(PieceRows { part, reader, origins })
+        Ok(SliceRows { part, reader, origins })
     }
 }
 

@@ -1,9 +1,9 @@
 //! Locates the rows of a dataset, part by part, while shards already run.
 
-use super::pieces::{Piece, TextSpan, contents};
 use super::range_index::BlockStart;
 use super::records::CsvLayout;
-use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, Pieces, in_parallel};
+use super::slices::{PartSlice, TextSpan, contents};
+use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, PartSlices, in_parallel};
 use crate::{RecordIndexer, TableError};
 use parking_lot::{Mutex, RwLock};
 use quipu_columnar::{ColumnarFile, Packing, Source};
@@ -193,13 +193,13 @@ impl DatasetIndex {
         self.is_built().then(|| self.found.read().iter().map(counted).collect())
     }
 
-    /// Returns the input from which [`Pieces::index`] indexes byte ranges of parts, given by their numbers.
+    /// Returns the input from which [`PartSlices::index`] indexes byte ranges of parts, given by their numbers.
     pub fn unindexed_input(&self, ranges: Vec<(usize, Range<u64>)>) -> Vec<u8> {
-        let piece = |(number, bytes): (usize, Range<u64>)| {
+        let slice = |(number, bytes): (usize, Range<u64>)| {
             let (part, text) = (self.parts[number].clone(), TextSpan { bytes, ..TextSpan::default() });
-            Piece { number, folder: self.opener.folder(&part), part, rows: 0..u64::MAX, text, sent_bytes: None }
+            PartSlice { number, dir: self.opener.dir(&part), part, rows: 0..u64::MAX, text, sent_bytes: None }
         };
-        contents(&Vec::from_iter(ranges.into_iter().map(piece)))
+        contents(&Vec::from_iter(ranges.into_iter().map(slice)))
     }
 
     /// Adopts the leading parts and blocks that workers have indexed. Does nothing while [`Self::build`] runs.
@@ -287,7 +287,7 @@ impl DatasetIndex {
         self.update(number, |part| {
             (part.rows, part.bytes, part.uploaded) = (first..part.rows.end.max(first), source.len(), uploaded);
         });
-        let mut indexer = RecordIndexer::new(&self.schema)?.behind(first);
+        let mut indexer = RecordIndexer::new(&self.schema)?.after_records(first);
         for (reads, offset) in (0..source.len()).step_by(at_once).take_while(|_| !self.is_stopped()).enumerate() {
             let bytes = source.read_up_to(offset, at_once)?;
             if offset == 0 && self.schema.format == TableFormat::Csv {
@@ -309,7 +309,9 @@ impl DatasetIndex {
     }
 
     fn note_layout(&self, number: usize, head: &[u8]) -> Result<(), TableError> {
-        let Some(layout) = CsvLayout::of(&self.schema, self.parts[number].values.len(), head)? else { return Ok(()) };
+        let Some(layout) = CsvLayout::from_header(&self.schema, self.parts[number].values.len(), head)? else {
+            return Ok(());
+        };
         let before = number.checked_sub(1).and_then(|before| self.found.read()[before].layout.clone());
         let layout = before.filter(|before| **before == layout).unwrap_or_else(|| {
             self.memory_bytes.fetch_add(layout.memory_bytes(), Ordering::Relaxed);
@@ -329,12 +331,12 @@ impl DatasetIndex {
         });
     }
 
-    fn cut(&self, rows: &Range<u64>) -> Option<(Vec<Piece>, Vec<Payload>)> {
+    fn cut(&self, rows: &Range<u64>) -> Option<(Vec<PartSlice>, Vec<Payload>)> {
         if rows.end > self.rows_known() {
             return None;
         }
         let found = self.found.read();
-        let (mut pieces, mut payloads) = (Vec::new(), Vec::new());
+        let (mut slices, mut payloads) = (Vec::new(), Vec::new());
         let touched = found.iter().enumerate().skip(found.partition_point(|part| part.rows.end <= rows.start));
         let touched = touched.take_while(|(_, part)| part.rows.start < rows.end);
         for (number, indexed) in touched.filter(|(_, part)| !part.rows.is_empty()) {
@@ -346,17 +348,17 @@ impl DatasetIndex {
                 UploadedPart::Columns(file) => Payload::Columns(Arc::clone(&file), file.packing(&own, None)),
             });
             let part = self.parts[number].clone();
-            let (folder, sent_bytes) = (self.opener.folder(&part), payload.as_ref().map(Payload::bytes));
-            pieces.push(Piece { number, part, folder, rows: own, text, sent_bytes });
+            let (dir, sent_bytes) = (self.opener.dir(&part), payload.as_ref().map(Payload::bytes));
+            slices.push(PartSlice { number, part, dir, rows: own, text, sent_bytes });
             payloads.extend(payload);
         }
-        Some((pieces, payloads))
+        Some((slices, payloads))
     }
 
-    /// Returns the length of the input that [`Pieces::parse`] takes for a shard of `rows`, if these rows are known.
+    /// Returns the length of the input that [`PartSlices::parse`] takes for a shard of `rows`, if these rows are known.
     pub fn input_bytes(&self, rows: &Range<u64>) -> Option<u64> {
-        let (pieces, payloads) = self.cut(rows)?;
-        Some(contents(&pieces).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
+        let (slices, payloads) = self.cut(rows)?;
+        Some(contents(&slices).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
     }
 
     /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks on I/O.
@@ -364,8 +366,8 @@ impl DatasetIndex {
     /// # Errors
     /// The rows are not known, or the upload can't be read.
     pub fn read_input(&self, rows: &Range<u64>, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let (pieces, payloads) = self.cut(rows).ok_or(io::ErrorKind::NotFound)?;
-        let head = Source::bytes(contents(&pieces).into());
+        let (slices, payloads) = self.cut(rows).ok_or(io::ErrorKind::NotFound)?;
+        let head = Source::bytes(contents(&slices).into());
         let all = 0..head.len();
         let (mut out, mut at, end) = (Vec::new(), 0, offset.saturating_add(len as u64));
         for payload in std::iter::once(Payload::Text(Arc::new(head), all)).chain(payloads) {
@@ -378,11 +380,11 @@ impl DatasetIndex {
         Ok(out)
     }
 
-    /// Returns the pieces of known rows, for a run in this process.
+    /// Returns the slices of known rows, for a run in this process.
     ///
     /// # Errors
     /// As [`Self::read_input`].
-    pub fn pieces(&self, rows: &Range<u64>) -> Result<Pieces, TableError> {
-        Pieces::parse(&self.read_input(rows, 0, usize::MAX)?.into(), Arc::clone(&self.opener))
+    pub fn slices(&self, rows: &Range<u64>) -> Result<PartSlices, TableError> {
+        PartSlices::parse(&self.read_input(rows, 0, usize::MAX)?.into(), Arc::clone(&self.opener))
     }
 }

@@ -2,27 +2,27 @@
 //!
 //! Rows are numbered across all parts, so a block may span several files, and results equal those of one file with the
 //! same rows. The submitter merges the parts' schemas into one ([`unite`]). The master locates the rows of each part
-//! ([`DatasetIndex`]) and sends a worker the [`Pieces`] of a shard, which the worker reads in the columns of the
+//! ([`DatasetIndex`]) and sends a worker the [`PartSlices`] of a shard, which the worker reads in the columns of the
 //! dataset.
 
 mod batches;
 mod index;
-mod pieces;
 pub mod range_index;
 mod records;
 mod schema;
+mod slices;
 mod summary;
 mod text;
 mod union;
 
 pub use index::{DatasetIndex, JoinedPart};
-pub use pieces::{Pieces, RowPlace};
 pub use quipu_columnar::may_append;
 pub use quipu_table_base::names::given_type;
 pub use records::{CsvLayout, respell_keys, respelled_keys};
 pub use schema::{PathColumn, check_dataset};
+pub use slices::{PartSlices, RowLocation};
 pub use summary::{ColumnSummary, TableSummary};
-pub use text::PieceRecords;
+pub use text::SliceRecords;
 pub use union::{UnionOptions, common_text_type, declare_type, unite};
 
 pub use batches::OpenParts;
@@ -37,6 +37,13 @@ use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+/// The name of [`PartSlices`] in earlier releases.
+#[doc(hidden)]
+pub type Pieces = PartSlices;
+/// The name of [`RowLocation`] in earlier releases.
+#[doc(hidden)]
+pub type RowPlace = RowLocation;
+
 /// Bytes of a file that are indexed at once: enough for a header, and few enough to stay in the processor's cache.
 const FILE_READ_BYTES: usize = 256 * 1024;
 /// Bytes of an object that are indexed at once. It is larger, because each read is a request.
@@ -44,14 +51,14 @@ const OBJECT_READ_BYTES: usize = 8 * 1024 * 1024;
 
 /// Opens the parts of a dataset, within this process's permissions.
 pub trait PartOpener: Debug + Send + Sync {
-    /// Opens a part. `folder` is what [`Self::folder`] returned on the master.
+    /// Opens a part. `dir` is what [`Self::dir`] returned on the master.
     ///
     /// # Errors
     /// The part is missing, has another version, or is not allowed.
-    fn open(&self, part: &TablePart, folder: Option<&str>) -> Result<PartBytes, TableError>;
+    fn open(&self, part: &TablePart, dir: Option<&str>) -> Result<PartBytes, TableError>;
 
     /// Returns the directory that symbolic links in a part's path must not escape.
-    fn folder(&self, _part: &TablePart) -> Option<String> {
+    fn dir(&self, _part: &TablePart) -> Option<String> {
         None
     }
 }
@@ -70,7 +77,7 @@ impl PartBytes {
     ///
     /// # Errors
     /// The file has another version.
-    pub fn of_file(file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
+    pub fn from_file(file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
         Ok(Self::File(Arc::new(TableFile::new(String::new(), file, version)?)))
     }
 
@@ -131,8 +138,8 @@ pub const OPENED_AT_ONCE: usize = 8;
 pub fn in_parallel<T: Sync, R: Send>(items: &[T], threads: usize, work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let take = || {
-        let places = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        places.map_while(|place| Some((place, work(items.get(place)?)))).collect::<Vec<_>>()
+        let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        indexes.map_while(|index| Some((index, work(items.get(index)?)))).collect::<Vec<_>>()
     };
     let mut done = std::thread::scope(|scope| {
         // If no thread can be started, the current thread does all the work.
@@ -144,6 +151,6 @@ pub fn in_parallel<T: Sync, R: Send>(items: &[T], threads: usize, work: impl Fn(
         }
         done
     });
-    done.sort_unstable_by_key(|(place, _)| *place);
+    done.sort_unstable_by_key(|(index, _)| *index);
     done.into_iter().map(|(_, result)| result).collect()
 }

@@ -47,10 +47,11 @@ pub struct BlockStart {
     pub records_after: u8,
 }
 
-/// Indexes the records between the cuts at or after both ends of `bytes`. Calls `goes_on` between reads.
+/// Indexes the records between the cuts at or after both ends of `bytes`. Calls `should_continue` between reads.
 ///
-/// Returns `None` if no cut is found, the cut at the end is inside a record, a record is over the limit, or `goes_on`
-/// returns false. Only a [`RecordIndexer`] over the whole file can then index it, or name the faulty line.
+/// Returns `None` if no cut is found, the cut at the end is inside a record, a record is over the limit, or
+/// `should_continue` returns false. Only a [`RecordIndexer`] over the whole file can then index it, or name the faulty
+/// line.
 ///
 /// # Errors
 /// The file can't be read, or has changed.
@@ -58,7 +59,7 @@ pub fn index_range(
     file: &PartBytes,
     schema: &TableSchema,
     bytes: Range<u64>,
-    goes_on: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<Option<RangeIndex>, TableError> {
     let Some((start, end)) = cut(file, schema, bytes.start)?.zip(cut(file, schema, bytes.end)?) else {
         return Ok(None);
@@ -68,7 +69,7 @@ pub fn index_range(
     for offset in (start..end).step_by(file.read_bytes()) {
         let chunk = &mut buffer[..(end - offset).min(file.read_bytes() as u64) as usize];
         file.read_into(offset, chunk)?;
-        if indexer.push(chunk).is_err() || !goes_on() {
+        if indexer.push(chunk).is_err() || !should_continue() {
             return Ok(None);
         }
     }
@@ -78,9 +79,10 @@ pub fn index_range(
     }
     let (lines, record_lines) = (indexer.line_feeds(), indexer.lines().to_vec());
     Ok(indexer.finish().ok().map(|index| {
-        let places = index.blocks.into_iter().zip(record_lines);
-        let before = std::iter::once((start, 1)).chain(places.clone());
-        let steps = places.zip(before).map(|(place, before)| (place.0 - before.0, place.1 - before.1)).collect();
+        let positions = index.blocks.into_iter().zip(record_lines);
+        let before = std::iter::once((start, 1)).chain(positions.clone());
+        let steps =
+            positions.zip(before).map(|(position, before)| (position.0 - before.0, position.1 - before.1)).collect();
         RangeIndex { bytes: start..end, records: index.records, lines, steps, layout: None }
     }))
 }
@@ -149,7 +151,7 @@ mod tests {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(text.as_bytes()).unwrap();
         let schema = TableSchema { format, delimiter: b',', columns: Vec::new(), arrow: None };
-        (PartBytes::of_file(file, None).unwrap(), schema)
+        (PartBytes::from_file(file, None).unwrap(), schema)
     }
 
     fn in_one_pass(text: &str, format: TableFormat) -> Vec<u64> {

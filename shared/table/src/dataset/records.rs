@@ -1,7 +1,7 @@
 //! Rewrites the records of a text part to have the columns of its dataset.
 
-use super::pieces::Piece;
-use super::schema::places_in_part;
+use super::schema::positions_in_part;
+use super::slices::PartSlice;
 use crate::infer::csv_headers;
 use crate::json_record::each_member;
 use crate::read::scalar_of;
@@ -19,22 +19,22 @@ pub struct CsvLayout {
     /// The number of columns in the file.
     columns: usize,
     /// For each column of the dataset, its index in the file.
-    pub(super) places: Vec<Option<usize>>,
+    pub(super) positions: Vec<Option<usize>>,
 }
 
 impl CsvLayout {
     /// Returns the layout's approximate size in memory.
     pub fn memory_bytes(&self) -> u64 {
-        size_of_val(&*self.places) as u64
+        size_of_val(&*self.positions) as u64
     }
 
     /// Returns the layout of a file that begins with `head`, or `None` if its columns are those of the schema without
     /// the last `constants`.
-    pub(super) fn of(schema: &TableSchema, constants: usize, head: &[u8]) -> Result<Option<Self>, TableError> {
+    pub(super) fn from_header(schema: &TableSchema, constants: usize, head: &[u8]) -> Result<Option<Self>, TableError> {
         let names = csv_headers(head.strip_prefix(BOM).unwrap_or(head), schema.delimiter)?;
-        let places = places_in_part(schema, constants, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
-        let is_same = places.iter().copied().eq((0..names.len()).map(Some));
-        Ok((!is_same).then_some(Self { columns: names.len(), places }))
+        let positions = positions_in_part(schema, constants, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
+        let is_same = positions.iter().copied().eq((0..names.len()).map(Some));
+        Ok((!is_same).then_some(Self { columns: names.len(), positions }))
     }
 }
 
@@ -47,19 +47,19 @@ pub(super) fn header_bytes(schema: &TableSchema, head: &[u8]) -> usize {
 }
 
 /// Reports the range of each record in `body`, which has no header.
-pub(super) fn each_record(schema: &TableSchema, body: &[u8], tell: impl FnMut(Range<usize>)) {
+pub(super) fn each_record(schema: &TableSchema, body: &[u8], visit: impl FnMut(Range<usize>)) {
     if schema.format == TableFormat::Csv {
         let (mut cursor, mut fields) = (CsvCursor::new(body, schema.delimiter), Vec::new());
-        std::iter::from_fn(|| Some(cursor.next_record(&mut fields, 0)?.range)).for_each(tell);
+        std::iter::from_fn(|| Some(cursor.next_record(&mut fields, 0)?.range)).for_each(visit);
     } else {
         let mut cursor = JsonCursor::new(body);
-        std::iter::from_fn(|| cursor.next_record()).for_each(tell);
+        std::iter::from_fn(|| cursor.next_record()).for_each(visit);
     }
 }
 
 pub(super) struct RecordWriter<'p> {
     schema: &'p TableSchema,
-    piece: &'p Piece,
+    slice: &'p PartSlice,
     /// The columns in `suffix`. A JSON object keeps its own member if the part has no value for it.
     constants: Vec<&'p TableColumn>,
     /// The part's values, each with a separator in front.
@@ -67,10 +67,10 @@ pub(super) struct RecordWriter<'p> {
 }
 
 impl<'p> RecordWriter<'p> {
-    pub(super) fn new(schema: &'p TableSchema, piece: &'p Piece) -> Result<Self, TableError> {
-        let columns = &schema.columns[schema.columns.len().saturating_sub(piece.part.values.len())..];
+    pub(super) fn new(schema: &'p TableSchema, slice: &'p PartSlice) -> Result<Self, TableError> {
+        let columns = &schema.columns[schema.columns.len().saturating_sub(slice.part.values.len())..];
         let (mut constants, mut suffix) = (Vec::new(), Vec::new());
-        let values = columns.iter().zip(&piece.part.values);
+        let values = columns.iter().zip(&slice.part.values);
         for (column, text) in values.filter(|(_, text)| text.is_some() || schema.format == TableFormat::Csv) {
             constants.push(column);
             let value = scalar_of(column, text.as_deref())?;
@@ -82,17 +82,17 @@ impl<'p> RecordWriter<'p> {
                 write_json(&mut suffix, &value);
             }
         }
-        Ok(Self { schema, piece, constants, suffix })
+        Ok(Self { schema, slice, constants, suffix })
     }
 
     /// Returns the maximum number of bytes that rewriting adds to a record; 0 if the records need no rewriting.
     pub(super) fn added_bytes(&self) -> usize {
-        self.suffix.len() + self.piece.text.layout.as_ref().map_or(0, |layout| layout.places.len() + 2)
+        self.suffix.len() + self.slice.text.layout.as_ref().map_or(0, |layout| layout.positions.len() + 2)
     }
 
-    /// Returns the maximum size of the rewritten piece.
+    /// Returns the maximum size of the rewritten slice.
     pub(super) fn bytes_max(&self) -> u64 {
-        let Piece { rows, text, .. } = self.piece;
+        let PartSlice { rows, text, .. } = self.slice;
         (rows.end - rows.start)
             .saturating_mul(self.added_bytes() as u64)
             .saturating_add(text.bytes.end - text.bytes.start + 2)
@@ -100,7 +100,7 @@ impl<'p> RecordWriter<'p> {
 
     pub(super) fn rewrite(&self, body: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(body.len() + body.len() / 2);
-        match &self.piece.text.layout {
+        match &self.slice.text.layout {
             Some(layout) => self.rearrange(layout, body, &mut out),
             None => each_record(self.schema, body, |record| {
                 if self.schema.format == TableFormat::Csv {
@@ -122,10 +122,10 @@ impl<'p> RecordWriter<'p> {
             let start = out.len();
             // A record with too few or too many fields keeps a wrong count, so that it fails as it would in its own
             // file.
-            let count = (layout.places.len() + record.fields).checked_sub(layout.columns);
+            let count = (layout.positions.len() + record.fields).checked_sub(layout.columns);
             let count = count.filter(|count| *count > 0 || record.fields == layout.columns);
-            for column in 0..count.unwrap_or(layout.places.len() + 1) {
-                let field = layout.places.get(column).and_then(|place| fields.get((*place)?));
+            for column in 0..count.unwrap_or(layout.positions.len() + 1) {
+                let field = layout.positions.get(column).and_then(|position| fields.get((*position)?));
                 out.extend_from_slice(field.map_or(&[][..], |field| field.raw(body)));
                 out.push(delimiter);
             }
@@ -167,7 +167,7 @@ impl<'p> RecordWriter<'p> {
 pub fn respelled_keys<'s>(dataset: &'s TableSchema, own: &'s TableSchema) -> HashMap<&'s str, &'s str> {
     let mut spellings = Spellings::default();
     spellings.add(dataset.columns.iter().map(|column| column.name.as_str()));
-    let pairs = own.columns.iter().map(|column| (column.name.as_str(), spellings.of(&column.name)));
+    let pairs = own.columns.iter().map(|column| (column.name.as_str(), spellings.resolve(&column.name)));
     pairs.filter(|(own, united)| own != united).collect()
 }
 

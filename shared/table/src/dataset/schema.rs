@@ -29,7 +29,9 @@ impl PathColumn {
             // Accept only canonical digits, so that two different texts never become one value.
             CellKind::Int if text.parse::<i64>().is_ok_and(|number| number.to_string() == *text) => ColumnType::Int,
             _ if may_pad && is_padded(text) => ColumnType::Int,
-            _ if text.trim() == *text && MomentKind::of(text.as_bytes()) == Some(MomentKind::Date) => ColumnType::Date,
+            _ if text.trim() == *text && MomentKind::from_cell(text.as_bytes()) == Some(MomentKind::Date) => {
+                ColumnType::Date
+            }
             _ => ColumnType::String,
         };
         let found = values.iter().map(type_of).reduce(|one, other| if one == other { one } else { ColumnType::String });
@@ -53,18 +55,18 @@ pub(super) fn numbered<'n>(names: impl Iterator<Item = &'n str>) -> impl Iterato
 }
 
 /// Returns the index in `own` of each dataset column except the last `constants`, or `None` if the part lacks it.
-pub(super) fn places_in_part(
+pub(super) fn positions_in_part(
     schema: &TableSchema,
     constants: usize,
     own: &[&str],
 ) -> Result<Vec<Option<usize>>, TableError> {
     let mut spellings = Spellings::default();
     spellings.add(schema.columns.iter().map(|column| column.name.as_str()));
-    let mut places: HashMap<_, _> = numbered(own.iter().map(|name| spellings.of(name))).zip(0..).collect();
+    let mut positions: HashMap<_, _> = numbered(own.iter().map(|name| spellings.resolve(name))).zip(0..).collect();
     let names = numbered(schema.columns.iter().map(|column| column.name.as_str()));
-    let mut found: Vec<_> = names.map(|name| places.remove(&name)).collect();
+    let mut found: Vec<_> = names.map(|name| positions.remove(&name)).collect();
     found.truncate(schema.columns.len().saturating_sub(constants));
-    if places.is_empty() { Ok(found) } else { Err(TableError::OtherColumns { found: own.join(", ") }) }
+    if positions.is_empty() { Ok(found) } else { Err(TableError::OtherColumns { found: own.join(", ") }) }
 }
 
 /// Returns the Arrow type of a partition column in a columnar dataset.

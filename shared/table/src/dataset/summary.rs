@@ -1,6 +1,6 @@
 //! Summarises the columns of a table: nulls, minimum and maximum, examples.
 
-use super::Pieces;
+use super::PartSlices;
 use crate::cell::{CellKind, classify, is_null_word};
 use crate::{TableError, TableReader, arrow_schema};
 use quipu_columnar::{ColumnarReader, Decode, RowsRequest, default_type};
@@ -104,40 +104,40 @@ impl TableSummary {
         let types = arrow_schema(schema)?;
         let dotted = schema.columns.iter().filter_map(|column| column.name.split_once('.'));
         let outer: HashSet<&str> = dotted.map(|(outer, _)| outer).collect();
-        let is_read = |place: usize| match &types {
-            Some(types) => default_type(types.field(place).data_type()).is_some(),
-            None => schema.format == TableFormat::Csv || !outer.contains(schema.columns[place].name.as_str()),
+        let is_read = |index: usize| match &types {
+            Some(types) => default_type(types.field(index).data_type()).is_some(),
+            None => schema.format == TableFormat::Csv || !outer.contains(schema.columns[index].name.as_str()),
         };
-        let columns = (0..schema.columns.len()).map(|place| is_read(place).then(ColumnSummary::default)).collect();
+        let columns = (0..schema.columns.len()).map(|index| is_read(index).then(ColumnSummary::default)).collect();
         Ok(Self { columns, failed: 0, first_error: None })
     }
 
-    /// Summarises `rows`, which the pieces hold.
+    /// Summarises `rows`, which the slices hold.
     ///
     /// # Errors
     /// The rows can't be read.
-    pub fn of(
-        pieces: Arc<Pieces>,
+    pub fn from_slices(
+        slices: Arc<PartSlices>,
         schema: &TableSchema,
         rows: Range<u64>,
         memory: &Arc<RunMemory>,
     ) -> Result<Self, TableError> {
-        Self::with_blocks(pieces, schema, rows, memory, &mut |_| {})
+        Self::with_blocks(slices, schema, rows, memory, &mut |_| {})
     }
 
-    /// Like [`Self::of`], but also passes each block to `inspect`. A block has the columns that formulas can read.
+    /// Like [`Self::from_slices`], but also passes each block to `inspect`. A block has the columns that formulas can read.
     ///
     /// # Errors
-    /// As [`Self::of`].
+    /// As [`Self::from_slices`].
     pub fn with_blocks(
-        pieces: Arc<Pieces>,
+        slices: Arc<PartSlices>,
         schema: &TableSchema,
         rows: Range<u64>,
         memory: &Arc<RunMemory>,
         inspect: &mut dyn FnMut(&Block),
     ) -> Result<Self, TableError> {
         let (mut summary, mut block) = (Self::empty(schema)?, Block::default());
-        let wanted: Vec<usize> = (0..summary.columns.len()).filter(|place| summary.columns[*place].is_some()).collect();
+        let wanted: Vec<usize> = (0..summary.columns.len()).filter(|index| summary.columns[*index].is_some()).collect();
         if schema.format.is_columnar() {
             let request = RowsRequest {
                 wanted: &wanted,
@@ -147,13 +147,13 @@ impl TableSummary {
                 rows,
                 bounds: &[],
             };
-            let mut reader = ColumnarReader::of_parts((pieces, Arc::default()), schema, request, memory)?;
+            let mut reader = ColumnarReader::from_parts((slices, Arc::default()), schema, request, memory)?;
             while reader.next_block(&mut block)?.is_some() {
                 summary.add(&block);
                 inspect(&block);
             }
         } else {
-            let (bytes, _charge) = pieces.records(schema, memory)?;
+            let (bytes, _charge) = slices.records(schema, memory)?;
             let (mut reader, mut records) = (TableReader::new(schema, &wanted, &bytes, rows.start)?, Vec::new());
             while reader.next_block(&mut block, &mut records)? > 0 {
                 summary.add(&block);

@@ -1,7 +1,7 @@
-//! Reads the pieces of a text dataset through small buffers.
+//! Reads the slices of a text dataset through small buffers.
 
-use super::pieces::{Piece, Pieces};
 use super::records::{RecordWriter, header_bytes};
+use super::slices::{PartSlice, PartSlices};
 use super::{FILE_READ_BYTES, PartBytes};
 use crate::{RecordIndexer, TableError};
 use bytes::Bytes;
@@ -14,10 +14,10 @@ use std::ops::Range;
 /// If rewriting adds more bytes than this to each record, chunks shrink in proportion.
 const ADDED_BYTES_FREE: usize = 16;
 
-/// The text of a piece, in chunks.
-pub(super) struct PieceText<'p> {
+/// The text of a slice, in chunks.
+pub(super) struct SliceText<'p> {
     schema: &'p TableSchema,
-    piece: &'p Piece,
+    slice: &'p PartSlice,
     /// `None` if all bytes came with the shard.
     file: Option<PartBytes>,
     /// The byte range that is not yet returned. `buffered` holds its first bytes.
@@ -25,12 +25,12 @@ pub(super) struct PieceText<'p> {
     buffered: Bytes,
 }
 
-impl<'p> PieceText<'p> {
-    pub(super) fn open(pieces: &'p Pieces, at: usize, schema: &'p TableSchema) -> Result<Self, TableError> {
-        let (piece, sent) = &pieces.pieces[at];
-        let file = sent.is_none().then(|| pieces.opener.open(&piece.part, piece.folder.as_deref()));
-        let file = file.transpose().map_err(|error| error.in_part(&piece.part.name))?;
-        Ok(Self { schema, piece, file, rest: piece.text.bytes.clone(), buffered: sent.clone().unwrap_or_default() })
+impl<'p> SliceText<'p> {
+    pub(super) fn open(slices: &'p PartSlices, at: usize, schema: &'p TableSchema) -> Result<Self, TableError> {
+        let (slice, sent) = &slices.slices[at];
+        let file = sent.is_none().then(|| slices.opener.open(&slice.part, slice.dir.as_deref()));
+        let file = file.transpose().map_err(|error| error.in_part(&slice.part.name))?;
+        Ok(Self { schema, slice, file, rest: slice.text.bytes.clone(), buffered: sent.clone().unwrap_or_default() })
     }
 
     /// Returns the next bytes, which are empty at the end. `len` gets the buffered bytes, and returns how many to take.
@@ -41,7 +41,7 @@ impl<'p> PieceText<'p> {
         {
             let len = (self.rest.end - self.rest.start).min(file.read_bytes() as u64) as usize;
             self.buffered =
-                file.read(self.rest.start, len).map_err(|error| error.in_part(&self.piece.part.name))?.into();
+                file.read(self.rest.start, len).map_err(|error| error.in_part(&self.slice.part.name))?.into();
         }
         let taken = self.buffered.split_to(len(&self.buffered).min(self.buffered.len()));
         self.rest.start += taken.len() as u64;
@@ -63,7 +63,7 @@ impl<'p> PieceText<'p> {
         let (mut text, mut more) = (Vec::new(), self.take(|_| len)?);
         while !more.is_empty() {
             text.extend_from_slice(&more);
-            indexer.push(&more).map_err(|error| error.in_part(&self.piece.part.name))?;
+            indexer.push(&more).map_err(|error| error.in_part(&self.slice.part.name))?;
             if indexer.is_between_records() {
                 break;
             }
@@ -85,22 +85,22 @@ fn evident_end(schema: &TableSchema, text: &[u8]) -> Option<usize> {
     (is_unquoted || schema.format != TableFormat::Csv).then_some(end)
 }
 
-/// The rows of all pieces, as the records of one file with the dataset's columns.
-pub struct PieceRecords<'p> {
-    pieces: &'p Pieces,
+/// The rows of all slices, as the records of one file with the dataset's columns.
+pub struct SliceRecords<'p> {
+    slices: &'p PartSlices,
     schema: &'p TableSchema,
     unopened: Range<usize>,
-    open: Option<(PieceText<'p>, RecordWriter<'p>)>,
+    open: Option<(SliceText<'p>, RecordWriter<'p>)>,
     chunk: Cursor<Bytes>,
     memory: &'p RunMemory,
     charge: Charge,
 }
 
-impl<'p> PieceRecords<'p> {
+impl<'p> SliceRecords<'p> {
     /// Creates a reader whose buffers are charged to `memory`.
-    pub fn new(pieces: &'p Pieces, schema: &'p TableSchema, memory: &'p RunMemory) -> Result<Self, TableError> {
-        let (unopened, charge) = (0..pieces.pieces.len(), memory.charge(0)?);
-        Ok(Self { pieces, schema, unopened, open: None, chunk: Cursor::default(), memory, charge })
+    pub fn new(slices: &'p PartSlices, schema: &'p TableSchema, memory: &'p RunMemory) -> Result<Self, TableError> {
+        let (unopened, charge) = (0..slices.slices.len(), memory.charge(0)?);
+        Ok(Self { slices, schema, unopened, open: None, chunk: Cursor::default(), memory, charge })
     }
 
     /// Returns the next bytes, which may end within a record.
@@ -109,11 +109,11 @@ impl<'p> PieceRecords<'p> {
             Some(open) => open,
             none => {
                 let Some(at) = self.unopened.next() else { return Ok(None) };
-                self.pieces.read_ahead(at);
-                let text = PieceText::open(self.pieces, at, self.schema)?;
+                self.slices.read_ahead(at);
+                let text = SliceText::open(self.slices, at, self.schema)?;
                 let read_bytes = text.file.as_ref().map_or(0, PartBytes::read_bytes) as u64;
                 self.memory.resize(&mut self.charge, read_bytes.min(text.rest.end - text.rest.start))?;
-                let writer = RecordWriter::new(self.schema, text.piece)?;
+                let writer = RecordWriter::new(self.schema, text.slice)?;
                 none.insert((text, writer))
             }
         };

@@ -126,15 +126,18 @@ pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
     part.sample.declared.push(index);
 }
 
-fn check_same_form((first, one): (&str, &TableSchema), (second, two): (&str, &TableSchema)) -> Result<(), TableError> {
-    let form = |schema: &TableSchema| match schema.format {
+fn check_same_format(
+    (first, one): (&str, &TableSchema),
+    (second, two): (&str, &TableSchema),
+) -> Result<(), TableError> {
+    let describe = |schema: &TableSchema| match schema.format {
         TableFormat::Csv => format!("CSV with {:?} between its columns", char::from(schema.delimiter)),
         format => format_name(format).to_owned(),
     };
     if (one.format, one.delimiter) == (two.format, two.delimiter) {
         return Ok(());
     }
-    let (one, two) = (form(one), form(two));
+    let (one, two) = (describe(one), describe(two));
     let remedy = "all files of a table must have one format; a pattern such as 'DIR/**/*.csv' selects among them";
     Err(TableError::Parts(format!("{first} is {one} and {second} is {two}; {remedy}")))
 }
@@ -150,13 +153,13 @@ fn alike<'a, 'p>(parts: &'a [NamedPart<'p>]) -> impl Iterator<Item = &'a [NamedP
     })
 }
 
-fn spellings<'p>(parts: &[NamedPart<'p>], of_paths: &'p [PathColumn]) -> Spellings<'p> {
+fn spellings<'p>(parts: &[NamedPart<'p>], path_columns: &'p [PathColumn]) -> Spellings<'p> {
     let mut spellings = Spellings::default();
     for run in alike(parts) {
         let part = run[0].1;
         // The keys within JSON objects are matched exactly.
         let own = names_of(part).filter(|name| part.schema.format != TableFormat::Ndjson || !name.contains('.'));
-        spellings.add(own.chain(of_paths.iter().map(|column| column.0.name.as_str())));
+        spellings.add(own.chain(path_columns.iter().map(|column| column.0.name.as_str())));
     }
     spellings
 }
@@ -167,19 +170,20 @@ fn united_columns<'p>(
     spellings: &Spellings<'p>,
     types: &str,
 ) -> Result<Vec<United<'p>>, TableError> {
-    let (mut columns, mut places) = (Vec::<United<'p>>::new(), HashMap::new());
+    let (mut columns, mut positions) = (Vec::<United<'p>>::new(), HashMap::new());
     for run in alike(parts) {
         let (name, part) = run[0];
-        check_same_form((parts[0].0, &parts[0].1.schema), (name, &part.schema))?;
+        check_same_format((parts[0].0, &parts[0].1.schema), (name, &part.schema))?;
         let stored = arrow_schema(&part.schema)?;
         let with_rows = run.iter().filter(|(_, part)| part.rows_seen > 0).count();
-        for (place, key) in numbered(names_of(part).map(|name| spellings.of(name))).enumerate() {
-            let stored = stored.as_ref().map(|types| types.field(place).clone().with_name(key.0).with_nullable(true));
-            let typed_by = part.empty.binary_search(&place).is_err().then_some(name);
-            let moments = part.moments.get(place).copied().flatten();
-            let column = United::new(&part.schema.columns[place], key.0, typed_by, stored);
+        for (position, key) in numbered(names_of(part).map(|name| spellings.resolve(name))).enumerate() {
+            let stored =
+                stored.as_ref().map(|types| types.field(position).clone().with_name(key.0).with_nullable(true));
+            let typed_by = part.empty.binary_search(&position).is_err().then_some(name);
+            let moments = part.moments.get(position).copied().flatten();
+            let column = United::new(&part.schema.columns[position], key.0, typed_by, stored);
             let column = United { moments, parts: with_rows, ..column };
-            let united = *places.entry(key).or_insert(columns.len());
+            let united = *positions.entry(key).or_insert(columns.len());
             match columns.get_mut(united) {
                 Some(known) => known.join(column, types),
                 None => columns.push(column),
@@ -191,9 +195,9 @@ fn united_columns<'p>(
 
 /// Returns the notes of all parts, each once.
 fn united_notes(parts: &[NamedPart<'_>]) -> Vec<String> {
-    let mut said = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let notes = parts.iter().flat_map(|(name, part)| part.notes.iter().map(move |note| (name, note)));
-    notes.filter(|(_, note)| said.insert(*note)).map(|(name, note)| format!("{name}: {note}")).take(NOTES_MAX).collect()
+    notes.filter(|(_, note)| seen.insert(*note)).map(|(name, note)| format!("{name}: {note}")).take(NOTES_MAX).collect()
 }
 
 /// Returns the warnings of all parts, and those about columns that some files lack or store in another type.
@@ -205,7 +209,7 @@ fn united_warnings<'p>(
 ) -> Vec<TableWarning> {
     let mut warnings = BTreeSet::new();
     for warning in parts.iter().flat_map(|(_, part)| &part.warnings) {
-        let column = warning.column.as_deref().map(|name| spellings.of(name).to_owned());
+        let column = warning.column.as_deref().map(|name| spellings.resolve(name).to_owned());
         warnings.insert(TableWarning { column, text: warning.text.clone() });
     }
     let with_rows: Vec<_> = parts.iter().filter(|(_, part)| part.rows_seen > 0).collect();
@@ -213,7 +217,7 @@ fn united_warnings<'p>(
     let mut unseen: BTreeSet<&str> = columns.0.iter().map(|column| column.name).collect();
     let mut lacking = HashMap::new();
     for (name, part) in with_rows.chunk_by(|one, two| one.1.schema == two.1.schema).map(|run| run[0]) {
-        let own: BTreeSet<&str> = names_of(part).map(|name| spellings.of(name)).collect();
+        let own: BTreeSet<&str> = names_of(part).map(|name| spellings.resolve(name)).collect();
         lacking.extend(unseen.difference(&own).map(|column| (*column, *name)));
         unseen.retain(|column| own.contains(column));
     }
@@ -239,52 +243,52 @@ fn united_warnings<'p>(
 /// If there is no part, two parts have different formats, or a column that is read has no common type.
 pub fn unite(
     parts: &[(&str, &Inferred)],
-    of_paths: &[PathColumn],
+    path_columns: &[PathColumn],
     options: UnionOptions<'_>,
 ) -> Result<Inferred, TableError> {
-    unite_spellings(parts, of_paths.len(), &|parts| unite_types(parts, of_paths, options))
+    unite_spellings(parts, path_columns.len(), &|parts| unite_types(parts, path_columns, options))
 }
 
 fn unite_types(
     parts: &[(&str, &Inferred)],
-    of_paths: &[PathColumn],
+    path_columns: &[PathColumn],
     UnionOptions { types, is_read, replaced_nulls }: UnionOptions<'_>,
 ) -> Result<Inferred, TableError> {
     let TableSchema { format, delimiter, .. } = parts.first().ok_or(TableError::NoHeader)?.1.schema;
-    let spellings = spellings(parts, of_paths);
+    let spellings = spellings(parts, path_columns);
     let mut united = united_columns(parts, &spellings, types)?;
-    united.retain(|column| of_paths.iter().all(|other| other.0.name != column.name));
-    let of_files = united.len();
-    united.extend(of_paths.iter().map(|PathColumn(column)| {
+    united.retain(|column| path_columns.iter().all(|other| other.0.name != column.name));
+    let file_columns = united.len();
+    united.extend(path_columns.iter().map(|PathColumn(column)| {
         let stored = Field::new(&column.name, stored_type(column.ty), true);
         United::new(column, &column.name, Some(""), Some(stored))
     }));
     let headers: Vec<String> = united.iter().map(|column| column.name.to_owned()).collect();
-    let column = |(of, variable): (&United<'_>, _)| {
-        let needs_offset = of.moments == Some(MomentKind::Absolute);
-        TableColumn { needs_offset, ..TableColumn::new(of.name, variable, of.ty) }
+    let column = |(merged, variable): (&United<'_>, _)| {
+        let needs_offset = merged.moments == Some(MomentKind::Absolute);
+        TableColumn { needs_offset, ..TableColumn::new(merged.name, variable, merged.ty) }
     };
     let columns: Vec<TableColumn> = united.iter().zip(names::variables(&headers)).map(column).collect();
-    if let Some((own, _)) = of_paths.iter().zip(&columns[of_files..]).find(|(own, united)| own.0 != **united) {
+    if let Some((own, _)) = path_columns.iter().zip(&columns[file_columns..]).find(|(own, united)| own.0 != **united) {
         return Err(TableError::Parts(format!("formulas would call two columns {}", own.0.variable)));
     }
     let mut notes = united_notes(parts);
-    for (of, column) in united.iter().zip(&columns) {
-        match of.conflict.as_deref().or_else(|| conflict_in(of.stored.as_ref()?)) {
+    for (merged, column) in united.iter().zip(&columns) {
+        match merged.conflict.as_deref().or_else(|| conflict_in(merged.stored.as_ref()?)) {
             Some(conflict) if is_read(column) => return Err(TableError::Parts(conflict.to_owned())),
             Some(conflict) if notes.len() < NOTES_MAX => notes.push(conflict.to_owned()),
             _ => {}
         }
     }
     let stored = || united.iter().filter_map(|column| column.stored.clone()).collect::<Vec<_>>();
-    let of_parts = || Vec::from_iter(alike(parts).filter_map(|run| arrow_schema(&run[0].1.schema).ok()?));
-    let arrow = format.is_columnar().then(|| encode_types(&united_types(&of_parts(), stored())));
-    let warnings = united_warnings(parts, (&united[..of_files], &columns), &spellings, replaced_nulls);
+    let part_types = || Vec::from_iter(alike(parts).filter_map(|run| arrow_schema(&run[0].1.schema).ok()?));
+    let arrow = format.is_columnar().then(|| encode_types(&united_types(&part_types(), stored())));
+    let warnings = united_warnings(parts, (&united[..file_columns], &columns), &spellings, replaced_nulls);
     let mut inferred = Inferred {
         schema: TableSchema { format, delimiter, columns, arrow },
         rows_seen: parts.iter().fold(0, |rows, (_, part)| rows.saturating_add(part.rows_seen)),
         is_whole: parts.iter().all(|(_, part)| part.is_whole),
-        empty: (0..of_files).filter(|place| united[*place].typed_by.is_none()).collect(),
+        empty: (0..file_columns).filter(|position| united[*position].typed_by.is_none()).collect(),
         notes,
         warnings,
         moments: Vec::new(),
@@ -292,7 +296,7 @@ fn unite_types(
     };
     inferred.apply_types(types)?;
     // `--types` may have appended further JSON-lines keys, so move the columns from paths back to the end.
-    inferred.schema.columns[of_files..].rotate_left(of_paths.len());
+    inferred.schema.columns[file_columns..].rotate_left(path_columns.len());
     check_schema(&inferred.schema)?;
     Ok(inferred)
 }

@@ -6,10 +6,10 @@ use proptest::string::string_regex;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
 
-fn index_in(format: TableFormat, pieces: &[&[u8]]) -> Result<RecordIndex, TableError> {
+fn index_in(format: TableFormat, chunks: &[&[u8]]) -> Result<RecordIndex, TableError> {
     let mut indexer = RecordIndexer::with_format(format, b',')?;
-    for piece in pieces {
-        indexer.push(piece)?;
+    for chunk in chunks {
+        indexer.push(chunk)?;
     }
     indexer.finish()
 }
@@ -35,16 +35,16 @@ fn csv_crate(bytes: &[u8]) -> Vec<u64> {
 }
 
 /// Splits `bytes` at positions derived from `cuts`.
-fn pieces<'a>(bytes: &'a [u8], cuts: &[usize]) -> Vec<&'a [u8]> {
+fn split_at_cuts<'a>(bytes: &'a [u8], cuts: &[usize]) -> Vec<&'a [u8]> {
     let mut rest = bytes;
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     for cut in cuts {
-        let (piece, tail) = rest.split_at(cut % (rest.len() + 1));
-        pieces.push(piece);
+        let (chunk, tail) = rest.split_at(cut % (rest.len() + 1));
+        chunks.push(chunk);
         rest = tail;
     }
-    pieces.push(rest);
-    pieces
+    chunks.push(rest);
+    chunks
 }
 
 #[test]
@@ -146,8 +146,8 @@ fn reserved_delimiters_are_refused() {
     }
 }
 
-fn soup() -> impl Strategy<Value = Vec<u8>> {
-    let piece = prop_oneof![
+fn arbitrary_csv() -> impl Strategy<Value = Vec<u8>> {
+    let chunk = prop_oneof![
         8 => string_regex("[\",\r\nab]{0,12}").unwrap().prop_map(String::into_bytes),
         1 => Just(b"\xef\xbb\xbf".to_vec()),
         1 => Just(b"\xef\xbb".to_vec()),
@@ -156,15 +156,15 @@ fn soup() -> impl Strategy<Value = Vec<u8>> {
         2 => string_regex("[, \t]{0,3}|[, ]{60,70}").unwrap().prop_map(String::into_bytes),
         1 => string_regex("[a-z]{20,70}").unwrap().prop_map(String::into_bytes),
     ];
-    proptest::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())
+    proptest::collection::vec(chunk, 0..12).prop_map(|chunks| chunks.concat())
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
     #[test]
-    fn records_match_csv_crate(text in soup(), cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
+    fn records_match_csv_crate(text in arbitrary_csv(), cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
         let expected = csv_crate(&text);
-        let index = index_in(TableFormat::Csv, &pieces(&text, &cuts)).unwrap();
+        let index = index_in(TableFormat::Csv, &split_at_cuts(&text, &cuts)).unwrap();
         prop_assert_eq!(index.records, expected.len() as u64);
         prop_assert_eq!(index.blocks.first(), expected.first());
         prop_assert_eq!(index.bytes, text.len() as u64);
@@ -174,7 +174,7 @@ proptest! {
     fn json_records_are_non_blank_lines(text in "[ \t\r\n{}a]{0,60}", cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
         let blank = |line: &str| line.chars().all(|c| matches!(c, ' ' | '\t' | '\r'));
         let records = text.split('\n').filter(|line| !blank(line)).count() as u64;
-        let index = index_in(TableFormat::Ndjson, &pieces(text.as_bytes(), &cuts)).unwrap();
+        let index = index_in(TableFormat::Ndjson, &split_at_cuts(text.as_bytes(), &cuts)).unwrap();
         prop_assert_eq!(index.records, records);
         let first = text.find(|c: char| !matches!(c, ' ' | '\t' | '\r' | '\n')).map(|start| start as u64);
         prop_assert_eq!(index.blocks.first().copied(), first);

@@ -132,7 +132,7 @@ enum NumberKind {
 }
 
 impl NumberKind {
-    fn of(kind: CellKind, cell: &[u8]) -> Self {
+    fn new(kind: CellKind, cell: &[u8]) -> Self {
         match kind {
             CellKind::Int if parse_int(cell).is_some_and(|int| int.unsigned_abs() > EXACT_INT_MAX) => Self::InexactInt,
             CellKind::Int => Self::Int,
@@ -143,7 +143,7 @@ impl NumberKind {
     }
 
     fn in_format(format: NumberFormat, cell: &[u8]) -> Self {
-        with_plain_digits(format, cell, |plain| Some(Self::of(classify(plain), plain))).unwrap_or(Self::Text)
+        with_plain_digits(format, cell, |plain| Some(Self::new(classify(plain), plain))).unwrap_or(Self::Text)
     }
 }
 
@@ -318,7 +318,7 @@ impl Evidence {
             CellKind::Text => self.add_text(cell, rules),
             CellKind::Int | CellKind::Float => self.numerals.add(trim(cell.text)),
         }
-        let plain = NumberKind::of(kind, cell.text);
+        let plain = NumberKind::new(kind, cell.text);
         let (point, other) = match rules.numbers {
             _ if !is_spelled && kind == CellKind::Float => (plain, NumberKind::Text),
             _ if !is_spelled => (plain, plain),
@@ -359,7 +359,7 @@ impl Evidence {
             self.numerals.add(text);
         }
         self.clock_times.add(text);
-        let iso = MomentKind::of(text);
+        let iso = MomentKind::from_cell(text);
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
         let kind = iso.or(written.map(|moment| moment.kind));
         self.has_offsets |= kind == Some(MomentKind::Absolute) && !is_utc(text);

@@ -18,23 +18,24 @@ enum RawCell<'t> {
     Json(&'t str),
 }
 
-/// Calls `visit` with the row number, the index in `schema` and the cell, for the columns at `places` in the `head` of
+/// Calls `visit` with the row number, the index in `schema` and the cell, for the columns at `positions` in the `head` of
 /// one file of the table. `complete` is whether the head is the whole file.
 fn visit_cells(
     schema: &TableSchema,
-    places: &[usize],
+    positions: &[usize],
     (head, complete): (&[u8], bool),
     visit: &mut dyn FnMut(u64, usize, RawCell<'_>),
 ) {
     let head = head.strip_prefix(BOM).unwrap_or(head);
     if schema.format == TableFormat::Ndjson {
-        let wanted: HashMap<&str, usize> = places.iter().map(|place| (&*schema.columns[*place].name, *place)).collect();
+        let wanted: HashMap<&str, usize> =
+            positions.iter().map(|position| (&*schema.columns[*position].name, *position)).collect();
         let has_nested = wanted.keys().any(|name| name.contains('.'));
         let mut cursor = JsonCursor::new(head);
         for (row, record) in (1..).zip(std::iter::from_fn(|| cursor.next_record())) {
             if complete || record.end < head.len() {
                 walk(&head[record], &mut |name, json| {
-                    wanted.get(name).into_iter().for_each(|place| visit(row, *place, RawCell::Json(json)));
+                    wanted.get(name).into_iter().for_each(|position| visit(row, *position, RawCell::Json(json)));
                     has_nested
                 });
             }
@@ -45,37 +46,38 @@ fn visit_cells(
     let in_file: HashMap<_, usize> = header_keys(headers.iter()).zip(0..).collect();
     let keys: Vec<_> = keys(&schema.columns).collect();
     let wanted: Vec<(usize, usize)> =
-        places.iter().filter_map(|place| Some((*place, *in_file.get(&keys[*place])?))).collect();
+        positions.iter().filter_map(|position| Some((*position, *in_file.get(&keys[*position])?))).collect();
     let Some(fields_max) = wanted.iter().map(|(_, index)| index + 1).max() else { return };
     let (mut cursor, mut fields, mut row) = (CsvCursor::new(head, schema.delimiter), Vec::new(), 0);
     cursor.next_record(&mut fields, 0);
     while let Some(record) = cursor.next_record(&mut fields, fields_max) {
         row += 1;
         if record.fields == headers.len() && (complete || record.range.end < head.len()) {
-            for (place, index) in &wanted {
+            for (position, index) in &wanted {
                 let field = fields[*index];
-                visit(row, *place, RawCell::Csv { text: &field.text(head), is_quoted: field.is_quoted(head) });
+                visit(row, *position, RawCell::Csv { text: &field.text(head), is_quoted: field.is_quoted(head) });
             }
         }
     }
 }
 
 impl Inferred {
-    /// Infers the types of the [empty](Self::empty) columns at `places` from a longer `head` of the same text file.
+    /// Infers the types of the [empty](Self::empty) columns at `positions` from a longer `head` of the same text file.
     /// `complete` is whether that is the whole file. Call this before any type is overridden.
-    pub fn fill_empty(&mut self, places: &[usize], head: &[u8], complete: bool) {
+    pub fn fill_empty(&mut self, positions: &[usize], head: &[u8], complete: bool) {
         let (rules, file_notes) = (Arc::clone(&self.sample.rules), self.sample.file_notes);
         let mut evidence = self.sample.evidence.clone();
-        visit_cells(&self.schema, places, (head, complete), &mut |row, place, cell| match cell {
-            RawCell::Csv { text, is_quoted } => evidence[place].csv(text, is_quoted, row, &rules),
-            RawCell::Json(json) => evidence[place].json(json, row, &rules),
+        visit_cells(&self.schema, positions, (head, complete), &mut |row, position, cell| match cell {
+            RawCell::Csv { text, is_quoted } => evidence[position].csv(text, is_quoted, row, &rules),
+            RawCell::Json(json) => evidence[position].json(json, row, &rules),
         });
         if evidence == self.sample.evidence {
             return;
         }
-        for place in places {
+        for position in positions {
             // A formula divides an empty column as a float, and later values must not turn that into an int division.
-            evidence[*place].prefers_float = ColumnRole::Divided.applies(&rules.roles, &self.schema.columns[*place]);
+            evidence[*position].prefers_float =
+                ColumnRole::Divided.applies(&rules.roles, &self.schema.columns[*position]);
         }
         let names = self.schema.columns.drain(..).map(|column| (column.name, column.variable)).collect();
         self.sample = TextSample { rules, file_notes, ..TextSample::default() };
@@ -92,40 +94,40 @@ impl Inferred {
 pub struct SpellingSearch<'s> {
     schema: &'s TableSchema,
     /// The columns in which no value with two spellings has been found so far.
-    places: Vec<usize>,
+    positions: Vec<usize>,
     /// The first text of each value, by its column and its bits.
     texts: HashMap<(usize, u64), Box<[u8]>>,
     warnings: Vec<TableWarning>,
 }
 
 impl<'s> SpellingSearch<'s> {
-    /// Starts a search of the columns at `places`.
-    pub fn new(schema: &'s TableSchema, places: Vec<usize>) -> Self {
-        Self { schema, places, texts: HashMap::new(), warnings: Vec::new() }
+    /// Starts a search of the columns at `positions`.
+    pub fn new(schema: &'s TableSchema, positions: Vec<usize>) -> Self {
+        Self { schema, positions, texts: HashMap::new(), warnings: Vec::new() }
     }
 
     /// Returns whether searching another file could add a warning.
     pub fn is_open(&self) -> bool {
-        !self.places.is_empty()
+        !self.positions.is_empty()
     }
 
     /// Searches the `head` of a file of the table. `complete` is whether that is the whole file.
     pub fn search(&mut self, head: &[u8], complete: bool) {
-        let Self { schema, places, texts, warnings } = self;
-        visit_cells(schema, &places.clone(), (head, complete), &mut |_, place, cell| {
-            let column = &schema.columns[place];
+        let Self { schema, positions, texts, warnings } = self;
+        visit_cells(schema, &positions.clone(), (head, complete), &mut |_, position, cell| {
+            let column = &schema.columns[position];
             let text = match cell {
                 RawCell::Csv { text, .. } => trim(text),
                 RawCell::Json(json) => json.as_bytes(),
             };
             let value = spelling::float(column.spelling, text).filter(|value| value.is_finite());
-            let Some(key) = value.map(|value| (place, value.to_bits())) else { return };
+            let Some(key) = value.map(|value| (position, value.to_bits())) else { return };
             match texts.get(&key) {
-                Some(first) if **first != *text && places.contains(&place) => {
+                Some(first) if **first != *text && positions.contains(&position) => {
                     let both = format!("{} and {}", shorten(first), shorten(text));
                     let text = equal_texts_warning(&column.variable, &both);
                     warnings.push(TableWarning { column: Some(column.name.clone()), text });
-                    places.retain(|other| *other != place);
+                    positions.retain(|other| *other != position);
                 }
                 None if texts.len() < TWIN_VALUES_MAX => drop(texts.insert(key, text.into())),
                 _ => {}

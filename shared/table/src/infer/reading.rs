@@ -169,8 +169,8 @@ impl Settled<'_> {
         };
         // In a spreadsheet, only text cells depend on a number format.
         let takes_others = is_open && (!self.rules.is_sheet || seen.ambiguous.is_some());
-        let of_others = if takes_others { self.numbers.filter(spreads) } else { None };
-        match own_format(seen).or(of_others) {
+        let shared_format = if takes_others { self.numbers.filter(spreads) } else { None };
+        match own_format(seen).or(shared_format) {
             _ if seen.spaced > 0 && seen.spaced == seen.filled() => plain,
             Some(NumberFormat::COMMA) => (Some(NumberFormat::COMMA), &seen.other),
             None if seen.ambiguous.is_some() || !is_open => plain,

@@ -134,9 +134,9 @@ fn spelling_needs_unambiguous_values() {
         ("a;b\nx ;1\nx;2\n", "a:string b:int", "--trim"),
     ] {
         let inferred = infer(text.as_bytes(), InferOptions { delimiter: b';', ..InferOptions::default() }).unwrap();
-        let said = warnings(&inferred);
+        let message = warnings(&inferred);
         assert_eq!(columns(&inferred), expected, "{text}");
-        assert!(said.contains(warning) && said.is_empty() == warning.is_empty(), "{text}: {said}");
+        assert!(message.contains(warning) && message.is_empty() == warning.is_empty(), "{text}: {message}");
     }
 }
 
@@ -277,8 +277,8 @@ proptest! {
     #[test]
     fn uniform_columns_infer_numeric_type(ints in proptest::collection::vec(any::<i64>(), 1..20), floats in proptest::collection::vec(any::<f64>(), 1..20)) {
         let text = |cells: Vec<String>| format!("x\n{}", cells.join("\n"));
-        let of = |text: String| csv(&text).schema.columns[0].ty;
-        prop_assert_eq!(of(text(ints.iter().map(i64::to_string).collect())), ColumnType::Int);
-        prop_assert_eq!(of(text(floats.iter().map(|x| format!("{x:?}")).collect())), ColumnType::Float);
+        let first_type = |text: String| csv(&text).schema.columns[0].ty;
+        prop_assert_eq!(first_type(text(ints.iter().map(i64::to_string).collect())), ColumnType::Int);
+        prop_assert_eq!(first_type(text(floats.iter().map(|x| format!("{x:?}")).collect())), ColumnType::Float);
     }
 }

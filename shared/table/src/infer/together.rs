@@ -41,15 +41,15 @@ pub(crate) fn unite_spellings(
     }
     let with_rows = parts.iter().find(|(_, part)| part.rows_seen > 0);
     let Some((_, model)) = with_rows.or(parts.first()) else { return unite(parts) };
-    let (mut places, mut headers, mut pooled) = (HashMap::new(), Vec::new(), Vec::new());
+    let (mut positions, mut headers, mut pooled) = (HashMap::new(), Vec::new(), Vec::new());
     for (file, part) in parts {
         for ((key, column), seen) in keys(&part.schema.columns).zip(&part.schema.columns).zip(&part.sample.evidence) {
-            let place = *places.entry(key).or_insert(pooled.len());
-            if place == pooled.len() {
+            let position = *positions.entry(key).or_insert(pooled.len());
+            if position == pooled.len() {
                 headers.push(column.name.clone());
                 pooled.push(Evidence::default());
             }
-            pooled[place].merge(seen, file);
+            pooled[position].merge(seen, file);
         }
     }
     let variables = names::variables(&headers);
@@ -61,15 +61,19 @@ pub(crate) fn unite_spellings(
         })
         .map(|(_, key)| key)
         .collect();
-    let of_table = |key: (String, usize)| {
-        if declared.contains(&key) { None } else { places.get(&key).map(|place| (&readings[*place], &pooled[*place])) }
+    let table_reading = |key: (String, usize)| {
+        if declared.contains(&key) {
+            None
+        } else {
+            positions.get(&key).map(|position| (&readings[*position], &pooled[*position]))
+        }
     };
-    let adjusted: Vec<Inferred> = parts.iter().map(|(file, part)| adjust(file, part, &of_table)).collect();
+    let adjusted: Vec<Inferred> = parts.iter().map(|(file, part)| adjust(file, part, &table_reading)).collect();
     let mut united = unite(&parts.iter().map(|(file, _)| *file).zip(&adjusted).collect::<Vec<_>>())?;
-    let of_files = united.schema.columns.len().saturating_sub(path_columns);
-    for (place, key) in keys(&united.schema.columns[..of_files]).enumerate().collect::<Vec<_>>() {
-        let Some((reading, _)) = of_table(key) else { continue };
-        let column = &mut united.schema.columns[place];
+    let file_columns = united.schema.columns.len().saturating_sub(path_columns);
+    for (position, key) in keys(&united.schema.columns[..file_columns]).enumerate().collect::<Vec<_>>() {
+        let Some((reading, _)) = table_reading(key) else { continue };
+        let column = &mut united.schema.columns[position];
         column.spelling = reading.column.spelling;
         let column = column.clone();
         united.report(ColumnReading { column, ..reading.clone() });
@@ -83,25 +87,25 @@ pub(crate) fn unite_spellings(
 fn adjust<'t>(
     file: &str,
     part: &Inferred,
-    of_table: &dyn Fn((String, usize)) -> Option<(&'t ColumnReading, &'t Evidence)>,
+    table_reading: &dyn Fn((String, usize)) -> Option<(&'t ColumnReading, &'t Evidence)>,
 ) -> Inferred {
     let (mut schema, mut moments) = (part.schema.clone(), part.moments.clone());
     for ((key, column), kind) in keys(&part.schema.columns).zip(&mut schema.columns).zip(&mut moments) {
-        let Some((reading, seen)) = of_table(key) else { continue };
+        let Some((reading, seen)) = table_reading(key) else { continue };
         // A column of plain numbers in one file and of words in another stays a conflict, which `unite` reports.
         let has_spellings = seen.written.is_some() || seen.in_either > seen.plain.numbers();
         if reading.column.ty != ColumnType::String || reading.keeps_text || has_spellings {
             (column.ty, *kind) = (reading.column.ty, reading.moments);
         }
     }
-    let of_file = part.warnings.iter().filter(|warning| warning.column.is_none());
+    let file_warnings = part.warnings.iter().filter(|warning| warning.column.is_none());
     Inferred {
         schema,
         rows_seen: part.rows_seen,
         is_whole: part.is_whole,
         empty: part.empty.clone(),
         notes: part.notes.iter().take(part.sample.file_notes).cloned().collect(),
-        warnings: of_file
+        warnings: file_warnings
             .map(|warning| TableWarning { column: None, text: format!("{file}: {}", warning.text) })
             .collect(),
         moments,

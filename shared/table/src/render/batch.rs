@@ -79,7 +79,7 @@ impl OutputColumns {
     ///
     /// # Errors
     /// The schema is not valid.
-    pub fn of_table(
+    pub fn for_table(
         schema: &TableSchema,
         layout: &OutputLayout,
         results: Vec<ResultColumn>,
@@ -102,7 +102,7 @@ impl OutputColumns {
     }
 
     /// Describes an output of generated inputs, and of computed columns of the types `results`.
-    pub fn of_inputs(inputs: &[(String, ColumnType)], layout: &OutputLayout, results: Vec<ResultColumn>) -> Self {
+    pub fn for_inputs(inputs: &[(String, ColumnType)], layout: &OutputLayout, results: Vec<ResultColumn>) -> Self {
         let fields: Vec<Field> = inputs.iter().map(|(name, ty)| Field::new(name, type_of(*ty), true)).collect();
         Self::new(&fields, layout, results)
     }
@@ -145,7 +145,7 @@ impl OutputColumns {
 
     /// Adapts the layout to blocks or batches that have these inputs, in this order.
     pub fn with_inputs(self, inputs: &[usize]) -> Self {
-        let layout = self.layout.with_inputs_at(|input| inputs.iter().position(|place| *place == input));
+        let layout = self.layout.with_inputs_at(|input| inputs.iter().position(|own| *own == input));
         Self { layout, ..self }
     }
 
@@ -169,7 +169,7 @@ impl OutputColumns {
     ///
     /// # Errors
     /// The block does not have these columns.
-    pub fn of_block(&self, block: &Block, values: &[Values]) -> Result<RecordBatch, ArrowError> {
+    pub fn convert_block(&self, block: &Block, values: &[Values]) -> Result<RecordBatch, ArrowError> {
         let arrays = self.arrays(values, |input, ty| {
             let nulls = block.nulls.get(input).and_then(Option::as_ref);
             let nulls = nulls.map(|nulls| nulls.iter().map(|null| !null).collect::<NullBuffer>());
@@ -183,13 +183,13 @@ impl OutputColumns {
     ///
     /// # Errors
     /// The values can't have the computed column's type.
-    pub fn of_batch(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
+    pub fn convert_batch(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
         let arrays = self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?;
         self.with_types_of(self.without_holes(arrays, values)?)
     }
 
-    /// Like [`Self::of_batch`], but keeps the rows that are left out, with nulls as their computed values.
-    pub(super) fn of_every_row(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
+    /// Like [`Self::convert_batch`], but keeps the rows that are left out, with nulls as their computed values.
+    pub(super) fn convert_all_rows(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
         self.with_types_of(self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?)
     }
 
@@ -209,7 +209,7 @@ impl OutputColumns {
         let missing = || ArrowError::InvalidArgumentError("a column of the output is not there".into());
         let mut results = self.results.iter();
         let array = |(cell, field): (&OutputCell, &FieldRef)| match *cell {
-            OutputCell::Input(place) => input(place, field.data_type()).unwrap_or_else(|| Err(missing())),
+            OutputCell::Input(position) => input(position, field.data_type()).unwrap_or_else(|| Err(missing())),
             OutputCell::Computed(formula) => {
                 let (result, values) = results.next().zip(values.get(formula)).ok_or_else(missing)?;
                 result.array(values)

@@ -44,7 +44,7 @@ pub fn columnar_header(format: RowFormat, columns: &OutputColumns) -> Result<Vec
 /// Writes the rows of a shard in a columnar format.
 pub struct ColumnarWriter {
     columns: OutputColumns,
-    form: RowEncoder,
+    encoder: RowEncoder,
 }
 
 enum RowEncoder {
@@ -58,12 +58,12 @@ impl ColumnarWriter {
     /// # Errors
     /// As [`columnar_header`].
     pub fn new(format: RowFormat, columns: OutputColumns) -> Result<Option<Self>, ColumnarWriteError> {
-        let form = match format {
+        let encoder = match format {
             RowFormat::Parquet => RowEncoder::Parquet(Box::new(ParquetGroups::new(columns.schema().clone()))),
             RowFormat::Arrow => RowEncoder::Arrow(Box::new(IpcBatches::new(columns.schema())?)),
             RowFormat::Csv | RowFormat::Ndjson | RowFormat::Plain => return Ok(None),
         };
-        Ok(Some(Self { columns, form }))
+        Ok(Some(Self { columns, encoder }))
     }
 
     /// Appends the rows of a block that holds every column of the output.
@@ -76,7 +76,7 @@ impl ColumnarWriter {
         values: &[Values],
         out: &mut Vec<u8>,
     ) -> Result<(), ColumnarWriteError> {
-        let batch = self.columns.of_block(block, values)?;
+        let batch = self.columns.convert_block(block, values)?;
         self.write(block.first_row, &batch, out)
     }
 
@@ -91,12 +91,12 @@ impl ColumnarWriter {
         values: &[Values],
         out: &mut Vec<u8>,
     ) -> Result<(), ColumnarWriteError> {
-        let batch = self.columns.of_batch(batch, values)?;
+        let batch = self.columns.convert_batch(batch, values)?;
         self.write(first_row, &batch, out)
     }
 
     fn write(&mut self, first_row: u64, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<(), ColumnarWriteError> {
-        match &mut self.form {
+        match &mut self.encoder {
             RowEncoder::Parquet(groups) => Ok(groups.write(first_row, batch, out)?),
             RowEncoder::Arrow(batches) => Ok(batches.write(batch, out)?),
         }
@@ -104,7 +104,7 @@ impl ColumnarWriter {
 
     /// Returns the memory used by rows that are not yet part of the output.
     pub fn buffered_bytes(&self) -> u64 {
-        match &self.form {
+        match &self.encoder {
             RowEncoder::Parquet(groups) => groups.buffered_bytes(),
             RowEncoder::Arrow(_) => 0,
         }
@@ -115,7 +115,7 @@ impl ColumnarWriter {
     /// # Errors
     /// The output can't be encoded.
     pub fn finish(&mut self, out: &mut Vec<u8>) -> Result<(), ColumnarWriteError> {
-        match &mut self.form {
+        match &mut self.encoder {
             RowEncoder::Parquet(groups) => Ok(groups.finish(out)?),
             RowEncoder::Arrow(_) => Ok(()),
         }

@@ -73,7 +73,7 @@ impl CopyingWriter {
         while let Some((group, own)) = self.groups.front().filter(|(_, own)| own.start < rows.end).cloned() {
             if !self.encoded.schema().fields().is_empty() {
                 let (start, end) = (own.start.max(rows.start), own.end.min(rows.end));
-                let batch = self.encoded.of_every_row(batch, values).map_err(ParquetError::from)?;
+                let batch = self.encoded.convert_all_rows(batch, values).map_err(ParquetError::from)?;
                 let open = match &mut self.open {
                     Some(open) => open,
                     none => none.insert(writer(self.encoded.schema(), properties(Codec::Snappy))?),

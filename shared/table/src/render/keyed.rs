@@ -71,8 +71,8 @@ impl KeyedWriter {
     ) -> Result<(), ArrowError> {
         let mut columns: Vec<ArrayRef> = match batch {
             _ if self.keys.schema().fields().is_empty() => Vec::new(),
-            Some(batch) => self.keys.of_batch(batch, values)?.columns().to_vec(),
-            None => self.keys.of_block(block, values)?.columns().to_vec(),
+            Some(batch) => self.keys.convert_batch(batch, values)?.columns().to_vec(),
+            None => self.keys.convert_block(block, values)?.columns().to_vec(),
         };
         columns.push(Arc::new(LargeBinaryArray::from_iter_values(text.rows())));
         self.batches.write(&RecordBatch::try_new(Arc::clone(&self.schema), columns)?, out)

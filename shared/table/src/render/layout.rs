@@ -71,23 +71,23 @@ impl OutputLayout {
         self.renamed.get(&input).map(String::as_str)
     }
 
-    /// Returns the layout with input indexes mapped by `place`, such as to those of a block. An input that maps to
+    /// Returns the layout with input indexes mapped by `position`, such as to those of a block. An input that maps to
     /// `None` is left out.
-    pub(super) fn with_inputs_at(&self, place: impl Fn(usize) -> Option<usize>) -> Self {
+    pub(super) fn with_inputs_at(&self, position: impl Fn(usize) -> Option<usize>) -> Self {
         let cells = self.cells.iter().filter_map(|cell| match *cell {
-            OutputCell::Input(input) => place(input).map(OutputCell::Input),
+            OutputCell::Input(input) => position(input).map(OutputCell::Input),
             computed => Some(computed),
         });
         Self { cells: cells.collect(), ..self.clone() }
     }
 
-    /// Returns the layout with formula indexes mapped by `place`.
-    pub fn with_formulas_at(&self, place: impl Fn(usize) -> usize) -> Self {
+    /// Returns the layout with formula indexes mapped by `position`.
+    pub fn with_formulas_at(&self, position: impl Fn(usize) -> usize) -> Self {
         let cells = self.cells.iter().map(|cell| match *cell {
-            OutputCell::Computed(formula) => OutputCell::Computed(place(formula)),
+            OutputCell::Computed(formula) => OutputCell::Computed(position(formula)),
             input => input,
         });
-        Self { cells: cells.collect(), witness: place(self.witness), ..self.clone() }
+        Self { cells: cells.collect(), witness: position(self.witness), ..self.clone() }
     }
 
     /// Replaces the formula that is always evaluated.
@@ -145,7 +145,7 @@ impl OutputLayout {
     pub fn headers<'a>(&'a self, input: impl Fn(usize) -> &'a str) -> Vec<&'a str> {
         let mut names = self.names.iter();
         let name = |cell: &OutputCell| match cell {
-            OutputCell::Input(place) => self.new_name(*place).unwrap_or_else(|| input(*place)),
+            OutputCell::Input(position) => self.new_name(*position).unwrap_or_else(|| input(*position)),
             OutputCell::Computed(_) => names.next().map_or("", String::as_str),
         };
         self.cells.iter().map(name).collect()

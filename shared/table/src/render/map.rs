@@ -51,7 +51,7 @@ impl<'a> Computed<'a> {
     }
 
     /// Returns the value of an output cell, or as `Err` the column of the record to copy it from.
-    fn of(self, cell: OutputCell) -> Result<Cell<'a>, usize> {
+    fn resolve(self, cell: OutputCell) -> Result<Cell<'a>, usize> {
         match cell {
             OutputCell::Computed(formula) => Ok(self.cell(formula)),
             OutputCell::Input(input) => {
@@ -181,7 +181,7 @@ impl MapRenderer {
                 RowFormat::Plain => out.push(b'\t'),
                 _ => out.push(delimiter),
             }
-            match computed.of(*cell) {
+            match computed.resolve(*cell) {
                 Ok(value) => match self.format {
                     RowFormat::Ndjson => value.json(out),
                     RowFormat::Plain => value.plain(out),

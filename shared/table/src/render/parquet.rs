@@ -56,7 +56,7 @@ pub(crate) fn group_rows(columns: usize) -> u64 {
 pub(super) fn properties(codec: Codec) -> WriterProperties {
     WriterProperties::builder()
         .set_created_by(PART_CREATED_BY.to_owned())
-        .set_compression(codec.of_parquet())
+        .set_compression(codec.to_parquet())
         .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_offset_index_disabled(true)
         .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
@@ -107,21 +107,27 @@ fn declare_type_order(file: &mut [u8], columns: usize) -> Result<()> {
 /// writers do not count NaN; a copied chunk then keeps the bounds that readers of the input have.
 fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaData> {
     fn bounded<T: Copy + PartialOrd + std::ops::Neg<Output = T>>(
-        of: &ValueStatistics<T>,
+        typed: &ValueStatistics<T>,
         zero: T,
     ) -> ValueStatistics<T> {
         let is_nan = |bound: &T| bound.partial_cmp(&zero).is_none();
-        let has_nan = of.nan_count_opt().is_some_and(|count| count > 0)
-            || [of.min_opt(), of.max_opt()].into_iter().flatten().any(is_nan);
+        let has_nan = typed.nan_count_opt().is_some_and(|count| count > 0)
+            || [typed.min_opt(), typed.max_opt()].into_iter().flatten().any(is_nan);
         let bound =
             |bound: Option<&T>, zero| if has_nan { None } else { bound.map(|at| if *at == zero { zero } else { *at }) };
-        ValueStatistics::new(bound(of.min_opt(), -zero), bound(of.max_opt(), zero), None, of.null_count_opt(), false)
+        ValueStatistics::new(
+            bound(typed.min_opt(), -zero),
+            bound(typed.max_opt(), zero),
+            None,
+            typed.null_count_opt(),
+            false,
+        )
     }
     let statistics = match chunk.statistics() {
-        Some(Statistics::Float(of)) => Statistics::Float(bounded(of, 0.0)),
-        Some(Statistics::Double(of)) => Statistics::Double(bounded(of, 0.0)),
+        Some(Statistics::Float(typed)) => Statistics::Float(bounded(typed, 0.0)),
+        Some(Statistics::Double(typed)) => Statistics::Double(bounded(typed, 0.0)),
         // Only floats have a NaN count, so this chunk holds 16-bit floats.
-        Some(all @ Statistics::FixedLenByteArray(of)) if of.nan_count_opt().is_some() => without_bounds(all),
+        Some(all @ Statistics::FixedLenByteArray(typed)) if typed.nan_count_opt().is_some() => without_bounds(all),
         _ => return Ok(chunk),
     };
     chunk.into_builder().set_statistics(statistics).build()
@@ -361,12 +367,12 @@ fn append(
     codec: Option<Codec>,
 ) -> Result<()> {
     let metadata = ParquetMetaDataReader::new().parse_and_finish(&part)?;
-    let of_part = metadata.file_metadata();
+    let part_metadata = metadata.file_metadata();
     let file = match file {
         Some(file) => file,
         none => {
-            let schema = of_part.schema_descr().root_schema_ptr();
-            let named = properties(Codec::Snappy).into_builder().set_key_value_metadata(file_metadata(of_part)?);
+            let schema = part_metadata.schema_descr().root_schema_ptr();
+            let named = properties(Codec::Snappy).into_builder().set_key_value_metadata(file_metadata(part_metadata)?);
             let named = named.set_created_by(FILE_CREATED_BY.to_owned());
             none.insert(SerializedFileWriter::new(written.clone(), schema, Arc::new(named.build()))?)
         }
@@ -422,7 +428,7 @@ fn recompressed(
     let metadata = column
         .clone()
         .into_builder()
-        .set_compression(codec.of_parquet())
+        .set_compression(codec.to_parquet())
         .set_dictionary_page_offset((data_at != Some(0)).then_some(0))
         .set_data_page_offset(data_at.unwrap_or_default() as i64)
         .set_total_compressed_size(out.bytes_written() as i64)

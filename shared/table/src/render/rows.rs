@@ -148,11 +148,11 @@ mod tests {
         let mut out = RowText::with_limit(0);
         out.extend(renderer.header().unwrap_or_default());
         let (block, values) = (block(), values(column));
-        let mut room = 0;
+        let mut capacity = 0;
         // Start without capacity, so that some rows must be rendered again.
         while !renderer.render(&block, &values, &mut out) {
-            room += 7;
-            out.set_room(room);
+            capacity += 7;
+            out.set_capacity(capacity);
         }
         String::from_utf8(out.into_bytes()).unwrap()
     }

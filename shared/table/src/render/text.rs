@@ -9,7 +9,7 @@ const LONG_TEXT_BYTES: usize = 64 * 1024;
 #[derive(Debug, Default)]
 pub struct RowText {
     bytes: Vec<u8>,
-    room: usize,
+    capacity: usize,
     /// Index in the current block of the row that is written next.
     next_row: usize,
     /// Whether the current row is incomplete.
@@ -22,14 +22,14 @@ impl RowText {
     /// Creates a buffer that holds at most `limit` bytes.
     pub fn with_limit(limit: usize) -> Self {
         let mut text = Self::default();
-        text.set_room(limit);
+        text.set_capacity(limit);
         text
     }
 
     /// Sets the total capacity in bytes. It is allocated at once, so that growing does not copy the text repeatedly.
-    pub fn set_room(&mut self, room: usize) {
-        self.room = room;
-        self.bytes.reserve_exact(room.saturating_sub(self.bytes.len()));
+    pub fn set_capacity(&mut self, capacity: usize) {
+        self.capacity = capacity;
+        self.bytes.reserve_exact(capacity.saturating_sub(self.bytes.len()));
     }
 
     /// Removes all rows, and records where each of the next ones ends.
@@ -60,7 +60,7 @@ impl RowText {
 
     /// Whether `more` bytes fit. If not, the current row counts as incomplete and is written again later.
     pub(super) fn fits(&mut self, more: usize) -> bool {
-        self.is_cut |= self.bytes.len().saturating_add(more) > self.room;
+        self.is_cut |= self.bytes.len().saturating_add(more) > self.capacity;
         !self.is_cut
     }
 

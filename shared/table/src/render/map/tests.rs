@@ -42,11 +42,11 @@ fn mapped_to(text: &str, schema: &TableSchema, layout: &OutputLayout, format: Ro
         }
         let column = Column::Int((0..rows as i64).collect());
         let values = [Values { first_row: 0, column, states, errors: Vec::new() }];
-        let mut room = 0;
+        let mut capacity = 0;
         // Start without capacity, so that some rows must be rendered again.
         while !renderer.render(bytes, &records, &block, &values, &mut out) {
-            room += 7;
-            out.set_room(room);
+            capacity += 7;
+            out.set_capacity(capacity);
         }
     }
     String::from_utf8(out.into_bytes()).unwrap()
@@ -135,22 +135,22 @@ fn chosen_columns_keep_their_text() {
     let layout = OutputLayout::chosen(cells, vec!["r".into()], 0);
     let csv = "a,b,c\n007,\"x,\"\"y\",1\n,,2\n3,z\n";
     let schema = schema_of(csv, TableFormat::Csv, b',', "");
-    let of_csv = |format| mapped_to(csv, &schema, &layout, format, &[]);
-    assert_eq!(of_csv(RowFormat::Csv), "b,r,a\n\"x,\"\"y\",0,007\n,1,\nz,,3\n");
-    assert_eq!(of_csv(RowFormat::Plain), "x,\"y\t0\t007\n\t1\t\nz\t\t3\n");
+    let from_csv = |format| mapped_to(csv, &schema, &layout, format, &[]);
+    assert_eq!(from_csv(RowFormat::Csv), "b,r,a\n\"x,\"\"y\",0,007\n,1,\nz,,3\n");
+    assert_eq!(from_csv(RowFormat::Plain), "x,\"y\t0\t007\n\t1\t\nz\t\t3\n");
     assert_eq!(
-        of_csv(RowFormat::Ndjson),
+        from_csv(RowFormat::Ndjson),
         "{\"b\":\"x,\\\"y\",\"r\":0,\"a\":\"007\"}\n{\"b\":null,\"r\":1,\"a\":null}\n{\"b\":\"z\",\"r\":null,\"a\":\"3\"}\n"
     );
     let json = "{\"a\":1.50,\"b\":[1, 2],\"c\":0}\n{\"b\":\"x,y\"}\n";
     let schema = schema_of(json, TableFormat::Ndjson, b',', "");
-    let of_json = |format| mapped_to(json, &schema, &layout, format, &[]);
+    let from_json = |format| mapped_to(json, &schema, &layout, format, &[]);
     // No formula can read a list, but the output still keeps it.
     assert_eq!(
-        of_json(RowFormat::Ndjson),
+        from_json(RowFormat::Ndjson),
         "{\"b\":[1, 2],\"r\":null,\"a\":1.50}\n{\"b\":\"x,y\",\"r\":1,\"a\":null}\n"
     );
-    assert_eq!(of_json(RowFormat::Csv), "b,r,a\n\"[1, 2]\",,1.50\n\"x,y\",1,\n");
+    assert_eq!(from_json(RowFormat::Csv), "b,r,a\n\"[1, 2]\",,1.50\n\"x,y\",1,\n");
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! The input of a dataset's shard: a list of pieces, followed by the bytes of the uploaded ones.
+//! The input of a dataset's shard: a list of slices, followed by the bytes of the uploaded ones.
 
 use super::range_index::{RangeIndex, index_range, record_after};
 use super::records::{CsvLayout, RecordWriter, each_record};
-use super::text::{PieceRecords, PieceText};
+use super::text::{SliceRecords, SliceText};
 use super::{FILE_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, in_parallel};
 use crate::TableError;
 use bytes::Bytes;
@@ -20,45 +20,45 @@ const SMALL_OBJECT_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A slice of a part: the rows that one shard reads from it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Piece {
+pub(super) struct PartSlice {
     /// The part's index in the dataset.
     pub(super) number: usize,
     pub(super) part: TablePart,
-    pub(super) folder: Option<String>,
+    pub(super) dir: Option<String>,
     /// The rows, counted within the part.
     pub(super) rows: Range<u64>,
     pub(super) text: TextSpan,
-    /// Number of bytes sent with the piece; `None` if the worker opens the part itself.
+    /// Number of bytes sent with the slice; `None` if the worker opens the part itself.
     pub(super) sent_bytes: Option<u64>,
 }
 
-/// The location of a piece's records in a text file.
+/// The location of a slice's records in a text file.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct TextSpan {
     /// The byte range. It begins at a record, or at the start of the file, before the header.
     pub(super) bytes: Range<u64>,
     /// The line of the first byte.
     pub(super) line: u64,
-    /// Records to skip from the start and the end of `bytes` to reach the exact span. [`Pieces::locate`] resolves them.
+    /// Records to skip from the start and the end of `bytes` to reach the exact span. [`PartSlices::locate`] resolves them.
     pub(super) records_after: [u8; 2],
     pub(super) layout: Option<Arc<CsvLayout>>,
 }
 
-pub(super) fn contents(pieces: &[Piece]) -> Vec<u8> {
+pub(super) fn contents(slices: &[PartSlice]) -> Vec<u8> {
     // Serialising into memory cannot fail.
-    postcard::to_stdvec(pieces).unwrap_or_default()
+    postcard::to_stdvec(slices).unwrap_or_default()
 }
 
 /// The rows of a shard, as one slice for each part that they lie in.
 #[derive(Debug)]
-pub struct Pieces {
-    pub(super) pieces: Vec<(Piece, Option<Bytes>)>,
+pub struct PartSlices {
+    pub(super) slices: Vec<(PartSlice, Option<Bytes>)>,
     pub(super) opener: Arc<dyn PartOpener>,
 }
 
 /// The location of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowPlace {
+pub struct RowLocation {
     /// The name of the row's file.
     pub file: String,
     /// The row's number within that file, from 1.
@@ -69,7 +69,7 @@ pub struct RowPlace {
     pub text: Bytes,
 }
 
-impl fmt::Display for RowPlace {
+impl fmt::Display for RowLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
             Some(line) => write!(f, "{}:{line}", self.file),
@@ -78,39 +78,39 @@ impl fmt::Display for RowPlace {
     }
 }
 
-impl Pieces {
+impl PartSlices {
     /// Parses the output of [`super::DatasetIndex::read_input`].
     ///
     /// # Errors
     /// The input is malformed.
     pub fn parse(input: &Bytes, opener: Arc<dyn PartOpener>) -> Result<Self, TableError> {
         let damaged = || TableError::Parts("the shard's input is damaged".into());
-        let (pieces, rest) = postcard::take_from_bytes::<Vec<Piece>>(input).map_err(|_| damaged())?;
+        let (slices, rest) = postcard::take_from_bytes::<Vec<PartSlice>>(input).map_err(|_| damaged())?;
         let mut rest = input.slice_ref(rest);
-        let with_bytes = |piece: Piece| match piece.sent_bytes {
-            _ if piece.rows.is_empty() || piece.text.bytes.start > piece.text.bytes.end => Err(damaged()),
+        let with_bytes = |slice: PartSlice| match slice.sent_bytes {
+            _ if slice.rows.is_empty() || slice.text.bytes.start > slice.text.bytes.end => Err(damaged()),
             Some(len) if len > rest.len() as u64 => Err(damaged()),
-            len => Ok((piece, len.map(|len| rest.split_to(len as usize)))),
+            len => Ok((slice, len.map(|len| rest.split_to(len as usize)))),
         };
-        Ok(Self { pieces: pieces.into_iter().map(with_bytes).collect::<Result<_, _>>()?, opener })
+        Ok(Self { slices: slices.into_iter().map(with_bytes).collect::<Result<_, _>>()?, opener })
     }
 
-    /// Returns the location of each piece's part.
-    pub fn part_places(&self) -> impl Iterator<Item = &PartPlace> {
-        self.pieces.iter().map(|(piece, _)| &piece.part.place)
+    /// Returns the location of each slice's part.
+    pub fn part_locations(&self) -> impl Iterator<Item = &PartPlace> {
+        self.slices.iter().map(|(slice, _)| &slice.part.place)
     }
 
-    /// Finds the exact ends of the pieces. An index that workers have built has only nearby offsets.
+    /// Finds the exact ends of the slices. An index that workers have built has only nearby offsets.
     ///
     /// # Errors
     /// A part can't be read, or has changed.
     pub fn locate(mut self, schema: &TableSchema) -> Result<Self, TableError> {
-        for (Piece { part, folder, text, .. }, _) in &mut self.pieces {
+        for (PartSlice { part, dir, text, .. }, _) in &mut self.slices {
             let [start, end] = std::mem::take(&mut text.records_after);
             if [start, end] == [0; 2] {
                 continue;
             }
-            let found = self.opener.open(part, folder.as_deref()).and_then(|file| {
+            let found = self.opener.open(part, dir.as_deref()).and_then(|file| {
                 let find = |offset, records| record_after(&file, schema, offset, records);
                 Ok((find(text.bytes.start, start)?, find(text.bytes.end, end)?))
             });
@@ -122,33 +122,33 @@ impl Pieces {
 
     /// Indexes the byte ranges of [`super::DatasetIndex::unindexed_input`]. Returns `None` as [`index_range`] does, and
     /// if a part can't be read: the sequential pass then reports the error.
-    pub fn index(&self, schema: &TableSchema, goes_on: &dyn Fn() -> bool) -> Option<Vec<RangeIndex>> {
-        let index = |(at, (Piece { part, folder, text, .. }, _)): (usize, &(Piece, _))| {
+    pub fn index(&self, schema: &TableSchema, should_continue: &dyn Fn() -> bool) -> Option<Vec<RangeIndex>> {
+        let index = |(at, (PartSlice { part, dir, text, .. }, _)): (usize, &(PartSlice, _))| {
             self.read_ahead(at);
-            let file = self.opener.open(part, folder.as_deref()).ok()?;
-            let mut index = index_range(&file, schema, text.bytes.clone(), goes_on).ok()??;
+            let file = self.opener.open(part, dir.as_deref()).ok()?;
+            let mut index = index_range(&file, schema, text.bytes.clone(), should_continue).ok()??;
             if text.bytes.contains(&0) && schema.format == TableFormat::Csv {
                 let header_bytes = index.steps.first().map_or(file.bytes(), |(bytes, _)| *bytes);
                 let header = file.read(0, header_bytes.min(FILE_READ_BYTES as u64) as usize).ok()?;
-                index.layout = CsvLayout::of(schema, part.values.len(), &header).ok()?;
+                index.layout = CsvLayout::from_header(schema, part.values.len(), &header).ok()?;
             }
             Some(index)
         };
-        self.pieces.iter().enumerate().map(index).collect()
+        self.slices.iter().enumerate().map(index).collect()
     }
 
     /// Returns a digest of the rows and of the names that messages use for them. An object is identified by its entity
-    /// tag, and a file by `of_file`, which gets the part's number, its bytes and the span of text.
+    /// tag, and a file by `hash_file`, which gets the part's number, its bytes and the span of text.
     pub fn fingerprint(
         &self,
-        of_file: impl Fn(usize, &PartBytes, Range<u64>) -> Option<blake3::Hash>,
+        hash_file: impl Fn(usize, &PartBytes, Range<u64>) -> Option<blake3::Hash>,
     ) -> Option<blake3::Hash> {
         let mut hasher = blake3::Hasher::new();
-        for (Piece { number, part, folder, rows, text, .. }, sent) in &self.pieces {
+        for (PartSlice { number, part, dir, rows, text, .. }, sent) in &self.slices {
             let content = match (sent, &part.place) {
                 (Some(bytes), _) => blake3::hash(bytes),
                 (None, PartPlace::Object(object)) => blake3::hash(&postcard::to_stdvec(object).ok()?),
-                (None, _) => of_file(*number, &self.opener.open(part, folder.as_deref()).ok()?, text.bytes.clone())?,
+                (None, _) => hash_file(*number, &self.opener.open(part, dir.as_deref()).ok()?, text.bytes.clone())?,
             };
             let facts = (&part.name, &part.values, part.rewritten, rows, text, content.as_bytes());
             hasher.update(&postcard::to_stdvec(&facts).ok()?);
@@ -156,17 +156,17 @@ impl Pieces {
         Some(hasher.finalize())
     }
 
-    /// Prefetches the small objects among the next few pieces into the object cache, in parallel. Call it before
-    /// reading the piece `at`.
+    /// Prefetches the small objects among the next few slices into the object cache, in parallel. Call it before
+    /// reading the slice `at`.
     pub(super) fn read_ahead(&self, at: usize) {
         if !at.is_multiple_of(OPENED_AT_ONCE) {
             return;
         }
-        let next = self.pieces.iter().skip(at).take(OPENED_AT_ONCE).map(|(piece, _)| &piece.part);
+        let next = self.slices.iter().skip(at).take(OPENED_AT_ONCE).map(|(slice, _)| &slice.part);
         let small: Vec<&TablePart> = next
             .filter(|part| matches!(&part.place, PartPlace::Object(object) if object.bytes <= SMALL_OBJECT_BYTES))
             .collect();
-        // Errors are ignored here: reading the piece hits the same error, and reports it.
+        // Errors are ignored here: reading the slice hits the same error, and reports it.
         in_parallel(&small, OPENED_AT_ONCE, |part| -> Option<usize> {
             let source = self.opener.open(part, None).ok()?.source().ok()?;
             Some(source.read_up_to(0, usize::MAX).ok()?.len())
@@ -175,59 +175,65 @@ impl Pieces {
 
     /// Returns all rows of a text table, as the records of one file with the dataset's columns.
     pub fn records(&self, schema: &TableSchema, memory: &RunMemory) -> Result<(Bytes, Charge), TableError> {
-        let writers = self.pieces.iter().map(|(piece, _)| RecordWriter::new(schema, piece));
+        let writers = self.slices.iter().map(|(slice, _)| RecordWriter::new(schema, slice));
         let writers = writers.collect::<Result<Vec<_>, _>>()?;
-        let room = writers.iter().map(RecordWriter::bytes_max).fold(0, u64::saturating_add);
-        let charge = memory.charge(room)?;
-        let (mut out, mut records) = (Vec::with_capacity(room as usize), PieceRecords::new(self, schema, memory)?);
+        let capacity = writers.iter().map(RecordWriter::bytes_max).fold(0, u64::saturating_add);
+        let charge = memory.charge(capacity)?;
+        let (mut out, mut records) = (Vec::with_capacity(capacity as usize), SliceRecords::new(self, schema, memory)?);
         while let Some(chunk) = records.next_chunk()? {
             out.extend_from_slice(&chunk);
         }
         Ok((out.into(), charge))
     }
 
-    /// Returns the locations of `rows`, which must be ascending and counted from the first row of the pieces.
+    /// Returns the locations of `rows`, which must be ascending and counted from the first row of the slices.
     ///
     /// # Errors
     /// A part can't be read.
-    pub fn places(&self, schema: &TableSchema, mut rows: &[u64]) -> Result<Vec<RowPlace>, TableError> {
-        let (mut places, mut first) = (Vec::new(), 0);
-        for (at, (piece, _)) in self.pieces.iter().enumerate() {
-            let end = first + (piece.rows.end - piece.rows.start);
+    pub fn locations(&self, schema: &TableSchema, mut rows: &[u64]) -> Result<Vec<RowLocation>, TableError> {
+        let (mut locations, mut first) = (Vec::new(), 0);
+        for (at, (slice, _)) in self.slices.iter().enumerate() {
+            let end = first + (slice.rows.end - slice.rows.start);
             let own;
             (own, rows) = rows.split_at(rows.partition_point(|row| *row < end));
-            let known = places.len();
-            places.extend(own.iter().map(|row| RowPlace {
-                file: piece.part.name.clone(),
-                row: piece.rows.start + (row - first) + 1,
+            let known = locations.len();
+            locations.extend(own.iter().map(|row| RowLocation {
+                file: slice.part.name.clone(),
+                row: slice.rows.start + (row - first) + 1,
                 line: None,
                 text: Bytes::new(),
             }));
             if !own.is_empty() && !schema.format.is_columnar() {
-                self.find_records(at, schema, &mut places[known..])?;
+                self.find_records(at, schema, &mut locations[known..])?;
             }
             first = end;
         }
-        Ok(places)
+        Ok(locations)
     }
 
-    /// Sets the line and the text of rows in one piece.
-    fn find_records(&self, at: usize, schema: &TableSchema, places: &mut [RowPlace]) -> Result<(), TableError> {
+    /// The name of [`Self::locations`] in earlier releases.
+    #[doc(hidden)]
+    pub fn places(&self, schema: &TableSchema, rows: &[u64]) -> Result<Vec<RowLocation>, TableError> {
+        self.locations(schema, rows)
+    }
+
+    /// Sets the line and the text of rows in one slice.
+    fn find_records(&self, at: usize, schema: &TableSchema, locations: &mut [RowLocation]) -> Result<(), TableError> {
         let line_feeds = |text: &[u8]| memchr::memchr_iter(b'\n', text).count() as u64;
-        let (piece, mut text) = (&self.pieces[at].0, PieceText::open(self, at, schema)?);
-        let (mut places, mut row, mut line) = (places.iter_mut().peekable(), piece.rows.start, piece.text.line);
-        while places.peek().is_some()
+        let (slice, mut text) = (&self.slices[at].0, SliceText::open(self, at, schema)?);
+        let (mut locations, mut row, mut line) = (locations.iter_mut().peekable(), slice.rows.start, slice.text.line);
+        while locations.peek().is_some()
             && let Some([header, body]) = text.records(FILE_READ_BYTES)?
         {
             let mut counted = 0;
             line += line_feeds(&header);
             each_record(schema, &body, |record| {
                 row += 1;
-                while let Some(place) = places.next_if(|place| place.row == row) {
+                while let Some(location) = locations.next_if(|location| location.row == row) {
                     line += line_feeds(&body[counted..record.start]);
                     counted = record.start;
-                    place.line = (!piece.part.rewritten).then_some(line);
-                    place.text = Bytes::copy_from_slice(&body[record.clone()]);
+                    location.line = (!slice.part.rewritten).then_some(line);
+                    location.text = Bytes::copy_from_slice(&body[record.clone()]);
                 }
             });
             line += line_feeds(&body[counted..]);
