@@ -28,7 +28,7 @@ const RANGE_ADVICE: &str = "keys that agree in their first 200 bytes are never s
 pub(crate) fn index_file(task: &ShardTask, file: TableFile, range: &FileRange) -> Result<ProgramOutput, RunError> {
     let (file, bytes) = (PartBytes::File(Arc::new(file)), range.offset..range.offset.saturating_add(range.len));
     let index = index_range(&file, task.job.schema()?, bytes, &|| task.control.check().is_ok());
-    let index = index.map_err(|error| RunError::of_file(&range.path, error))?;
+    let index = index.map_err(|error| RunError::from_file_error(&range.path, error))?;
     index_output(task, index.as_ref().map(std::slice::from_ref))
 }
 

@@ -47,7 +47,7 @@ impl FunctionsArgs {
         let text = match (self.format, one.as_ref().or(window.as_ref())) {
             (FunctionsFormat::Json, Some(function)) => format!("{}\n", json!(function)),
             (FunctionsFormat::Json, None) => {
-                let mut list = json!(FunctionList::of(FunctionSet::All));
+                let mut list = json!(FunctionList::new(FunctionSet::All));
                 list["window_functions"] = json!(Vec::from_iter(WINDOW_FUNCTIONS.iter().map(WindowFunctionInfo::help)));
                 format!("{list}\n")
             }

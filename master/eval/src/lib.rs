@@ -206,7 +206,7 @@ impl EvalEngine {
     pub async fn check(self: &Arc<Self>, payer: Payer<'_>, request: CheckRequest) -> Result<CheckAnswer, ServiceError> {
         let deadline = Instant::now() + Duration::from_millis(self.config.limits.eval_deadline_ms);
         // The cost of building the intermediate representation is not known in advance, so always use the pool.
-        self.in_pool(payer, deadline, move |engine, _| Some(CheckAnswer::of(&request, &engine.config.limits.formula)))
+        self.in_pool(payer, deadline, move |engine, _| Some(CheckAnswer::new(&request, &engine.config.limits.formula)))
             .await
     }
 

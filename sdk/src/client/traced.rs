@@ -76,11 +76,11 @@ mod tests {
 
     #[test]
     fn url_templates_omit_ids() {
-        let of = |path: &str| template(&format!("http://localhost:1{path}").parse().unwrap());
-        assert_eq!(of("/v1/jobs?limit=3&name=x"), "/v1/jobs");
-        assert_eq!(of("/v1/jobs/17:cancel"), "/v1/jobs/{id}:cancel");
-        assert_eq!(of("/v1/jobs/17/results?offset=9"), "/v1/jobs/{id}/results");
-        assert_eq!(of("/v1/nodes/worker-1:drain"), "/v1/nodes/{id}:drain");
-        assert_eq!(of("/v1/jobs:batch"), "/v1/jobs:batch");
+        let template_for = |path: &str| template(&format!("http://localhost:1{path}").parse().unwrap());
+        assert_eq!(template_for("/v1/jobs?limit=3&name=x"), "/v1/jobs");
+        assert_eq!(template_for("/v1/jobs/17:cancel"), "/v1/jobs/{id}:cancel");
+        assert_eq!(template_for("/v1/jobs/17/results?offset=9"), "/v1/jobs/{id}/results");
+        assert_eq!(template_for("/v1/nodes/worker-1:drain"), "/v1/nodes/{id}:drain");
+        assert_eq!(template_for("/v1/jobs:batch"), "/v1/jobs:batch");
     }
 }

@@ -85,8 +85,14 @@ impl Map {
 
 impl Sweep {
     /// Creates a sweep without a formula. Add columns with [`Job::set`].
-    pub fn of_columns() -> Self {
+    pub fn without_formula() -> Self {
         Self::new("")
+    }
+
+    /// The released name of [`Self::without_formula`].
+    #[doc(hidden)]
+    pub fn of_columns() -> Self {
+        Self::without_formula()
     }
 
     /// Creates a sweep of `formula`. Add at least one axis with [`Self::over`].
@@ -108,8 +114,14 @@ impl Sweep {
 
 impl Sample {
     /// Creates a sample of `rows` draws without a formula. Add columns with [`Job::set`].
-    pub fn of_columns(rows: u64) -> Self {
+    pub fn without_formula(rows: u64) -> Self {
         Self::new("", rows)
+    }
+
+    /// The released name of [`Self::without_formula`].
+    #[doc(hidden)]
+    pub fn of_columns(rows: u64) -> Self {
+        Self::without_formula(rows)
     }
 
     /// Creates a sample of `formula` over `rows` draws. Add at least one random variable.
@@ -404,7 +416,8 @@ mod tests {
 
     #[test]
     fn named_columns_need_no_main_formula() {
-        let spec = Sweep::of_columns().over("x=1,2").set("b", "a + 1").define_value("a", "x * 2").select("b").spec();
+        let spec =
+            Sweep::without_formula().over("x=1,2").set("b", "a + 1").define_value("a", "x * 2").select("b").spec();
         let spec = spec.unwrap();
         assert_eq!(
             (spec.set["b"].as_str(), spec.lets["a"].as_str(), &spec.select[..]),

@@ -286,7 +286,7 @@ pub struct StateCounts {
 }
 
 impl StateCounts {
-    pub fn of(&mut self, state: JobState) -> &mut u64 {
+    pub fn count_mut(&mut self, state: JobState) -> &mut u64 {
         match state {
             JobState::Scheduled => &mut self.scheduled,
             JobState::Waiting => &mut self.waiting,
@@ -309,7 +309,7 @@ impl JobTally {
     pub fn new(mut counts: Vec<(Namespace, StateCounts)>) -> Self {
         let mut total = StateCounts::default();
         for (_, counts) in &mut counts {
-            JobState::ALL.into_iter().for_each(|state| *total.of(state) += *counts.of(state));
+            JobState::ALL.into_iter().for_each(|state| *total.count_mut(state) += *counts.count_mut(state));
         }
         counts.sort_by(|(a, ours), (b, theirs)| theirs.pending().cmp(&ours.pending()).then(a.cmp(b)));
         counts.truncate(NAMESPACES_REPORTED_MAX);

@@ -91,13 +91,13 @@ pub enum RunError {
 
 impl RunError {
     /// Converts an error from reading the local file at `path`.
-    pub fn of_file(path: &str, error: TableError) -> Self {
+    pub fn from_file_error(path: &str, error: TableError) -> Self {
         let message = format!("{path}: {error}");
         if matches!(error, TableError::Changed) { Self::Changed(message) } else { Self::Input(message) }
     }
 
     /// Converts an error that already names its file.
-    pub fn of_table(error: TableError) -> Self {
+    pub fn from_table_error(error: TableError) -> Self {
         match error.cause() {
             TableError::Changed => Self::Changed(error.to_string()),
             TableError::Io(_) => Self::Input(error.to_string()),
@@ -158,6 +158,6 @@ impl From<TableError> for StepError {
         if let TableError::Memory(over) = error {
             return Self::Memory(over);
         }
-        Self::Run(RunError::of_table(error))
+        Self::Run(RunError::from_table_error(error))
     }
 }

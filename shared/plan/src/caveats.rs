@@ -36,7 +36,7 @@ pub fn column_warnings(
     keeps_types: bool,
     limits: &FormulaLimits,
 ) -> Result<Vec<String>, ServiceError> {
-    let caveats = [known, &of_schemas(spec)].concat();
+    let caveats = [known, &schema_caveats(spec)].concat();
     if caveats.is_empty() {
         return Ok(Vec::new());
     }
@@ -56,7 +56,7 @@ pub fn column_warnings(
 }
 
 /// Returns the caveats of the job's table and lookups that their schemas reveal.
-fn of_schemas(spec: &JobSpec) -> Vec<ColumnCaveat> {
+fn schema_caveats(spec: &JobSpec) -> Vec<ColumnCaveat> {
     let own = if let JobKind::Map { schema, .. } = &spec.kind { Some((None, schema)) } else { None };
     let lookups = spec.lookups.iter().map(|(name, lookup)| (Some(name), &lookup.table.schema));
     let mut caveats = Vec::new();

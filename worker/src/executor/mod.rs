@@ -187,13 +187,13 @@ fn run(
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
     let input = match input {
         ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Pieces(Arc::new(
-            pieces(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::of_table)?,
+            pieces(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::from_table_error)?,
         )),
         input => input,
     };
     let cache = if task.job.spec.queue.cache && other.is_none() { cache.as_ref() } else { None };
     let entry =
-        cache.and_then(|cache| Some((cache, task.job.fingerprints.of_shard(program, &range, input, &task.control)?)));
+        cache.and_then(|cache| Some((cache, task.job.fingerprints.for_shard(program, &range, input, &task.control)?)));
     if let Some(output) = entry.and_then(|(cache, key)| cache.get(&key, memory)) {
         tracing::debug!(first_row = task.first_row, "shard found in the cache");
         return Ok(output);
@@ -215,7 +215,7 @@ fn open(range: &FileRange, storage: &SharedStorage) -> Result<TableFile, RunErro
         .folders
         .open(folder.as_deref().map(Path::new), Path::new(path))
         .map_err(|error| RunError::Input(format!("this worker can't read the table: {error}")))?;
-    TableFile::new(path.clone(), file, *version).map_err(|error| RunError::of_file(path, error))
+    TableFile::new(path.clone(), file, *version).map_err(|error| RunError::from_file_error(path, error))
 }
 
 /// Opens a shard's file, and finds the exact ends of its records.
@@ -223,7 +223,7 @@ fn locate(task: &ShardTask, range: &FileRange, storage: &SharedStorage) -> Resul
     let (file, schema) = (Arc::new(open(range, storage)?), task.job.schema()?);
     let bytes = PartBytes::File(Arc::clone(&file));
     let find = |offset, records| {
-        record_after(&bytes, schema, offset, records).map_err(|error| RunError::of_file(&range.path, error))
+        record_after(&bytes, schema, offset, records).map_err(|error| RunError::from_file_error(&range.path, error))
     };
     let (offset, _) = find(range.offset, range.records_after[0])?;
     let (end, _) = find(range.offset.saturating_add(range.len), range.records_after[1])?;

@@ -113,7 +113,7 @@ impl MasterService {
         let counts = self.jobs.counts().into_iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == name));
         let counts = counts.map(|(name, counts)| {
             let mut told = StateCounts::default();
-            JobState::ALL.into_iter().for_each(|state| *told.of(state) = counts.states[state as usize]);
+            JobState::ALL.into_iter().for_each(|state| *told.count_mut(state) = counts.states[state as usize]);
             (name, told)
         });
         JobTally { paused: self.paused(wanted), ..JobTally::new(counts.collect()) }

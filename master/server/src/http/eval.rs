@@ -107,7 +107,7 @@ fn end_object(out: &mut Vec<u8>, notes: &[&str]) {
 
 async fn functions(State(api): ApiState, Extension(caller): Extension<Caller>) -> Json<FunctionList> {
     let set = caller.namespace.as_ref().map(|namespace| api.service.function_set(namespace));
-    Json(FunctionList::of(set.unwrap_or(FunctionSet::All)))
+    Json(FunctionList::new(set.unwrap_or(FunctionSet::All)))
 }
 
 /// Returns what `quipu explain` shows for a formula. A refused formula is a successful response too.

@@ -102,6 +102,7 @@ async fn evaluation_uses_client_namespace() {
     assert_eq!(outcomes, Some(vec![Ok(Scalar::Int(2))]), "evaluated without a job");
     let formula = CheckRequest { formula: "a +".into(), ..CheckRequest::default() };
     assert!(!client.check(&Caller::cluster(), formula).await.unwrap().valid);
-    let asked: Vec<Namespace> = server.master.spy.calls().evaluations.iter().map(|(_, of)| of.clone()).collect();
+    let asked: Vec<Namespace> =
+        server.master.spy.calls().evaluations.iter().map(|(_, namespace)| namespace.clone()).collect();
     assert_eq!(asked, [namespace.clone(), namespace]);
 }

@@ -142,8 +142,8 @@ async fn job_filters_reach_service_intact() {
     let states = vec![JobState::Running, JobState::Failed];
     let found = client.jobs(JobQuery { states, ..query.clone() }).await.unwrap();
     assert_eq!(found.iter().map(|view| view.id).collect::<Vec<_>>(), [running]);
-    let of_schedule = JobQuery { schedule: Some(ScheduleId(1)), ..query.clone() };
-    assert!(client.jobs(of_schedule).await.unwrap().is_empty());
+    let by_schedule = JobQuery { schedule: Some(ScheduleId(1)), ..query.clone() };
+    assert!(client.jobs(by_schedule).await.unwrap().is_empty());
     assert!(client.jobs(JobQuery { name: Some("a".into()), ..query }).await.unwrap().is_empty());
 }
 

@@ -105,7 +105,7 @@ pub struct CheckedColumn {
 
 impl CheckAnswer {
     /// Checks a formula.
-    pub fn of(request: &CheckRequest, limits: &FormulaLimits) -> Self {
+    pub fn new(request: &CheckRequest, limits: &FormulaLimits) -> Self {
         let types: Vec<_> = request.types.iter().map(|(name, ty)| (name.clone(), *ty)).collect();
         let surroundings = FormulaContext {
             types: &types,
@@ -150,7 +150,7 @@ pub struct FunctionList {
 
 impl FunctionList {
     /// Lists the functions in `set`.
-    pub fn of(set: FunctionSet) -> Self {
+    pub fn new(set: FunctionSet) -> Self {
         Self { functions: FUNCTIONS.iter().filter(|info| info.is_in(set)).map(FunctionInfo::help).collect() }
     }
 }

@@ -119,7 +119,7 @@ proptest! {
 
 fn check(json: &str) -> CheckAnswer {
     let request: CheckRequest = serde_json::from_str(json).unwrap();
-    CheckAnswer::of(&request, &FormulaLimits::default())
+    CheckAnswer::new(&request, &FormulaLimits::default())
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn check_agrees_with_compiled_job() {
         let limits = FormulaLimits::CEILING;
         let job = JobProgram::compile(&serde_json::from_str(&spec).unwrap(), &limits, TierChoice::Auto).unwrap();
         let request = format!(r#"{{"formula":"{formula}","types":{{"x":"int"}}}}"#);
-        let answer = CheckAnswer::of(&serde_json::from_str(&request).unwrap(), &limits);
+        let answer = CheckAnswer::new(&serde_json::from_str(&request).unwrap(), &limits);
         let (form, _) = job.form().unwrap();
         assert_eq!((answer.ty, answer.because), (form.result_type, form.because), "{formula}");
         assert_eq!((answer.cost_ns_per_row, answer.typed_form), (Some(form.cost_ns), form.instructions), "{formula}");

@@ -181,7 +181,7 @@ enum Lent<'a> {
 impl<'a> LentRows<'a> {
     /// Borrows `slices`, which are in column order. Columns that the formula does not mention are skipped unless `all`
     /// is set.
-    pub(super) fn of_slices(
+    pub(super) fn from_slices(
         inner: &CompiledExpression,
         slices: &[ColumnRef<'a>],
         all: bool,
@@ -207,7 +207,11 @@ impl<'a> LentRows<'a> {
     }
 
     /// Borrows the columns of `batch`, matched by name.
-    pub(super) fn of_batch(inner: &CompiledExpression, batch: &'a RecordBatch, all: bool) -> Result<Self, ColumnError> {
+    pub(super) fn from_batch(
+        inner: &CompiledExpression,
+        batch: &'a RecordBatch,
+        all: bool,
+    ) -> Result<Self, ColumnError> {
         let mut rows = Self { columns: Vec::new(), len: batch.num_rows() };
         for (index, (name, ty)) in inner.columns.iter().enumerate() {
             if !all && !inner.mentioned[index] {
@@ -292,7 +296,7 @@ impl ColumnEvaluator {
     /// The slices are not those that the formula was compiled for. Rows that fail are in the result.
     pub fn evaluate(&mut self, columns: &[ColumnRef<'_>]) -> Result<ColumnResult, ColumnError> {
         let expression = self.expression.clone();
-        let rows = LentRows::of_slices(&expression.inner, columns, false)?;
+        let rows = LentRows::from_slices(&expression.inner, columns, false)?;
         Ok(self.evaluate_rows(&rows))
     }
 
@@ -302,7 +306,7 @@ impl ColumnEvaluator {
     /// The batch is not one that the formula was compiled for. Rows that fail are in the result.
     pub fn evaluate_batch(&mut self, batch: &RecordBatch) -> Result<ColumnResult, ColumnError> {
         let expression = self.expression.clone();
-        let rows = LentRows::of_batch(&expression.inner, batch, false)?;
+        let rows = LentRows::from_batch(&expression.inner, batch, false)?;
         Ok(self.evaluate_rows(&rows))
     }
 
@@ -314,7 +318,7 @@ impl ColumnEvaluator {
     #[doc(hidden)]
     pub fn evaluate_array(&mut self, batch: &RecordBatch) -> Result<(ArrayRef, Vec<RowError>), ServiceError> {
         let inner = &self.expression.inner;
-        let rows = LentRows::of_batch(inner, batch, false)
+        let rows = LentRows::from_batch(inner, batch, false)
             .map_err(|error| ServiceError::new(Code::WrongVariableType, error.to_string()))?;
         let misfit = |error: ArrowError| ServiceError::new(Code::WrongType, error.to_string());
         let mut arrays = Vec::new();

@@ -47,7 +47,7 @@ impl Reducer {
     /// # Errors
     /// The slices are not those that the formula was compiled for. No row is added in that case.
     pub fn push(&mut self, columns: &[ColumnRef<'_>]) -> Result<(), ColumnError> {
-        self.push_rows(|inner| LentRows::of_slices(inner, columns, true))
+        self.push_rows(|inner| LentRows::from_slices(inner, columns, true))
     }
 
     /// Adds the rows of a batch, whose columns are matched by name.
@@ -55,7 +55,7 @@ impl Reducer {
     /// # Errors
     /// The batch is not one that the formula was compiled for. No row is added in that case.
     pub fn push_batch(&mut self, batch: &RecordBatch) -> Result<(), ColumnError> {
-        self.push_rows(|inner| LentRows::of_batch(inner, batch, true))
+        self.push_rows(|inner| LentRows::from_batch(inner, batch, true))
     }
 
     fn push_rows<'a>(

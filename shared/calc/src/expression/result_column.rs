@@ -32,7 +32,7 @@ pub enum ResultValues {
 
 impl ResultValues {
     /// Creates an empty column of type `ty`.
-    pub fn of_type(ty: ColumnType) -> Self {
+    pub fn new(ty: ColumnType) -> Self {
         match ty {
             ColumnType::Int => Self::Int(Vec::new()),
             ColumnType::Float => Self::Float(Vec::new()),
@@ -42,6 +42,12 @@ impl ResultValues {
             ColumnType::Timestamp => Self::Timestamp(Vec::new()),
             ColumnType::Decimal(_) => Self::Decimal(Vec::new()),
         }
+    }
+
+    /// The released name of [`Self::new`].
+    #[doc(hidden)]
+    pub fn of_type(ty: ColumnType) -> Self {
+        Self::new(ty)
     }
 
     /// Moves the values of another column to the end of this one, which is mixed afterwards if their types differ.
@@ -123,7 +129,7 @@ pub struct ColumnResult {
 
 impl ColumnResult {
     pub(super) fn empty(ty: Option<ColumnType>) -> Self {
-        let values = ResultValues::of_type(ty.unwrap_or(ColumnType::Float));
+        let values = ResultValues::new(ty.unwrap_or(ColumnType::Float));
         Self { values, valid: Vec::new(), errors: Vec::new(), any_valid: false }
     }
 

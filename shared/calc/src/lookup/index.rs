@@ -284,8 +284,8 @@ impl LookupIndex {
                 find_each(found, |row| map.get(ints[row]))
             }
             (Some(Column::String(Texts::Coded { dictionary, codes })), ..) if dictionary.len() < block.len => {
-                let mut of_entries = vec![None; dictionary.len()];
-                find_each(found, |row| *of_entries[codes[row] as usize].get_or_insert_with(|| by_bytes(row)))
+                let mut entry_matches = vec![None; dictionary.len()];
+                find_each(found, |row| *entry_matches[codes[row] as usize].get_or_insert_with(|| by_bytes(row)))
             }
             _ => find_each(found, by_bytes),
         }

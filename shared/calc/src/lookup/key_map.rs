@@ -59,7 +59,7 @@ impl KeyMap {
     /// Maps each value of a column to its row. `None` unless the values are distinct ints of a small range.
     pub(super) fn dense(column: &Column) -> Option<Self> {
         let (Column::Int(keys) | Column::Date(keys) | Column::Timestamp(keys)) = column else { return None };
-        DenseKeys::of_ascending(keys).or_else(|| DenseKeys::of_unsorted(keys)).map(Self::Dense)
+        DenseKeys::from_ascending(keys).or_else(|| DenseKeys::from_unsorted(keys)).map(Self::Dense)
     }
 
     /// Inserts a key into a hashed map. If the key exists, returns its value and leaves it unchanged.
@@ -111,7 +111,7 @@ impl DenseKeys {
 
     /// Builds the bitmap in one pass, keeping the current word in a register. Returns `None` unless the keys strictly
     /// ascend.
-    fn of_ascending(keys: &[i64]) -> Option<Self> {
+    fn from_ascending(keys: &[i64]) -> Option<Self> {
         let (&low, later) = keys.split_first()?;
         let mut map = Self::spanning((low, *keys.last()?), keys.len())?;
         let (mut previous, mut word, mut bits) = (low, 0, 1);
@@ -131,7 +131,7 @@ impl DenseKeys {
         Some(map)
     }
 
-    fn of_unsorted(keys: &[i64]) -> Option<Self> {
+    fn from_unsorted(keys: &[i64]) -> Option<Self> {
         let mut map = Self::spanning(bounds(keys), keys.len())?;
         for offset in keys.iter().map(|key| key.abs_diff(map.low)) {
             map.words[offset as usize / 64].0 |= 1 << (offset % 64);

@@ -97,8 +97,8 @@ impl LoadedLookup {
     /// A cell does not fit its type, two rows have the same key, or the index takes more than `bytes_max`.
     pub fn check(&self, name: &str, bytes_max: u64) -> Result<(), CompileError> {
         self.build_apart(None, bytes_max, &RunControl::default()).map(drop).map_err(|error| match error {
-            RunError::Lookup(error) => of_lookup(name, &error),
-            error => of_lookup(name, &refused(error)),
+            RunError::Lookup(error) => lookup_error(name, &error),
+            error => lookup_error(name, &refused(error)),
         })
     }
 
@@ -133,7 +133,7 @@ impl LoadedLookup {
         let file = File::open(path).map_err(unreadable)?;
         let built = build(file.try_clone().and_then(Source::file).map_err(unreadable)?);
         if identity(&file.metadata().map_err(unreadable)?) != self.lookup.table.digest {
-            return Err(RunError::of_file(path, quipu_table::TableError::Changed).into());
+            return Err(RunError::from_file_error(path, quipu_table::TableError::Changed).into());
         }
         built
     }
@@ -161,7 +161,7 @@ impl LoadedLookup {
             None => self.build_apart(Some(&needs), bytes_max, control).map_err(StepError::Run),
         };
         let index = Arc::new(built.map_err(|error| match error {
-            StepError::Run(RunError::Lookup(error)) => RunError::Lookup(of_lookup(name, &error)).into(),
+            StepError::Run(RunError::Lookup(error)) => RunError::Lookup(lookup_error(name, &error)).into(),
             error => error,
         })?);
         *self.index.0.lock() = Some(Arc::clone(&index));
@@ -212,7 +212,7 @@ fn refused(message: impl ToString) -> CompileError {
 }
 
 /// Prefixes `error` with the name of its lookup.
-pub(crate) fn of_lookup(name: &str, error: &CompileError) -> CompileError {
+pub(crate) fn lookup_error(name: &str, error: &CompileError) -> CompileError {
     let message = with_lookup_options(name, &error.to_string());
     CompileError::Spec { code: error.code(), message: format!("lookup {name}: {message}") }
 }

@@ -71,7 +71,7 @@ impl From<Aggregate> for PassCall {
 }
 
 impl PassCall {
-    fn of_window(text: &str, window: Result<WindowCall, CompileError>) -> Self {
+    fn from_window(text: &str, window: Result<WindowCall, CompileError>) -> Self {
         let formulas = window.iter().flat_map(WindowCall::formulas).cloned().collect();
         Self { text: text.to_owned(), formulas, kind: CallKind::Window(window) }
     }
@@ -89,8 +89,8 @@ impl PassCall {
         match &self.kind {
             CallKind::Total(total) => {
                 let is_count = matches!(total.reduction, Reduction::Count | Reduction::Distinct);
-                let of = if is_count { Some(ColumnType::Int) } else { types.first().and_then(|ty| ty.in_groups()) };
-                Ok(of.map(|of| total_type(&total.reduction, result_type(&total.reduction, of))))
+                let input = if is_count { Some(ColumnType::Int) } else { types.first().and_then(|ty| ty.in_groups()) };
+                Ok(input.map(|input| total_type(&total.reduction, result_type(&total.reduction, input))))
             }
             CallKind::Window(window) => {
                 let window = window.as_ref().map_err(CompileError::clone)?;
@@ -145,7 +145,7 @@ impl<'a> Finder<'a> {
         let sites = texts
             .filter(|text| text.contains('('))
             .flat_map(|text| call_sites(text, limits).into_iter().map(move |site| (site.name, &text[site.range])));
-        let is_window = |name: &str, call: &str| WindowFunction::of_call(name, call).is_some();
+        let is_window = |name: &str, call: &str| WindowFunction::from_call(name, call).is_some();
         let mut calls =
             sites.filter(|(name, call)| quipu_reduce::is_reduction(name) || is_window(name, call)).peekable();
         if calls.peek().is_none() && spec.unique.is_none() {
@@ -154,7 +154,7 @@ impl<'a> Finder<'a> {
         let mut table = name_table(spec);
         // No formula with `count(*)` or `rank((a + b):desc)` parses unless that is a variable.
         for (name, call) in calls {
-            let is_rank = WindowFunction::of_call(&name, call).is_some_and(WindowFunction::is_rank);
+            let is_rank = WindowFunction::from_call(&name, call).is_some_and(WindowFunction::is_rank);
             if call.trim_end_matches([')', ' ']).ends_with('*') || (is_rank && call.contains(':')) {
                 table.add_variable(call);
             }
@@ -246,7 +246,7 @@ impl<'a> Finder<'a> {
                 skipped_to = skipped_to.max(call_end);
             }
             let is_taken = call_end <= skipped_to || self.definitions.names().any(|name| name == site.name);
-            if let Some(function) = WindowFunction::of_call(&site.name, call)
+            if let Some(function) = WindowFunction::from_call(&site.name, call)
                 && !is_taken
             {
                 let mut window = WindowCall::parse(call, function, &self.spec.bindings);
@@ -263,7 +263,7 @@ impl<'a> Finder<'a> {
                         format!("{call:.80} cannot read {name}, which its formula assigns; compute it with --let");
                     window = Err(CompileError::Spec { code: Code::BadName, message });
                 }
-                totals.push(PassCall::of_window(call, window));
+                totals.push(PassCall::from_window(call, window));
             }
             let is_possible = !is_taken && self.nodes_left.get() > 0 && quipu_reduce::is_reduction(&site.name);
             let Some(total) = is_possible.then(|| candidate(&site.name, call)).flatten() else { continue };
@@ -305,7 +305,7 @@ impl<'a> Finder<'a> {
             let variables = self.parse(&text).map(|formula| formula.variables().to_vec()).unwrap_or_default();
             // A window function that reads as a variable still needs the formulas that its arguments read.
             let windows = variables.iter().filter_map(|call| {
-                let function = WindowFunction::of_call(call.split_once('(')?.0.trim(), call)?;
+                let function = WindowFunction::from_call(call.split_once('(')?.0.trim(), call)?;
                 WindowCall::parse(call, function, &self.spec.bindings).ok()
             });
             for window in windows {
@@ -353,12 +353,12 @@ impl<'a> Finder<'a> {
         let mut needed = BTreeSet::new();
         let (filters, mut wanted) = self.wanted_calls(&mut needed);
         let order = window_order(self.spec);
-        let of_order = self.reach(order.iter().map(|key| ("", key.column.clone())));
+        let order_reach = self.reach(order.iter().map(|key| ("", key.column.clone())));
         // A call that `order_by` itself reads sees the rows in input order.
         let is_ordered =
-            |call: &PassCall| call.needs_order() && of_order.totals.iter().all(|(_, own)| own.text != call.text);
+            |call: &PassCall| call.needs_order() && order_reach.totals.iter().all(|(_, own)| own.text != call.text);
         if wanted.iter().any(|(_, call)| is_ordered(call)) {
-            wanted.extend(of_order.totals.iter().cloned());
+            wanted.extend(order_reach.totals.iter().cloned());
         }
         self.check_unambiguous(&wanted)?;
         let mut seen = BTreeSet::new();
@@ -372,7 +372,7 @@ impl<'a> Finder<'a> {
         let mut windows = Vec::new();
         for (owner, total) in &wanted {
             let reach = self.reach(total.formulas.iter().map(|text| (*owner, text.clone())));
-            if reach.totals.is_empty() && (of_order.totals.is_empty() || !is_ordered(total)) {
+            if reach.totals.is_empty() && (order_reach.totals.is_empty() || !is_ordered(total)) {
                 needed.extend(reach.named);
                 match total.kind.clone() {
                     CallKind::Total(total) => totals.push(total),
@@ -387,18 +387,18 @@ impl<'a> Finder<'a> {
             return Err(CompileError::Spec { code: Code::FormulaCycle, message });
         }
         let has_windows = !windows.is_empty() || bound_windows(self.spec).next().is_some();
-        let order = if of_order.totals.is_empty() && has_windows { order } else { Vec::new() };
+        let order = if order_reach.totals.is_empty() && has_windows { order } else { Vec::new() };
         if !order.is_empty() {
-            needed.extend(of_order.named.iter());
+            needed.extend(order_reach.named.iter());
         }
         let mut lookups = self.spec.lookups.clone();
-        let mut of_keys = self.reach_of_keys(lookups.values());
-        if !of_keys.totals.is_empty() {
+        let mut keys_reach = self.reach_of_keys(lookups.values());
+        if !keys_reach.totals.is_empty() {
             // Drop the lookups whose keys have an unbound call. This pass neither reads them nor could compute the keys.
             lookups.retain(|_, lookup| self.reach_of_keys([&*lookup]).totals.is_empty());
-            of_keys = self.reach_of_keys(lookups.values());
+            keys_reach = self.reach_of_keys(lookups.values());
         }
-        needed.extend(of_keys.named);
+        needed.extend(keys_reach.named);
         let job = JobSpec { lookups, ..self.job(totals, &needed, filters, order) };
         Ok(Some(if job.reduces() {
             EarlierPass::Totals(TotalsPass { job })
@@ -410,18 +410,18 @@ impl<'a> Finder<'a> {
     /// Returns the unbound calls of the first filter that has any, or else all others. Adds the named formulas that the earlier
     /// filters read to `needed`.
     fn wanted_calls(&self, needed: &mut BTreeSet<&'a str>) -> (AppliedFilters, Vec<(&'a str, PassCall)>) {
-        let of_condition = self.reach(condition_of(self.spec).map(|text| ("", text.to_owned())));
-        if !of_condition.totals.is_empty() {
-            return (AppliedFilters::None, of_condition.totals);
+        let condition_reach = self.reach(condition_of(self.spec).map(|text| ("", text.to_owned())));
+        if !condition_reach.totals.is_empty() {
+            return (AppliedFilters::None, condition_reach.totals);
         }
-        needed.extend(of_condition.named);
+        needed.extend(condition_reach.named);
         if let Some(keys) = self.unique_keys() {
-            let mut of_keys = self.reach(keys.iter().map(|key| ("", key.clone())));
+            let mut keys_reach = self.reach(keys.iter().map(|key| ("", key.clone())));
             if bound_windows(self.spec).all(|call| call != UNIQUE) {
-                of_keys.totals.push(("", PassCall::of_window(UNIQUE, WindowCall::unique(keys))));
-                return (AppliedFilters::Condition, of_keys.totals);
+                keys_reach.totals.push(("", PassCall::from_window(UNIQUE, WindowCall::unique(keys))));
+                return (AppliedFilters::Condition, keys_reach.totals);
             }
-            needed.extend(of_keys.named);
+            needed.extend(keys_reach.named);
         }
         let calls =
             self.formulas().flat_map(|(name, text)| self.totals_in(text).into_iter().map(move |call| (name, call)));

@@ -91,7 +91,7 @@ impl OpenFile {
     pub(super) fn check(&self) -> Result<(), RunError> {
         let open = self.file.lock();
         let Some((table, _)) = &*open else { return Ok(()) };
-        table.check().map_err(|error| RunError::of_file(table.path(), error))
+        table.check().map_err(|error| RunError::from_file_error(table.path(), error))
     }
 }
 
@@ -105,7 +105,7 @@ pub(super) fn at(path: &str, error: TableError) -> StepError {
         TableError::Columnar { ref reason, .. } if !reason.contains("(os error") => {
             RunError::Table(format!("{path}: {error}")).into()
         }
-        error => RunError::of_file(path, error).into(),
+        error => RunError::from_file_error(path, error).into(),
     }
 }
 
@@ -141,9 +141,9 @@ impl ColumnarRows {
         let decoded = request.columns(schema);
         let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
         let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.cell_format());
-        let writer = ChargedWriter::of(prepared, memory)?;
+        let writer = ChargedWriter::for_job(prepared, memory)?;
         let reader = reader.for_variables(&prepared.columns);
-        let (keyed, null_values) = (KeyedRows::of(prepared, memory)?, prepared.replaced_columns());
+        let (keyed, null_values) = (KeyedRows::for_job(prepared, memory)?, prepared.replaced_columns());
         Ok(Self {
             path: path.to_owned(),
             reader,
@@ -205,7 +205,7 @@ impl Rows for ColumnarRows {
         let mut rows = 0..block.len as u32;
         parts.iter().try_for_each(|part| {
             let offsets = Vec::from_iter(rows.by_ref().take(part.num_rows()));
-            let of_part = |all: &Values| {
+            let part_values = |all: &Values| {
                 if all.states.len() == block.len {
                     Values {
                         column: all.column.gather(if all.column.len() == block.len { &offsets } else { &[] }),
@@ -216,7 +216,7 @@ impl Rows for ColumnarRows {
                     Values::default()
                 }
             };
-            self.write(block, part, &Vec::from_iter(values.iter().map(of_part)), out)
+            self.write(block, part, &Vec::from_iter(values.iter().map(part_values)), out)
         })
     }
 
@@ -251,7 +251,7 @@ struct ChargedWriter {
 
 impl ChargedWriter {
     /// Creates the writer of a job's output. Returns `None` if the output is text or reductions.
-    fn of(prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
+    fn for_job(prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
         let spec = &prepared.spec;
         let columns = if !spec.reduces() && spec.keyed_text.is_none() { prepared.output.clone() } else { None };
         let writer = columns.map(|columns| ColumnarWriter::new(spec.format, columns)).transpose();
@@ -288,7 +288,11 @@ pub(super) struct RowsInColumns<R> {
 
 impl<R: Rows> RowsInColumns<R> {
     pub(super) fn new(rows: R, prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Self, StepError> {
-        Ok(Self { rows, writer: ChargedWriter::of(prepared, memory)?, keyed: KeyedRows::of(prepared, memory)? })
+        Ok(Self {
+            rows,
+            writer: ChargedWriter::for_job(prepared, memory)?,
+            keyed: KeyedRows::for_job(prepared, memory)?,
+        })
     }
 }
 

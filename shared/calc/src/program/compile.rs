@@ -353,7 +353,7 @@ impl JobProgram {
         let plan = |formula: &Formula| {
             Plan::new(formula, &self.columns, &spec.bindings, &self.limits, tier).for_rows(self.rows())
         };
-        self.formulas = Some(FormulaSet::of_one(plan(&formula), condition.as_ref().map(plan)));
+        self.formulas = Some(FormulaSet::from_single(plan(&formula), condition.as_ref().map(plan)));
         Ok(())
     }
 

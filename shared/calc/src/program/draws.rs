@@ -435,8 +435,8 @@ fn dependency_order(draws: &[PendingDraw<'_>]) -> Result<Vec<usize>, CompileErro
     let indexes: HashMap<&str, usize> = draws.iter().map(|draw| draw.name).zip(0..).collect();
     let (mut missing, mut readers) = (vec![0_usize; draws.len()], vec![Vec::new(); draws.len()]);
     for (index, draw) in draws.iter().enumerate() {
-        let of_parameters = draw.parsed.iter().flat_map(|parsed| &parsed.reads);
-        let reads = of_parameters.chain(draw.transform.iter().flat_map(Formula::variables));
+        let parameter_reads = draw.parsed.iter().flat_map(|parsed| &parsed.reads);
+        let reads = parameter_reads.chain(draw.transform.iter().flat_map(Formula::variables));
         for other in reads.filter(|name| *name != draw.name).filter_map(|name| indexes.get(name.as_str())) {
             missing[index] += 1;
             readers[*other].push(index);

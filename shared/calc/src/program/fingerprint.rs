@@ -28,34 +28,34 @@ pub struct Fingerprints {
 impl Fingerprints {
     /// Returns the fingerprint of a shard, or `None` if its input can't be read. Running the shard then reports the
     /// error.
-    pub fn of_shard(
+    pub fn for_shard(
         &self,
         program: &JobProgram,
         rows: &Range<u64>,
         input: &ProgramInput,
         control: &RunControl,
     ) -> Option<Hash> {
-        let of_program = (*self.program.get_or_init(|| of_program(program)))?;
+        let program_hash = (*self.program.get_or_init(|| hash_program(program)))?;
         let is_columnar = matches!(&program.spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
         // The rows of a columnar table are spread over the whole file.
-        let of_file = |place: usize, file: &PartBytes, text: Range<u64>| {
-            if is_columnar { self.of_whole_file(place, file, control) } else { of_bytes(file, text, control) }
+        let hash_file = |place: usize, file: &PartBytes, text: Range<u64>| {
+            if is_columnar { self.hash_whole_file(place, file, control) } else { hash_bytes(file, text, control) }
         };
-        let of_input = match input {
+        let input_hash = match input {
             ProgramInput::Generated => digest(&())?,
             ProgramInput::Formulas(formulas) => digest(formulas)?,
             ProgramInput::Records(bytes) => blake3::hash(bytes),
             ProgramInput::File { file, offset, len } => {
-                of_file(0, &PartBytes::File(Arc::clone(file)), *offset..offset.saturating_add(*len))?
+                hash_file(0, &PartBytes::File(Arc::clone(file)), *offset..offset.saturating_add(*len))?
             }
-            ProgramInput::Pieces(pieces) => pieces.fingerprint(of_file)?,
+            ProgramInput::Pieces(pieces) => pieces.fingerprint(hash_file)?,
         };
-        digest(&(of_program.as_bytes(), rows, of_input.as_bytes()))
+        digest(&(program_hash.as_bytes(), rows, input_hash.as_bytes()))
     }
 
-    fn of_whole_file(&self, place: usize, file: &PartBytes, control: &RunControl) -> Option<Hash> {
+    fn hash_whole_file(&self, place: usize, file: &PartBytes, control: &RunControl) -> Option<Hash> {
         let known = Arc::clone(self.files.lock().entry(place).or_default());
-        *known.get_or_init(|| of_bytes(file, 0..file.source().ok()?.len(), control))
+        *known.get_or_init(|| hash_bytes(file, 0..file.source().ok()?.len(), control))
     }
 }
 
@@ -63,7 +63,7 @@ fn digest(value: &impl Serialize) -> Option<Hash> {
     postcard::to_stdvec(value).ok().map(|bytes| blake3::hash(&bytes))
 }
 
-fn of_program(program: &JobProgram) -> Option<Hash> {
+fn hash_program(program: &JobProgram) -> Option<Hash> {
     let mut spec = JobSpec { name: None, deadline_ms: None, ..(*program.spec).clone() };
     if let JobKind::Map { input, .. } = &mut spec.kind {
         *input = TableInput::Uploaded { digest: String::new() };
@@ -75,7 +75,7 @@ fn of_program(program: &JobProgram) -> Option<Hash> {
     digest(&(env!("CARGO_PKG_VERSION"), crate::NUMERICS_VERSION, spec, &program.limits, start))
 }
 
-fn of_bytes(file: &PartBytes, bytes: Range<u64>, control: &RunControl) -> Option<Hash> {
+fn hash_bytes(file: &PartBytes, bytes: Range<u64>, control: &RunControl) -> Option<Hash> {
     let (source, mut hasher) = (file.source().ok()?, Hasher::new());
     for offset in bytes.clone().step_by(READ_BYTES as usize) {
         control.check().ok()?;

@@ -101,7 +101,7 @@ pub(super) struct Condition {
 
 impl FormulaSet {
     /// Creates a set from a job's only formula and its condition, which both read the block's columns directly.
-    pub(super) fn of_one(plan: Plan, condition: Option<Plan>) -> Self {
+    pub(super) fn from_single(plan: Plan, condition: Option<Plan>) -> Self {
         let variables = Vec::new();
         let formula =
             SetFormula { name: None, plan: Arc::new(plan), variables, reads: PlanReads::Block, supplied: None };

@@ -33,7 +33,7 @@ pub(super) struct KeyedRows {
 
 impl KeyedRows {
     /// Returns `None` unless the job writes keyed text.
-    pub(super) fn of(job: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
+    pub(super) fn for_job(job: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
         let Some((keys, schema)) = job.output.clone().zip(job.keyed_schema.clone()) else { return Ok(None) };
         let writer = KeyedWriter::new(keys, schema).map_err(|error| RunError::Input(error.to_string()))?;
         Ok(Some(Self { writer, text: ShardText::new(memory, 0)?, memory: Arc::clone(memory) }))

@@ -56,7 +56,7 @@ fn calls_in(text: &str, spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<(R
     for site in call_sites(text, limits) {
         let call = &text[site.range.clone()];
         let is_aggregate_of_over = std::mem::take(&mut follows_over);
-        let window = WindowFunction::of_call(&site.name, call);
+        let window = WindowFunction::from_call(&site.name, call);
         let is_total = || quipu_reduce::is_reduction(&site.name) && candidate(&site.name, call).is_some();
         let is_defined = || spec.symbols.definitions.iter().any(|definition| defined_name(definition) == site.name);
         if (window.is_some() || (!is_aggregate_of_over && is_total())) && !is_defined() {
@@ -83,11 +83,12 @@ pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<()
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
     // A name in the formula of a group is a key or a result, and its outermost aggregates are not totals.
-    let of_groups = |text: &str| {
+    let is_group_formula = |text: &str| {
         spec.having.as_deref() == Some(text) || spec.results.iter().any(|own| own.formula.as_deref() == Some(text))
     };
     let named = formulas.iter().map(|(_, text)| *text).collect::<HashSet<_>>();
-    formulas.extend(spec.formulas().filter(|text| !named.contains(text) && !of_groups(text)).map(|text| ("", text)));
+    formulas
+        .extend(spec.formulas().filter(|text| !named.contains(text) && !is_group_formula(text)).map(|text| ("", text)));
     let mut all_calls = Vec::new();
     for (_, text) in &formulas {
         let calls = if text.contains('(') { calls_in(text, spec, limits)? } else { Vec::new() };

@@ -41,13 +41,13 @@ pub(crate) fn check_first_and_last(spec: &JobSpec, order: &[SortKey]) -> Result<
     }
     let totals = Vec::from_iter(calls(spec).into_iter().filter_map(|(name, call)| candidate(&name, call)));
     let aggregates = spec.aggregates.iter().chain(&totals).map(|own| (&own.reduction, own.of.as_deref()));
-    for (reduction, of) in aggregates.chain(spec.reductions.iter().map(|reduction| (reduction, None))) {
+    for (reduction, argument) in aggregates.chain(spec.reductions.iter().map(|reduction| (reduction, None))) {
         let name = match reduction {
             Reduction::First => "first",
             Reduction::Last => "last",
             _ => continue,
         };
-        let call = format!("{name}({:.80})", of.unwrap_or("X"));
+        let call = format!("{name}({:.80})", argument.unwrap_or("X"));
         let by = String::from_iter(spec.by.iter().flat_map(|key| [", ", key.trim()]));
         let ordered = if spec.reduces() { format!("max(over({call}{by:.200}))") } else { format!("over({call})") };
         return Err(refuse(Code::BadReduction)(&format!(
@@ -68,7 +68,7 @@ pub(crate) fn check_results_as_order(spec: &JobSpec) -> Result<(), CompileError>
     };
     let Some(key) = spec.order_by.iter().find(is_result) else { return Ok(()) };
     let needs_order = |name: &str, call: &str| {
-        WindowFunction::of_call(name, call).is_some_and(|function| {
+        WindowFunction::from_call(name, call).is_some_and(|function| {
             WindowCall::parse(call, function, &spec.bindings).is_ok_and(|own| own.needs_order())
         })
     };

@@ -253,7 +253,7 @@ fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
         ProgramInput::Records(bytes) => Ok(bytes.clone()),
         ProgramInput::File { file, offset, len } => {
             let bytes = usize::try_from(*len).map_err(|error| RunError::Input(error.to_string()))?;
-            Ok(file.read(*offset, bytes).map_err(|error| RunError::of_file(file.path(), error))?.into())
+            Ok(file.read(*offset, bytes).map_err(|error| RunError::from_file_error(file.path(), error))?.into())
         }
         ProgramInput::Generated | ProgramInput::Formulas(_) | ProgramInput::Pieces(_) => {
             Err(RunError::Input("a map shard came without bytes".into()))

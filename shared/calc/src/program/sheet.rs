@@ -108,7 +108,7 @@ impl Sheet {
         let mut parsed = Vec::with_capacity(formulas.len());
         for (name, text) in formulas {
             let formula = Formula::parse_named(name, text, around.limits, around.definitions)
-                .map_err(|error| of_formula(name, text, error))?;
+                .map_err(|error| formula_error(name, text, error))?;
             nodes += formula.nodes();
             let max = around.limits.effective().job_nodes_max;
             if nodes > max {
@@ -192,7 +192,7 @@ impl JobProgram {
         }
         let inputs = self.variables.iter().map(|(name, _)| name.as_str());
         let taken: HashSet<&str> = formulas.iter().map(|(name, _)| *name).chain(inputs).collect();
-        let supplies = Supplies::of(self, |name| taken.contains(name))?;
+        let supplies = Supplies::for_job(self, |name| taken.contains(name))?;
         formulas.extend(supplies.formulas.iter().map(|(name, text)| (&**name, &**text)));
         formulas.push(WITNESS);
         // Arguments of aggregates and keys become formulas of their own, unless they just name another formula.
@@ -372,7 +372,7 @@ pub(super) fn formulas_of(reads: &[ValueSource]) -> impl Iterator<Item = usize> 
     })
 }
 
-fn of_formula(name: &str, text: &str, mut error: FormulaError) -> CompileError {
+fn formula_error(name: &str, text: &str, mut error: FormulaError) -> CompileError {
     if !name.is_empty() {
         error.message = format!("{name}: {}", error.message);
     }
@@ -446,7 +446,7 @@ fn check(
     formulas: &HashMap<String, usize>,
     type_of: impl Fn(usize) -> Option<ColumnType>,
 ) -> Result<SheetFormula, CompileError> {
-    let refused = |error| of_formula(name, formula.text(), error);
+    let refused = |error| formula_error(name, formula.text(), error);
     let read = around.reads(name, formula);
     let bindings: Vec<(String, Scalar)> =
         around.bindings.iter().filter(|(bound, _)| read.contains(bound)).cloned().collect();

@@ -48,7 +48,7 @@ impl<'a> StreamedRows<'a> {
             _ if prepared.reducers.is_none() => return Ok(None),
             ProgramInput::File { file, offset, len } => {
                 let read = |offset, out: &mut [u8]| {
-                    file.read_into(offset, out).map_err(|error| RunError::of_file(file.path(), error))?;
+                    file.read_into(offset, out).map_err(|error| RunError::from_file_error(file.path(), error))?;
                     Ok(out.len())
                 };
                 (*offset..offset.saturating_add(*len), Box::new(read))

@@ -11,7 +11,7 @@ use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::{
     JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, LookupKeyType, check_keys, check_size, converted_keys,
-    has_aliases, of_lookup,
+    has_aliases, lookup_error,
 };
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
@@ -79,7 +79,7 @@ pub(super) fn drawn_name(name: &str) -> String {
 
 impl Supplies {
     /// Collects the supplied values of a job. `is_known` returns true for the names of its inputs and formulas.
-    pub(super) fn of(job: &JobProgram, is_known: impl Fn(&str) -> bool) -> Result<Self, CompileError> {
+    pub(super) fn for_job(job: &JobProgram, is_known: impl Fn(&str) -> bool) -> Result<Self, CompileError> {
         let spec = &job.spec;
         if spec.lookups.len() > LOOKUPS_MAX {
             return Err(refuse(Code::BadLookup)(&format!("a job has at most {LOOKUPS_MAX} lookups")));
@@ -98,7 +98,7 @@ impl Supplies {
         for (place, (name, lookup)) in spec.lookups.iter().enumerate() {
             supplies
                 .add_lookup(job, place, (name, lookup), &is_known, &is_taken)
-                .map_err(|error| of_lookup(name, &error))?;
+                .map_err(|error| lookup_error(name, &error))?;
         }
         match supplies.formulas.keys().find(|name| is_taken(name)) {
             None => Ok(supplies),

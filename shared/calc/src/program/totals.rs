@@ -51,7 +51,7 @@ pub(crate) fn may_call_in_lookup_key(spec: &JobSpec) -> bool {
     keys.filter(|key| key.on.contains('(')).any(|key| {
         call_sites(&key.on, &FormulaLimits::CEILING).into_iter().any(|site| {
             let call = &key.on[site.range];
-            WindowFunction::of_call(&site.name, call).is_some()
+            WindowFunction::from_call(&site.name, call).is_some()
                 || (quipu_reduce::is_reduction(&site.name) && candidate(&site.name, call).is_some())
         })
     })

@@ -48,7 +48,7 @@ impl WindowFunction {
     }
 
     /// Returns the function that `call`, a call of `name`, computes in a scan. [`ROW_NUMBER`] needs no scan.
-    pub(super) fn of_call(name: &str, call: &str) -> Option<Self> {
+    pub(super) fn from_call(name: &str, call: &str) -> Option<Self> {
         if call.starts_with(ROW_NUMBER) { None } else { Self::named(name) }
     }
 
@@ -64,7 +64,7 @@ pub(crate) fn has_window_call(spec: &JobSpec) -> bool {
         quipu_table::words(text).any(|word| {
             let call = &text[word.as_ptr().addr() - text.as_ptr().addr()..];
             // A comment may precede the parenthesis.
-            WindowFunction::of_call(word, call).is_some() && call[word.len()..].trim_start().starts_with(['(', '/'])
+            WindowFunction::from_call(word, call).is_some() && call[word.len()..].trim_start().starts_with(['(', '/'])
         })
     };
     !matches!(spec.kind, JobKind::Eval { .. })

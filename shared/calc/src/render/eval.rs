@@ -57,7 +57,7 @@ pub enum ValueType {
 }
 
 impl ValueType {
-    fn of(value: &Scalar) -> Self {
+    fn from_scalar(value: &Scalar) -> Self {
         match value {
             Scalar::Int(_) => Self::Int,
             Scalar::Float(_) => Self::Float,
@@ -106,7 +106,7 @@ impl EvalOutcome {
                 write_json(&mut json, &value);
                 // `write_json` always writes valid JSON.
                 EvalResult::Value {
-                    ty: ValueType::of(&value),
+                    ty: ValueType::from_scalar(&value),
                     value: serde_json::from_slice(&json).unwrap_or_default(),
                 }
             }

@@ -204,7 +204,7 @@ impl CellGraph<'_> {
     /// Reports an error that only the job of a pass shows: at its formula if that can be found, or else at its result.
     fn refuse_pass(&mut self, result: &str, error: &CompileError) {
         let (book, edits) = (self.book, self.book.edits.get(result));
-        let of_formula = match error {
+        let formula_span = match error {
             CompileError::Formula { text, error } => {
                 let having = edits.into_iter().flat_map(|edits| &edits.having);
                 let mut formulas = having.chain(self.nodes.iter().flat_map(|node| &node.texts));
@@ -212,7 +212,11 @@ impl CellGraph<'_> {
             }
             CompileError::Spec { .. } => None,
         };
-        let of_result = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));
-        self.refuse(&of_formula.or(of_result.cloned()).unwrap_or_default(), error.code(), format!("{result}: {error}"));
+        let result_span = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));
+        self.refuse(
+            &formula_span.or(result_span.cloned()).unwrap_or_default(),
+            error.code(),
+            format!("{result}: {error}"),
+        );
     }
 }

@@ -89,11 +89,11 @@ impl CellGraph<'_> {
             None => self.book.select.iter().map(|column| column.text.clone()).collect(),
         };
         let makes: BTreeSet<usize> = names.iter().map(|name| self.by_name[name]).collect();
-        let of_edits = self.by_name.get(&edits_name(result)).map(|place| self.nodes[*place].depth + 1);
+        let edits_depth = self.by_name.get(&edits_name(result)).map(|place| self.nodes[*place].depth + 1);
         let depth = if result == ROWS {
             None
         } else {
-            makes.iter().map(|place| self.nodes[*place].depth).chain(of_edits).max()
+            makes.iter().map(|place| self.nodes[*place].depth).chain(edits_depth).max()
         };
         let is_edited = self.book.edits.contains_key(result);
         let key = PassKey { depth: depth.unwrap_or(usize::MAX), result: result.to_owned(), is_edited };
@@ -103,9 +103,9 @@ impl CellGraph<'_> {
     /// Returns the cells that a pass needs for each row. For a reduced value, these are the keys by which it is looked
     /// up.
     fn needs(&self, draft: &PassDraft) -> BTreeSet<usize> {
-        let of_rows = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
+        let row_cells = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
         let mut open: Vec<usize> = match draft.result.as_str() {
-            ROWS => draft.makes.iter().chain(of_rows).copied().collect(),
+            ROWS => draft.makes.iter().chain(row_cells).copied().collect(),
             _ => draft.makes.iter().flat_map(|place| &self.nodes[*place].reads).copied().collect(),
         };
         if draft.is_wanted {

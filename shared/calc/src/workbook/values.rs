@@ -65,12 +65,12 @@ fn arguments(aggregates: &[Aggregate], text: &BookText) -> Vec<BookText> {
     aggregates.iter().flat_map(Aggregate::formulas).map(argument).collect()
 }
 
-/// Returns the type of `aggregate` over values of type `of`, or `None` if its result is not a single value.
-fn reduced_type(aggregate: &Aggregate, of: Option<ColumnType>) -> Option<ColumnType> {
-    let (reduction, of) =
-        (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { of? });
+/// Returns the type of `aggregate` over values of type `input`, or `None` if its result is not a single value.
+fn reduced_type(aggregate: &Aggregate, input: Option<ColumnType>) -> Option<ColumnType> {
+    let (reduction, input) =
+        (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { input? });
     // Compound results are JSON, so their type is string even for int inputs.
-    (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, of))
+    (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, input))
 }
 
 impl<'b> CellGraph<'b> {
@@ -107,14 +107,14 @@ impl<'b> CellGraph<'b> {
             if texts.is_empty() {
                 continue;
             }
-            let (mut of_rows, mut reads) = (Vec::new(), Vec::new());
+            let (mut row_formulas, mut reads) = (Vec::new(), Vec::new());
             for text in &texts {
                 let (aggregates, variables) = aggregates_in(&text.text, |_| true);
-                of_rows.extend(arguments(&aggregates, text));
+                row_formulas.extend(arguments(&aggregates, text));
                 reads.extend(self.variable_cells(&variables));
             }
             let node = self.add(&edits_name(result), BookCellKind::Group, &edits.at, &texts);
-            (node.texts, node.reads) = (of_rows, reads);
+            (node.texts, node.reads) = (row_formulas, reads);
         }
     }
 

@@ -38,7 +38,7 @@ async fn functions_are_listed_for_editors() {
     let server = start(|_| ()).await;
     let answer = server.ask("GET", "/v1/functions", &[], "").await;
     let list: FunctionList = serde_json::from_str(answer.text()).expect("a list");
-    assert_eq!((answer.status, &list), (200, &FunctionList::of(quipu_spec::job::FunctionSet::All)));
+    assert_eq!((answer.status, &list), (200, &FunctionList::new(quipu_spec::job::FunctionSet::All)));
     assert!(list.functions.iter().any(|function| function.name == "math::sqrt"));
 }
 

@@ -28,8 +28,8 @@ const ROWS: usize = 24;
 struct Writer<'b>(std::slice::Iter<'b, u8>);
 
 impl Writer<'_> {
-    fn choose<'t>(&mut self, of: &[&'t str]) -> &'t str {
-        of[usize::from(self.0.next().copied().unwrap_or(0)) % of.len()]
+    fn choose<'t>(&mut self, options: &[&'t str]) -> &'t str {
+        options[usize::from(self.0.next().copied().unwrap_or(0)) % options.len()]
     }
 
     /// Replaces `F`, `I` and `B` in a pattern by formulas of floats, ints and booleans.
@@ -37,14 +37,14 @@ impl Writer<'_> {
         let mut text = String::new();
         for letter in pattern.chars() {
             match letter {
-                'F' | 'I' | 'B' => text.push_str(&self.of_type(letter, depth)),
+                'F' | 'I' | 'B' => text.push_str(&self.write_typed(letter, depth)),
                 other => text.push(other),
             }
         }
         text
     }
 
-    fn of_type(&mut self, ty: char, depth: usize) -> String {
+    fn write_typed(&mut self, ty: char, depth: usize) -> String {
         let leaves: &[&str] = match ty {
             'F' => &["x", "y", "2.5", "0.0", "x"],
             'I' => &["i", "j", "3", "0", "63", "i"],

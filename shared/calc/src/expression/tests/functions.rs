@@ -68,12 +68,12 @@ fn custom_functions_count_against_limits() {
 
 #[test]
 fn invalid_function_names_are_rejected() {
-    let of = |name| CustomFunction::new(name, Arguments::Any, |_| Ok(Scalar::Empty)).map(|_| ());
-    assert_eq!(of("math::sin"), Err(CustomFunctionError::BuiltIn("math::sin".into())));
+    let define = |name| CustomFunction::new(name, Arguments::Any, |_| Ok(Scalar::Empty)).map(|_| ());
+    assert_eq!(define("math::sin"), Err(CustomFunctionError::BuiltIn("math::sin".into())));
     for name in ["", "1a", "a b", "a-b", "a::", "true", "inf", "nan", "é", "a\u{0}"] {
-        assert!(matches!(of(name), Err(CustomFunctionError::BadName(_))), "{name:?}");
+        assert!(matches!(define(name), Err(CustomFunctionError::BadName(_))), "{name:?}");
     }
-    assert_eq!(of("_a::b2"), Ok(()));
+    assert_eq!(define("_a::b2"), Ok(()));
     let constant = |value: i64| CustomFunction::new("f", Arguments::Any, move |_| Ok(Scalar::Int(value))).unwrap();
     let compiler = Compiler::new().function(constant(1)).function(constant(2));
     assert_eq!(compiler.compile("f(0)").unwrap().evaluate(&[]), Ok(Scalar::Int(2)));

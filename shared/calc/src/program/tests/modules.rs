@@ -29,7 +29,7 @@ fn value(formula: &str, definitions: &[String]) -> Result<Scalar, FormulaError> 
 }
 
 /// Defines a function from int to int with this body, in a module with one page of memory.
-fn of_body(body: &str) -> String {
+fn define_with_body(body: &str) -> String {
     define("f(int) -> int", &format!("(module (memory 1) (func (export \"f\") (param i64) (result i64) {body}))"))
 }
 
@@ -89,15 +89,15 @@ fn exhausted_fuel_fails_its_row() {
         "(loop $again (drop (memory.grow (i32.const 1))) (br $again)) (i64.const 0)",
         "(loop $again (memory.fill (i32.const 0) (i32.const 7) (i32.const 65536)) (br $again)) (i64.const 0)",
     ] {
-        let error = value("try(f(1), 0)", &[of_body(body)]).expect_err(body);
+        let error = value("try(f(1), 0)", &[define_with_body(body)]).expect_err(body);
         assert!(error.code.as_str() == "too_much_work" && error.message.contains("fuel_max"), "{body}: {error}");
     }
     // All calls in a row share the row's fuel.
     let some = "(local $n i64) (loop $again (local.set $n (i64.add (local.get $n) (i64.const 1)))
         (br_if $again (i64.lt_s (local.get $n) (i64.const 50000)))) (local.get $n)";
-    assert_eq!(value("f(1)", &[of_body(some)]), Ok(Scalar::Int(50_000)));
+    assert_eq!(value("f(1)", &[define_with_body(some)]), Ok(Scalar::Int(50_000)));
     let formula = vec!["f(1)"; 30].join(" + ");
-    assert_eq!(value(&formula, &[of_body(some)]).expect_err("too much").code.as_str(), "too_much_work");
+    assert_eq!(value(&formula, &[define_with_body(some)]).expect_err("too much").code.as_str(), "too_much_work");
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn tiers_agree_on_failing_wasm_calls() {
     let rows = vec![1, 7, 0, 50_000, 100_000, 130_000, 2, 7, 9];
     let block = Block { len: rows.len(), columns: vec![Column::Int(rows)], nulls: vec![None], ..Block::default() };
     let limits = FormulaLimits::default();
-    let definitions = Definitions::parse(&[of_body(body)], &limits, &[]).expect("a module");
+    let definitions = Definitions::parse(&[define_with_body(body)], &limits, &[]).expect("a module");
     for (text, failed) in [
         ("f(x)", 4),
         ("f(x) + f(1)", 4),
@@ -139,7 +139,7 @@ fn trap_fails_row_with_its_reason() {
         ("(call 0 (local.get 0))", "call stack exhausted"),
         ("(i64.load (i32.const 70000))", "out of bounds"),
     ] {
-        let definitions = [of_body(body)];
+        let definitions = [define_with_body(body)];
         let error = value("f(1)", &definitions).expect_err(body);
         assert!(error.code.as_str() == "function_failed" && error.message.contains(why), "{body}: {error}");
         assert_eq!(value("try(f(1), 7)", &definitions), Ok(Scalar::Int(7)), "{body}");
