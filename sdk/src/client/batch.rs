@@ -29,7 +29,7 @@ pub(super) async fn submit(
     // Choose the idempotency keys before the first try, so that a repeated request creates no duplicate jobs.
     for request in &mut requests {
         request.idempotency_key = Some(chosen(request.idempotency_key.take())?);
-        client.place(&mut request.spec.queue.namespace);
+        client.apply_namespace(&mut request.spec.queue.namespace);
     }
     for request in requests {
         let before = body.len();
@@ -37,7 +37,7 @@ pub(super) async fn submit(
         if jobs > 0 && (jobs == REQUEST_JOBS_MAX || body.len() > request_bytes_max) {
             let next = body.split_off(before);
             if let Err(error) = send(client, std::mem::replace(&mut body, next), jobs, &mut answers).await {
-                return told(answers, left, error);
+                return fail_remaining(answers, left, error);
             }
             left -= jobs;
             jobs = 0;
@@ -47,14 +47,14 @@ pub(super) async fn submit(
     if jobs > 0
         && let Err(error) = send(client, body, jobs, &mut answers).await
     {
-        return told(answers, left, error);
+        return fail_remaining(answers, left, error);
     }
     Ok(answers)
 }
 
 /// Reports `error` for each of the `left` remaining jobs, so that the earlier answers are not lost. Fails with `error`
 /// if there are none.
-fn told(mut answers: Answers, left: usize, error: ServiceError) -> Result<Answers, ServiceError> {
+fn fail_remaining(mut answers: Answers, left: usize, error: ServiceError) -> Result<Answers, ServiceError> {
     if answers.is_empty() {
         return Err(error);
     }
@@ -75,7 +75,7 @@ async fn send(client: &HttpClient, body: Vec<u8>, jobs: usize, answers: &mut Ans
         let request = client.request(Method::POST, BATCH_PATH);
         request.header(CONTENT_TYPE, NDJSON_MEDIA_TYPE).body(body.clone())
     };
-    let answer = client.ask_bytes(make, Busy::Tell).await?;
+    let answer = client.ask_bytes(make, Busy::Fail).await?;
     let bad = |problem: &str| {
         let message = format!("read the answer of {}: {problem}; is it a Quipu master of this version?", client.base());
         ServiceError::new(Code::BadAnswer, message)

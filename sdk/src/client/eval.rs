@@ -93,5 +93,5 @@ fn halves(mut request: EvalRequest) -> [EvalRequest; 2] {
 async fn ask(client: &HttpClient, request: &EvalRequest) -> Result<Answer, ServiceError> {
     let body = json("formulas", request)?;
     let make = || client.request(Method::POST, EVAL_PATH).header(CONTENT_TYPE, "application/json").body(body.clone());
-    client.ask(make, Busy::Tell).await
+    client.ask(make, Busy::Fail).await
 }

@@ -56,10 +56,10 @@ impl Masters {
 
     /// On the first call, selects the nearest healthy master: the first to report that it is ready.
     pub(super) async fn prefer_nearest(&self) {
-        let probe = |(place, master): (usize, &Master)| {
+        let probe = |(index, master): (usize, &Master)| {
             let request = master.http.get(format!("{}{}", master.base, READY_PATH.trim_start_matches('/')));
             // Reading the body lets the next request reuse the connection.
-            Box::pin(async move { request.send().await?.error_for_status()?.bytes().await.map(|_| place) })
+            Box::pin(async move { request.send().await?.error_for_status()?.bytes().await.map(|_| index) })
         };
         let choose = async || {
             let probes = select_ok(self.all.iter().enumerate().map(probe));

@@ -52,7 +52,7 @@ use zeroize::Zeroizing;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Failed tries before [`OnAway`] is called. A single lost connection does not mean that the master is unreachable.
-const AWAY_TRIES: u32 = 2;
+const UNREACHABLE_TRIES: u32 = 2;
 
 /// The longest time that a leader election takes. [`OnAway`] is not called before it has passed.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -153,7 +153,7 @@ enum Busy {
     /// Waits for the master's `Retry-After` delay, within [`ClientTimeouts::retry_within`].
     Wait,
     /// Fails immediately, so that the caller decides whether and how long to wait.
-    Tell,
+    Fail,
 }
 
 /// A cluster over HTTP. Clones share their connections.
@@ -210,7 +210,7 @@ impl HttpClient {
     }
 
     /// Replaces the default namespace with this client's namespace, if it has one.
-    fn place(&self, namespace: &mut Namespace) {
+    fn apply_namespace(&self, namespace: &mut Namespace) {
         if namespace.is_default()
             && let Some(own) = &self.namespace
         {
@@ -250,7 +250,7 @@ impl HttpClient {
     async fn send(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<Response, ServiceError> {
         self.masters.prefer_nearest().await;
         let begun = Instant::now();
-        let (mut tries, mut busy_since, mut is_told) = (0, None, false);
+        let (mut tries, mut busy_since, mut is_reported) = (0, None, false);
         let (masters, mut leaderless) = (self.masters.count(), None);
         loop {
             tries += 1;
@@ -297,13 +297,14 @@ impl HttpClient {
             }
             self.masters.pass(turn);
             let is_one_of_several = masters > 1 || failure.error.known_code() == Some(Code::NoLeader);
-            let is_away = if is_one_of_several { elapsed >= ELECTION_TIMEOUT } else { tries >= AWAY_TRIES };
+            let is_unreachable =
+                if is_one_of_several { elapsed >= ELECTION_TIMEOUT } else { tries >= UNREACHABLE_TRIES };
             if waits
-                && is_away
-                && !is_told
+                && is_unreachable
+                && !is_reported
                 && let Some(on_away) = &self.on_away
             {
-                is_told = true;
+                is_reported = true;
                 on_away(self.following);
             }
             tracing::debug!(tries, error = %failure.error, "request retried");
@@ -370,15 +371,15 @@ impl HttpClient {
 }
 
 async fn read_answer(base: &Url, response: Response) -> Result<Bytes, ServiceError> {
-    let mut pieces = response.bytes_stream();
+    let mut chunks = response.bytes_stream();
     let mut whole = BytesMut::new();
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(|error| RequestFailure::from_reqwest(base, &error).error)?;
-        if whole.len() + piece.len() > ANSWER_BYTES_MAX {
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|error| RequestFailure::from_reqwest(base, &error).error)?;
+        if whole.len() + chunk.len() > ANSWER_BYTES_MAX {
             let message = format!("the answer of {base} is larger than {ANSWER_BYTES_MAX} bytes");
             return Err(ServiceError::new(Code::AnswerTooLarge, message));
         }
-        whole.extend_from_slice(&piece);
+        whole.extend_from_slice(&chunk);
     }
     Ok(whole.freeze())
 }

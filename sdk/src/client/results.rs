@@ -14,7 +14,7 @@ use std::time::Instant;
 /// Number of times to query why the results ended early, while the job still appears to run.
 const REASON_TRIES: u32 = 3;
 
-type Pieces = BoxStream<'static, reqwest::Result<Bytes>>;
+type Chunks = BoxStream<'static, reqwest::Result<Bytes>>;
 
 /// A position in a job's results. Every request returns identical bytes, so the stream resumes here after a lost
 /// connection.
@@ -22,7 +22,7 @@ struct Results {
     client: HttpClient,
     job: JobId,
     /// The open response stream. `None` once the results have ended.
-    pieces: Option<Pieces>,
+    chunks: Option<Chunks>,
     /// Offset of the next byte to deliver.
     offset: u64,
     /// The time of the first lost connection since the last data, and the number of losses since then.
@@ -36,16 +36,16 @@ pub(super) async fn results(
     offset: u64,
 ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
     let client = client.following();
-    let pieces = Some(open(&client, job, offset).await?);
-    let results = Results { client, job, pieces, offset, lost: None };
-    let pieces = stream::unfold(results, |mut results| async {
-        let piece = results.next().await?;
-        Some((piece, results))
+    let chunks = Some(open(&client, job, offset).await?);
+    let results = Results { client, job, chunks, offset, lost: None };
+    let chunks = stream::unfold(results, |mut results| async {
+        let chunk = results.next().await?;
+        Some((chunk, results))
     });
-    Ok(pieces.boxed())
+    Ok(chunks.boxed())
 }
 
-async fn open(client: &HttpClient, job: JobId, offset: u64) -> Result<Pieces, ServiceError> {
+async fn open(client: &HttpClient, job: JobId, offset: u64) -> Result<Chunks, ServiceError> {
     let path = match offset {
         0 => format!("{JOBS_PATH}/{job}/results"),
         _ => format!("{JOBS_PATH}/{job}/results?offset={offset}"),
@@ -57,27 +57,27 @@ async fn open(client: &HttpClient, job: JobId, offset: u64) -> Result<Pieces, Se
 impl Results {
     async fn next(&mut self) -> Option<Result<Bytes, ServiceError>> {
         loop {
-            let error = match self.pieces.as_mut()?.next().await {
-                Some(Ok(piece)) => {
-                    self.offset += piece.len() as u64;
+            let error = match self.chunks.as_mut()?.next().await {
+                Some(Ok(chunk)) => {
+                    self.offset += chunk.len() as u64;
                     self.lost = None;
-                    return Some(Ok(piece));
+                    return Some(Ok(chunk));
                 }
                 Some(Err(error)) => error,
                 None => {
-                    self.pieces = None;
+                    self.chunks = None;
                     return None;
                 }
             };
-            self.pieces = None;
+            self.chunks = None;
             match self.reopen(&error).await {
-                Ok(pieces) => self.pieces = Some(pieces),
+                Ok(chunks) => self.chunks = Some(chunks),
                 Err(error) => return Some(Err(error)),
             }
         }
     }
 
-    async fn reopen(&mut self, error: &reqwest::Error) -> Result<Pieces, ServiceError> {
+    async fn reopen(&mut self, error: &reqwest::Error) -> Result<Chunks, ServiceError> {
         let (since, losses) = self.lost.map_or((Instant::now(), 1), |(since, losses)| (since, losses + 1));
         self.lost = Some((since, losses));
         let reason = self.why_broken(error).await;

@@ -83,11 +83,11 @@ impl SseParser {
 mod tests {
     use super::{EVENT_BYTES_MAX, EventTooLarge, SseEvent, SseParser};
 
-    fn parse(pieces: &[&[u8]]) -> Vec<SseEvent> {
+    fn parse(chunks: &[&[u8]]) -> Vec<SseEvent> {
         let mut parser = SseParser::default();
         let mut events = Vec::new();
-        for piece in pieces {
-            parser.push(piece).unwrap();
+        for chunk in chunks {
+            parser.push(chunk).unwrap();
             while let Some(event) = parser.next() {
                 events.push(event);
             }

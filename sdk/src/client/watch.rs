@@ -18,12 +18,12 @@ use tokio::time::timeout;
 /// resets the count of failed tries.
 const GOOD_CONNECTION: Duration = Duration::from_secs(30);
 
-type Pieces = BoxStream<'static, reqwest::Result<Bytes>>;
+type Chunks = BoxStream<'static, reqwest::Result<Bytes>>;
 
 struct Watch {
     client: HttpClient,
     job: JobId,
-    pieces: Pieces,
+    chunks: Chunks,
     parser: SseParser,
     opened: Instant,
     last_id: String,
@@ -32,24 +32,24 @@ struct Watch {
     /// Connections lost since the last change.
     losses: u32,
     /// The time of the last change.
-    news: Instant,
+    changed_at: Instant,
     ended: bool,
 }
 
 /// Streams the job's current view, and a new one at each change. An error of the first request is returned immediately.
 pub(super) async fn watch(client: HttpClient, job: JobId) -> Result<BoxStream<'static, JobView>, ServiceError> {
     let client = client.following();
-    let pieces = open(&client, job, "").await?;
+    let chunks = open(&client, job, "").await?;
     let watch = Watch {
         client,
         job,
-        pieces,
+        chunks,
         parser: SseParser::default(),
         opened: Instant::now(),
         last_id: String::new(),
         seen: None,
         losses: 0,
-        news: Instant::now(),
+        changed_at: Instant::now(),
         ended: false,
     };
     let views = stream::unfold(watch, |mut watch| async {
@@ -59,7 +59,7 @@ pub(super) async fn watch(client: HttpClient, job: JobId) -> Result<BoxStream<'s
     Ok(views.boxed())
 }
 
-async fn open(client: &HttpClient, job: JobId, last_id: &str) -> Result<Pieces, ServiceError> {
+async fn open(client: &HttpClient, job: JobId, last_id: &str) -> Result<Chunks, ServiceError> {
     let response = client
         .send(
             || {
@@ -84,8 +84,8 @@ impl Watch {
                     Err(error) => tracing::warn!(job_id = %self.job, %error, "event not understood"),
                 }
             }
-            let lost = match timeout(self.client.timeouts.event_idle, self.pieces.next()).await {
-                Ok(Some(Ok(piece))) => match self.parser.push(&piece) {
+            let lost = match timeout(self.client.timeouts.event_idle, self.chunks.next()).await {
+                Ok(Some(Ok(chunk))) => match self.parser.push(&chunk) {
                     Ok(()) => continue,
                     Err(error) => error.to_string(),
                 },
@@ -102,10 +102,10 @@ impl Watch {
     }
 
     fn take(&mut self, view: JobView) -> JobView {
-        let news = Some((view.state, view.completion().map_or(view.rows_done, |(done, _)| done)));
-        if self.seen != news {
-            self.seen = news;
-            (self.losses, self.news) = (0, Instant::now());
+        let progress = Some((view.state, view.completion().map_or(view.rows_done, |(done, _)| done)));
+        if self.seen != progress {
+            self.seen = progress;
+            (self.losses, self.changed_at) = (0, Instant::now());
         }
         self.ended = view.state.is_final();
         view
@@ -113,17 +113,17 @@ impl Watch {
 
     async fn reopen(&mut self, lost: &str) -> Result<(), ServiceError> {
         if self.opened.elapsed() >= GOOD_CONNECTION {
-            (self.losses, self.news) = (0, Instant::now());
+            (self.losses, self.changed_at) = (0, Instant::now());
         }
         self.losses += 1;
         tracing::debug!(job_id = %self.job, losses = self.losses, error = lost, "watch lost");
         let timeouts = &self.client.timeouts;
-        if self.losses >= timeouts.tries_max && self.news.elapsed() >= timeouts.restart_patience {
+        if self.losses >= timeouts.tries_max && self.changed_at.elapsed() >= timeouts.restart_patience {
             let message = format!("watch job {}: {lost}, {} times in a row", self.job, self.losses);
             return Err(ServiceError::new(Code::WatchLost, message));
         }
         self.client.back_off(self.losses).await;
-        self.pieces = open(&self.client, self.job, &self.last_id).await?;
+        self.chunks = open(&self.client, self.job, &self.last_id).await?;
         self.parser = SseParser::default();
         self.opened = Instant::now();
         Ok(())

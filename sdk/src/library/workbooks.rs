@@ -37,17 +37,17 @@ impl Cluster {
         directory: impl Into<PathBuf>,
         request: WorkbookRequest,
     ) -> Result<BTreeMap<String, Output>, Error> {
-        let (folder, namespace) = (WorkbookDir(directory.into()), request.namespace.clone());
+        let (dir, namespace) = (WorkbookDir(directory.into()), request.namespace.clone());
         let library = self.function_library(&namespace).await?;
         let (planner, warnings) = self.planner();
         let open = move |opener: &TableOpener| {
             let (limits, mut opened) = (FormulaLimits::CEILING, JobTables::default());
-            let include = |path: &str| folder.read_included(path, &limits);
+            let include = |path: &str| dir.read_included(path, &limits);
             let (plan, tables) = request.plan_with(
                 &limits,
                 Some(&include),
                 |book| add_functions(book, &library),
-                |book, tables| opened = folder.open_missing(opener, book, &mut tables.schemas),
+                |book, tables| opened = dir.open_missing(opener, book, &mut tables.schemas),
             );
             Ok((plan, tables, opened))
         };
@@ -55,10 +55,10 @@ impl Cluster {
         let (plan, mut tables, opened) = planner.blocking(open).await.map_err(ServiceError::from)?;
         if !plan.passes.is_empty() {
             if let Some(table) = &opened.table {
-                tables.input = Some(planner.hand_over(table).await.map_err(ServiceError::from)?);
+                tables.input = Some(planner.provide_table(table).await.map_err(ServiceError::from)?);
             }
             for (name, table) in &opened.lookups {
-                let lookup = planner.hand_over_lookup(table).await.map_err(ServiceError::from)?;
+                let lookup = planner.provide_lookup(table).await.map_err(ServiceError::from)?;
                 tables.lookups.insert(name.clone(), lookup);
             }
         }

@@ -25,7 +25,7 @@ pub struct JobDetail {
     pub formulas: u64,
     /// How the formula is evaluated; absent if the job has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub form: Option<FormulaForm>,
+    pub form: Option<FormulaPlanView>,
     /// Warnings that the result may not be what was intended: from the client, about the formulas, and about estimates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -33,7 +33,8 @@ pub struct JobDetail {
 
 /// How a formula is evaluated, as `quipu explain` shows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct FormulaForm {
+#[schema(as = FormulaForm)]
+pub struct FormulaPlanView {
     /// The type of the formula's value; absent if it depends on the row.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub value_type: Option<String>,

@@ -70,7 +70,7 @@ impl MasterView {
             _ if !self.up => {
                 Some(format!("master {id} is unreachable: start it, or another one with `--join --replace {id}`"))
             }
-            trouble => trouble.as_ref().map(|trouble| format!("master {id}: {trouble}")),
+            reason => reason.as_ref().map(|reason| format!("master {id}: {reason}")),
         }
     }
 }

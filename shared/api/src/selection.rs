@@ -10,7 +10,7 @@ use std::fmt;
 use utoipa::ToSchema;
 
 /// The syntax of selectors, for error messages.
-const FORM: &str = "write a job's number, a range such as 3-9, last, last:5 or all, or a list of these such as 3,7-9";
+const SYNTAX: &str = "write a job's number, a range such as 3-9, last, last:5 or all, or a list of these such as 3,7-9";
 
 /// Maximum size of a [`JobSelection`] as JSON, because the audit log records it in full.
 pub const SELECTION_BYTES_MAX: usize = 256 << 10;
@@ -32,7 +32,7 @@ pub enum JobSelector {
 
 /// An entry of a list is not a [`JobSelector`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a job; {FORM}")]
+#[error("{0:?} is not a job; {SYNTAX}")]
 pub struct JobSelectorError(String);
 
 impl JobSelector {

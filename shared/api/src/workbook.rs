@@ -137,7 +137,7 @@ impl WorkbookRequest {
         let schemas = BookSchemas { input: schema, lookups };
         let mut tables = WorkbookTables { schemas, input, lookups: self.lookups, ..WorkbookTables::default() };
         // A text is copied for each lookup that names it, so the total size is bounded.
-        let mut room = 2 * self.files.values().map(String::len).sum::<usize>() + limits.workbook_bytes_max;
+        let mut bytes_left = 2 * self.files.values().map(String::len).sum::<usize>() + limits.workbook_bytes_max;
         for (name, table) in book.tables() {
             let is_given = name.as_ref().map_or(tables.input.is_some(), |name| tables.lookups.contains_key(name));
             if is_given {
@@ -146,10 +146,10 @@ impl WorkbookRequest {
             let Some(text) = table.paths.first().and_then(|path| self.files.get(path)) else {
                 continue;
             };
-            room = room.saturating_sub(text.len());
+            bytes_left = bytes_left.saturating_sub(text.len());
             let added = if table.paths.len() != 1 || table.has_dialect() {
                 Err("a table among the files is one text, with no options but types".into())
-            } else if room == 0 {
+            } else if bytes_left == 0 {
                 Err("too many lookups name the same text; upload it".into())
             } else {
                 tables.add_text(name.as_deref(), &table, text.clone()).map_err(|error| error.to_string())

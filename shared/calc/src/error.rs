@@ -34,8 +34,8 @@ impl From<CompileError> for ServiceError {
             CompileError::Formula { text, error } => (text, error),
             CompileError::Spec { code, message } => return Self::new(code, message),
         };
-        let place = error.line.zip(error.column).map(|(line, column)| Place { formula: text, line, column });
-        Self::new(error.code, error.message).of_kind(ErrorKind::Invalid).at(place)
+        let location = error.line.zip(error.column).map(|(line, column)| Place { formula: text, line, column });
+        Self::new(error.code, error.message).of_kind(ErrorKind::Invalid).at(location)
     }
 }
 

@@ -7,7 +7,7 @@ use quipu_spec::dataset::ShardFiles;
 use quipu_spec::job::{JobKind, JobSpec, Reduction, ResultEstimates};
 
 /// Returns the exact variant of a quantile that asks neither for the exact value nor for an estimate.
-fn exact_form(reduction: &Reduction) -> Option<Reduction> {
+fn exact_variant(reduction: &Reduction) -> Option<Reduction> {
     let is_explicit =
         matches!(reduction, Reduction::QuantileBy { exact: true, .. } | Reduction::QuantileEstimate { .. });
     if is_explicit {
@@ -18,7 +18,7 @@ fn exact_form(reduction: &Reduction) -> Option<Reduction> {
 
 /// Returns the reduction that the job computes for `reduction`: its exact variant if the job has exact quantiles.
 pub(crate) fn as_computed(spec: &JobSpec, reduction: &Reduction) -> Reduction {
-    let exact = if spec.exact_quantiles { exact_form(reduction) } else { None };
+    let exact = if spec.exact_quantiles { exact_variant(reduction) } else { None };
     exact.unwrap_or_else(|| reduction.clone())
 }
 
@@ -26,7 +26,7 @@ pub(crate) fn as_computed(spec: &JobSpec, reduction: &Reduction) -> Reduction {
 pub(crate) fn has_default_quantiles(spec: &JobSpec) -> bool {
     let spec = with_complete_groups(spec);
     let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|aggregate| &aggregate.reduction));
-    !spec.exact && reductions.any(|reduction| exact_form(reduction).is_some())
+    !spec.exact && reductions.any(|reduction| exact_variant(reduction).is_some())
 }
 
 /// Whether a job has an aggregate whose result can be an estimate.

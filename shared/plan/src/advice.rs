@@ -44,12 +44,12 @@ impl Planner {
     /// Notes that `--direct` would keep this many bytes of results off the master, and which configuration that needs.
     pub async fn advise_direct(&self, bytes: u64) {
         let storage = self.service.storage(self.config.client.namespace.as_ref()).await.unwrap_or_default();
-        let place = match storage.output_paths.iter().chain(&storage.output_urls).next() {
+        let advice = match storage.output_paths.iter().chain(&storage.output_urls).next() {
             Some(first) => format!("DIR/ can be below {first}"),
             None => "that needs a directory in cluster.output_paths or a prefix in cluster.output_urls".into(),
         };
         self.opener.observer.note(&format!(
-            "{} MB of results passed through the master; with -o DIR/ --direct, the workers write them in parallel; {place}",
+            "{} MB of results passed through the master; with -o DIR/ --direct, the workers write them in parallel; {advice}",
             bytes / 1_000_000
         ));
     }

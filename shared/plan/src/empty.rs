@@ -32,10 +32,10 @@ type EmptyColumn = (Option<String>, usize);
 /// empty columns of its own table, and `lookups` holds the open tables of its lookups.
 pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &OpenLookups, limits: &FormulaLimits) {
     let compile = |spec: &JobSpec| JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto).map(drop);
-    let mut columns: Vec<EmptyColumn> = empty.iter().map(|place| (None, *place)).collect();
+    let mut columns: Vec<EmptyColumn> = empty.iter().map(|index| (None, *index)).collect();
     for (name, table) in lookups {
-        let is_text = |place: &&usize| table.schema.columns[**place].ty == ColumnType::String;
-        columns.extend(table.empty.iter().filter(is_text).map(|place| (Some(name.clone()), *place)));
+        let is_text = |index: &&usize| table.schema.columns[**index].ty == ColumnType::String;
+        columns.extend(table.empty.iter().filter(is_text).map(|index| (Some(name.clone()), *index)));
     }
     if columns.is_empty() || fit(spec, &columns, &compile) || !has_earlier_pass(spec, limits) {
         return;
@@ -125,11 +125,11 @@ fn search(names: &[String], mut attempt: impl FnMut(&[usize]) -> Result<(), Stri
     }
 }
 
-fn column_mut<'s>(spec: &'s mut JobSpec, (lookup, place): &EmptyColumn) -> Option<&'s mut TableColumn> {
+fn column_mut<'s>(spec: &'s mut JobSpec, (lookup, index): &EmptyColumn) -> Option<&'s mut TableColumn> {
     let schema = match (lookup, &mut spec.kind) {
         (Some(name), _) => &mut spec.lookups.get_mut(name)?.table.schema,
         (None, JobKind::Map { schema, .. }) => schema,
         (None, _) => return None,
     };
-    schema.columns.get_mut(*place)
+    schema.columns.get_mut(*index)
 }

@@ -177,7 +177,7 @@ impl Planner {
             // A function of the cluster hides a total or window function of the same name, and a sort needs its type.
             self.add_cluster_functions(&mut spec).await?;
         }
-        self.hand_over_lookups(&mut spec, &tables).await?;
+        self.provide_lookups(&mut spec, &tables).await?;
         if !spec.lookups.is_empty() && !sources.is_points {
             let config = Arc::clone(&self.config);
             let probe =
@@ -194,14 +194,14 @@ impl Planner {
                 self.advise_shared(table, may_probe).await;
             }
             let may_project = options.start == JobStart::AfterColumns && !has_totals && !options.is_repeatable;
-            let projected = if may_project { self.hand_over_columns(table, &spec).await? } else { None };
+            let projected = if may_project { self.upload_columns(table, &spec).await? } else { None };
             if let JobKind::Map { schema, input, .. } = &mut spec.kind {
                 match projected {
                     Some(projected) => (*input, *schema) = projected,
                     None if options.start == JobStart::DuringUpload && !has_totals => {
-                        (*input, upload) = self.begin_hand_over(table).await?;
+                        (*input, upload) = self.begin_upload(table).await?;
                     }
-                    None => *input = self.hand_over(table).await?,
+                    None => *input = self.provide_table(table).await?,
                 }
             }
         }
@@ -209,12 +209,12 @@ impl Planner {
         Ok(PreparedJob { spec, tables, upload })
     }
 
-    async fn hand_over_lookups(&self, spec: &mut JobSpec, tables: &JobTables) -> Result<(), PlanError> {
+    async fn provide_lookups(&self, spec: &mut JobSpec, tables: &JobTables) -> Result<(), PlanError> {
         for (name, lookup) in &mut spec.lookups {
             let Some(table) = tables.lookups.get(name) else { continue };
             // Cached results are found by the digest of the table's bytes.
             let location = if self.is_remote || spec.queue.cache {
-                self.hand_over_lookup(table).await?
+                self.provide_lookup(table).await?
             } else {
                 let path = self.opener.lookup_file(table)?.path;
                 describe_file(table.schema.clone(), path.to_string_lossy().into_owned())
@@ -252,15 +252,15 @@ impl Planner {
             return Ok(None);
         }
         let NamespaceStorage { shared_paths, .. } = self.service.storage(self.namespace(spec).as_ref()).await?;
-        let folders = SharedFolders::Below(shared_paths.into_iter().map(PathBuf::from).collect());
+        let dirs = SharedFolders::Below(shared_paths.into_iter().map(PathBuf::from).collect());
         let (mut shared, lookups) = (sources.clone(), spec.lookups.clone());
         let select = move |opener: &TableOpener| {
             for table in shared.table.iter_mut().chain(shared.lookups.values_mut()) {
                 table.shared |= is_table_shared.is_some();
-                make_absolute(table, &folders)?;
+                make_absolute(table, &dirs)?;
             }
             let confined =
-                TableOpener { storage: SharedStorage { folders, ..opener.storage.clone() }, ..opener.clone() };
+                TableOpener { storage: SharedStorage { folders: dirs, ..opener.storage.clone() }, ..opener.clone() };
             let is_in_place = |name: &String, source: &mut TableSource| {
                 source.shared
                     && source.paths.iter().all(|path| is_local(path))
@@ -296,7 +296,7 @@ impl Planner {
             self.add_cluster_functions(&mut trial).await?;
             self.blocking(move |opener| try_current_files(opener, trial, &shared)).await?;
         }
-        self.hand_over_lookups(&mut spec, &tables).await?;
+        self.provide_lookups(&mut spec, &tables).await?;
         spec.sources = Some(Box::new(shared));
         Ok(PreparedJob { spec, tables, upload: None })
     }
@@ -325,16 +325,16 @@ fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSourc
     Ok(())
 }
 
-/// Makes the paths of a table independent of the working directory. Symbolic links that nodes can follow within `folders`
+/// Makes the paths of a table independent of the working directory. Symbolic links that nodes can follow within `dirs`
 /// stay, because a later run may find a new target.
-fn make_absolute(table: &mut TableSource, folders: &SharedFolders) -> Result<(), PlanError> {
+fn make_absolute(table: &mut TableSource, dirs: &SharedFolders) -> Result<(), PlanError> {
     let needs_resolving = |path: &Path| {
         let is_absolute_link = path.read_link().is_ok_and(|target| target.is_absolute());
-        path.ends_with("..") || is_absolute_link || (path.is_symlink() && folders.folder_of(path).is_err())
+        path.ends_with("..") || is_absolute_link || (path.is_symlink() && dirs.folder_of(path).is_err())
     };
     let absolute = |path: &Path| -> io::Result<PathBuf> {
         let whole = std::path::absolute(path)?;
-        let is_configured = |own: &Path| folders.folder_of(own).is_ok_and(|folder| folder == Some(own));
+        let is_configured = |own: &Path| dirs.folder_of(own).is_ok_and(|dir| dir == Some(own));
         let mut ancestors = whole.ancestors().take_while(|ancestor| !is_configured(ancestor));
         let plain = match ancestors.find(|ancestor| needs_resolving(ancestor)) {
             Some(last) if last == whole => last.canonicalize()?,

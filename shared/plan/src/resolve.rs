@@ -91,11 +91,11 @@ impl TableOpener {
 
     /// Adds to `spec` the facts about its input that workers need in order to write its output.
     pub(crate) fn fit_sink(&self, spec: &mut JobSpec, tables: &JobTables) {
-        let (Some(sink), folders) = (&spec.sink, &self.storage.folders) else { return };
+        let (Some(sink), dirs) = (&spec.sink, &self.storage.folders) else { return };
         if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
-            spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, folders);
+            spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, dirs);
         }
-        spec.copied_group_rows = copied_group_rows(spec, folders, &self.limits.formula);
+        spec.copied_group_rows = copied_group_rows(spec, dirs, &self.limits.formula);
     }
 }
 

@@ -25,7 +25,7 @@ const PROBE_BYTES_MAX: u64 = 128 << 20;
 #[derive(Clone)]
 pub struct TableAccess {
     /// The namespace's directories.
-    pub folders: SharedFolders,
+    pub dirs: SharedFolders,
     /// The namespace's prefixes in object stores and on web servers.
     pub urls: SharedUrls,
     /// The master's clients of object stores and web servers.
@@ -37,7 +37,7 @@ pub struct TableAccess {
 impl TableAccess {
     pub(crate) fn storage(&self) -> SharedStorage {
         SharedStorage {
-            folders: self.folders.clone(),
+            folders: self.dirs.clone(),
             output_folders: SharedFolders::Below(Vec::new()),
             stores: Arc::new(self.stores.reading_only(self.urls.clone())),
         }
@@ -49,11 +49,11 @@ impl TableAccess {
 /// # Errors
 /// The sources do not fit the job, exceed a limit, or name a path or URL outside `access`; or a formula does not parse.
 pub fn check_sources(spec: &JobSpec, access: &TableAccess) -> Result<(), ServiceError> {
-    check_places(spec, access)?;
+    check_locations(spec, access)?;
     Ok(check_syntax(spec, &access.limits.formula)?)
 }
 
-fn check_places(spec: &JobSpec, access: &TableAccess) -> Result<(), ServiceError> {
+fn check_locations(spec: &JobSpec, access: &TableAccess) -> Result<(), ServiceError> {
     let Some(sources) = &spec.sources else { return Ok(()) };
     let (paths, files_max) = (|| sources.tables().flat_map(|table| &table.paths), access.limits.table_files_max);
     if sources.table.is_some() && !matches!(spec.kind, JobKind::Map { .. }) {
@@ -98,7 +98,7 @@ fn check_syntax(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileErr
 /// # Errors
 /// A table is outside `access`, missing or malformed, or needs a copy. `spec` is then unchanged.
 pub fn resolve_shared(spec: &mut JobSpec, access: &TableAccess) -> Result<Vec<String>, ServiceError> {
-    check_places(spec, access)?;
+    check_locations(spec, access)?;
     let Some(mut sources) = spec.sources.clone() else { return Ok(Vec::new()) };
     let mut resolved = JobSpec { sources: None, warnings: Vec::new(), ..spec.clone() };
     forget_resolution(&mut resolved, &sources);
@@ -163,8 +163,8 @@ mod tests {
             fs::create_dir(root.path().join("in")).unwrap();
             fs::write(root.path().join("in/a.csv"), "x,y\n1,\n2,3\n").unwrap();
             fs::write(root.path().join("other.csv"), "x,y\n7,8\n").unwrap();
-            let (folders, urls) = (SharedFolders::Below(vec![root.path().join("in")]), SharedUrls::Below(Vec::new()));
-            Self { root, access: TableAccess { folders, urls, stores: Arc::default(), limits: Default::default() } }
+            let (dirs, urls) = (SharedFolders::Below(vec![root.path().join("in")]), SharedUrls::Below(Vec::new()));
+            Self { root, access: TableAccess { dirs, urls, stores: Arc::default(), limits: Default::default() } }
         }
 
         fn path(&self, name: &str) -> PathBuf {

@@ -46,7 +46,7 @@ impl Planner {
     ///
     /// # Errors
     /// A file cannot be read, or the upload fails.
-    pub async fn hand_over(&self, table: &OpenTable) -> Result<TableInput, PlanError> {
+    pub async fn provide_table(&self, table: &OpenTable) -> Result<TableInput, PlanError> {
         let mut parts = table.parts().to_vec();
         let upload = if self.uploads(table) { self.upload_parts(&table.name, &mut parts).await? } else { None };
         Ok(match (table.local_file(), upload) {
@@ -61,7 +61,7 @@ impl Planner {
     ///
     /// # Errors
     /// The table is not a single local file, is too large or unreadable, or the upload fails.
-    pub async fn hand_over_lookup(&self, table: &OpenTable) -> Result<LookupTable, PlanError> {
+    pub async fn provide_lookup(&self, table: &OpenTable) -> Result<LookupTable, PlanError> {
         if !self.is_remote {
             return self.opener.describe_lookup(table);
         }
@@ -76,7 +76,7 @@ impl Planner {
     }
 
     /// Uploads only the columns that `spec` reads, and returns them as a table. Returns `None` if that does not apply.
-    pub(crate) async fn hand_over_columns(
+    pub(crate) async fn upload_columns(
         &self,
         table: &OpenTable,
         spec: &JobSpec,
@@ -100,15 +100,12 @@ impl Planner {
         Ok(Some((TableInput::Uploaded { digest: upload.digest }, schema)))
     }
 
-    /// Like `hand_over`, but returns as soon as a job may read the upload of a single text file, which is tried once.
-    pub(crate) async fn begin_hand_over(
-        &self,
-        table: &OpenTable,
-    ) -> Result<(TableInput, Option<UploadEnd>), PlanError> {
+    /// Like `provide_table`, but returns as soon as a job may read the upload of a single text file, which is tried once.
+    pub(crate) async fn begin_upload(&self, table: &OpenTable) -> Result<(TableInput, Option<UploadEnd>), PlanError> {
         let is_early = self.uploads(table) && !table.schema.format.is_columnar();
         let path = if is_early { table.local_file() } else { None };
         let Some(path) = path else {
-            return Ok((self.hand_over(table).await?, None));
+            return Ok((self.provide_table(table).await?, None));
         };
         let (path, name) = (path.to_owned(), table.name.clone());
         let digested = move || -> io::Result<_> {

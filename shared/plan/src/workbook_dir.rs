@@ -34,13 +34,13 @@ impl WorkbookDir {
         if path.contains("://") {
             return Ok(path.into());
         }
-        let folder = Path::new(".").join(&self.0).canonicalize()?;
-        let whole = folder.join(path);
+        let dir = Path::new(".").join(&self.0).canonicalize()?;
+        let whole = dir.join(path);
         // An output need not exist yet.
         let there = whole.ancestors().find(|part| part.symlink_metadata().is_ok()).unwrap_or(&whole);
         match there.canonicalize() {
             // A file of this name is not standard input.
-            Ok(real) if real.starts_with(&folder) => Ok(if path == "-" { whole } else { self.0.join(path) }),
+            Ok(real) if real.starts_with(&dir) => Ok(if path == "-" { whole } else { self.0.join(path) }),
             _ => Err(WorkbookPathError::Escapes(path.to_owned())),
         }
     }

@@ -186,7 +186,7 @@ fn run(
     };
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
     let input = match input {
-        ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Pieces(Arc::new(
+        ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Dataset(Arc::new(
             pieces(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::from_table_error)?,
         )),
         input => input,

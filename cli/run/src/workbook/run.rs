@@ -96,10 +96,10 @@ impl OpenBook {
             return Err(Failure::usage("the workbook names no table").hint("give one as INPUT, or as input.paths"));
         };
         let Session { planner, signals, .. } = session;
-        let input = Some(signals.interruptible(planner.hand_over(input)).await?);
+        let input = Some(signals.interruptible(planner.provide_table(input)).await?);
         let mut tables = WorkbookTables { input, ..WorkbookTables::default() };
         for (name, table) in &self.tables.lookups {
-            tables.lookups.insert(name.clone(), signals.interruptible(planner.hand_over_lookup(table)).await?);
+            tables.lookups.insert(name.clone(), signals.interruptible(planner.provide_lookup(table)).await?);
         }
         Ok(tables)
     }

@@ -59,7 +59,7 @@ async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> R
         tables.schemas.insert(name.as_deref(), file.schema.clone());
         tables.lookups.insert(
             name.unwrap_or_default(),
-            session.signals.interruptible(session.planner.hand_over_lookup(&file)).await?,
+            session.signals.interruptible(session.planner.provide_lookup(&file)).await?,
         );
         files.push(file);
     }

@@ -245,7 +245,7 @@ impl Admission {
     /// Returns what the jobs of a namespace may read in place.
     pub(crate) fn table_access(&self, namespace: &Namespace) -> TableAccess {
         let (folders, urls) = (self.folders_of(namespace), self.urls_of(namespace));
-        TableAccess { folders, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }
+        TableAccess { dirs: folders, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }
     }
 
     /// Checks the parts of a job that depend on no table.

@@ -4,8 +4,8 @@ use super::MasterService;
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::view::view_of;
 use quipu_api::detail::{
-    AttemptList, ClusterView, FORMULAS_REPORTED_MAX, FormulaForm, JobDetail, JobTally, NODES_REPORTED_MAX, NodeAttempt,
-    PausedView, RUNNING_REPORTED_MAX, RunningJob, ShardMap, StateCounts, StorageView,
+    AttemptList, ClusterView, FORMULAS_REPORTED_MAX, FormulaPlanView, JobDetail, JobTally, NODES_REPORTED_MAX,
+    NodeAttempt, PausedView, RUNNING_REPORTED_MAX, RunningJob, ShardMap, StateCounts, StorageView,
 };
 use quipu_api::service::{ClusterService as _, JobState, JobView, ServiceError, StagedProgress};
 use quipu_calc::estimates::estimate_warnings;
@@ -167,9 +167,9 @@ fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
 }
 
 /// Describes how a job's only formula is evaluated. Returns `None` if the job has several formulas.
-fn form(program: &JobProgram) -> Option<FormulaForm> {
-    let (form, columns) = program.form()?;
-    Some(FormulaForm {
+fn form(program: &JobProgram) -> Option<FormulaPlanView> {
+    let (form, columns) = program.facts()?;
+    Some(FormulaPlanView {
         value_type: form.result_type.map(|ty| ty.name().to_owned()),
         cost_ns: form.cost_ns,
         columns: columns.iter().map(|(name, ty)| format!("{name}: {}", ty.name())).collect(),
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(told.last().map(|job| job.view.id), Some(JobId(500)));
     }
 
-    fn form_of(kind: &str) -> Option<quipu_api::detail::FormulaForm> {
+    fn form_of(kind: &str) -> Option<quipu_api::detail::FormulaPlanView> {
         let spec: JobSpec = serde_json::from_str(&format!("{{\"kind\":{kind}}}")).unwrap();
         form(&JobProgram::compile(&spec, &Default::default(), TierChoice::Auto).ok()?)
     }

@@ -2,7 +2,7 @@
 
 use super::{format, job};
 use maud::{Markup, html};
-use quipu_api::detail::{FormulaForm, JobDetail};
+use quipu_api::detail::{FormulaPlanView, JobDetail};
 use quipu_api::service::JobView;
 use quipu_calc::calendar::{date_text, timestamp_text};
 use quipu_calc::formula::shown_definition;
@@ -76,7 +76,7 @@ fn has_several_formulas(spec: &JobSpec) -> bool {
         || matches!(spec.kind, JobKind::Map { condition: Some(_), .. })
 }
 
-fn typed(form: &FormulaForm, has_several: bool) -> Markup {
+fn typed(form: &FormulaPlanView, has_several: bool) -> Markup {
     html! {
         div.verdict {
             p.fine {

@@ -31,7 +31,7 @@ impl DataService for HttpClient {
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
         let mut namespace = namespace.clone();
-        self.place(&mut namespace);
+        self.apply_namespace(&mut namespace);
         let named = (!namespace.is_default()).then(|| format!("namespace={namespace}"));
         let query: Vec<String> = named.into_iter().chain(digest.map(|digest| format!("digest={digest}"))).collect();
         let path =

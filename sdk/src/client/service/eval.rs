@@ -13,12 +13,12 @@ use reqwest::header::CONTENT_TYPE;
 #[async_trait]
 impl EvalService for HttpClient {
     async fn evaluate_with_notes(&self, _: &Caller, mut request: EvalRequest) -> Result<Evaluated, ServiceError> {
-        self.place(&mut request.namespace);
+        self.apply_namespace(&mut request.namespace);
         eval::evaluate(self, request).await
     }
 
     async fn check(&self, _: &Caller, mut request: CheckRequest) -> Result<CheckAnswer, ServiceError> {
-        self.place(&mut request.namespace);
+        self.apply_namespace(&mut request.namespace);
         let body = json("formula", &request)?;
         let make =
             || self.request(Method::POST, CHECK_PATH).header(CONTENT_TYPE, "application/json").body(body.clone());

@@ -13,7 +13,7 @@ use reqwest::header::CONTENT_TYPE;
 #[async_trait]
 impl FunctionService for HttpClient {
     async fn add_functions(&self, _: &Caller, mut functions: NewFunctions) -> Result<Vec<FunctionView>, ServiceError> {
-        self.place(&mut functions.namespace);
+        self.apply_namespace(&mut functions.namespace);
         let body = json("functions", &functions)?;
         let make =
             || self.request(Method::POST, LIBRARY_PATH).header(CONTENT_TYPE, "application/json").body(body.clone());
@@ -27,7 +27,7 @@ impl FunctionService for HttpClient {
 
     async fn remove_function(&self, namespace: &Namespace, name: &str) -> Result<FunctionView, ServiceError> {
         let mut namespace = namespace.clone();
-        self.place(&mut namespace);
+        self.apply_namespace(&mut namespace);
         let path = format!("{LIBRARY_PATH}/{name}?namespace={namespace}");
         self.ask(|| self.request(Method::DELETE, &path), Busy::Wait).await
     }

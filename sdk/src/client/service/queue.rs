@@ -15,7 +15,7 @@ use reqwest::header::CONTENT_TYPE;
 impl QueueService for HttpClient {
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {
         let SubmitRequest { mut spec, traceparent, idempotency_key, token: _ } = request;
-        self.place(&mut spec.queue.namespace);
+        self.apply_namespace(&mut spec.queue.namespace);
         let key = chosen(idempotency_key)?;
         let body = json("job's spec", &spec)?;
         let traceparent = traceparent.filter(|text| is_traceparent(text));
@@ -27,7 +27,7 @@ impl QueueService for HttpClient {
                 None => request,
             }
         };
-        self.ask(make, Busy::Tell).await
+        self.ask(make, Busy::Fail).await
     }
 
     async fn submit_batch(
@@ -41,7 +41,7 @@ impl QueueService for HttpClient {
         let key = chosen(idempotency_key)?;
         let path = format!("{JOBS_PATH}/{job}:retry");
         let make = || self.request(Method::POST, &path).header(IDEMPOTENCY_KEY_HEADER, &key);
-        self.ask(make, Busy::Tell).await
+        self.ask(make, Busy::Fail).await
     }
 
     async fn verify(
@@ -54,7 +54,7 @@ impl QueueService for HttpClient {
         let share = permille.map(|permille| format!("?permille={permille}")).unwrap_or_default();
         let path = format!("{JOBS_PATH}/{job}:verify{share}");
         let make = || self.request(Method::POST, &path).header(IDEMPOTENCY_KEY_HEADER, &key);
-        self.ask(make, Busy::Tell).await
+        self.ask(make, Busy::Fail).await
     }
 
     async fn cancel(&self, job: JobId) -> Result<(), ServiceError> {

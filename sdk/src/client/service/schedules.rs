@@ -18,14 +18,14 @@ impl ScheduleService for HttpClient {
         mut spec: ScheduleSpec,
         idempotency_key: Option<String>,
     ) -> Result<ScheduleView, ServiceError> {
-        self.place(&mut spec.job.queue.namespace);
+        self.apply_namespace(&mut spec.job.queue.namespace);
         let key = chosen(idempotency_key)?;
         let body = json("schedule", &spec)?;
         let make = || {
             let request = self.request(Method::POST, SCHEDULES_PATH).header(IDEMPOTENCY_KEY_HEADER, &key);
             request.header(CONTENT_TYPE, "application/json").body(body.clone())
         };
-        self.ask(make, Busy::Tell).await
+        self.ask(make, Busy::Fail).await
     }
 
     async fn schedules(&self, namespace: Option<&Namespace>) -> Result<Vec<ScheduleView>, ServiceError> {
@@ -41,7 +41,7 @@ impl ScheduleService for HttpClient {
     async fn edit_schedule(&self, schedule: ScheduleId, spec: ScheduleSpec) -> Result<ScheduleView, ServiceError> {
         let (path, body) = (format!("{SCHEDULES_PATH}/{schedule}"), json("schedule", &spec)?);
         let make = || self.request(Method::PUT, &path).header(CONTENT_TYPE, "application/json").body(body.clone());
-        self.ask(make, Busy::Tell).await
+        self.ask(make, Busy::Fail).await
     }
 
     async fn run_schedule(
@@ -50,7 +50,7 @@ impl ScheduleService for HttpClient {
         idempotency_key: Option<String>,
     ) -> Result<JobView, ServiceError> {
         let (path, key) = (format!("{SCHEDULES_PATH}/{schedule}:run"), chosen(idempotency_key)?);
-        self.ask(|| self.request(Method::POST, &path).header(IDEMPOTENCY_KEY_HEADER, &key), Busy::Tell).await
+        self.ask(|| self.request(Method::POST, &path).header(IDEMPOTENCY_KEY_HEADER, &key), Busy::Fail).await
     }
 
     async fn change_schedule(

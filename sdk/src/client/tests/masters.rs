@@ -73,12 +73,12 @@ async fn election_is_awaited_silently() {
         let error = ServiceError::new(Code::NoLeader, "no master leads now").retry_after(1);
         server.master.spy.set_error(Some(error));
     }
-    let told = Arc::new(AtomicBool::new(false));
-    let hears = Arc::clone(&told);
+    let is_reported = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_reported);
     let urls = [&one, &other].map(|server| format!("http://{}", server.address)).join(",");
     let client = HttpClient::new(ClientConfig {
         timeouts: ClientTimeouts { restart_patience: DEADLINE, ..timeouts() },
-        on_away: Some(Arc::new(move |_| hears.store(true, Ordering::Relaxed))),
+        on_away: Some(Arc::new(move |_| flag.store(true, Ordering::Relaxed))),
         ..ClientConfig::new(urls, Some(TOKEN.into()))
     });
     let (client, begun) = (client.unwrap(), Instant::now());
@@ -90,7 +90,7 @@ async fn election_is_awaited_silently() {
         }
     };
     timeout(DEADLINE, asked_often).await.unwrap();
-    assert!(!told.load(Ordering::Relaxed) || begun.elapsed() >= ELECTION_TIMEOUT);
+    assert!(!is_reported.load(Ordering::Relaxed) || begun.elapsed() >= ELECTION_TIMEOUT);
     other.master.spy.set_error(None);
     assert_eq!(timeout(DEADLINE, submission).await.unwrap().unwrap().unwrap().id, JobId(1));
     let asked = [&one, &other].map(|server| server.master.spy.calls().submissions).concat();

@@ -51,8 +51,7 @@ async fn start_on(log: JobLog, configure: impl FnOnce(&mut HttpConfig)) -> Serve
 }
 
 fn timeouts() -> ClientTimeouts {
-    let restart_patience = Duration::ZERO;
-    ClientTimeouts { backoff: Duration::from_millis(5), restart_patience, ..ClientTimeouts::default() }
+    ClientTimeouts { backoff: Duration::from_millis(5), restart_patience: Duration::ZERO, ..ClientTimeouts::default() }
 }
 
 fn client(address: SocketAddr) -> HttpClient {
@@ -162,8 +161,8 @@ async fn every_method_round_trips() {
     client.cancel(job).await.unwrap();
     let views: Vec<_> = client.watch(job).await.unwrap().collect().await;
     assert_eq!(views.iter().map(|view| view.state).collect::<Vec<_>>(), [JobState::Cancelled]);
-    let pieces = stream::iter([Bytes::from_static(b"a\n"), Bytes::from_static(b"1\n")].map(Ok));
-    let upload = client.upload(&Namespace::default(), pieces.boxed()).await.unwrap();
+    let chunks = stream::iter([Bytes::from_static(b"a\n"), Bytes::from_static(b"1\n")].map(Ok));
+    let upload = client.upload(&Namespace::default(), chunks.boxed()).await.unwrap();
     assert_eq!((upload.bytes, upload.digest), (4, digest_of(b"a\n1\n")));
     let worker = server.master.worker();
     assert_eq!(client.nodes().await.unwrap(), std::slice::from_ref(&worker));
@@ -194,12 +193,12 @@ async fn every_error_kind_round_trips() {
         ErrorKind::Unreachable,
         ErrorKind::Internal,
     ] {
-        let told = ServiceError {
+        let expected = ServiceError {
             place: Some(Place { formula: "é +".into(), line: 1, column: 4 }),
             retry_after_s: Some(3),
             ..error(kind, "some_code")
         };
-        server.master.spy.set_error(Some(told.clone()));
+        server.master.spy.set_error(Some(expected.clone()));
         let job = JobId(1);
         let empty = stream::empty().boxed();
         let errors = [
@@ -221,7 +220,7 @@ async fn every_error_kind_round_trips() {
             client.change_schedule(ScheduleId(1), ScheduleChange::Pause).await.map(drop),
         ];
         for (index, result) in errors.into_iter().enumerate() {
-            assert_eq!(result.unwrap_err(), told, "method {index}");
+            assert_eq!(result.unwrap_err(), expected, "method {index}");
         }
     }
 }
@@ -397,8 +396,8 @@ async fn compressed_upload_counts_as_plain_bytes() {
 #[tokio::test]
 async fn upload_reports_source_error() {
     let server = start(|_| {}).await;
-    let pieces = [Ok(Bytes::from_static(b"a\n")), Err(std::io::Error::other("disk on fire"))];
-    let failed = client(server.address).upload(&Namespace::default(), stream::iter(pieces).boxed()).await.unwrap_err();
+    let chunks = [Ok(Bytes::from_static(b"a\n")), Err(std::io::Error::other("disk on fire"))];
+    let failed = client(server.address).upload(&Namespace::default(), stream::iter(chunks).boxed()).await.unwrap_err();
     assert_eq!((failed.kind, failed.code.as_str()), (ErrorKind::Invalid, "upload_source"));
     assert!(failed.message.contains("disk on fire"), "{failed}");
     assert!(server.master.uploads().is_empty());
@@ -495,8 +494,8 @@ async fn tls_failures_suggest_fix() {
 #[tokio::test]
 async fn node_id_round_trips_in_path() {
     let server = start(|_| {}).await;
-    let nobody = NodeId::try_from("unknown".to_owned()).unwrap();
-    assert_eq!(client(server.address).drain(nobody).await.unwrap_err().code, "unknown_node");
+    let unknown = NodeId::try_from("unknown".to_owned()).unwrap();
+    assert_eq!(client(server.address).drain(unknown).await.unwrap_err().code, "unknown_node");
 }
 
 fn page(after: Option<JobId>, limit: usize) -> JobQuery {

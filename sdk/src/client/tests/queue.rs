@@ -113,11 +113,11 @@ async fn busy_master_is_retried_except_on_submit() {
     assert_eq!(timeout(DEADLINE, client.job(job)).await.unwrap().unwrap().id, job);
     assert_eq!(server.master.spy.busy_left(), 0);
     server.master.spy.set_busy(1);
-    let told = client.submit(submit_request()).await.unwrap_err();
-    assert_eq!((told.kind, told.retry_after_s), (ErrorKind::Busy, Some(0)));
+    let error = client.submit(submit_request()).await.unwrap_err();
+    assert_eq!((error.kind, error.retry_after_s), (ErrorKind::Busy, Some(0)));
     server.master.spy.set_busy(1);
-    let told = client.submit_batch(vec![submit_request()]).await.unwrap();
-    assert_eq!(told[0].as_ref().unwrap_err().retry_after_s, Some(0));
+    let answers = client.submit_batch(vec![submit_request()]).await.unwrap();
+    assert_eq!(answers[0].as_ref().unwrap_err().retry_after_s, Some(0));
 }
 
 #[tokio::test]

@@ -16,16 +16,16 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Returns a client with this `restart_patience`, and the arguments of its `on_away` calls.
-fn patient(address: SocketAddr, restart_patience: Duration) -> (HttpClient, Arc<Mutex<Vec<bool>>>) {
-    let told = Arc::new(Mutex::new(Vec::new()));
+fn waiting_client(address: SocketAddr, restart_timeout: Duration) -> (HttpClient, Arc<Mutex<Vec<bool>>>) {
+    let reports = Arc::new(Mutex::new(Vec::new()));
     let config = ClientConfig::new(format!("http://{address}"), Some(TOKEN.into()));
-    let listener = told.clone();
+    let listener = reports.clone();
     let config = ClientConfig {
-        timeouts: ClientTimeouts { restart_patience, ..timeouts() },
+        timeouts: ClientTimeouts { restart_patience: restart_timeout, ..timeouts() },
         on_away: Some(Arc::new(move |job_goes_on| listener.lock().push(job_goes_on))),
         ..config
     };
-    (HttpClient::new(config).unwrap(), told)
+    (HttpClient::new(config).unwrap(), reports)
 }
 
 /// Makes the server start its response immediately, so that even a stream that breaks early has begun.
@@ -45,11 +45,11 @@ async fn results_resume_at_last_offset() {
     for bytes in [4, 3, 0] {
         server.master.spy.break_results_after(bytes);
     }
-    let (client, _) = patient(server.address, DEADLINE);
+    let (client, _) = waiting_client(server.address, DEADLINE);
     let mut results = client.results(job).await.unwrap();
     let mut all = Vec::new();
-    while let Some(piece) = timeout(DEADLINE, results.next()).await.unwrap() {
-        all.extend_from_slice(&piece.unwrap());
+    while let Some(chunk) = timeout(DEADLINE, results.next()).await.unwrap() {
+        all.extend_from_slice(&chunk.unwrap());
         if all.ends_with(b"3\n") {
             server.master.emit(job, "4\n").await;
         }
@@ -63,12 +63,12 @@ async fn failed_job_ends_results_immediately() {
     let server = start(begin_at_once).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "1\n").await;
-    let (client, told) = patient(server.address, DEADLINE);
+    let (client, reports) = waiting_client(server.address, DEADLINE);
     let mut results = client.results(job).await.unwrap();
     assert_eq!(results.next().await.unwrap().unwrap(), "1\n");
     server.master.fail(job, Code::IntOverflow).await;
     let ended = timeout(DEADLINE, results.next()).await.unwrap().unwrap().unwrap_err();
-    assert_eq!((ended.code.as_str(), told.lock().len()), ("int_overflow", 0));
+    assert_eq!((ended.code.as_str(), reports.lock().len()), ("int_overflow", 0));
     assert!(results.next().await.is_none());
 }
 
@@ -81,7 +81,7 @@ async fn repeatedly_broken_results_time_out() {
     for _ in 0..10_000 {
         server.master.spy.break_results_after(0);
     }
-    let (client, _) = patient(server.address, Duration::from_millis(300));
+    let (client, _) = waiting_client(server.address, Duration::from_millis(300));
     let mut results = client.results(job).await.unwrap();
     assert_eq!(results.next().await.unwrap().unwrap(), "1\n");
     let ended = timeout(DEADLINE, results.next()).await.unwrap().unwrap().unwrap_err();
@@ -93,11 +93,11 @@ async fn reached_master_is_awaited() {
     for lose in [Lose::Request, Lose::Answer] {
         let server = start(|_| {}).await;
         let (proxy, connections) = lossy_proxy(server.address, 7, lose).await;
-        let (client, told) = patient(proxy, DEADLINE);
+        let (client, reports) = waiting_client(proxy, DEADLINE);
         client.reached.store(true, Ordering::Relaxed);
         assert_eq!(timeout(DEADLINE, client.submit(submit_request())).await.unwrap().unwrap().id, JobId(1));
         assert_eq!(connections.load(Ordering::Relaxed), 8, "more than tries_max");
-        assert_eq!(*told.lock(), [false], "no job is running yet");
+        assert_eq!(*reports.lock(), [false], "no job is running yet");
         assert_eq!(server.master.jobs().await.len(), 1, "the idempotency key prevents a duplicate");
     }
 }
@@ -106,13 +106,13 @@ async fn reached_master_is_awaited() {
 async fn unreachable_master_is_not_awaited() {
     let server = start(|_| {}).await;
     let (proxy, connections) = lossy_proxy(server.address, 100, Lose::Request).await;
-    let (client, told) = patient(proxy, DEADLINE);
+    let (client, reports) = waiting_client(proxy, DEADLINE);
     assert_eq!(client.nodes().await.unwrap_err().kind, ErrorKind::Unreachable);
     assert_eq!(connections.load(Ordering::Relaxed), timeouts().tries_max as usize);
-    assert_eq!(told.lock().len(), 0);
+    assert_eq!(reports.lock().len(), 0);
     // A server that is not a Quipu master is not awaited either.
     let other = stub("HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n").await;
-    let (client, _) = patient(other, DEADLINE);
+    let (client, _) = waiting_client(other, DEADLINE);
     assert_eq!(timeout(DEADLINE, client.nodes()).await.unwrap().unwrap_err().code, "foreign_answer");
 }
 
@@ -122,11 +122,11 @@ async fn stopped_master_is_awaited_until_timeout() {
         "code":"master_stopped","kind":"unreachable"}"#;
     let head = "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/problem+json\r\nConnection: close\r\n";
     let answer = format!("{head}Content-Length: {}\r\n\r\n{problem}", problem.len()).leak();
-    let (client, told) = patient(stub(answer).await, Duration::from_millis(200));
+    let (client, reports) = waiting_client(stub(answer).await, Duration::from_millis(200));
     client.reached.store(true, Ordering::Relaxed);
     let given_up = timeout(DEADLINE, client.job(JobId(1))).await.unwrap().unwrap_err();
     assert_eq!(given_up.code, "master_stopped");
-    assert_eq!(*told.lock(), [false]);
+    assert_eq!(*reports.lock(), [false]);
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn watch_outlasts_retry_limit() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&submit_request().spec).await;
     let (proxy, connections) = lossy_proxy(server.address, 9, Lose::Rest).await;
-    let (client, _) = patient(proxy, DEADLINE);
+    let (client, _) = waiting_client(proxy, DEADLINE);
     let mut views = client.watch(job).await.unwrap();
     timeout(DEADLINE, async {
         while connections.load(Ordering::Relaxed) < 10 {
@@ -153,10 +153,10 @@ async fn on_away_reports_that_job_continues() {
     let server = start(|_| {}).await;
     let (proxy, _) = lossy_proxy(server.address, 3, Lose::Request).await;
     let job = server.master.add_running(&submit_request().spec).await;
-    let (client, told) = patient(proxy, DEADLINE);
+    let (client, reports) = waiting_client(proxy, DEADLINE);
     client.reached.store(true, Ordering::Relaxed);
     drop(timeout(DEADLINE, client.results(job)).await.unwrap().unwrap());
-    assert_eq!(*told.lock(), [true]);
+    assert_eq!(*reports.lock(), [true]);
 }
 
 #[tokio::test]
@@ -164,7 +164,7 @@ async fn results_offset_counts_bytes() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&submit_request().spec).await;
     server.master.emit(job, "abcd").await;
-    let (client, _) = patient(server.address, DEADLINE);
+    let (client, _) = waiting_client(server.address, DEADLINE);
     let rest: Vec<_> = client.results_from(job, 3).await.unwrap().collect().await;
     assert_eq!(rest, [rows("d")]);
     for query in ["offset=-1", "offset=x", "offset=1&offset=2", "from=1"] {

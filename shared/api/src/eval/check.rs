@@ -107,25 +107,25 @@ impl CheckAnswer {
     /// Checks a formula.
     pub fn new(request: &CheckRequest, limits: &FormulaLimits) -> Self {
         let types: Vec<_> = request.types.iter().map(|(name, ty)| (name.clone(), *ty)).collect();
-        let surroundings = FormulaContext {
+        let context = FormulaContext {
             types: &types,
             keeps_unread: false,
             bindings: &request.variables.0,
             symbols: &request.symbols,
             must_be: request.must_be,
         };
-        match FormulaProgram::compile(&request.formula, surroundings, limits, TierChoice::Auto) {
+        match FormulaProgram::compile(&request.formula, context, limits, TierChoice::Auto) {
             Ok(program) => {
-                let form = program.plan().form();
+                let facts = program.plan().form();
                 Self {
                     valid: true,
                     errors: Vec::new(),
                     error: None,
-                    ty: form.result_type,
-                    because: form.because,
-                    cost_ns_per_row: Some(form.cost_ns),
+                    ty: facts.result_type,
+                    because: facts.because,
+                    cost_ns_per_row: Some(facts.cost_ns),
                     columns: checked(program.columns()),
-                    typed_form: form.instructions,
+                    typed_form: facts.instructions,
                     notes: program.notes().to_vec(),
                 }
             }

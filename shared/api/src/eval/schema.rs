@@ -19,8 +19,8 @@ impl PartialSchema for PlainValue {
         // Not derived: client generators do not support recursive unions, so nested arrays may hold anything.
         let array = |items: RefOr<Schema>| ArrayBuilder::new().items(items);
         let any = Schema::Object(ObjectBuilder::new().schema_type(SchemaType::AnyValue).build());
-        let element = forms(array(any.into()));
-        forms(array(element.description(Some("An element of a tuple.")).into()))
+        let element = alternatives(array(any.into()));
+        alternatives(array(element.description(Some("An element of a tuple.")).into()))
             .description(Some(
                 "An input value. A number without a point or exponent is an int, any other number a float; an array \
                  is a tuple, and null is empty. Tagged values express the types that JSON lacks.",
@@ -30,11 +30,11 @@ impl PartialSchema for PlainValue {
 }
 
 /// Returns the alternatives of a value. Integers are listed separately, so that clients write them without a point.
-fn forms(array: ArrayBuilder) -> AnyOfBuilder {
+fn alternatives(array: ArrayBuilder) -> AnyOfBuilder {
     let plain = [Type::Boolean, Type::Integer, Type::Number, Type::String, Type::Null];
     plain
         .into_iter()
-        .fold(AnyOfBuilder::new(), |forms, ty| forms.item(ObjectBuilder::new().schema_type(ty)))
+        .fold(AnyOfBuilder::new(), |alternatives, ty| alternatives.item(ObjectBuilder::new().schema_type(ty)))
         .item(Ref::from_schema_name(Scalar::name()))
         .item(array)
 }
@@ -165,7 +165,7 @@ struct EvalMany {
 #[derive(ToSchema)]
 #[serde(untagged)]
 #[allow(dead_code, reason = "only its schema is used")]
-enum EvalForms {
+enum EvalRequestSchema {
     One(EvalOne),
     Rows(EvalRows),
     Many(EvalMany),
@@ -173,7 +173,7 @@ enum EvalForms {
 
 impl PartialSchema for EvalRequest {
     fn schema() -> RefOr<Schema> {
-        EvalForms::schema()
+        EvalRequestSchema::schema()
     }
 }
 
@@ -183,7 +183,7 @@ impl ToSchema for EvalRequest {
     }
 
     fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
-        EvalForms::schemas(schemas);
+        EvalRequestSchema::schemas(schemas);
     }
 }
 

@@ -146,9 +146,9 @@ fn check_agrees_with_compiled_job() {
         let job = JobProgram::compile(&serde_json::from_str(&spec).unwrap(), &limits, TierChoice::Auto).unwrap();
         let request = format!(r#"{{"formula":"{formula}","types":{{"x":"int"}}}}"#);
         let answer = CheckAnswer::new(&serde_json::from_str(&request).unwrap(), &limits);
-        let (form, _) = job.form().unwrap();
-        assert_eq!((answer.ty, answer.because), (form.result_type, form.because), "{formula}");
-        assert_eq!((answer.cost_ns_per_row, answer.typed_form), (Some(form.cost_ns), form.instructions), "{formula}");
+        let (facts, _) = job.facts().unwrap();
+        assert_eq!((answer.ty, answer.because), (facts.result_type, facts.because), "{formula}");
+        assert_eq!((answer.cost_ns_per_row, answer.typed_form), (Some(facts.cost_ns), facts.instructions), "{formula}");
         assert_eq!(answer.notes, job.notes(), "{formula}");
     }
 }
@@ -185,13 +185,14 @@ fn check_reports_error_positions() {
         (false, "unexpected_end", Some(4), Some(0))
     );
     let answer = check(r#"{"formula":"(\"é\" * a) + foo(1) + floor(2, 3)"}"#);
-    let places: Vec<_> = answer.errors.iter().map(|error| (error.code.as_str(), error.column, error.length)).collect();
+    let positions: Vec<_> =
+        answer.errors.iter().map(|error| (error.code.as_str(), error.column, error.length)).collect();
     let wanted = [
         ("wrong_type", Some(6), Some(1)),
         ("unknown_function", Some(13), Some(3)),
         ("wrong_argument_count", Some(22), Some(5)),
     ];
-    assert_eq!((places, answer.columns[0].name.as_str()), (wanted.to_vec(), "a"));
+    assert_eq!((positions, answer.columns[0].name.as_str()), (wanted.to_vec(), "a"));
     let answer = check(r#"{"formula":"a + math::sin(1.0)","symbols":{"functions":"none"}}"#);
     assert_eq!(answer.errors[0].code, "function_not_allowed");
 }

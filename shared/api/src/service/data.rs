@@ -23,13 +23,13 @@ pub trait DataService: Send + Sync + 'static {
         offset: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
         let mut left = offset;
-        let rest = self.results(job).await?.map_ok(move |mut piece| {
-            let skipped = left.min(piece.len() as u64);
+        let rest = self.results(job).await?.map_ok(move |mut chunk| {
+            let skipped = left.min(chunk.len() as u64);
             left -= skipped;
             // `skipped` is at most the chunk's length.
-            piece.split_off(skipped as usize)
+            chunk.split_off(skipped as usize)
         });
-        Ok(rest.try_filter(|piece| std::future::ready(!piece.is_empty())).boxed())
+        Ok(rest.try_filter(|chunk| std::future::ready(!chunk.is_empty())).boxed())
     }
     /// Stores a table's bytes for a later `map` in this namespace.
     async fn upload(

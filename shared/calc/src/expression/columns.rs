@@ -110,7 +110,7 @@ fn refuse_outside(values: &mut Column, nulls: Option<&[bool]>) -> Vec<usize> {
     refused
 }
 
-macro_rules! lends {
+macro_rules! impl_from_slices {
     ($($values:ty => $slice:ident),+) => {
         $(impl<'a> From<&'a [$values]> for ColumnRef<'a> {
             fn from(values: &'a [$values]) -> Self {
@@ -132,7 +132,7 @@ macro_rules! lends {
     };
 }
 
-lends!(i64 => Int, f64 => Float, bool => Boolean, &'a str => Text, String => String, Decimal => Decimal);
+impl_from_slices!(i64 => Int, f64 => Float, bool => Boolean, &'a str => Text, String => String, Decimal => Decimal);
 
 /// A mismatch between the input columns and those that the formula was compiled for. No row is evaluated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -168,17 +168,17 @@ pub enum ColumnError {
     Decimals(String),
 }
 
-pub(super) struct LentRows<'a> {
-    columns: Vec<Option<Lent<'a>>>,
+pub(super) struct BorrowedRows<'a> {
+    columns: Vec<Option<BorrowedColumn<'a>>>,
     pub(super) len: usize,
 }
 
-enum Lent<'a> {
+enum BorrowedColumn<'a> {
     Slice(ColumnRef<'a>),
     Array(&'a dyn Array, TableColumn),
 }
 
-impl<'a> LentRows<'a> {
+impl<'a> BorrowedRows<'a> {
     /// Borrows `slices`, which are in column order. Columns that the formula does not mention are skipped unless `all`
     /// is set.
     pub(super) fn from_slices(
@@ -201,7 +201,7 @@ impl<'a> LentRows<'a> {
                 let given = slice.column_type().name().to_owned();
                 return Err(ColumnError::WrongType { name: name.clone(), wanted: ty.name(), given });
             }
-            rows.columns.push(Some(Lent::Slice(*slice)));
+            rows.columns.push(Some(BorrowedColumn::Slice(*slice)));
         }
         Ok(rows)
     }
@@ -232,7 +232,7 @@ impl<'a> LentRows<'a> {
                 return Err(ColumnError::WrongType { name: name.clone(), wanted: ty.name(), given });
             }
             let column = TableColumn::new(name, name, *ty);
-            rows.columns.push(Some(Lent::Array(array, column)));
+            rows.columns.push(Some(BorrowedColumn::Array(array, column)));
         }
         Ok(rows)
     }
@@ -249,12 +249,12 @@ impl<'a> LentRows<'a> {
             let (values, nulls) = (&mut block.columns[index], &mut block.nulls[index]);
             match column {
                 None => {}
-                Some(Lent::Slice(slice)) => {
+                Some(BorrowedColumn::Slice(slice)) => {
                     slice.fill(rows.clone(), values, nulls);
                     let outside = |row: usize| (row, RowError::new(first_row + row as u64, Code::CellType, NO_DATE));
                     faults.extend(refuse_outside(values, nulls.as_deref()).into_iter().map(outside));
                 }
-                Some(Lent::Array(array, column)) => {
+                Some(BorrowedColumn::Array(array, column)) => {
                     let array = array.slice(rows.start, rows.len());
                     let plain = match array.as_any_dictionary_opt() {
                         Some(dictionary) => arrow_select::take::take(dictionary.values(), dictionary.keys(), None).ok(),
@@ -296,7 +296,7 @@ impl ColumnEvaluator {
     /// The slices are not those that the formula was compiled for. Rows that fail are in the result.
     pub fn evaluate(&mut self, columns: &[ColumnRef<'_>]) -> Result<ColumnResult, ColumnError> {
         let expression = self.expression.clone();
-        let rows = LentRows::from_slices(&expression.inner, columns, false)?;
+        let rows = BorrowedRows::from_slices(&expression.inner, columns, false)?;
         Ok(self.evaluate_rows(&rows))
     }
 
@@ -306,7 +306,7 @@ impl ColumnEvaluator {
     /// The batch is not one that the formula was compiled for. Rows that fail are in the result.
     pub fn evaluate_batch(&mut self, batch: &RecordBatch) -> Result<ColumnResult, ColumnError> {
         let expression = self.expression.clone();
-        let rows = LentRows::from_batch(&expression.inner, batch, false)?;
+        let rows = BorrowedRows::from_batch(&expression.inner, batch, false)?;
         Ok(self.evaluate_rows(&rows))
     }
 
@@ -318,7 +318,7 @@ impl ColumnEvaluator {
     #[doc(hidden)]
     pub fn evaluate_array(&mut self, batch: &RecordBatch) -> Result<(ArrayRef, Vec<RowError>), ServiceError> {
         let inner = &self.expression.inner;
-        let rows = LentRows::from_batch(inner, batch, false)
+        let rows = BorrowedRows::from_batch(inner, batch, false)
             .map_err(|error| ServiceError::new(Code::WrongVariableType, error.to_string()))?;
         let misfit = |error: ArrowError| ServiceError::new(Code::WrongType, error.to_string());
         let mut arrays = Vec::new();
@@ -333,7 +333,7 @@ impl ColumnEvaluator {
         Ok((arrow_select::concat::concat(&arrays).map_err(misfit)?, errors))
     }
 
-    fn evaluate_rows(&mut self, rows: &LentRows<'_>) -> ColumnResult {
+    fn evaluate_rows(&mut self, rows: &BorrowedRows<'_>) -> ColumnResult {
         let mut result = ColumnResult::empty(self.expression.result_type());
         for start in (0..rows.len).step_by(BLOCK_ROWS as usize) {
             let end = rows.len.min(start + BLOCK_ROWS as usize);

@@ -1,6 +1,6 @@
 //! Aggregates the values of a formula over columns.
 
-use super::columns::{ColumnError, ColumnRef, LentRows};
+use super::columns::{BorrowedRows, ColumnError, ColumnRef};
 use super::{CompiledExpression, Expression};
 use arrow_array::RecordBatch;
 use quipu_engine::Engine;
@@ -20,7 +20,7 @@ pub struct Reducer {
     reducers: ReducerSet,
     /// Rows that do not fill a block yet.
     pending: Block,
-    piece: Block,
+    chunk: Block,
     values: Values,
     rows: u64,
     failed: u64,
@@ -34,7 +34,7 @@ impl Reducer {
             engine: Engine::new(&expression.inner.plan),
             reducers,
             pending: Block::default(),
-            piece: Block::default(),
+            chunk: Block::default(),
             values: Values::default(),
             rows: 0,
             failed: 0,
@@ -47,7 +47,7 @@ impl Reducer {
     /// # Errors
     /// The slices are not those that the formula was compiled for. No row is added in that case.
     pub fn push(&mut self, columns: &[ColumnRef<'_>]) -> Result<(), ColumnError> {
-        self.push_rows(|inner| LentRows::from_slices(inner, columns, true))
+        self.push_rows(|inner| BorrowedRows::from_slices(inner, columns, true))
     }
 
     /// Adds the rows of a batch, whose columns are matched by name.
@@ -55,23 +55,23 @@ impl Reducer {
     /// # Errors
     /// The batch is not one that the formula was compiled for. No row is added in that case.
     pub fn push_batch(&mut self, batch: &RecordBatch) -> Result<(), ColumnError> {
-        self.push_rows(|inner| LentRows::from_batch(inner, batch, true))
+        self.push_rows(|inner| BorrowedRows::from_batch(inner, batch, true))
     }
 
     fn push_rows<'a>(
         &mut self,
-        rows: impl FnOnce(&CompiledExpression) -> Result<LentRows<'a>, ColumnError>,
+        rows: impl FnOnce(&CompiledExpression) -> Result<BorrowedRows<'a>, ColumnError>,
     ) -> Result<(), ColumnError> {
         let rows = rows(&self.expression.inner)?;
         let mut start = 0;
         while start < rows.len {
             let end = rows.len.min(start + BLOCK_ROWS as usize - self.pending.len);
-            rows.fill(start..end, self.rows, &mut self.piece);
+            rows.fill(start..end, self.rows, &mut self.chunk);
             self.rows += (end - start) as u64;
             if self.pending.len == 0 {
-                mem::swap(&mut self.pending, &mut self.piece);
+                mem::swap(&mut self.pending, &mut self.chunk);
             } else {
-                join(&mut self.pending, &mut self.piece);
+                join(&mut self.pending, &mut self.chunk);
             }
             if self.pending.len == BLOCK_ROWS as usize {
                 self.reduce();
@@ -93,8 +93,8 @@ impl Reducer {
             values.errors.insert(at, error);
         }
         self.failed += values.errors.len() as u64;
-        let room = ERRORS_KEPT_MAX - self.errors.len();
-        self.errors.extend(values.errors.drain(..).take(room));
+        let capacity = ERRORS_KEPT_MAX - self.errors.len();
+        self.errors.extend(values.errors.drain(..).take(capacity));
         self.pending.len = 0;
     }
 

@@ -80,10 +80,10 @@ impl LookupIndex {
         let values: Vec<(usize, usize)> = columns.values.iter().copied().enumerate().filter(is_wanted).collect();
         columns.values = values.iter().map(|(_, column)| *column).collect();
         let read = columns.read();
-        let place = |column: usize| read.partition_point(|other| *other < column);
-        columns.compared.iter_mut().chain(&mut columns.to).for_each(|column| *column = place(*column));
+        let position = |column: usize| read.partition_point(|other| *other < column);
+        columns.compared.iter_mut().chain(&mut columns.to).for_each(|column| *column = position(*column));
         let values =
-            values.into_iter().map(|(value, column)| (value, (place(column), schema.columns[column].ty))).collect();
+            values.into_iter().map(|(value, column)| (value, (position(column), schema.columns[column].ty))).collect();
         let (table, charge) = read_table(schema, &read, source, bytes_max, memory, control)?;
 
         let sorted = lookup.join.as_of.as_ref().map(|_| Vec::new());
@@ -206,8 +206,8 @@ impl LookupIndex {
                 self.memory_bytes += text.len() as u64;
             }
             self.memory_bytes += ORDERED_ROW_BYTES;
-            let place = self.by_key.insert(&key, sorted.len()).unwrap_or(sorted.len());
-            match sorted.get_mut(place) {
+            let list = self.by_key.insert(&key, sorted.len()).unwrap_or(sorted.len());
+            match sorted.get_mut(list) {
                 Some(rows) => rows.push((from, row)),
                 None => {
                     self.memory_bytes += LIST_BYTES;
@@ -278,7 +278,7 @@ impl LookupIndex {
         match (only, &self.by_key, self.sorted.as_ref().zip(at)) {
             (_, _, Some((sorted, at))) => find_each(found, |row| match by_bytes(row)? {
                 AMBIGUOUS => Some(AMBIGUOUS),
-                place => self.find_as_of(&sorted[place], &value(block, at, row)),
+                list => self.find_as_of(&sorted[list], &value(block, at, row)),
             }),
             (Some(Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints)), KeyMap::Dense(map), _) => {
                 find_each(found, |row| map.get(ints[row]))

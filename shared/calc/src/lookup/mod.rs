@@ -249,18 +249,18 @@ impl JoinColumns {
         }
         let mut names = NameTable::default();
         add_columns(&mut names, "", schema);
-        let place = |name: &String| {
+        let find_column = |name: &String| {
             names.column_named(name).and_then(|column| column_of(schema, &column.variable)).ok_or_else(|| {
                 let known: Vec<&str> = quipu_table::variables(schema).take(LOOKUPS_MAX).collect();
                 refused(format!("its table has no column {name:.80}, only {}", known.join(", ")))
             })
         };
-        let compared = join.compared().map(|key| place(&key.column)).collect::<Result<Vec<_>, _>>()?;
-        let to = join.to.as_ref().map(place).transpose()?;
+        let compared = join.compared().map(|key| find_column(&key.column)).collect::<Result<Vec<_>, _>>()?;
+        let to = join.to.as_ref().map(find_column).transpose()?;
         if let Some((to, from)) = to.zip(compared.last()) {
             let is_open =
                 arrow_schema(schema).map_err(refused)?.is_some_and(|types| types.field(to).data_type().is_null());
-            let [to, from] = [to, *from].map(|place| &schema.columns[place]);
+            let [to, from] = [to, *from].map(|index| &schema.columns[index]);
             if !is_open && !is_comparable(from.ty, to.ty, true) {
                 return Err(refused(format!(
                     "{} is {}, but {} is {}",
@@ -271,19 +271,19 @@ impl JoinColumns {
                 )));
             }
         }
-        let mut values = join.columns.iter().map(place).collect::<Result<Vec<_>, _>>()?;
+        let mut values = join.columns.iter().map(find_column).collect::<Result<Vec<_>, _>>()?;
         if values.is_empty() {
-            values.extend((0..schema.columns.len()).filter(|place| !compared.contains(place) && Some(*place) != to));
+            values.extend((0..schema.columns.len()).filter(|index| !compared.contains(index) && Some(*index) != to));
         }
         let columns = Self { compared, to, values };
-        let read: Vec<String> = columns.read().iter().map(|place| schema.columns[*place].variable.clone()).collect();
+        let read: Vec<String> = columns.read().iter().map(|index| schema.columns[*index].variable.clone()).collect();
         check_formula_inputs(schema, &read).map_err(refused)?;
         Ok(columns)
     }
 
     /// Returns the types of the compared columns.
     pub(crate) fn compared_types(&self, schema: &TableSchema) -> Vec<ColumnType> {
-        self.compared.iter().map(|place| schema.columns[*place].ty).collect()
+        self.compared.iter().map(|index| schema.columns[*index].ty).collect()
     }
 
     /// Returns all columns of the join, deduplicated and in table order.
@@ -297,8 +297,8 @@ impl JoinColumns {
 
 /// Rejects keys whose types can never match: `columns` are the types in the table, `given` those of the formulas.
 pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
-    for (place, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
-        let by_order = place == join.keys.len();
+    for (index, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
+        let by_order = index == join.keys.len();
         if !is_comparable(*given, *column, by_order) && !keys::is_converted(*given, *column, by_order) {
             let (column, given) = (column.name(), given.name());
             return Err(refused(format!(

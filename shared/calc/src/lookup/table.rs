@@ -213,12 +213,12 @@ impl TableRows {
 
     fn append(&mut self, more: &mut Block) {
         let all = &mut self.block;
-        for (place, column) in more.columns.iter_mut().enumerate() {
+        for (index, column) in more.columns.iter_mut().enumerate() {
             match column {
-                Column::String(texts) => self.texts[place].append(texts),
-                column => all.columns[place].append(column),
+                Column::String(texts) => self.texts[index].append(texts),
+                column => all.columns[index].append(column),
             }
-            match (more.nulls.get(place).and_then(Option::as_ref), &mut all.nulls[place]) {
+            match (more.nulls.get(index).and_then(Option::as_ref), &mut all.nulls[index]) {
                 (Some(nulls), own) => own.get_or_insert_with(|| vec![false; all.len]).extend(nulls),
                 (None, Some(own)) => own.resize(all.len + more.len, false),
                 (None, None) => {}

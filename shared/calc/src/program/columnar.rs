@@ -59,7 +59,7 @@ impl OpenFile {
                 let opened = unpack(schema.format, bytes).and_then(|source| ColumnarFile::open(schema.format, source));
                 (UPLOADED, Arc::new(opened.map_err(|error| at(UPLOADED, error))?))
             }
-            ProgramInput::Pieces(_) | ProgramInput::Generated | ProgramInput::Formulas(_) => return Ok(None),
+            ProgramInput::Dataset(_) | ProgramInput::Generated | ProgramInput::Formulas(_) => return Ok(None),
         }))
     }
 
@@ -72,10 +72,10 @@ impl OpenFile {
         memory: &Arc<RunMemory>,
     ) -> Result<(&'i str, ColumnarReader), StepError> {
         let Some((path, file)) = self.single(input, schema)? else {
-            let ProgramInput::Pieces(pieces) = input else {
+            let ProgramInput::Dataset(slices) = input else {
                 return Err(RunError::Input("a shard of a columnar table arrived without its file".into()).into());
             };
-            let parts = (Arc::clone(pieces), Arc::clone(&self.parts));
+            let parts = (Arc::clone(slices), Arc::clone(&self.parts));
             return Ok(("the table", ColumnarReader::of_parts(parts, schema, request, memory)?));
         };
         // A record batch of an uploaded table keeps the whole input of its shard alive.
@@ -135,7 +135,7 @@ impl ColumnarRows {
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
         let mut request = prepared.rows_request(range.clone());
-        if request.decode == Decode::All && prepared.filter.is_some() && !matches!(input, ProgramInput::Pieces(_)) {
+        if request.decode == Decode::All && prepared.filter.is_some() && !matches!(input, ProgramInput::Dataset(_)) {
             request.decode = Decode::Selected;
         }
         let decoded = request.columns(schema);

@@ -347,7 +347,7 @@ impl JobProgram {
             formula.variables().contains(variable) || others.contains(variable)
         };
         let read = self.variables.iter().enumerate().filter(|(_, (variable, _))| is_read(variable));
-        let read = read.map(|(place, _)| place).collect();
+        let read = read.map(|(index, _)| index).collect();
         self.layout = OutputLayout::all(self.own_columns(), vec![(0, name.to_owned())]);
         self.take_columns(&read)?;
         let plan = |formula: &Formula| {
@@ -379,11 +379,11 @@ impl JobProgram {
         let spec = Arc::clone(&self.spec);
         let JobKind::Map { schema, .. } = &spec.kind else { return Ok(()) };
         let has_rows = !spec.reduces();
-        let names: Vec<String> = read.iter().map(|place| self.variables[*place].0.clone()).collect();
+        let names: Vec<String> = read.iter().map(|index| self.variables[*index].0.clone()).collect();
         check_formula_inputs(schema, &names).map_err(|error| refuse(Code::UnreadableColumn)(&error))?;
         let kept: BTreeSet<usize> = self.layout.inputs().collect();
         if has_rows {
-            check_text_output(schema, spec.cell_format(), |place| kept.contains(&place))
+            check_text_output(schema, spec.cell_format(), |index| kept.contains(&index))
                 .map_err(|error| refuse(Code::ColumnWithoutText)(&error))?;
         }
         self.check_null_values(schema)?;
@@ -397,9 +397,9 @@ impl JobProgram {
         }
         self.wanted = read.union(&written).copied().collect();
         self.copied = (0..self.wanted.len()).filter(|slot| !read.contains(&self.wanted[*slot])).collect();
-        let column = |place: &usize| place.checked_sub(self.own_columns()).map_or(*place, |nested| self.nested[nested]);
+        let column = |index: &usize| index.checked_sub(self.own_columns()).map_or(*index, |nested| self.nested[nested]);
         self.wanted_columns = self.wanted.iter().map(column).collect();
-        self.columns = self.wanted.iter().map(|place| self.variables[*place].clone()).collect();
+        self.columns = self.wanted.iter().map(|index| self.variables[*index].clone()).collect();
         Ok(())
     }
 
@@ -419,7 +419,7 @@ impl JobProgram {
         self.header = text_header.unwrap_or_default();
         if spec.format.is_columnar() {
             let layout = self.typed_layout().into_owned();
-            let results = layout.formulas().map(|place| result_column(formulas.formulas[place].value_type())).collect();
+            let results = layout.formulas().map(|index| result_column(formulas.formulas[index].value_type())).collect();
             let (output, inputs) = match &spec.kind {
                 JobKind::Map { schema, .. } => {
                     let output = OutputColumns::of_table(schema, &layout, results);
@@ -437,7 +437,7 @@ impl JobProgram {
                 }
             };
             let hidden = self.hidden_columns();
-            let hidden_type = |(place, _): &(usize, String)| result_column(formulas.formulas[*place].value_type());
+            let hidden_type = |(index, _): &(usize, String)| result_column(formulas.formulas[*index].value_type());
             let output = output.with_sort_keys(&hidden, &Vec::from_iter(hidden.iter().map(hidden_type)));
             self.keyed_schema = spec.keyed_text.as_ref().map(|_| keyed_schema(&output, &self.header));
             let header = match &self.keyed_schema {
@@ -612,7 +612,7 @@ impl JobProgram {
 
     /// Describes how the formulas are evaluated, and returns the columns that they read. `None` for an `eval` of
     /// several formulas or of an invalid one.
-    pub fn form(&self) -> Option<(FormulaFacts, Vec<(String, ColumnType)>)> {
+    pub fn facts(&self) -> Option<(FormulaFacts, Vec<(String, ColumnType)>)> {
         let formula = match &self.formulas {
             None => match &self.batch.1[..] {
                 [text] => Formula::parse_with(text, &self.limits, &self.definitions).ok()?,

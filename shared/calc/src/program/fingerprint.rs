@@ -38,8 +38,8 @@ impl Fingerprints {
         let program_hash = (*self.program.get_or_init(|| hash_program(program)))?;
         let is_columnar = matches!(&program.spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
         // The rows of a columnar table are spread over the whole file.
-        let hash_file = |place: usize, file: &PartBytes, text: Range<u64>| {
-            if is_columnar { self.hash_whole_file(place, file, control) } else { hash_bytes(file, text, control) }
+        let hash_file = |index: usize, file: &PartBytes, text: Range<u64>| {
+            if is_columnar { self.hash_whole_file(index, file, control) } else { hash_bytes(file, text, control) }
         };
         let input_hash = match input {
             ProgramInput::Generated => digest(&())?,
@@ -48,13 +48,13 @@ impl Fingerprints {
             ProgramInput::File { file, offset, len } => {
                 hash_file(0, &PartBytes::File(Arc::clone(file)), *offset..offset.saturating_add(*len))?
             }
-            ProgramInput::Pieces(pieces) => pieces.fingerprint(hash_file)?,
+            ProgramInput::Dataset(slices) => slices.fingerprint(hash_file)?,
         };
         digest(&(program_hash.as_bytes(), rows, input_hash.as_bytes()))
     }
 
-    fn hash_whole_file(&self, place: usize, file: &PartBytes, control: &RunControl) -> Option<Hash> {
-        let known = Arc::clone(self.files.lock().entry(place).or_default());
+    fn hash_whole_file(&self, index: usize, file: &PartBytes, control: &RunControl) -> Option<Hash> {
+        let known = Arc::clone(self.files.lock().entry(index).or_default());
         *known.get_or_init(|| hash_bytes(file, 0..file.source().ok()?.len(), control))
     }
 }

@@ -63,27 +63,27 @@ impl FormulaProgram {
     /// The formula does not parse, or uses a name that is not allowed.
     pub fn compile(
         text: &str,
-        surroundings: FormulaContext<'_>,
+        context: FormulaContext<'_>,
         limits: &FormulaLimits,
         tier: TierChoice,
     ) -> Result<Self, RefusedFormula> {
-        let mut bindings = surroundings.bindings.to_vec();
-        declare(&mut bindings, surroundings.symbols);
-        let formula = Definitions::of_policy(surroundings.symbols, limits, &[])
+        let mut bindings = context.bindings.to_vec();
+        declare(&mut bindings, context.symbols);
+        let formula = Definitions::of_policy(context.symbols, limits, &[])
             .and_then(|definitions| Formula::parse_with(text, limits, &definitions))
             .map_err(|error| RefusedFormula { errors: vec![error], columns: Vec::new() })?;
-        let columns = surroundings.columns(&formula);
-        let mut symbols = Symbols::new(&columns, &bindings, surroundings.symbols);
+        let columns = context.columns(&formula);
+        let mut symbols = Symbols::new(&columns, &bindings, context.symbols);
         let mut errors = formula.errors(&symbols, ERRORS_EACH_MAX);
         if errors.is_empty() {
-            errors.extend(surroundings.must_be.and_then(|wanted| formula.check_result(&symbols, wanted).err()));
+            errors.extend(context.must_be.and_then(|wanted| formula.check_result(&symbols, wanted).err()));
         }
         if !errors.is_empty() {
             return Err(RefusedFormula { errors, columns });
         }
         let plan = Plan::new(&formula, &columns, &bindings, limits, tier);
-        symbols.variables.extend(surroundings.types.iter().map(|(name, ty)| (name.clone(), Some(*ty))));
-        let notes = match surroundings.symbols.vars_only {
+        symbols.variables.extend(context.types.iter().map(|(name, ty)| (name.clone(), Some(*ty))));
+        let notes = match context.symbols.vars_only {
             Some(_) => formula.notes(&symbols),
             None => formula.notes_with_unknown_variables(&symbols),
         };

@@ -110,13 +110,13 @@ impl<'a> FormulaRun<'a> {
             if tested_at == Some(stage) {
                 failed_in_condition = self.select(block, on_error, values)?;
             }
-            if let Some((place, _)) = set.unique.filter(|(_, own)| *own == stage) {
-                self.remove_duplicates(&values[place]);
+            if let Some((index, _)) = set.unique.filter(|(_, own)| *own == stage) {
+                self.remove_duplicates(&values[index]);
             }
             let Some(formulas) = set.stages.get(stage) else { break };
             if !self.evaluate_joined(stage, formulas, block, values)? {
-                for place in formulas.formulas.clone() {
-                    self.evaluate_one(place, block, offsets, on_error, values)?;
+                for index in formulas.formulas.clone() {
+                    self.evaluate_one(index, block, offsets, on_error, values)?;
                 }
             }
         }
@@ -169,12 +169,12 @@ impl<'a> FormulaRun<'a> {
         if self.joined[stage].is_none() {
             self.joined[stage] = Some(Engine::new(&joined.plan).of_run(self.memory, self.control)?);
         }
-        lend(&joined.reads, block, values, &mut self.view);
+        take_inputs(&joined.reads, block, values, &mut self.view);
         let has_nulls = self.view.nulls.iter().any(Option::is_some);
         // Collect the output buffers in formula order, which is also the order of the program's results.
         let range = formulas.formulas.clone();
-        let mut wanted = joined.values.iter().map(|(place, _)| *place).peekable();
-        let kept = range.clone().zip(&mut values[range]).filter(|(place, _)| wanted.next_if_eq(place).is_some());
+        let mut wanted = joined.values.iter().map(|(index, _)| *index).peekable();
+        let kept = range.clone().zip(&mut values[range]).filter(|(index, _)| wanted.next_if_eq(index).is_some());
         let mut outs: Vec<&mut Values> = kept.map(|(_, values)| values).collect();
         let is_done = (joined.takes_nulls || !has_nulls)
             && self.joined[stage].as_mut().is_some_and(|engine| engine.evaluate_joined(&self.view, &mut outs));
@@ -196,39 +196,39 @@ impl<'a> FormulaRun<'a> {
         } else if joined.takes_nulls || !has_nulls {
             self.misses[stage] += 1;
         }
-        give_back(&joined.reads, block, values, &mut self.view);
+        restore_inputs(&joined.reads, block, values, &mut self.view);
         Ok(is_done)
     }
 
     fn evaluate_one(
         &mut self,
-        place: usize,
+        index: usize,
         block: &mut Block,
         offsets: Option<&[u32]>,
         on_error: OnError,
         values: &mut [Values],
     ) -> Result<(), StepError> {
-        let formula = &self.set.formulas[place];
-        let engine = match &mut self.engines[place] {
+        let formula = &self.set.formulas[index];
+        let engine = match &mut self.engines[index] {
             Some(engine) => engine,
             none => none.insert(Engine::new(&formula.plan).of_run(self.memory, self.control)?),
         };
-        let mut own = std::mem::take(&mut values[place]);
+        let mut own = std::mem::take(&mut values[index]);
         let selected = self.selected.as_deref();
         match &formula.reads {
             PlanReads::Block => engine.evaluate(block, selected, on_error, &mut own),
             reads => {
-                lend(reads, block, values, &mut self.view);
+                take_inputs(reads, block, values, &mut self.view);
                 engine.evaluate(&self.view, selected, on_error, &mut own);
                 if let Some(supplied) = &formula.supplied {
                     self.supplies.fill(supplied, &self.view, offsets, on_error, &mut own)?;
                 }
-                give_back(reads, block, values, &mut self.view);
+                restore_inputs(reads, block, values, &mut self.view);
             }
         }
         engine.check_memory()?;
         let mut errors = std::mem::take(&mut own.errors);
-        values[place] = own;
+        values[index] = own;
         if errors.is_empty() {
             return Ok(());
         }
@@ -281,7 +281,7 @@ impl<'a> FormulaRun<'a> {
         };
         let before = self.selected.take();
         let tested = &mut self.tested;
-        lend(&condition.reads, block, values, &mut self.view);
+        take_inputs(&condition.reads, block, values, &mut self.view);
         let read = if matches!(condition.reads, PlanReads::Block) { &*block } else { &self.view };
         engine.evaluate(read, before.as_deref(), on_error, tested);
         if let Some(plan) = self.set.guard.as_ref()
@@ -296,7 +296,7 @@ impl<'a> FormulaRun<'a> {
                 engine.evaluate(read, Some(&remaining), on_error, tested);
             }
         }
-        give_back(&condition.reads, block, values, &mut self.view);
+        restore_inputs(&condition.reads, block, values, &mut self.view);
         engine.check_memory()?;
         let mut selected = Vec::with_capacity(block.len);
         match &tested.column {
@@ -330,7 +330,7 @@ impl<'a> FormulaRun<'a> {
 }
 
 /// Moves the columns that a plan reads into a block of their own.
-fn lend(reads: &PlanReads, block: &mut Block, values: &mut [Values], view: &mut Block) {
+fn take_inputs(reads: &PlanReads, block: &mut Block, values: &mut [Values], view: &mut Block) {
     let PlanReads::Chosen(reads) = reads else { return };
     view.first_row = block.first_row;
     view.len = block.len;
@@ -355,15 +355,15 @@ fn lend(reads: &PlanReads, block: &mut Block, values: &mut [Values], view: &mut 
     }
 }
 
-/// Moves back the columns that `lend` took.
-fn give_back(reads: &PlanReads, block: &mut Block, values: &mut [Values], view: &mut Block) {
+/// Moves back the columns that `take_inputs` took.
+fn restore_inputs(reads: &PlanReads, block: &mut Block, values: &mut [Values], view: &mut Block) {
     let PlanReads::Chosen(reads) = reads else { return };
     std::mem::swap(&mut view.bad_rows, &mut block.bad_rows);
     for (source, (column, nulls)) in reads.iter().zip(view.columns.drain(..).zip(view.nulls.drain(..))) {
         match *source {
-            ValueSource::Input(place) => {
-                block.columns[place] = column;
-                if let Some(own) = block.nulls.get_mut(place) {
+            ValueSource::Input(index) => {
+                block.columns[index] = column;
+                if let Some(own) = block.nulls.get_mut(index) {
                     *own = nulls;
                 }
             }

@@ -140,20 +140,20 @@ impl FormulaSet {
         groups.extend(group(sheet, &second));
         let unique_stage = groups.len();
         groups.extend(group(sheet, &rest));
-        let mut places = vec![None; sheet.formulas.len()];
-        groups.iter().flatten().enumerate().for_each(|(place, formula)| places[*formula] = Some(place));
+        let mut set_indexes = vec![None; sheet.formulas.len()];
+        groups.iter().flatten().enumerate().for_each(|(index, formula)| set_indexes[*formula] = Some(index));
         let reads = |reads: &[ValueSource]| {
             let source = |source: &ValueSource| match *source {
                 ValueSource::Input(input) => ValueSource::Input(column(input)),
-                ValueSource::Formula(formula) => ValueSource::Formula(places[formula].unwrap_or_default()),
+                ValueSource::Formula(formula) => ValueSource::Formula(set_indexes[formula].unwrap_or_default()),
             };
             reads.iter().map(source).collect::<Vec<_>>()
         };
         let formulas: Vec<SetFormula> = groups
             .iter()
             .flatten()
-            .map(|place| {
-                let formula = &sheet.formulas[*place];
+            .map(|index| {
+                let formula = &sheet.formulas[*index];
                 let (plan, variables) = (Arc::clone(&formula.plan), formula.variables.clone());
                 let reads = PlanReads::Chosen(reads(&formula.reads));
                 SetFormula {
@@ -181,12 +181,12 @@ impl FormulaSet {
         }
         // Values are kept for the output, for other stages and for the condition.
         let mut kept = vec![false; formulas.len()];
-        wanted.iter().chain(&unique).filter_map(|place| places[*place]).for_each(|place| kept[place] = true);
-        for (place, formula) in formulas.iter().enumerate() {
+        wanted.iter().chain(&unique).filter_map(|index| set_indexes[*index]).for_each(|index| kept[index] = true);
+        for (index, formula) in formulas.iter().enumerate() {
             formula
                 .reads
                 .formulas()
-                .filter(|read| stage_of[*read] != stage_of[place])
+                .filter(|read| stage_of[*read] != stage_of[index])
                 .for_each(|read| kept[read] = true);
         }
         condition.iter().flat_map(|condition| condition.reads.formulas()).for_each(|read| kept[read] = true);
@@ -195,8 +195,8 @@ impl FormulaSet {
             FormulaStage { formulas: range, joined }
         };
         let stages = ranges.into_iter().map(stage).collect();
-        let unique = unique.and_then(|place| places[place]).map(|place| (place, unique_stage));
-        (Self { formulas, stages, condition, unique, guard: None }, places)
+        let unique = unique.and_then(|index| set_indexes[index]).map(|index| (index, unique_stage));
+        (Self { formulas, stages, condition, unique, guard: None }, set_indexes)
     }
 
     /// Returns the plan of the job's only formula, if it has no name.
@@ -275,10 +275,10 @@ impl FormulaSet {
     fn programs(&self) -> impl Iterator<Item = (&Plan, &PlanReads, Vec<usize>)> {
         self.stages.iter().flat_map(|stage| match &stage.joined {
             Some(joined) => {
-                vec![(&*joined.plan, &joined.reads, joined.values.iter().map(|(place, _)| *place).collect())]
+                vec![(&*joined.plan, &joined.reads, joined.values.iter().map(|(index, _)| *index).collect())]
             }
             None => {
-                let formula = |place: usize| (&*self.formulas[place].plan, &self.formulas[place].reads, vec![place]);
+                let formula = |index: usize| (&*self.formulas[index].plan, &self.formulas[index].reads, vec![index]);
                 stage.formulas.clone().map(formula).collect()
             }
         })
@@ -287,25 +287,25 @@ impl FormulaSet {
     /// Describes all formulas together, listing each program with the names of its results and inputs.
     pub(super) fn facts(&self) -> FormulaFacts {
         let mut names: HashMap<ValueSource, String> = HashMap::new();
-        for (place, formula) in self.formulas.iter().enumerate() {
+        for (index, formula) in self.formulas.iter().enumerate() {
             if let PlanReads::Chosen(reads) = &formula.reads {
                 let inputs = reads.iter().zip(&formula.variables).map(|(source, (name, _))| (*source, name.clone()));
                 names.extend(inputs);
             }
-            names.insert(ValueSource::Formula(place), formula.name.clone().unwrap_or_default());
+            names.insert(ValueSource::Formula(index), formula.name.clone().unwrap_or_default());
         }
         let name = |source: &ValueSource| names.get(source).map_or("", String::as_str);
         let mut lines = Vec::new();
         for (plan, reads, values) in self.programs() {
-            let values: Vec<&str> = values.iter().map(|place| name(&ValueSource::Formula(*place))).collect();
+            let values: Vec<&str> = values.iter().map(|index| name(&ValueSource::Formula(*index))).collect();
             let reads: Vec<&str> = match reads {
                 PlanReads::Block => Vec::new(),
                 PlanReads::Chosen(reads) => reads.iter().map(name).collect(),
             };
             lines.push(format!("{} of ({})", values.join(", "), reads.join(", ")));
-            let form = plan.form();
-            lines.extend(form.instructions.into_iter().flatten().map(|line| format!("  {line}")));
-            lines.extend(form.because.map(|because| format!("  row by row: {because}")));
+            let plan_facts = plan.form();
+            lines.extend(plan_facts.instructions.into_iter().flatten().map(|line| format!("  {line}")));
+            lines.extend(plan_facts.because.map(|because| format!("  row by row: {because}")));
         }
         FormulaFacts { result_type: None, cost_ns: self.cost_ns(), instructions: Some(lines), because: None }
     }
@@ -355,8 +355,8 @@ impl PlanReads {
 
 /// Groups formulas in dependency order, so that as many as possible are joined.
 fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
-    let joinable = |place: usize| {
-        let formula = &sheet.formulas[place];
+    let joinable = |index: usize| {
+        let formula = &sheet.formulas[index];
         // Do not join a constant boolean: it takes one byte per row alone, but eight in a joined program.
         let typed = formula.plan.joinable().filter(|typed| typed.constant_boolean().is_none());
         if formula.supplied.is_some() { None } else { typed.map(|typed| typed.instructions().len()) }
@@ -364,14 +364,14 @@ fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); members.len()];
     let mut waiting = vec![0_usize; members.len()];
     let (mut plain, mut alone) = (BTreeSet::new(), BTreeSet::new());
-    for place in (0..members.len()).filter(|place| members[*place]) {
-        for needed in formulas_of(&sheet.formulas[place].reads).filter(|needed| members[*needed]) {
-            readers[needed].push(place);
-            waiting[place] += 1;
+    for index in (0..members.len()).filter(|index| members[*index]) {
+        for needed in formulas_of(&sheet.formulas[index].reads).filter(|needed| members[*needed]) {
+            readers[needed].push(index);
+            waiting[index] += 1;
         }
-        if waiting[place] == 0 {
-            let ready = if joinable(place).is_some() { &mut plain } else { &mut alone };
-            ready.insert(place);
+        if waiting[index] == 0 {
+            let ready = if joinable(index).is_some() { &mut plain } else { &mut alone };
+            ready.insert(index);
         }
     }
     let mut groups: Vec<Vec<usize>> = Vec::new();
@@ -384,19 +384,19 @@ fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
             groups.push(std::mem::take(&mut open));
             operations = 0;
         }
-        let place = match next {
-            Some(place) => {
-                open.push(place);
+        let index = match next {
+            Some(index) => {
+                open.push(index);
                 operations += more;
-                place
+                index
             }
             None => {
-                let Some(place) = alone.pop_first() else { return groups };
-                groups.push(vec![place]);
-                place
+                let Some(index) = alone.pop_first() else { return groups };
+                groups.push(vec![index]);
+                index
             }
         };
-        for reader in &readers[place] {
+        for reader in &readers[index] {
             waiting[*reader] -= 1;
             if waiting[*reader] == 0 {
                 let ready = if joinable(*reader).is_some() { &mut plain } else { &mut alone };
@@ -413,8 +413,8 @@ fn join(formulas: &[SetFormula], range: Range<usize>, kept: &[bool]) -> Option<J
     let (mut values, mut takes_nulls) = (Vec::new(), true);
     // For each formula its register, and the columns whose nulls make it null.
     let mut done: Vec<(u32, Vec<usize>)> = Vec::with_capacity(range.len());
-    for place in range.clone() {
-        let formula = &formulas[place];
+    for index in range.clone() {
+        let formula = &formulas[index];
         let typed = formula.plan.joinable()?;
         let PlanReads::Chosen(own) = &formula.reads else { return None };
         let mut source = |source: &ValueSource| match *source {
@@ -438,12 +438,12 @@ fn join(formulas: &[SetFormula], range: Range<usize>, kept: &[bool]) -> Option<J
             }
         }
         let nulls: Vec<usize> = nulls.into_iter().collect();
-        if kept[place] {
-            values.push((place, nulls.clone()));
+        if kept[index] {
+            values.push((index, nulls.clone()));
         }
         done.push((join.add(typed, &sources), nulls));
     }
-    let registers: Vec<u32> = values.iter().map(|(place, _)| done[place - range.start].0).collect();
+    let registers: Vec<u32> = values.iter().map(|(index, _)| done[index - range.start].0).collect();
     let plan = Plan::joined(join.finish(registers)?, &formulas[range.start].plan)?;
     Some(Joined { plan: Arc::new(plan), reads: PlanReads::Chosen(reads), values, takes_nulls })
 }

@@ -76,7 +76,7 @@ pub enum ProgramInput {
     /// The bytes of whole records.
     Records(Bytes),
     /// Rows of the parts of a dataset.
-    Pieces(Arc<Pieces>),
+    Dataset(Arc<Pieces>),
 }
 
 /// The output of a shard.

@@ -113,8 +113,8 @@ pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<()
     let mut ready = Vec::from_iter((0..formulas.len()).filter(|index| waiting[*index] == 0));
     while let Some(read) = ready.pop() {
         depths[read].check()?;
-        for (reader, around) in &readers[read] {
-            depths[*reader] = depths[*reader].max(depths[read].plus(*around));
+        for (reader, enclosing) in &readers[read] {
+            depths[*reader] = depths[*reader].max(depths[read].plus(*enclosing));
             waiting[*reader] -= 1;
             ready.extend((waiting[*reader] == 0).then_some(*reader));
         }

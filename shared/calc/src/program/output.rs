@@ -6,11 +6,11 @@ use quipu_table::render::RowText;
 use std::sync::Arc;
 
 /// The smallest step by which the capacity of an output grows.
-const ROOM_STEP_BYTES: u64 = 1024 * 1024;
+const CAPACITY_STEP_BYTES: u64 = 1024 * 1024;
 /// The smallest charge for an append, so that short lines are charged together.
 const APPEND_STEP_BYTES: u64 = 64 * 1024;
 /// The maximum capacity that is allocated up front for the expected size of an output.
-const ROOM_BYTES_MAX: u64 = 32 * 1024 * 1024;
+const CAPACITY_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// A shard whose output is longer ends after the current block, and its other rows go to a new shard. Shards are sized for
 /// much less output, so this happens only if rows are much longer than expected.
 const SHARD_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -25,18 +25,18 @@ pub(super) struct ShardText {
 impl ShardText {
     /// Creates an output for about `guess` bytes. `guess` is 0 if the size is unknown.
     pub(super) fn new(memory: &Arc<RunMemory>, guess: u64) -> Result<Self, OverBudget> {
-        let room = guess.min(ROOM_BYTES_MAX);
-        let charge = memory.charge(room)?;
-        Ok(Self { text: RowText::with_limit(room as usize), charge, memory: Arc::clone(memory) })
+        let capacity = guess.min(CAPACITY_BYTES_MAX);
+        let charge = memory.charge(capacity)?;
+        Ok(Self { text: RowText::with_limit(capacity as usize), charge, memory: Arc::clone(memory) })
     }
 
     /// Writes rows by calling `render` with growing capacity until it returns true.
     pub(super) fn write(&mut self, mut render: impl FnMut(&mut RowText) -> bool) -> Result<(), OverBudget> {
         while !render(&mut self.text) {
-            let more = (self.text.len() as u64).max(ROOM_STEP_BYTES);
+            let more = (self.text.len() as u64).max(CAPACITY_STEP_BYTES);
             self.memory
                 .grow(&mut self.charge, more)
-                .or_else(|_| self.memory.grow(&mut self.charge, ROOM_STEP_BYTES))?;
+                .or_else(|_| self.memory.grow(&mut self.charge, CAPACITY_STEP_BYTES))?;
             self.text.set_room(usize::try_from(self.charge.bytes()).unwrap_or(usize::MAX));
         }
         Ok(())

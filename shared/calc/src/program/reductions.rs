@@ -42,25 +42,25 @@ impl JobProgram {
         aggregates: &[Aggregate],
         computed: &[usize],
     ) -> Result<SheetReduction, CompileError> {
-        let formula_of = |text: &str| sheet.place(text).or_else(|| sheet.place(&own_name(text)));
-        let place = |text: &str| formula_of(&self.argument(text));
-        let is_key = |formula: usize| self.spec.by.iter().any(|key| place(key) == Some(formula));
+        let formula_of = |text: &str| sheet.index_of(text).or_else(|| sheet.index_of(&own_name(text)));
+        let argument_formula = |text: &str| formula_of(&self.argument(text));
+        let is_key = |formula: usize| self.spec.by.iter().any(|key| argument_formula(key) == Some(formula));
         let (mut columns, mut results) = (Vec::<usize>::new(), Vec::new());
         for aggregate in aggregates {
             let name = aggregate_name(aggregate);
             let formula = match (&aggregate.of, computed) {
-                _ if aggregate.counts_rows() => sheet.place(WITNESS.0),
-                (Some(text), _) => place(text),
-                (None, [only]) if aggregate.reduction == Reduction::Count && is_key(*only) => sheet.place(WITNESS.0),
+                _ if aggregate.counts_rows() => sheet.index_of(WITNESS.0),
+                (Some(text), _) => argument_formula(text),
+                (None, [only]) if aggregate.reduction == Reduction::Count && is_key(*only) => sheet.index_of(WITNESS.0),
                 (None, [only]) => Some(*only),
-                (None, _) if aggregate.reduction == Reduction::Count => sheet.place(WITNESS.0),
+                (None, _) if aggregate.reduction == Reduction::Count => sheet.index_of(WITNESS.0),
                 (None, _) => {
                     let message =
                         format!("{name} of what? There are {} computed columns; write {name}(..)", computed.len());
                     return Err(refuse(Code::BadReduction)(&message));
                 }
             };
-            let second = aggregate.with.as_deref().and_then(place);
+            let second = aggregate.with.as_deref().and_then(argument_formula);
             let read: Vec<usize> = [formula.unwrap_or_default()].into_iter().chain(second).collect();
             let column = columns.windows(read.len()).position(|known| known == read).unwrap_or_else(|| {
                 columns.extend(&read);
@@ -103,7 +103,7 @@ impl JobProgram {
             }
             let input = self.variables.iter().position(|(variable, _)| *variable == key);
             keys.push(match input {
-                Some(input) if sheet.place(&key).is_none() => {
+                Some(input) if sheet.index_of(&key).is_none() => {
                     (name.to_owned(), ValueSource::Input(input), self.variables[input].1)
                 }
                 _ => {

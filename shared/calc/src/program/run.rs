@@ -88,7 +88,7 @@ impl JobProgram {
             }
             result => result,
         };
-        result.and_then(|output| task.name_places(&self.spec, output)).map_err(|error| match error {
+        result.and_then(|output| task.add_error_locations(&self.spec, output)).map_err(|error| match error {
             StepError::Memory(over) => RunError::Memory { first, over },
             StepError::Run(error) => error,
         })
@@ -105,13 +105,13 @@ struct ShardRun<'a> {
 
 impl ShardRun<'_> {
     /// Prefixes the error messages of a dataset's failed rows with their file and line.
-    fn name_places(&self, spec: &JobSpec, mut output: ProgramOutput) -> Result<ProgramOutput, StepError> {
-        if let (JobKind::Map { schema, .. }, ProgramInput::Pieces(pieces)) = (&spec.kind, self.input)
+    fn add_error_locations(&self, spec: &JobSpec, mut output: ProgramOutput) -> Result<ProgramOutput, StepError> {
+        if let (JobKind::Map { schema, .. }, ProgramInput::Dataset(slices)) = (&spec.kind, self.input)
             && !self.control.keeps_errors()
         {
             let rows: Vec<u64> = output.errors.iter().map(|error| error.row - self.range.start).collect();
-            for (error, place) in output.errors.iter_mut().zip(pieces.places(schema, &rows)?) {
-                error.message = format!("{place}: {}", error.message);
+            for (error, location) in output.errors.iter_mut().zip(slices.places(schema, &rows)?) {
+                error.message = format!("{location}: {}", error.message);
             }
         }
         Ok(output)
@@ -140,7 +140,7 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 return Shard::new(task, prepared, 0)?.run(rows);
             }
             let (bytes, _charge) = match input {
-                ProgramInput::Pieces(pieces) => pieces.records(schema, task.memory)?,
+                ProgramInput::Dataset(slices) => slices.records(schema, task.memory)?,
                 _ => (table_bytes(input)?, task.memory.charge(0)?),
             };
             let reader = prepared.text_reader(schema, &bytes, task.range.start)?;
@@ -162,8 +162,8 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 wanted,
                 replaced: Vec::new(),
             };
-            let room = bytes.len() as u64 + RESULT_BYTES_GUESS as u64 * (task.range.end - task.range.start);
-            Shard::new(task, prepared, room)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
+            let capacity = bytes.len() as u64 + RESULT_BYTES_GUESS as u64 * (task.range.end - task.range.start);
+            Shard::new(task, prepared, capacity)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
         }
         (JobKind::Sweep { .. } | JobKind::Sample { .. }, _) => {
             let renderer = RowRenderer::new(&prepared.column_names(), &prepared.layout, spec.cell_format());
@@ -255,7 +255,7 @@ fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
             let bytes = usize::try_from(*len).map_err(|error| RunError::Input(error.to_string()))?;
             Ok(file.read(*offset, bytes).map_err(|error| RunError::from_file_error(file.path(), error))?.into())
         }
-        ProgramInput::Generated | ProgramInput::Formulas(_) | ProgramInput::Pieces(_) => {
+        ProgramInput::Generated | ProgramInput::Formulas(_) | ProgramInput::Dataset(_) => {
             Err(RunError::Input("a map shard came without bytes".into()))
         }
     }
@@ -385,8 +385,8 @@ struct Shard<'a> {
 }
 
 impl<'a> Shard<'a> {
-    /// Creates a shard whose output of rows is expected to take about `room` bytes.
-    fn new(task: &'a ShardRun<'a>, prepared: &'a JobProgram, room: u64) -> Result<Self, StepError> {
+    /// Creates a shard whose output of rows is expected to take about `capacity` bytes.
+    fn new(task: &'a ShardRun<'a>, prepared: &'a JobProgram, capacity: u64) -> Result<Self, StepError> {
         let formulas = prepared.formulas.as_ref().ok_or_else(|| RunError::Input("the job has no formula".into()))?;
         Ok(Self {
             task,
@@ -402,7 +402,7 @@ impl<'a> Shard<'a> {
             reduced: &prepared.reduced,
             charge: task.memory.charge(0)?,
             reducers: prepared.reducers.clone(),
-            out: ShardText::new(task.memory, if prepared.reducers.is_some() { 0 } else { room })?,
+            out: ShardText::new(task.memory, if prepared.reducers.is_some() { 0 } else { capacity })?,
             rows: 0,
             failed: 0,
             errors: Vec::new(),
@@ -451,9 +451,9 @@ impl<'a> Shard<'a> {
             if let Some(offsets) = own.offsets
                 && !takes_selection
             {
-                for (place, values) in values.iter_mut().enumerate() {
+                for (index, values) in values.iter_mut().enumerate() {
                     let is_needed = |reducers: &JobReducers| {
-                        self.reduced.columns.contains(&place) && !reducers.ignores_positions(values)
+                        self.reduced.columns.contains(&index) && !reducers.ignores_positions(values)
                     };
                     if values.states.len() == offsets.len() && self.reducers.as_ref().is_none_or(is_needed) {
                         values.spread(offsets, len as usize);
@@ -471,8 +471,9 @@ impl<'a> Shard<'a> {
             self.task.control.add_rows(counted);
             let errors = &self.formulas.errors;
             self.failed += errors.len() as u64;
-            let room = if self.task.control.keeps_errors() { usize::MAX } else { ERRORS_KEPT_MAX - self.errors.len() };
-            self.errors.extend(errors.iter().take(room).cloned());
+            let capacity =
+                if self.task.control.keeps_errors() { usize::MAX } else { ERRORS_KEPT_MAX - self.errors.len() };
+            self.errors.extend(errors.iter().take(capacity).cloned());
             if on_error == OnError::Fail && !errors.is_empty() {
                 // The job will fail with this row or a lower one, so no row above it is needed.
                 return Ok(self.output(Bytes::new(), None, 0));

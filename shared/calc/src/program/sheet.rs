@@ -68,11 +68,16 @@ impl SheetContext<'_> {
 
 /// Returns the index of the formula that the name `read` refers to within the formula `reader`. In the formula of a
 /// draw, its own name is the drawn value. In a formula that replaces a column, its own name is that column.
-fn place_of(formulas: &HashMap<String, usize>, around: &SheetContext<'_>, reader: &str, read: &str) -> Option<usize> {
+fn resolve_formula(
+    formulas: &HashMap<String, usize>,
+    context: &SheetContext<'_>,
+    reader: &str,
+    read: &str,
+) -> Option<usize> {
     if reader != read {
         return formulas.get(read).copied();
     }
-    let own = if around.definitions.name_table().column(read).is_none() { formulas.get(read) } else { None };
+    let own = if context.definitions.name_table().column(read).is_none() { formulas.get(read) } else { None };
     formulas.get(&drawn_name(read)).or(own).copied()
 }
 
@@ -96,10 +101,10 @@ impl Sheet {
     ///
     /// # Errors
     /// A formula is invalid, or the formulas form a cycle.
-    pub(super) fn new(formulas: &[(&str, &str)], around: &SheetContext<'_>) -> Result<Self, CompileError> {
+    pub(super) fn new(formulas: &[(&str, &str)], context: &SheetContext<'_>) -> Result<Self, CompileError> {
         let mut by_name = HashMap::with_capacity(formulas.len());
-        for (place, (name, _)) in formulas.iter().enumerate() {
-            if by_name.insert((*name).to_owned(), place).is_some() {
+        for (index, (name, _)) in formulas.iter().enumerate() {
+            if by_name.insert((*name).to_owned(), index).is_some() {
                 let message = format!("{name} is the name of two formulas; rename one of them");
                 return Err(refuse(Code::BadName)(&message));
             }
@@ -107,52 +112,55 @@ impl Sheet {
         let mut nodes = 0;
         let mut parsed = Vec::with_capacity(formulas.len());
         for (name, text) in formulas {
-            let formula = Formula::parse_named(name, text, around.limits, around.definitions)
+            let formula = Formula::parse_named(name, text, context.limits, context.definitions)
                 .map_err(|error| formula_error(name, text, error))?;
             nodes += formula.nodes();
-            let max = around.limits.effective().job_nodes_max;
+            let max = context.limits.effective().job_nodes_max;
             if nodes > max {
                 let message =
                     format!("the formulas of the job have more than {max} nodes (limits.formula.job_nodes_max)");
                 return Err(refuse(Code::TooManyNodes)(&message));
             }
-            let needs =
-                around.reads(name, &formula).iter().filter_map(|read| place_of(&by_name, around, name, read)).collect();
+            let needs = context
+                .reads(name, &formula)
+                .iter()
+                .filter_map(|read| resolve_formula(&by_name, context, name, read))
+                .collect();
             parsed.push(Parsed { name, formula, needs });
         }
         let order = order_of(&parsed)?;
         let inputs: HashMap<&str, usize> =
-            around.inputs.iter().enumerate().map(|(place, (name, _))| (name.as_str(), place)).collect();
+            context.inputs.iter().enumerate().map(|(index, (name, _))| (name.as_str(), index)).collect();
         let mut checked: Vec<Option<SheetFormula>> = formulas.iter().map(|_| None).collect();
-        for place in order {
-            let Parsed { name, formula, .. } = &parsed[place];
-            let type_of = |place: usize| checked[place].as_ref().and_then(|formula: &SheetFormula| formula.ty);
-            let made = check(name, formula, around, &inputs, &by_name, type_of)?;
-            checked[place] = Some(made);
+        for index in order {
+            let Parsed { name, formula, .. } = &parsed[index];
+            let type_of = |index: usize| checked[index].as_ref().and_then(|formula: &SheetFormula| formula.ty);
+            let made = check(name, formula, context, &inputs, &by_name, type_of)?;
+            checked[index] = Some(made);
         }
         Ok(Self { formulas: checked.into_iter().flatten().collect(), by_name })
     }
 
     /// Returns the index of the formula `name`.
-    pub(super) fn place(&self, name: &str) -> Option<usize> {
+    pub(super) fn index_of(&self, name: &str) -> Option<usize> {
         self.by_name.get(name).copied()
     }
 
     /// Checks an extra formula that may read the sheet's formulas, but that none of them reads.
-    pub(super) fn check(&self, text: &str, around: &SheetContext<'_>) -> Result<SheetFormula, CompileError> {
-        let formula = Formula::parse_with(text, around.limits, around.definitions)
+    pub(super) fn check(&self, text: &str, context: &SheetContext<'_>) -> Result<SheetFormula, CompileError> {
+        let formula = Formula::parse_with(text, context.limits, context.definitions)
             .map_err(|error| CompileError::Formula { text: text.to_owned(), error })?;
-        let inputs = around.inputs.iter().enumerate().map(|(place, (name, _))| (name.as_str(), place)).collect();
-        check("", &formula, around, &inputs, &self.by_name, |place| self.formulas[place].ty)
+        let inputs = context.inputs.iter().enumerate().map(|(index, (name, _))| (name.as_str(), index)).collect();
+        check("", &formula, context, &inputs, &self.by_name, |index| self.formulas[index].ty)
     }
 
     /// Returns, for each formula, whether it is among `roots` or their transitive dependencies.
     pub(super) fn needed_for(&self, roots: impl IntoIterator<Item = usize>) -> Vec<bool> {
         let mut needed = vec![false; self.formulas.len()];
         let mut open: Vec<usize> = roots.into_iter().collect();
-        while let Some(place) = open.pop() {
-            if !std::mem::replace(&mut needed[place], true) {
-                open.extend(formulas_of(&self.formulas[place].reads));
+        while let Some(index) = open.pop() {
+            if !std::mem::replace(&mut needed[index], true) {
+                open.extend(formulas_of(&self.formulas[index].reads));
             }
         }
         needed
@@ -206,7 +214,7 @@ impl JobProgram {
         let own: BTreeMap<String, String> = own.map(|text| (own_name(&text), text)).collect();
         formulas.extend(own.iter().map(|(name, text)| (name.as_str(), text.as_str())));
         formulas.sort_unstable();
-        let around = SheetContext {
+        let context = SheetContext {
             inputs: &self.variables,
             bindings: &spec.bindings,
             policy: &spec.symbols,
@@ -216,9 +224,9 @@ impl JobProgram {
             tier,
             rows: self.rows(),
         };
-        let sheet = Sheet::new(&formulas, &around)?;
-        let condition = condition.map(|condition| sheet.check(condition, &around)).transpose()?;
-        let layout = self.edited(self.layout_of(&sheet, &set)?, sheet.place(WITNESS.0).unwrap_or_default())?;
+        let sheet = Sheet::new(&formulas, &context)?;
+        let condition = condition.map(|condition| sheet.check(condition, &context)).transpose()?;
+        let layout = self.edited(self.layout_of(&sheet, &set)?, sheet.index_of(WITNESS.0).unwrap_or_default())?;
         let mut wanted: Vec<usize> = layout.formulas().collect();
         let reduction =
             if aggregates.is_empty() { None } else { Some(self.reduction_of(&sheet, &aggregates, &wanted)?) };
@@ -226,12 +234,13 @@ impl JobProgram {
             wanted = reduction.needs();
         }
         if wanted.is_empty() || !aggregates.is_empty() {
-            wanted.extend(sheet.place(WITNESS.0));
+            wanted.extend(sheet.index_of(WITNESS.0));
         }
-        let place_of_key = |text: &str| sheet.place(text).or_else(|| sheet.place(&own_name(text))).unwrap_or_default();
-        let sorted = Vec::from_iter(self.hidden_keys.iter().map(|key| place_of_key(&key.text)));
+        let key_formula =
+            |text: &str| sheet.index_of(text).or_else(|| sheet.index_of(&own_name(text))).unwrap_or_default();
+        let sorted = Vec::from_iter(self.hidden_keys.iter().map(|key| key_formula(&key.text)));
         wanted.extend(&sorted);
-        let unique = if supplies.values.contains_key(UNIQUE) { sheet.place(UNIQUE) } else { None };
+        let unique = if supplies.values.contains_key(UNIQUE) { sheet.index_of(UNIQUE) } else { None };
         let tested = || condition.iter().flat_map(|condition| formulas_of(&condition.reads)).chain(unique);
         // Earlier passes have computed what totals, window functions and their keys read.
         let totals = spec.bindings.iter().map(|(name, _)| name).chain(spec.null_types.keys()).map(String::as_str);
@@ -239,9 +248,9 @@ impl JobProgram {
         let earlier = totals.chain(bound_windows(&spec)).chain(keys).flat_map(quipu_table::words);
         let earlier = earlier.map(|word| word.trim_end_matches(":desc").trim_end_matches(":asc"));
         let names = set.iter().map(|(name, _)| *name).chain(earlier);
-        let asked = sheet.needed_for(names.filter_map(|name| sheet.place(name)).chain(tested()));
+        let asked = sheet.needed_for(names.filter_map(|name| sheet.index_of(name)).chain(tested()));
         let selected = sheet.needed_for(wanted.iter().copied().chain(tested()));
-        let is_unused = |name: &&String| sheet.place(name).is_some_and(|place| !asked[place] && !selected[place]);
+        let is_unused = |name: &&String| sheet.index_of(name).is_some_and(|index| !asked[index] && !selected[index]);
         self.unused = spec.lets.keys().filter(is_unused).cloned().collect();
         let computed =
             sheet.formulas.iter().zip(&selected).filter(|(_, selected)| **selected).map(|(formula, _)| formula);
@@ -258,22 +267,22 @@ impl JobProgram {
         self.layout = layout;
         self.take_columns(&read)?;
         let (is_generated, columns) = (self.source.is_some(), &self.wanted);
-        let column = |input: usize| if is_generated { input } else { columns.partition_point(|place| *place < input) };
-        let (formulas, places) = FormulaSet::new(&sheet, &wanted, condition.as_ref(), unique, column);
+        let column = |input: usize| if is_generated { input } else { columns.partition_point(|index| *index < input) };
+        let (formulas, set_indexes) = FormulaSet::new(&sheet, &wanted, condition.as_ref(), unique, column);
         for (key, formula) in self.hidden_keys.iter_mut().zip(sorted) {
-            key.formula = places[formula].unwrap_or_default();
+            key.formula = set_indexes[formula].unwrap_or_default();
         }
-        self.layout = self.layout.with_formulas_at(|formula| places[formula].unwrap_or_default());
+        self.layout = self.layout.with_formulas_at(|formula| set_indexes[formula].unwrap_or_default());
         if let Some(reduction) = reduction {
-            let place = |formula: usize| places[formula].unwrap_or_default();
+            let set_index = |formula: usize| set_indexes[formula].unwrap_or_default();
             let key = |source: &ValueSource| match *source {
                 ValueSource::Input(input) => ValueSource::Input(column(input)),
-                ValueSource::Formula(formula) => ValueSource::Formula(place(formula)),
+                ValueSource::Formula(formula) => ValueSource::Formula(set_index(formula)),
             };
             self.reduced = Reduced {
-                columns: reduction.columns.iter().map(|formula| place(*formula)).collect(),
+                columns: reduction.columns.iter().map(|formula| set_index(*formula)).collect(),
                 keys: reduction.keys.iter().map(|(_, source, _)| key(source)).collect(),
-                witness: sheet.place(WITNESS.0).map_or(0, place),
+                witness: sheet.index_of(WITNESS.0).map_or(0, set_index),
             };
             self.shape = Arc::new(self.shape_of(reduction.output_columns(), reduction.keys.len())?);
             let reducers = reduction.reducers(&self.spec, &self.limits, &self.column_names());
@@ -301,10 +310,10 @@ impl JobProgram {
     /// Returns the output layout: the selected columns, or else all inputs followed by `set` in name order. Formulas
     /// are identified by their index in the sheet.
     fn layout_of(&self, sheet: &Sheet, set: &[(&str, &str)]) -> Result<OutputLayout, CompileError> {
-        let witness = sheet.place(WITNESS.0).unwrap_or_default();
+        let witness = sheet.index_of(WITNESS.0).unwrap_or_default();
         let (table, inputs) = (self.definitions.name_table(), &self.variables[..self.own_columns()]);
         let mut computed: Vec<(usize, String)> =
-            set.iter().filter_map(|(name, _)| Some((sheet.place(name)?, (*name).to_owned()))).collect();
+            set.iter().filter_map(|(name, _)| Some((sheet.index_of(name)?, (*name).to_owned()))).collect();
         // Formulas of a sheet are in the order of their names.
         computed.sort_unstable();
         let mut select = self.spec.select.clone();
@@ -324,7 +333,7 @@ impl JobProgram {
             let column = table.column_named(name);
             let variable = column.map_or(name, |column| &column.variable);
             let input = indexes.get(variable.as_str());
-            let cell = match sheet.place(variable) {
+            let cell = match sheet.index_of(variable) {
                 Some(formula) if !name.is_empty() => {
                     // A column that is replaced keeps its header.
                     names.push(match column {
@@ -367,7 +376,7 @@ pub(super) fn own_name(text: &str) -> String {
 /// Returns the indexes of the formulas among `reads`.
 pub(super) fn formulas_of(reads: &[ValueSource]) -> impl Iterator<Item = usize> + '_ {
     reads.iter().filter_map(|source| match source {
-        ValueSource::Formula(place) => Some(*place),
+        ValueSource::Formula(index) => Some(*index),
         ValueSource::Input(_) => None,
     })
 }
@@ -383,15 +392,15 @@ fn formula_error(name: &str, text: &str, mut error: FormulaError) -> CompileErro
 fn order_of(formulas: &[Parsed<'_>]) -> Result<Vec<usize>, CompileError> {
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); formulas.len()];
     let mut waiting: Vec<usize> = Vec::with_capacity(formulas.len());
-    for (place, formula) in formulas.iter().enumerate() {
+    for (index, formula) in formulas.iter().enumerate() {
         waiting.push(formula.needs.len());
-        formula.needs.iter().for_each(|needed| readers[*needed].push(place));
+        formula.needs.iter().for_each(|needed| readers[*needed].push(index));
     }
-    let mut ready: BTreeSet<usize> = (0..formulas.len()).filter(|place| waiting[*place] == 0).collect();
+    let mut ready: BTreeSet<usize> = (0..formulas.len()).filter(|index| waiting[*index] == 0).collect();
     let mut order = Vec::with_capacity(formulas.len());
-    while let Some(place) = ready.pop_first() {
-        order.push(place);
-        for reader in &readers[place] {
+    while let Some(index) = ready.pop_first() {
+        order.push(index);
+        for reader in &readers[index] {
             waiting[*reader] -= 1;
             if waiting[*reader] == 0 {
                 ready.insert(*reader);
@@ -408,30 +417,30 @@ fn order_of(formulas: &[Parsed<'_>]) -> Result<Vec<usize>, CompileError> {
 fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileError {
     let mut seen = HashMap::new();
     let mut path = Vec::new();
-    let mut place = first;
+    let mut index = first;
     let start = loop {
-        if let Some(start) = seen.insert(place, path.len()) {
+        if let Some(start) = seen.insert(index, path.len()) {
             break start;
         }
-        path.push(place);
-        let next = formulas[place].needs.iter().copied().filter(|needed| waiting[*needed] > 0).min();
+        path.push(index);
+        let next = formulas[index].needs.iter().copied().filter(|needed| waiting[*needed] > 0).min();
         let Some(next) = next else { break 0 };
-        place = next;
+        index = next;
     };
-    let mut circle = path[start..].to_vec();
+    let mut members = path[start..].to_vec();
     // Start at the lowest index, so that the message does not depend on where the cycle was entered.
-    let least = circle.iter().enumerate().min_by_key(|(_, place)| **place).map_or(0, |(at, _)| at);
-    circle.rotate_left(least);
-    let name = |place: &usize| formulas[*place].name;
-    let message = match &circle[..] {
+    let least = members.iter().enumerate().min_by_key(|(_, index)| **index).map_or(0, |(at, _)| at);
+    members.rotate_left(least);
+    let name = |index: &usize| formulas[*index].name;
+    let message = match &members[..] {
         [one] => format!("{} reads itself; a formula may read other formulas only", name(one)),
-        [first, ..] if circle.len() <= NAMES_SHOWN_MAX => {
-            let names: Vec<&str> = circle.iter().chain([first]).map(name).collect();
+        [first, ..] if members.len() <= NAMES_SHOWN_MAX => {
+            let names: Vec<&str> = members.iter().chain([first]).map(name).collect();
             format!("formulas read each other in a cycle: {}", names.join(" reads "))
         }
         _ => {
-            let names: Vec<&str> = circle.iter().take(NAMES_SHOWN_MAX).map(name).collect();
-            format!("{} formulas read each other in a cycle: {} reads ..", circle.len(), names.join(" reads "))
+            let names: Vec<&str> = members.iter().take(NAMES_SHOWN_MAX).map(name).collect();
+            format!("{} formulas read each other in a cycle: {} reads ..", members.len(), names.join(" reads "))
         }
     };
     refuse(Code::FormulaCycle)(&message)
@@ -441,26 +450,26 @@ fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileErr
 fn check(
     name: &str,
     formula: &Formula,
-    around: &SheetContext<'_>,
+    context: &SheetContext<'_>,
     inputs: &HashMap<&str, usize>,
     formulas: &HashMap<String, usize>,
     type_of: impl Fn(usize) -> Option<ColumnType>,
 ) -> Result<SheetFormula, CompileError> {
     let refused = |error| formula_error(name, formula.text(), error);
-    let read = around.reads(name, formula);
+    let read = context.reads(name, formula);
     let bindings: Vec<(String, Scalar)> =
-        around.bindings.iter().filter(|(bound, _)| read.contains(bound)).cloned().collect();
+        context.bindings.iter().filter(|(bound, _)| read.contains(bound)).cloned().collect();
     let (mut reads, mut variables) = (Vec::new(), Vec::new());
     let mut is_known = true;
     for variable in read {
-        let computed = place_of(formulas, around, name, variable);
-        if let Some(place) = inputs.get(variable.as_str())
+        let computed = resolve_formula(formulas, context, name, variable);
+        if let Some(index) = inputs.get(variable.as_str())
             && computed.is_none()
         {
-            reads.push(ValueSource::Input(*place));
-            variables.push((variable.clone(), around.inputs[*place].1));
-        } else if let Some(place) = computed {
-            let Some(ty) = type_of(place) else {
+            reads.push(ValueSource::Input(*index));
+            variables.push((variable.clone(), context.inputs[*index].1));
+        } else if let Some(index) = computed {
+            let Some(ty) = type_of(index) else {
                 let message = format!(
                     "{}{variable} can't be read by another formula: its type depends on the row; write float(..), int(..) or \
                      a function of text around what it gives",
@@ -468,26 +477,26 @@ fn check(
                 );
                 return Err(refuse(Code::WrongType)(&message));
             };
-            reads.push(ValueSource::Formula(place));
+            reads.push(ValueSource::Formula(index));
             variables.push((variable.clone(), ty));
         } else {
             is_known &= bindings.iter().any(|(bound, _)| bound == variable) || constant(variable).is_some();
         }
     }
-    let mut symbols = Symbols::new(&variables, &bindings, &policy_for(&variables, &reads, around.policy));
+    let mut symbols = Symbols::new(&variables, &bindings, &policy_for(&variables, &reads, context.policy));
     if !is_known {
         // Offer all names as candidates for the spelling suggestion.
-        let every = around.inputs.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
-        let bound = around.bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
+        let every = context.inputs.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
+        let bound = context.bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
         let mut names: Vec<&String> =
             formulas.keys().filter(|name| is_identifier(name) || read.contains(name)).collect();
         names.sort();
         symbols.variables = every.chain(bound).chain(names.into_iter().map(|name| (name.clone(), None))).collect();
     }
     formula.check(&symbols).map_err(refused)?;
-    let plan = Plan::new(formula, &variables, &bindings, around.limits, around.tier).for_rows(around.rows);
-    let supplied = around.supplied.get(name).cloned();
-    let SheetContext { limits, tier, rows, .. } = *around;
+    let plan = Plan::new(formula, &variables, &bindings, context.limits, context.tier).for_rows(context.rows);
+    let supplied = context.supplied.get(name).cloned();
+    let SheetContext { limits, tier, rows, .. } = *context;
     let scope = ParameterScope { columns: &variables, bindings: &bindings, symbols: &symbols, limits, tier, rows };
     supplied.iter().try_for_each(|supplied| supplied.check(name, &scope))?;
     let ty = supplied.as_ref().map_or(plan.value_type().one(), |supplied| Some(supplied.ty));

@@ -133,13 +133,13 @@ impl<'a> SortedRows<'a> {
                     writer.finish(&mut bytes).map_err(ReduceError::Write)?;
                 }
             } else {
-                let (mut room, mut text) = (BLOCK, RowText::with_limit(BLOCK));
+                let (mut capacity, mut text) = (BLOCK, RowText::with_limit(BLOCK));
                 while !self.renderer.render(&block, &witness, &mut text) {
-                    if room as u64 > self.bytes_max {
+                    if capacity as u64 > self.bytes_max {
                         return Err(ReduceError::ResultTooLarge(self.bytes_max));
                     }
-                    room *= 4;
-                    text.set_room(room);
+                    capacity *= 4;
+                    text.set_room(capacity);
                 }
                 bytes = text.into_bytes();
             }

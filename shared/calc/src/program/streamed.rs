@@ -53,8 +53,8 @@ impl<'a> StreamedRows<'a> {
                 };
                 (*offset..offset.saturating_add(*len), Box::new(read))
             }
-            ProgramInput::Pieces(pieces) => {
-                let mut records = PieceRecords::new(pieces, schema, memory)?;
+            ProgramInput::Dataset(slices) => {
+                let mut records = PieceRecords::new(slices, schema, memory)?;
                 (0..u64::MAX, Box::new(move |_, out| Ok(records.read(out)?)))
             }
             _ => return Ok(None),

@@ -95,9 +95,9 @@ impl Supplies {
         if reads_row_number(spec) {
             supplies.add(ROW_NUMBER.into(), Vec::new(), ColumnType::Int, Supplier::RowNumber);
         }
-        for (place, (name, lookup)) in spec.lookups.iter().enumerate() {
+        for (index, (name, lookup)) in spec.lookups.iter().enumerate() {
             supplies
-                .add_lookup(job, place, (name, lookup), &is_known, &is_taken)
+                .add_lookup(job, index, (name, lookup), &is_known, &is_taken)
                 .map_err(|error| lookup_error(name, &error))?;
         }
         match supplies.formulas.keys().find(|name| is_taken(name)) {
@@ -168,7 +168,7 @@ impl Supplies {
                 reads.len() - 1
             }));
         }
-        let named = |place: &usize| (table.schema.columns[*place].variable.clone(), table.schema.columns[*place].ty);
+        let named = |index: &usize| (table.schema.columns[*index].variable.clone(), table.schema.columns[*index].ty);
         let row = format!("lookup {name}");
         let source = Supplier::Row { lookup, compared, wanted, join: join.clone() };
         self.add(row.clone(), reads, ColumnType::Int, source);
@@ -202,8 +202,8 @@ impl Supplied {
         let keys = compared.iter().zip(wanted).take(join.keys.len());
         Some((
             *lookup,
-            keys.map(|(place, wanted)| {
-                Some(read[*place].1).filter(|given| has_aliases(*given, wanted.ty) && !wanted.is_declared_text)
+            keys.map(|(index, wanted)| {
+                Some(read[*index].1).filter(|given| has_aliases(*given, wanted.ty) && !wanted.is_declared_text)
             })
             .collect(),
         ))
@@ -236,7 +236,7 @@ impl Supplied {
             compiled.get_or_init(|| draw);
         }
         let Supplier::Row { compared, wanted, join, .. } = &self.source else { return Ok(()) };
-        let given: Vec<ColumnType> = compared.iter().map(|place| scope.columns[*place].1).collect();
+        let given: Vec<ColumnType> = compared.iter().map(|index| scope.columns[*index].1).collect();
         let wanted: Vec<ColumnType> = wanted.iter().map(|wanted| wanted.ty).collect();
         check_keys(join, &wanted, &given).map_err(|error| refuse(error.code())(&format!("{name}: {error}")))
     }

@@ -24,8 +24,8 @@ impl CellGraph<'_> {
         self.resolve_sort_keys(&job);
         self.complete_unique(&job);
         let mut callers: Vec<(usize, BookText)> = Vec::new();
-        for (place, node) in self.nodes.iter().enumerate() {
-            callers.extend(node.texts.iter().filter(|text| text.text.contains('(')).map(|text| (place, text.clone())));
+        for (id, node) in self.nodes.iter().enumerate() {
+            callers.extend(node.texts.iter().filter(|text| text.text.contains('(')).map(|text| (id, text.clone())));
         }
         let texts = Vec::from_iter(callers.iter().map(|(_, text)| text.text.as_str()));
         for ((caller, text), calls) in callers.iter().zip(calls_of(&job, &texts, self.limits)) {
@@ -60,7 +60,7 @@ impl CellGraph<'_> {
             let table = LookupTable { schema: schema.clone(), ..no_lookup_table() };
             job.lookups.insert(name.clone(), JobLookup { table, join: LookupJoin::default() });
         }
-        for (place, node) in self.nodes.iter().enumerate() {
+        for (id, node) in self.nodes.iter().enumerate() {
             if let (BookCellKind::Let | BookCellKind::Set, [text]) = (node.cell.kind, &node.texts[..]) {
                 job.lets.insert(node.cell.name.clone(), text.text.clone());
                 continue;
@@ -69,7 +69,7 @@ impl CellGraph<'_> {
                 job.lets.insert(node.cell.name.clone(), "true".into());
             }
             let texts = node.texts.iter().enumerate();
-            job.lets.extend(texts.map(|(index, text)| (format!("({place} {index})"), text.text.clone())));
+            job.lets.extend(texts.map(|(index, text)| (format!("({id} {index})"), text.text.clone())));
         }
         job
     }
@@ -77,11 +77,11 @@ impl CellGraph<'_> {
     /// Finds the cells that sort keys of rows name, and keeps only formulas as texts. The pass reports an unknown name.
     fn resolve_sort_keys(&mut self, job: &JobSpec) {
         for name in [ORDER.to_owned(), edits_name(ROWS)] {
-            let Some(place) = self.by_name.get(&name).copied() else { continue };
-            for key in std::mem::take(&mut self.nodes[place].texts) {
+            let Some(id) = self.by_name.get(&name).copied() else { continue };
+            for key in std::mem::take(&mut self.nodes[id].texts) {
                 match self.by_name.get(row_variable(job, &key.text).unwrap_or(&key.text)) {
-                    Some(cell) => self.nodes[place].reads.push(*cell),
-                    None if is_computation(&key.text) => self.nodes[place].texts.push(key),
+                    Some(cell) => self.nodes[id].reads.push(*cell),
+                    None if is_computation(&key.text) => self.nodes[id].texts.push(key),
                     None => {}
                 }
             }
@@ -91,8 +91,8 @@ impl CellGraph<'_> {
     /// Expands a `unique` without keys to all columns of the rows, so that every pass drops the same rows.
     fn complete_unique(&mut self, job: &JobSpec) {
         let book = self.book;
-        let Some(place) = self.by_name.get(UNIQUE).copied() else { return };
-        if !self.nodes[place].texts.is_empty() {
+        let Some(id) = self.by_name.get(UNIQUE).copied() else { return };
+        if !self.nodes[id].texts.is_empty() {
             return;
         }
         let mut names = Vec::from_iter(book.select.iter().map(|column| column.text.as_str()));
@@ -103,7 +103,7 @@ impl CellGraph<'_> {
         let dropped = book.edits.get(ROWS).into_iter().flat_map(|edits| &edits.drop);
         let dropped: HashSet<&str> = dropped.map(|name| variable_named(job, name).unwrap_or(name)).collect();
         names.retain(|name| self.by_name.contains_key(*name) && !dropped.contains(name));
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[id];
         node.texts = names.into_iter().map(|name| BookText { text: formula_of(name), at: node.at.clone() }).collect();
     }
 
@@ -111,9 +111,9 @@ impl CellGraph<'_> {
     pub(super) fn order_windows(&mut self) {
         let Some(order) = self.by_name.get(ORDER).copied() else { return };
         let (mut is_read, mut open) = (vec![false; self.nodes.len()], vec![order]);
-        while let Some(place) = open.pop() {
-            if !std::mem::replace(&mut is_read[place], true) && self.nodes[place].cell.kind != BookCellKind::Reduce {
-                open.extend(&self.nodes[place].reads);
+        while let Some(id) = open.pop() {
+            if !std::mem::replace(&mut is_read[id], true) && self.nodes[id].cell.kind != BookCellKind::Reduce {
+                open.extend(&self.nodes[id].reads);
             }
         }
         for (node, is_read) in self.nodes.iter_mut().zip(is_read) {
@@ -124,8 +124,8 @@ impl CellGraph<'_> {
     }
 
     /// Infers the type of a call node, after the types of its arguments are known.
-    pub(super) fn check_call(&mut self, place: usize) {
-        let node = &self.nodes[place];
+    pub(super) fn check_call(&mut self, id: usize) {
+        let node = &self.nodes[id];
         let Some(call) = &node.call else { return };
         let is_sound = self.errors.is_empty() && self.knows_tables();
         if node.types.len() != call.formulas.len() || (node.types.contains(&None) && !is_sound) {
@@ -133,9 +133,9 @@ impl CellGraph<'_> {
         }
         let types = Vec::from_iter(node.types.iter().map(|ty| ty.map_or(FormulaType::Any, FormulaType::One)));
         let (ty, at) = (call.value_type(&types), node.at.clone());
-        self.nodes[place].is_untyped = matches!(ty, Ok(None));
+        self.nodes[id].is_untyped = matches!(ty, Ok(None));
         match ty {
-            Ok(ty) => self.nodes[place].cell.ty = ty,
+            Ok(ty) => self.nodes[id].cell.ty = ty,
             Err(error) => self.refuse(&at, error.code(), error.to_string()),
         }
     }

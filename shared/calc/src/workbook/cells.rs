@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub(super) const UNKNOWN_MAX: usize = 4;
 const CANDIDATES_MAX: usize = 1_000;
 /// The maximum number of cells that the error for a cycle lists.
-const CIRCLE_SHOWN_MAX: usize = 10;
+const CYCLE_SHOWN_MAX: usize = 10;
 /// The name of the condition's cell, which no formula can write.
 pub(super) const WHERE: &str = "(where)";
 /// The names of the cells that hold the keys of `unique` and of `order_by`.
@@ -164,7 +164,7 @@ impl<'b> CellGraph<'b> {
         if graph.add_calls() && graph.parse() {
             graph.order_windows();
             graph.sort();
-            graph.order.clone().into_iter().for_each(|place| graph.check(place));
+            graph.order.clone().into_iter().for_each(|id| graph.check(id));
         }
         graph
     }
@@ -180,8 +180,8 @@ impl<'b> CellGraph<'b> {
         }
     }
 
-    pub(super) fn refuse_formula(&mut self, place: usize, text: &BookText, error: &FormulaError) {
-        let message = format!("{}: {}", self.nodes[self.nodes[place].caller.unwrap_or(place)].cell.name, error.message);
+    pub(super) fn refuse_formula(&mut self, id: usize, text: &BookText, error: &FormulaError) {
+        let message = format!("{}: {}", self.nodes[self.nodes[id].caller.unwrap_or(id)].cell.name, error.message);
         self.refuse(&self.book.span_of(text, error), error.code, message);
     }
 
@@ -192,9 +192,9 @@ impl<'b> CellGraph<'b> {
         at: &BookSpan,
         texts: &[BookText],
     ) -> &mut CellNode<'b> {
-        let place = self.nodes.len();
-        let first = *self.by_name.entry(name.to_owned()).or_insert(place);
-        if first != place {
+        let id = self.nodes.len();
+        let first = *self.by_name.entry(name.to_owned()).or_insert(id);
+        if first != id {
             let other = self.nodes[first].cell.kind;
             let query_code = if [kind, other].contains(&BookCellKind::Var) { Code::BoundTwice } else { Code::BadName };
             let message = format!("{name} is a name of [{}] already; rename one of them", other.name());
@@ -219,7 +219,7 @@ impl<'b> CellGraph<'b> {
             size: 0,
             is_untyped: false,
         });
-        &mut self.nodes[place]
+        &mut self.nodes[id]
     }
 
     fn add_formulas(&mut self) {
@@ -299,7 +299,7 @@ impl<'b> CellGraph<'b> {
             if !self.fits(self.nodes.len() + values.len(), at) {
                 return;
             }
-            for column in values.iter().map(|place| &schema.columns[*place]) {
+            for column in values.iter().map(|index| &schema.columns[*index]) {
                 let short = (values.len() == 1 && !self.by_name.contains_key(owner)).then(|| owner.clone());
                 for name in short.into_iter().chain([format!("{owner}.{}", column.variable)]) {
                     let node = self.add(&name, BookCellKind::Lookup, at, &[]);
@@ -329,10 +329,10 @@ impl<'b> CellGraph<'b> {
         let Ok(definitions) = definitions.map_err(refused) else { return false };
         self.result_definitions = definitions.with_names(self.aggregate_names());
         let definitions = definitions.with_names(self.name_table());
-        for place in 0..self.nodes.len() {
-            for text in std::mem::take(&mut self.nodes[place].texts) {
+        for id in 0..self.nodes.len() {
+            for text in std::mem::take(&mut self.nodes[id].texts) {
                 let is_row_formula =
-                    matches!(self.nodes[place].cell.kind, BookCellKind::Let | BookCellKind::Set | BookCellKind::Where);
+                    matches!(self.nodes[id].cell.kind, BookCellKind::Let | BookCellKind::Set | BookCellKind::Where);
                 let header = if is_row_formula { None } else { definitions.name_table().column_named(&text.text) };
                 let source = header.map_or(&text.text, |column| &column.variable);
                 match Formula::parse_with(source, self.limits, &definitions) {
@@ -341,11 +341,11 @@ impl<'b> CellGraph<'b> {
                         // Each formula keeps a copy of the variables that it reads.
                         let own = formula.nodes() + bound.map(|(_, value)| nodes_of(value)).sum::<usize>();
                         self.size += own;
-                        self.nodes[place].size += own;
+                        self.nodes[id].size += own;
                         if !self.fits(self.size, &text.at) {
                             return false;
                         }
-                        let node = &mut self.nodes[place];
+                        let node = &mut self.nodes[id];
                         node.reads.extend(
                             formula
                                 .variables()
@@ -355,11 +355,11 @@ impl<'b> CellGraph<'b> {
                         node.formulas.push(formula);
                         node.texts.push(text);
                     }
-                    Err(error) => self.refuse_formula(place, &text, &error),
+                    Err(error) => self.refuse_formula(id, &text, &error),
                 }
             }
-            self.nodes[place].reads.sort_unstable();
-            self.nodes[place].reads.dedup();
+            self.nodes[id].reads.sort_unstable();
+            self.nodes[id].reads.dedup();
         }
         true
     }
@@ -382,44 +382,44 @@ impl<'b> CellGraph<'b> {
         for root in 0..self.nodes.len() {
             // The current path: each cell with the number of its dependencies that have been visited.
             let mut path = Vec::from_iter((!is_seen[root]).then_some((root, 0)));
-            while let Some((place, followed)) = path.pop() {
-                (is_seen[place], on_path[place]) = (true, Some(path.len()));
-                let CellNode { reads, siblings, .. } = &self.nodes[place];
+            while let Some((id, followed)) = path.pop() {
+                (is_seen[id], on_path[id]) = (true, Some(path.len()));
+                let CellNode { reads, siblings, .. } = &self.nodes[id];
                 let Some(read) = reads.iter().chain(siblings).nth(followed).copied() else {
-                    on_path[place] = None;
-                    self.order.push(place);
+                    on_path[id] = None;
+                    self.order.push(id);
                     continue;
                 };
-                path.push((place, followed + 1));
+                path.push((id, followed + 1));
                 match on_path[read] {
-                    Some(start) => self.refuse_circle(&path[start..]),
+                    Some(start) => self.refuse_cycle(&path[start..]),
                     None => path.extend((!is_seen[read]).then_some((read, 0))),
                 }
             }
         }
     }
 
-    fn refuse_circle(&mut self, circle: &[(usize, usize)]) {
-        let name = |(place, _): &(usize, usize)| self.nodes[*place].cell.name.as_str();
-        let names: Vec<&str> = circle.iter().take(CIRCLE_SHOWN_MAX).map(name).collect();
-        let end = if circle.len() > names.len() { ".." } else { names[0] };
+    fn refuse_cycle(&mut self, cycle: &[(usize, usize)]) {
+        let name = |(id, _): &(usize, usize)| self.nodes[*id].cell.name.as_str();
+        let names: Vec<&str> = cycle.iter().take(CYCLE_SHOWN_MAX).map(name).collect();
+        let end = if cycle.len() > names.len() { ".." } else { names[0] };
         let message = format!("cells read each other in a cycle: {} reads {end}", names.join(" reads "));
-        self.refuse(&self.nodes[circle[0].0].at.clone(), Code::FormulaCycle, message);
+        self.refuse(&self.nodes[cycle[0].0].at.clone(), Code::FormulaCycle, message);
     }
 
     /// Checks a cell whose dependencies are already checked.
-    fn check(&mut self, place: usize) {
+    fn check(&mut self, id: usize) {
         if self.errors.len() >= ERRORS_MAX {
             return;
         }
-        let types: Vec<_> = (0..self.nodes[place].formulas.len()).map(|at| self.check_formula(place, at)).collect();
-        let (node, first) = (&self.nodes[place], types.first().copied().flatten());
+        let types: Vec<_> = (0..self.nodes[id].formulas.len()).map(|at| self.check_formula(id, at)).collect();
+        let (node, first) = (&self.nodes[id], types.first().copied().flatten());
         let own = usize::from(node.cell.kind == BookCellKind::Reduce);
         let depth = node.reads.iter().map(|read| self.nodes[*read].depth).max().unwrap_or_default() + own;
         let siblings = || node.siblings.iter().map(|sibling| &self.nodes[*sibling]);
         let depth = siblings().map(|sibling| sibling.depth).fold(depth, usize::max);
         let (level, reads) = (siblings().map(|sibling| sibling.level + 1).max().unwrap_or(0), self.names_read_by(node));
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[id];
         (node.depth, node.level, node.types, node.cell.reads) = (depth, level, types, reads);
         match node.cell.kind {
             BookCellKind::Where if first.is_some_and(|ty| ty != ColumnType::Boolean) => {
@@ -428,9 +428,9 @@ impl<'b> CellGraph<'b> {
                 self.refuse_as(&at, Code::WrongType, Code::ConditionNotBoolean, message.into());
             }
             BookCellKind::Let | BookCellKind::Set | BookCellKind::Where => node.cell.ty = first,
-            BookCellKind::Reduce => self.check_value(place),
-            BookCellKind::Group => self.check_call(place),
-            BookCellKind::Lookup if !node.types.is_empty() => self.check_lookup(place),
+            BookCellKind::Reduce => self.check_value(id),
+            BookCellKind::Group => self.check_call(id),
+            BookCellKind::Lookup if !node.types.is_empty() => self.check_lookup(id),
             _ => {}
         }
     }
@@ -450,8 +450,8 @@ impl<'b> CellGraph<'b> {
         self.schemas.input.is_some() && self.book.lookups.keys().all(|name| self.schemas.lookups.contains_key(name))
     }
 
-    fn check_lookup(&mut self, place: usize) {
-        let node = &self.nodes[place];
+    fn check_lookup(&mut self, id: usize) {
+        let node = &self.nodes[id];
         let (owner, at, join) = (node.owner, node.at.clone(), &self.book.lookups[node.owner].join);
         let types: Vec<ColumnType> = node.types.iter().flatten().copied().collect();
         if let Some(schema) = self.schemas.lookups.get(owner)
@@ -471,8 +471,8 @@ impl<'b> CellGraph<'b> {
     }
 
     /// Checks a formula of a cell and returns its type, or `None` if it is invalid or reads a value of unknown type.
-    fn check_formula(&mut self, place: usize, at: usize) -> Option<ColumnType> {
-        let (formula, text) = (self.nodes[place].formulas[at].clone(), self.nodes[place].texts[at].clone());
+    fn check_formula(&mut self, id: usize, at: usize) -> Option<ColumnType> {
+        let (formula, text) = (self.nodes[id].formulas[at].clone(), self.nodes[id].texts[at].clone());
         let (mut columns, mut bindings, mut unsure) = (Vec::new(), Vec::new(), Vec::new());
         let mut has_unknown = false;
         for name in formula.variables() {
@@ -501,23 +501,23 @@ impl<'b> CellGraph<'b> {
             symbols.variables.extend(others.map(|cell| (cell.name.clone(), cell.ty)));
         }
         let errors = formula.errors(&symbols, UNKNOWN_MAX);
-        errors.iter().for_each(|error| self.refuse_formula(place, &text, error));
+        errors.iter().for_each(|error| self.refuse_formula(id, &text, error));
         if !(errors.is_empty() && is_sure) {
             return None;
         }
         let plan = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto);
-        let (form, node) = (plan.form(), &self.nodes[place]);
+        let (facts, node) = (plan.form(), &self.nodes[id]);
         let is_by_group = node.cell.kind == BookCellKind::Reduce && node.owner != REDUCE;
         let ty = match node.caller {
             Some(_) => plan.value_type().in_groups(),
             None if is_by_group => plan.aggregated_type(),
-            None => form.result_type,
+            None => facts.result_type,
         };
         // A bare name, like most keys, costs nothing to compute.
         if !self.by_name.contains_key(text.text.trim()) {
-            self.nodes[place].cell.cost_ns += form.cost_ns;
+            self.nodes[id].cell.cost_ns += facts.cost_ns;
         }
-        self.nodes[place].is_untyped |= ty.is_none();
+        self.nodes[id].is_untyped |= ty.is_none();
         ty
     }
 }

@@ -41,13 +41,13 @@ impl CellGraph<'_> {
     ) -> Option<BTreeSet<usize>> {
         let makers = drafts.flat_map(|draft| draft.reads.keys());
         let keys = makers.filter_map(|maker| self.by_name.get(&keys_name(&maker.result)).copied()).collect();
-        let calls = self.reachable_from(keys).into_iter().filter(|place| self.nodes[*place].call.is_some());
+        let calls = self.reachable_from(keys).into_iter().filter(|id| self.nodes[*id].call.is_some());
         let (windows, totals): (BTreeSet<usize>, BTreeSet<usize>) =
-            calls.partition(|place| self.nodes[*place].call.as_ref().is_some_and(PassCall::is_window));
+            calls.partition(|id| self.nodes[*id].call.as_ref().is_some_and(PassCall::is_window));
         if self.book.on_error == OnError::Skip
-            && let Some(place) = windows.first()
+            && let Some(id) = windows.first()
         {
-            let (call, at) = (&self.nodes[*place].cell.name, self.nodes[*place].at.clone());
+            let (call, at) = (&self.nodes[*id].cell.name, self.nodes[*id].at.clone());
             let message = format!(
                 "{call:.80} cannot be in the key of a group that formulas read, because each pass may skip other rows; \
                  write on_error = \"null\""

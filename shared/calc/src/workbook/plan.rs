@@ -124,7 +124,7 @@ impl Workbook {
         let CellGraph { nodes, order, mut errors, .. } = graph;
         errors.sort_by(|a, b| (&a.file, a.line, a.column).cmp(&(&b.file, b.line, b.column)));
         errors.dedup();
-        let cells = order.into_iter().map(|place| &nodes[place]).filter(|node| node.caller.is_none());
+        let cells = order.into_iter().map(|id| &nodes[id]).filter(|node| node.caller.is_none());
         BookPlan { errors, cells: cells.map(|node| node.cell.clone()).collect(), passes }
     }
 }
@@ -180,13 +180,13 @@ impl CellGraph<'_> {
             let program = with_placeholders(&spec, self.limits)
                 .and_then(|(job, _)| JobProgram::compile(&job.of_shards(), self.limits, TierChoice::Auto));
             let program = program.map_err(|error| self.refuse_pass(&result, &error)).ok()?;
-            draft.needs.union(&draft.makes).for_each(|place| self.nodes[*place].cell.passes.push(number));
-            let own_totals = key_totals.intersection(&draft.needs).map(|place| self.nodes[*place].cell.name.clone());
+            draft.needs.union(&draft.makes).for_each(|id| self.nodes[*id].cell.passes.push(number));
+            let own_totals = key_totals.intersection(&draft.needs).map(|id| self.nodes[*id].cell.name.clone());
             let pass = BookPass {
                 number,
                 is_wanted: draft.is_wanted,
                 is_read,
-                makes: draft.makes.iter().map(|place| self.nodes[*place].cell.name.clone()).collect(),
+                makes: draft.makes.iter().map(|id| self.nodes[*id].cell.name.clone()).collect(),
                 after: draft.reads.keys().map(|maker| passes[maker].number).collect(),
                 cost_ns: program.row_cost_ns(),
                 schema: self.output_schema(&spec, draft),

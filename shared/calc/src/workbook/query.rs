@@ -57,13 +57,13 @@ impl CellGraph<'_> {
             let keys = maker.schema.columns.iter().zip(&maker.spec.by);
             let keys = keys.map(|(column, on)| LookupKey { column: column.variable.clone(), on: on.clone() }).collect();
             let mut join = LookupJoin { keys, ..LookupJoin::default() };
-            for (cell, column) in values.iter().map(|place| (&self.nodes[*place].cell, self.column_of(*place))) {
+            for (cell, column) in values.iter().map(|id| (&self.nodes[*id].cell, self.column_of(*id))) {
                 query.lets.insert(cell.name.clone(), format!("{}.{column}", maker.lookup_name()));
                 join.columns.push(column);
             }
             lookups.insert(maker.lookup_name(), lookup(&maker.schema, join));
         }
-        for node in draft.needs.iter().map(|place| &self.nodes[*place]) {
+        for node in draft.needs.iter().map(|id| &self.nodes[*id]) {
             if node.cell.kind == BookCellKind::Lookup && !lookups.contains_key(node.owner) {
                 let lookup = lookup(&self.schemas.lookups[node.owner], book.lookups[node.owner].join.clone());
                 lookups.insert(node.owner.to_owned(), lookup);
@@ -86,7 +86,7 @@ impl CellGraph<'_> {
         let (book, result) = (self.book, &draft.result);
         let SymbolPolicy { vars_only, functions, definitions, division } = book.symbols.clone();
         let name = format!("{}: {result}", book.files[0].0);
-        let unique = self.by_name.get(UNIQUE).map(|place| &self.nodes[*place].texts);
+        let unique = self.by_name.get(UNIQUE).map(|id| &self.nodes[*id].texts);
         let mut query = Query {
             table: Some(TableSource::new("input")),
             column: Some(result.clone()),
@@ -101,7 +101,7 @@ impl CellGraph<'_> {
             name: Some(name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned()),
             ..Query::default()
         };
-        for cell in draft.needs.iter().map(|place| &self.nodes[*place].cell) {
+        for cell in draft.needs.iter().map(|id| &self.nodes[*id].cell) {
             let named = || [(cell.name.clone(), cell.formula.clone())];
             match cell.kind {
                 BookCellKind::Set if result == ROWS => query.set.extend(named()),
@@ -111,9 +111,9 @@ impl CellGraph<'_> {
             }
         }
         if let Some(group) = book.groups.get(result) {
-            let value = |place: usize| QueryFormula {
-                name: Some(self.column_of(place)),
-                formula: self.nodes[place].cell.formula.clone(),
+            let value = |id: usize| QueryFormula {
+                name: Some(self.column_of(id)),
+                formula: self.nodes[id].cell.formula.clone(),
             };
             query.reduce = self.made_by(draft).into_iter().map(value).collect();
             query.by = group.by.iter().map(|key| self.group_key(key)).collect();
@@ -136,25 +136,24 @@ impl CellGraph<'_> {
     }
 
     /// Returns the name of a value within its result.
-    fn column_of(&self, place: usize) -> String {
-        self.nodes[place].value.as_ref().map(|value| value.name.to_owned()).unwrap_or_default()
+    fn column_of(&self, id: usize) -> String {
+        self.nodes[id].value.as_ref().map(|value| value.name.to_owned()).unwrap_or_default()
     }
 
     /// Returns the values that a pass computes, ordered by name except that each follows those that it reads.
     fn made_by(&self, draft: &PassDraft) -> Vec<usize> {
-        let mut places = Vec::from_iter(draft.makes.iter().copied());
-        places.sort_by_key(|place| self.nodes[*place].level);
-        places
+        let mut ids = Vec::from_iter(draft.makes.iter().copied());
+        ids.sort_by_key(|id| self.nodes[*id].level);
+        ids
     }
 
     /// Returns the output schema of a pass that reduces: its keys, then its values.
     pub(super) fn output_schema(&self, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
-        let types = self.by_name.get(&keys_name(&draft.result)).map_or(&[][..], |place| &self.nodes[*place].types);
+        let types = self.by_name.get(&keys_name(&draft.result)).map_or(&[][..], |id| &self.nodes[*id].types);
         let keys = key_names(spec).into_iter().zip(types).enumerate();
         let keys = keys.map(|(index, (name, ty))| (name, format!("{GROUP_KEY}{index}"), *ty));
         let made = if spec.reduces() { self.made_by(draft) } else { Vec::new() };
-        let values =
-            made.into_iter().map(|place| (self.column_of(place), self.column_of(place), self.nodes[place].cell.ty));
+        let values = made.into_iter().map(|id| (self.column_of(id), self.column_of(id), self.nodes[id].cell.ty));
         let columns = keys
             .chain(values)
             .map(|(name, variable, ty)| TableColumn::new(name, variable, ty.unwrap_or(ColumnType::String)));

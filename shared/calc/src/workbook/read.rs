@@ -169,8 +169,8 @@ impl<'a> BookReader<'a> {
         let Some(path) = self.path(written) else { return };
         let problem = match self.book.files.iter().position(|(name, _)| *name == path) {
             Some(file) if self.open.contains(&file) => {
-                let circle = self.open.iter().skip_while(|open| **open != file);
-                let names: Vec<&str> = circle.map(|file| self.book.files[*file].0.as_str()).collect();
+                let cycle = self.open.iter().skip_while(|open| **open != file);
+                let names: Vec<&str> = cycle.map(|file| self.book.files[*file].0.as_str()).collect();
                 format!("files include each other in a cycle: {} includes {path}", names.join(" includes "))
             }
             // Two files may both include a third one.
@@ -286,8 +286,8 @@ impl<'a> BookReader<'a> {
         }
         lookup.join.keys = keys.iter().map(|key| LookupKey::parse(&key.text)).collect();
         lookup.join.as_of = ordered.first().map(|key| LookupKey::parse(&key.text));
-        let placed = lookup.join.compared().zip(keys.into_iter().chain(ordered));
-        lookup.keys = placed.map(|(key, written)| BookText { text: key.on.clone(), at: written.at }).collect();
+        let with_spans = lookup.join.compared().zip(keys.into_iter().chain(ordered));
+        lookup.keys = with_spans.map(|(key, written)| BookText { text: key.on.clone(), at: written.at }).collect();
         self.book.lookups.insert(section.key.to_owned(), lookup);
     }
 

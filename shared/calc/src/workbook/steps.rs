@@ -44,12 +44,12 @@ impl CellGraph<'_> {
             draft.result.clone_from(&key.result);
             let mut made: Vec<usize> =
                 if key.result == ROWS { Vec::new() } else { Vec::from_iter(draft.makes.iter().copied()) };
-            while let Some(place) = made.pop() {
-                made.extend(self.nodes[place].siblings.iter().filter(|sibling| draft.makes.insert(**sibling)));
+            while let Some(id) = made.pop() {
+                made.extend(self.nodes[id].siblings.iter().filter(|sibling| draft.makes.insert(**sibling)));
             }
             draft.needs = self.needs(&draft);
-            let mut values: Vec<usize> = draft.needs.iter().copied().filter(|place| self.is_reduced(*place)).collect();
-            values.sort_by_key(|place| Reverse(self.nodes[*place].depth));
+            let mut values: Vec<usize> = draft.needs.iter().copied().filter(|id| self.is_reduced(*id)).collect();
+            values.sort_by_key(|id| Reverse(self.nodes[*id].depth));
             for value in values {
                 let (depth, group) = (self.nodes[value].depth, self.nodes[value].owner);
                 let mut others = open.keys().filter(|other| other.result == group && !other.is_edited);
@@ -61,7 +61,7 @@ impl CellGraph<'_> {
                     break;
                 }
             }
-            size += draft.needs.union(&draft.makes).map(|place| self.nodes[*place].size).sum::<usize>();
+            size += draft.needs.union(&draft.makes).map(|id| self.nodes[*id].size).sum::<usize>();
             // Each pass has a copy of the schema.
             size += input.columns.len();
             done.insert(key, draft);
@@ -77,8 +77,8 @@ impl CellGraph<'_> {
         Some(done)
     }
 
-    fn is_reduced(&self, place: usize) -> bool {
-        self.nodes[place].cell.kind == BookCellKind::Reduce
+    fn is_reduced(&self, id: usize) -> bool {
+        self.nodes[id].cell.kind == BookCellKind::Reduce
     }
 
     /// Returns the pass that computes a whole result.
@@ -89,12 +89,9 @@ impl CellGraph<'_> {
             None => self.book.select.iter().map(|column| column.text.clone()).collect(),
         };
         let makes: BTreeSet<usize> = names.iter().map(|name| self.by_name[name]).collect();
-        let edits_depth = self.by_name.get(&edits_name(result)).map(|place| self.nodes[*place].depth + 1);
-        let depth = if result == ROWS {
-            None
-        } else {
-            makes.iter().map(|place| self.nodes[*place].depth).chain(edits_depth).max()
-        };
+        let edits_depth = self.by_name.get(&edits_name(result)).map(|id| self.nodes[*id].depth + 1);
+        let depth =
+            if result == ROWS { None } else { makes.iter().map(|id| self.nodes[*id].depth).chain(edits_depth).max() };
         let is_edited = self.book.edits.contains_key(result);
         let key = PassKey { depth: depth.unwrap_or(usize::MAX), result: result.to_owned(), is_edited };
         (key, PassDraft { is_wanted: true, makes, ..PassDraft::default() })
@@ -106,7 +103,7 @@ impl CellGraph<'_> {
         let row_cells = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
         let mut open: Vec<usize> = match draft.result.as_str() {
             ROWS => draft.makes.iter().chain(row_cells).copied().collect(),
-            _ => draft.makes.iter().flat_map(|place| &self.nodes[*place].reads).copied().collect(),
+            _ => draft.makes.iter().flat_map(|id| &self.nodes[*id].reads).copied().collect(),
         };
         if draft.is_wanted {
             open.extend(self.by_name.get(&edits_name(&draft.result)));
@@ -117,14 +114,14 @@ impl CellGraph<'_> {
     /// Returns these cells, and all that they read in each row.
     pub(super) fn reachable_from(&self, mut open: Vec<usize>) -> BTreeSet<usize> {
         let mut needs = BTreeSet::new();
-        while let Some(place) = open.pop() {
-            if !needs.insert(place) {
+        while let Some(id) = open.pop() {
+            if !needs.insert(id) {
                 continue;
             }
-            if self.is_reduced(place) {
-                open.extend(self.by_name.get(&keys_name(self.nodes[place].owner)));
+            if self.is_reduced(id) {
+                open.extend(self.by_name.get(&keys_name(self.nodes[id].owner)));
             } else {
-                open.extend(&self.nodes[place].reads);
+                open.extend(&self.nodes[id].reads);
             }
         }
         needs

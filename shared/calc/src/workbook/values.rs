@@ -127,9 +127,9 @@ impl<'b> CellGraph<'b> {
     }
 
     /// Infers the type of a value, after the types of its row formulas and its siblings are known.
-    pub(super) fn check_value(&mut self, place: usize) {
-        let Some(value) = self.nodes[place].value.clone() else { return };
-        let types = self.nodes[place].types.clone();
+    pub(super) fn check_value(&mut self, id: usize) {
+        let Some(value) = self.nodes[id].value.clone() else { return };
+        let types = self.nodes[id].types.clone();
         if types.len() != value.aggregates.iter().flat_map(Aggregate::formulas).count() {
             return;
         }
@@ -139,26 +139,26 @@ impl<'b> CellGraph<'b> {
             start += aggregate.formulas().count();
         }
         let (ty, is_sound) = match value.formula {
-            Some(text) => (self.check_result(place, text, columns), self.errors.is_empty() && self.knows_tables()),
-            None => (columns[0].1, self.nodes[place].is_untyped || types.first().is_some_and(Option::is_some)),
+            Some(text) => (self.check_result(id, text, columns), self.errors.is_empty() && self.knows_tables()),
+            None => (columns[0].1, self.nodes[id].is_untyped || types.first().is_some_and(Option::is_some)),
         };
-        (self.nodes[place].cell.ty, self.nodes[place].is_untyped) = (ty, ty.is_none() && is_sound);
+        (self.nodes[id].cell.ty, self.nodes[id].is_untyped) = (ty, ty.is_none() && is_sound);
     }
 
     /// Checks a formula over its `aggregates`, its siblings and the keys of its group, and returns its type.
     fn check_result(
         &mut self,
-        place: usize,
+        id: usize,
         text: &BookText,
         aggregates: Vec<(String, Option<ColumnType>)>,
     ) -> Option<ColumnType> {
         let parsed = Formula::parse_with(&text.text, self.limits, &self.result_definitions);
-        let formula = parsed.map_err(|error| self.refuse_formula(place, text, &error)).ok()?;
+        let formula = parsed.map_err(|error| self.refuse_formula(id, text, &error)).ok()?;
         self.size += formula.nodes();
         if !self.fits(self.size, &text.at) {
             return None;
         }
-        let (book, node, mut columns) = (self.book, &self.nodes[place], aggregates);
+        let (book, node, mut columns) = (self.book, &self.nodes[id], aggregates);
         for sibling in node.siblings.iter().map(|sibling| &self.nodes[*sibling]) {
             // An invalid sibling has its own error.
             columns.push((sibling.value.as_ref()?.name.to_owned(), sibling.cell.ty));
@@ -176,7 +176,7 @@ impl<'b> CellGraph<'b> {
         let mut symbols = Symbols::new(&[], &bindings, &policy);
         symbols.variables.extend(columns.iter().cloned());
         let errors = formula.errors(&symbols, UNKNOWN_MAX);
-        errors.iter().for_each(|error| self.refuse_formula(place, text, error));
+        errors.iter().for_each(|error| self.refuse_formula(id, text, error));
         if !errors.is_empty() {
             return None;
         }

@@ -67,7 +67,7 @@ impl LocalTable {
         }
         let program = JobProgram::compile(&probe, limits, TierChoice::Auto).ok()?;
         let (rows, is_whole) = self.index_first_block()?;
-        let input = ProgramInput::Pieces(self.pieces(&(0..rows)).ok()?);
+        let input = ProgramInput::Dataset(self.pieces(&(0..rows)).ok()?);
         // No key reads a window function, so the lookups of window functions need no values.
         let lookups = &LocalLookups::new(self, 0, &program, lookups).ok()?.of_rows(&(0..rows)).ok()?;
         let output = program.run_with(0..rows, &input, lookups, &Arc::new(RunControl::default()), &self.memory).ok()?;

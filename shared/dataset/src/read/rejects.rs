@@ -43,7 +43,7 @@ impl LocalTable {
             while next < rows && found < rows_failed {
                 let shard = next..rows.min((next / Self::SHARD_ROWS + 1) * Self::SHARD_ROWS);
                 let pieces = self.pieces(&shard)?;
-                let input = ProgramInput::Pieces(Arc::clone(&pieces));
+                let input = ProgramInput::Dataset(Arc::clone(&pieces));
                 let lookups = &lookups.of_rows(&shard).map_err(internal)?;
                 let output =
                     program.run_with(shard.clone(), &input, lookups, &control, &self.memory).map_err(internal)?;

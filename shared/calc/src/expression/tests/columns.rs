@@ -98,10 +98,10 @@ fn aggregates_do_not_depend_on_chunking() {
     let names = vec![""; 20_000];
     let nulls: Vec<bool> = n.iter().map(|n| n % 977 == 3).collect();
     let expression = compiler().compile("x + 1000 / (n - 7000)").unwrap();
-    let reduce = |piece: usize| {
+    let reduce = |chunk_rows: usize| {
         let mut reducer = expression.reducer("count,sum,mean,stddev,min,argmax,quantile(0.9)").unwrap();
-        for start in (0..n.len()).step_by(piece) {
-            let rows = start..n.len().min(start + piece);
+        for start in (0..n.len()).step_by(chunk_rows) {
+            let rows = start..n.len().min(start + chunk_rows);
             // Chunks without nulls have no flags.
             let mut x = ColumnRef::from(&x[rows.clone()]);
             if nulls[rows.clone()].contains(&true) {
@@ -114,8 +114,8 @@ fn aggregates_do_not_depend_on_chunking() {
     let (whole, errors) = reduce(20_000);
     assert_eq!((whole["rows"].as_u64(), whole["failed"].as_u64(), errors[0].row), (Some(20_000), Some(1), 7000));
     assert_eq!(whole["result"]["count"].as_u64(), Some(20_000 - 21 - 1));
-    for piece in [1, 333, 4095, 4097] {
-        assert_eq!(reduce(piece), (whole.clone(), errors.clone()), "{piece}");
+    for chunk_rows in [1, 333, 4095, 4097] {
+        assert_eq!(reduce(chunk_rows), (whole.clone(), errors.clone()), "{chunk_rows}");
     }
 }
 

@@ -40,7 +40,7 @@ fn policy_restricts_allowed_names() {
 
 #[test]
 fn syntax_error_is_reported_once_with_span() {
-    for (text, code, place) in [
+    for (text, code, span) in [
         ("1 + ", ErrorCode::UnexpectedEnd, ""),
         ("1 + \"abc", ErrorCode::UnmatchedQuote, "\""),
         ("1 & 2", ErrorCode::UnexpectedCharacter, "&"),
@@ -49,7 +49,7 @@ fn syntax_error_is_reported_once_with_span() {
     ] {
         let errors = Compiler::new().compile(text).unwrap_err();
         let [error] = errors.errors() else { panic!("{text}: {errors}") };
-        assert_eq!((error.code, error.range.clone().map(|range| &text[range])), (code, Some(place)), "{text}");
+        assert_eq!((error.code, error.range.clone().map(|range| &text[range])), (code, Some(span)), "{text}");
     }
 }
 

@@ -136,7 +136,7 @@ fn plan_omits_duplicate_or_unused_work() {
     let set = [("a", "math::exp(x) + 1.0"), ("b", "math::exp(x) * 2.0"), ("c", "a + b"), ("d", "1 / (i - i)")];
     let spec = sweep(&set, r#","let":{"e":"i","f":"e"},"select":["c","b"]"#);
     let program = compile(&spec, TierChoice::Auto).unwrap();
-    let (facts, _) = program.form().unwrap();
+    let (facts, _) = program.facts().unwrap();
     let lines = facts.instructions.unwrap();
     assert_eq!(lines.iter().filter(|line| line.contains("Exp")).count(), 1, "{lines:?}");
     assert_eq!(lines[0], "b, c of (x)", "{lines:?}");

@@ -74,8 +74,8 @@ fn worker_spec_keeps_namespace_not_priority() {
     let queue = QueueOptions { namespace: namespace.clone(), priority: 7, ..QueueOptions::default() };
     let spec = JobSpec { queue, ..JobSpec::clone(long_rows(1, "n", RowFormat::Csv, Vec::new()).spec()) };
     let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
-    let told = &program.spec().queue;
-    assert_eq!((&told.namespace, told.priority), (&namespace, 0));
+    let queue_options = &program.spec().queue;
+    assert_eq!((&queue_options.namespace, queue_options.priority), (&namespace, 0));
 }
 
 #[test]
