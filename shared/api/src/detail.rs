@@ -25,7 +25,7 @@ pub struct JobDetail {
     pub formulas: u64,
     /// How the formula is evaluated; absent if the job has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub form: Option<FormulaForm>,
+    pub form: Option<FormulaPlanView>,
     /// Warnings that the result may not be what was intended: from the client, about the formulas, and about estimates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -33,7 +33,8 @@ pub struct JobDetail {
 
 /// How a formula is evaluated, as `quipu explain` shows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct FormulaForm {
+#[schema(as = FormulaForm)]
+pub struct FormulaPlanView {
     /// The type of the formula's value; absent if it depends on the row.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub value_type: Option<String>,
@@ -286,7 +287,7 @@ pub struct StateCounts {
 }
 
 impl StateCounts {
-    pub fn of(&mut self, state: JobState) -> &mut u64 {
+    pub fn count_mut(&mut self, state: JobState) -> &mut u64 {
         match state {
             JobState::Scheduled => &mut self.scheduled,
             JobState::Waiting => &mut self.waiting,
@@ -309,7 +310,7 @@ impl JobTally {
     pub fn new(mut counts: Vec<(Namespace, StateCounts)>) -> Self {
         let mut total = StateCounts::default();
         for (_, counts) in &mut counts {
-            JobState::ALL.into_iter().for_each(|state| *total.of(state) += *counts.of(state));
+            JobState::ALL.into_iter().for_each(|state| *total.count_mut(state) += *counts.count_mut(state));
         }
         counts.sort_by(|(a, ours), (b, theirs)| theirs.pending().cmp(&ours.pending()).then(a.cmp(b)));
         counts.truncate(NAMESPACES_REPORTED_MAX);

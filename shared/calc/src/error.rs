@@ -34,8 +34,8 @@ impl From<CompileError> for ServiceError {
             CompileError::Formula { text, error } => (text, error),
             CompileError::Spec { code, message } => return Self::new(code, message),
         };
-        let place = error.line.zip(error.column).map(|(line, column)| FormulaPosition { formula: text, line, column });
-        Self::new(error.code, error.message).with_kind(ErrorKind::Invalid).at(place)
+        let location = error.line.zip(error.column).map(|(line, column)| FormulaPosition { formula: text, line, column });
+        Self::new(error.code, error.message).with_kind(ErrorKind::Invalid).at(location)
     }
 }
 
@@ -91,13 +91,13 @@ pub enum RunError {
 
 impl RunError {
     /// Converts an error from reading the local file at `path`.
-    pub fn of_file(path: &str, error: TableError) -> Self {
+    pub fn from_file_error(path: &str, error: TableError) -> Self {
         let message = format!("{path}: {error}");
         if matches!(error, TableError::Changed) { Self::Changed(message) } else { Self::Input(message) }
     }
 
     /// Converts an error that already names its file.
-    pub fn of_table(error: TableError) -> Self {
+    pub fn from_table_error(error: TableError) -> Self {
         match error.cause() {
             TableError::Changed => Self::Changed(error.to_string()),
             TableError::Io(_) => Self::Input(error.to_string()),
@@ -158,6 +158,6 @@ impl From<TableError> for StepError {
         if let TableError::Memory(over) = error {
             return Self::Memory(over);
         }
-        Self::Run(RunError::of_table(error))
+        Self::Run(RunError::from_table_error(error))
     }
 }

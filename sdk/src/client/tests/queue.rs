@@ -113,11 +113,11 @@ async fn busy_master_is_retried_except_on_submit() {
     assert_eq!(timeout(DEADLINE, client.job(job)).await.unwrap().unwrap().id, job);
     assert_eq!(server.master.spy.busy_left(), 0);
     server.master.spy.set_busy(1);
-    let told = client.submit(submit_request()).await.unwrap_err();
-    assert_eq!((told.kind, told.retry_after_s), (ErrorKind::Busy, Some(0)));
+    let error = client.submit(submit_request()).await.unwrap_err();
+    assert_eq!((error.kind, error.retry_after_s), (ErrorKind::Busy, Some(0)));
     server.master.spy.set_busy(1);
-    let told = client.submit_batch(vec![submit_request()]).await.unwrap();
-    assert_eq!(told[0].as_ref().unwrap_err().retry_after_s, Some(0));
+    let answers = client.submit_batch(vec![submit_request()]).await.unwrap();
+    assert_eq!(answers[0].as_ref().unwrap_err().retry_after_s, Some(0));
 }
 
 #[tokio::test]
@@ -142,8 +142,8 @@ async fn job_filters_reach_service_intact() {
     let states = vec![JobState::Running, JobState::Failed];
     let found = client.jobs(JobQuery { states, ..query.clone() }).await.unwrap();
     assert_eq!(found.iter().map(|view| view.id).collect::<Vec<_>>(), [running]);
-    let of_schedule = JobQuery { schedule: Some(ScheduleId(1)), ..query.clone() };
-    assert!(client.jobs(of_schedule).await.unwrap().is_empty());
+    let by_schedule = JobQuery { schedule: Some(ScheduleId(1)), ..query.clone() };
+    assert!(client.jobs(by_schedule).await.unwrap().is_empty());
     assert!(client.jobs(JobQuery { name: Some("a".into()), ..query }).await.unwrap().is_empty());
 }
 

@@ -105,27 +105,27 @@ pub struct CheckedColumn {
 
 impl CheckAnswer {
     /// Checks a formula.
-    pub fn of(request: &CheckRequest, limits: &FormulaLimits) -> Self {
+    pub fn new(request: &CheckRequest, limits: &FormulaLimits) -> Self {
         let types: Vec<_> = request.types.iter().map(|(name, ty)| (name.clone(), *ty)).collect();
-        let surroundings = FormulaContext {
+        let context = FormulaContext {
             types: &types,
             keeps_unread: false,
             bindings: &request.variables.0,
             symbols: &request.symbols,
             must_be: request.must_be,
         };
-        match FormulaProgram::compile(&request.formula, surroundings, limits, TierChoice::Auto) {
+        match FormulaProgram::compile(&request.formula, context, limits, TierChoice::Auto) {
             Ok(program) => {
-                let form = program.plan().facts();
+                let facts = program.plan().facts();
                 Self {
                     valid: true,
                     errors: Vec::new(),
                     error: None,
-                    ty: form.result_type,
-                    because: form.because,
-                    cost_ns_per_row: Some(form.cost_ns),
+                    ty: facts.result_type,
+                    because: facts.because,
+                    cost_ns_per_row: Some(facts.cost_ns),
                     columns: checked(program.columns()),
-                    typed_form: form.instructions,
+                    typed_form: facts.instructions,
                     notes: program.notes().to_vec(),
                 }
             }
@@ -150,7 +150,7 @@ pub struct FunctionList {
 
 impl FunctionList {
     /// Lists the functions in `set`.
-    pub fn of(set: FunctionSet) -> Self {
+    pub fn new(set: FunctionSet) -> Self {
         Self { functions: FUNCTIONS.iter().filter(|info| info.is_in(set)).map(FunctionInfo::help).collect() }
     }
 }

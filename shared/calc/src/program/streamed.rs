@@ -48,13 +48,13 @@ impl<'a> StreamedRows<'a> {
             _ if prepared.reducers.is_none() => return Ok(None),
             ProgramInput::File { file, offset, len } => {
                 let read = |offset, out: &mut [u8]| {
-                    file.read_into(offset, out).map_err(|error| RunError::of_file(file.path(), error))?;
+                    file.read_into(offset, out).map_err(|error| RunError::from_file_error(file.path(), error))?;
                     Ok(out.len())
                 };
                 (*offset..offset.saturating_add(*len), Box::new(read))
             }
-            ProgramInput::Pieces(pieces) => {
-                let mut records = SliceRecords::new(pieces, schema, memory)?;
+            ProgramInput::Dataset(slices) => {
+                let mut records = SliceRecords::new(slices, schema, memory)?;
                 (0..u64::MAX, Box::new(move |_, out| Ok(records.read(out)?)))
             }
             _ => return Ok(None),

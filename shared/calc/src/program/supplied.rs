@@ -11,7 +11,7 @@ use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::{
     JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, LookupKeyType, check_keys, check_size, converted_keys,
-    has_aliases, of_lookup,
+    has_aliases, lookup_error,
 };
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
@@ -79,7 +79,7 @@ pub(super) fn drawn_name(name: &str) -> String {
 
 impl Supplies {
     /// Collects the supplied values of a job. `is_known` returns true for the names of its inputs and formulas.
-    pub(super) fn of(job: &JobProgram, is_known: impl Fn(&str) -> bool) -> Result<Self, CompileError> {
+    pub(super) fn for_job(job: &JobProgram, is_known: impl Fn(&str) -> bool) -> Result<Self, CompileError> {
         let spec = &job.spec;
         if spec.lookups.len() > LOOKUPS_MAX {
             return Err(refuse(Code::BadLookup)(&format!("a job has at most {LOOKUPS_MAX} lookups")));
@@ -95,10 +95,10 @@ impl Supplies {
         if reads_row_number(spec) {
             supplies.add(ROW_NUMBER.into(), Vec::new(), ColumnType::Int, Supplier::RowNumber);
         }
-        for (place, (name, lookup)) in spec.lookups.iter().enumerate() {
+        for (index, (name, lookup)) in spec.lookups.iter().enumerate() {
             supplies
-                .add_lookup(job, place, (name, lookup), &is_known, &is_taken)
-                .map_err(|error| of_lookup(name, &error))?;
+                .add_lookup(job, index, (name, lookup), &is_known, &is_taken)
+                .map_err(|error| lookup_error(name, &error))?;
         }
         match supplies.formulas.keys().find(|name| is_taken(name)) {
             None => Ok(supplies),
@@ -168,7 +168,7 @@ impl Supplies {
                 reads.len() - 1
             }));
         }
-        let named = |place: &usize| (table.schema.columns[*place].variable.clone(), table.schema.columns[*place].ty);
+        let named = |index: &usize| (table.schema.columns[*index].variable.clone(), table.schema.columns[*index].ty);
         let row = format!("lookup {name}");
         let source = Supplier::Row { lookup, compared, wanted, join: join.clone() };
         self.add(row.clone(), reads, ColumnType::Int, source);
@@ -202,8 +202,8 @@ impl Supplied {
         let keys = compared.iter().zip(wanted).take(join.keys.len());
         Some((
             *lookup,
-            keys.map(|(place, wanted)| {
-                Some(read[*place].1).filter(|given| has_aliases(*given, wanted.ty) && !wanted.is_declared_text)
+            keys.map(|(index, wanted)| {
+                Some(read[*index].1).filter(|given| has_aliases(*given, wanted.ty) && !wanted.is_declared_text)
             })
             .collect(),
         ))
@@ -236,7 +236,7 @@ impl Supplied {
             compiled.get_or_init(|| draw);
         }
         let Supplier::Row { compared, wanted, join, .. } = &self.source else { return Ok(()) };
-        let given: Vec<ColumnType> = compared.iter().map(|place| scope.columns[*place].1).collect();
+        let given: Vec<ColumnType> = compared.iter().map(|index| scope.columns[*index].1).collect();
         let wanted: Vec<ColumnType> = wanted.iter().map(|wanted| wanted.ty).collect();
         check_keys(join, &wanted, &given).map_err(|error| refuse(error.code())(&format!("{name}: {error}")))
     }

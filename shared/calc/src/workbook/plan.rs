@@ -124,7 +124,7 @@ impl Workbook {
         let CellGraph { nodes, order, mut errors, .. } = graph;
         errors.sort_by(|a, b| (&a.file, a.line, a.column).cmp(&(&b.file, b.line, b.column)));
         errors.dedup();
-        let cells = order.into_iter().map(|place| &nodes[place]).filter(|node| node.caller.is_none());
+        let cells = order.into_iter().map(|id| &nodes[id]).filter(|node| node.caller.is_none());
         BookPlan { errors, cells: cells.map(|node| node.cell.clone()).collect(), passes }
     }
 }
@@ -180,13 +180,13 @@ impl CellGraph<'_> {
             let program = with_placeholders(&spec, self.limits)
                 .and_then(|(job, _)| JobProgram::compile(&job.shard_spec(), self.limits, TierChoice::Auto));
             let program = program.map_err(|error| self.refuse_pass(&result, &error)).ok()?;
-            draft.needs.union(&draft.makes).for_each(|place| self.nodes[*place].cell.passes.push(number));
-            let own_totals = key_totals.intersection(&draft.needs).map(|place| self.nodes[*place].cell.name.clone());
+            draft.needs.union(&draft.makes).for_each(|id| self.nodes[*id].cell.passes.push(number));
+            let own_totals = key_totals.intersection(&draft.needs).map(|id| self.nodes[*id].cell.name.clone());
             let pass = BookPass {
                 number,
                 is_wanted: draft.is_wanted,
                 is_read,
-                makes: draft.makes.iter().map(|place| self.nodes[*place].cell.name.clone()).collect(),
+                makes: draft.makes.iter().map(|id| self.nodes[*id].cell.name.clone()).collect(),
                 after: draft.reads.keys().map(|maker| passes[maker].number).collect(),
                 cost_ns: program.row_cost_ns(),
                 schema: self.output_schema(&spec, draft),
@@ -204,7 +204,7 @@ impl CellGraph<'_> {
     /// Reports an error that only the job of a pass shows: at its formula if that can be found, or else at its result.
     fn refuse_pass(&mut self, result: &str, error: &CompileError) {
         let (book, edits) = (self.book, self.book.edits.get(result));
-        let of_formula = match error {
+        let formula_span = match error {
             CompileError::Formula { text, error } => {
                 let having = edits.into_iter().flat_map(|edits| &edits.having);
                 let mut formulas = having.chain(self.nodes.iter().flat_map(|node| &node.texts));
@@ -212,7 +212,11 @@ impl CellGraph<'_> {
             }
             CompileError::Spec { .. } => None,
         };
-        let of_result = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));
-        self.refuse(&of_formula.or(of_result.cloned()).unwrap_or_default(), error.code(), format!("{result}: {error}"));
+        let result_span = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));
+        self.refuse(
+            &formula_span.or(result_span.cloned()).unwrap_or_default(),
+            error.code(),
+            format!("{result}: {error}"),
+        );
     }
 }

@@ -65,12 +65,12 @@ fn arguments(aggregates: &[Aggregate], text: &BookText) -> Vec<BookText> {
     aggregates.iter().flat_map(Aggregate::formulas).map(argument).collect()
 }
 
-/// Returns the type of `aggregate` over values of type `of`, or `None` if its result is not a single value.
-fn reduced_type(aggregate: &Aggregate, of: Option<ColumnType>) -> Option<ColumnType> {
-    let (reduction, of) =
-        (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { of? });
+/// Returns the type of `aggregate` over values of type `input`, or `None` if its result is not a single value.
+fn reduced_type(aggregate: &Aggregate, input: Option<ColumnType>) -> Option<ColumnType> {
+    let (reduction, input) =
+        (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { input? });
     // Compound results are JSON, so their type is string even for int inputs.
-    (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, of))
+    (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, input))
 }
 
 impl<'b> CellGraph<'b> {
@@ -107,14 +107,14 @@ impl<'b> CellGraph<'b> {
             if texts.is_empty() {
                 continue;
             }
-            let (mut of_rows, mut reads) = (Vec::new(), Vec::new());
+            let (mut row_formulas, mut reads) = (Vec::new(), Vec::new());
             for text in &texts {
                 let (aggregates, variables) = aggregates_in(&text.text, |_| true);
-                of_rows.extend(arguments(&aggregates, text));
+                row_formulas.extend(arguments(&aggregates, text));
                 reads.extend(self.variable_cells(&variables));
             }
             let node = self.add(&edits_name(result), BookCellKind::Group, &edits.at, &texts);
-            (node.texts, node.reads) = (of_rows, reads);
+            (node.texts, node.reads) = (row_formulas, reads);
         }
     }
 
@@ -127,9 +127,9 @@ impl<'b> CellGraph<'b> {
     }
 
     /// Infers the type of a value, after the types of its row formulas and its siblings are known.
-    pub(super) fn check_value(&mut self, place: usize) {
-        let Some(value) = self.nodes[place].value.clone() else { return };
-        let types = self.nodes[place].types.clone();
+    pub(super) fn check_value(&mut self, id: usize) {
+        let Some(value) = self.nodes[id].value.clone() else { return };
+        let types = self.nodes[id].types.clone();
         if types.len() != value.aggregates.iter().flat_map(Aggregate::formulas).count() {
             return;
         }
@@ -139,26 +139,26 @@ impl<'b> CellGraph<'b> {
             start += aggregate.formulas().count();
         }
         let (ty, is_sound) = match value.formula {
-            Some(text) => (self.check_result(place, text, columns), self.errors.is_empty() && self.knows_tables()),
-            None => (columns[0].1, self.nodes[place].is_untyped || types.first().is_some_and(Option::is_some)),
+            Some(text) => (self.check_result(id, text, columns), self.errors.is_empty() && self.knows_tables()),
+            None => (columns[0].1, self.nodes[id].is_untyped || types.first().is_some_and(Option::is_some)),
         };
-        (self.nodes[place].cell.ty, self.nodes[place].is_untyped) = (ty, ty.is_none() && is_sound);
+        (self.nodes[id].cell.ty, self.nodes[id].is_untyped) = (ty, ty.is_none() && is_sound);
     }
 
     /// Checks a formula over its `aggregates`, its siblings and the keys of its group, and returns its type.
     fn check_result(
         &mut self,
-        place: usize,
+        id: usize,
         text: &BookText,
         aggregates: Vec<(String, Option<ColumnType>)>,
     ) -> Option<ColumnType> {
         let parsed = Formula::parse_with(&text.text, self.limits, &self.result_definitions);
-        let formula = parsed.map_err(|error| self.refuse_formula(place, text, &error)).ok()?;
+        let formula = parsed.map_err(|error| self.refuse_formula(id, text, &error)).ok()?;
         self.size += formula.nodes();
         if !self.fits(self.size, &text.at) {
             return None;
         }
-        let (book, node, mut columns) = (self.book, &self.nodes[place], aggregates);
+        let (book, node, mut columns) = (self.book, &self.nodes[id], aggregates);
         for sibling in node.siblings.iter().map(|sibling| &self.nodes[*sibling]) {
             // An invalid sibling has its own error.
             columns.push((sibling.value.as_ref()?.name.to_owned(), sibling.cell.ty));
@@ -176,7 +176,7 @@ impl<'b> CellGraph<'b> {
         let mut symbols = Symbols::new(&[], &bindings, &policy);
         symbols.variables.extend(columns.iter().cloned());
         let errors = formula.errors(&symbols, UNKNOWN_MAX);
-        errors.iter().for_each(|error| self.refuse_formula(place, text, error));
+        errors.iter().for_each(|error| self.refuse_formula(id, text, error));
         if !errors.is_empty() {
             return None;
         }
