@@ -159,7 +159,7 @@ async fn introduce(
             let link = Arc::new(LocalLink { agent: agent.clone() });
             // Either actor may already have died. Its successor then appears in its watch channel.
             dispatcher.worker_connected(worker, link);
-            let to_master = Arc::new(move |event| dispatcher.worker_said(worker, event));
+            let to_master = Arc::new(move |event| dispatcher.handle_worker_event(worker, event));
             let _ = agent.cast(AgentMessage::Connected(to_master));
         }
         let gone = tokio::select! {

@@ -136,10 +136,10 @@ impl JoinedWorkers {
 #[async_trait]
 impl WorkerRegistry for JoinedWorkers {
     async fn join(&self, application: JoinApplication<'_>) -> Result<JoinedWorker, JoinRefusal> {
-        let trouble = |error: StoreError| JoinRefusal::Trouble(error.to_string());
+        let store_failure = |error: StoreError| JoinRefusal::Trouble(error.to_string());
         let JoinApplication { token, secret, node_id, request } = application;
         // Check the token with a read first, so that an invalid token causes no write.
-        let known = self.store.join_token(token).map_err(trouble)?;
+        let known = self.store.join_token(token).map_err(store_failure)?;
         let is_right = |record: &JoinTokenRecord| blake3::Hash::from(record.digest) == blake3::Hash::from(secret);
         if !known.as_ref().is_some_and(is_right) {
             return Err(JoinRefusal::BadToken);
@@ -147,7 +147,7 @@ impl WorkerRegistry for JoinedWorkers {
         // A worker that has lost its key keeps its membership: with the former request id, the store sees a repeated
         // request.
         let is_valid = known.is_some_and(|record| record.uses_left > 0 && record.expires_at_ms > unix_ms());
-        let former = self.store.joined_worker(node_id).map_err(trouble)?;
+        let former = self.store.joined_worker(node_id).map_err(store_failure)?;
         let former = former.filter(|former| is_valid && former.token == token && !self.nodes.is_connected(node_id));
         let request = former.as_ref().map_or(request, |former| former.request);
         let command = Command::Join(Box::new(JoinCommand {
@@ -157,7 +157,7 @@ impl WorkerRegistry for JoinedWorkers {
             workers_max: self.workers_max,
             expires_at_ms: self.certificate_ends_ms(),
         }));
-        match self.decide(command).await.map_err(trouble)? {
+        match self.decide(command).await.map_err(store_failure)? {
             CommandOutcome::Joined { number, zone } => {
                 tracing::info!(%node_id, zone, token = %token, "worker joined with a token");
                 let worker = JoinedWorker { node_id: node_id.clone(), number, zone };

@@ -38,8 +38,8 @@ impl Collector for NodesCollector {
         }
         let by_state = by_state.into_iter().map(|((role, state), count)| ([("role", role), ("state", state)], count));
         gauges(encoder, "quipu_nodes", "Nodes, by role and state", by_state)?;
-        let rivals = i64::try_from(self.nodes.rivals().len()).unwrap_or(i64::MAX);
-        gauge(encoder, "quipu_rival_masters", "Masters with this cluster id that lead a different job log", rivals)?;
+        let conflicts = i64::try_from(self.nodes.conflicts().len()).unwrap_or(i64::MAX);
+        gauge(encoder, "quipu_rival_masters", "Masters with this cluster id that lead a different job log", conflicts)?;
         let has_leader = i64::from(self.nodes.has_leader());
         gauge(encoder, "quipu_leader_known", "Whether this master can reach a leader", has_leader)?;
         let workers: Vec<&NodeView> = nodes

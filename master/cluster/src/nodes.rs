@@ -3,8 +3,8 @@
 //!
 //! Departed nodes stay listed for a while, in memory only: a restarted master does not know them.
 
+use crate::conflicts::ConflictingMaster;
 use crate::leadership::{Lead, Leadership};
-use crate::rivals::Rival;
 use parking_lot::Mutex;
 use quipu_api::detail::{NODES_REPORTED_MAX, StorageFaultView};
 use quipu_api::service::{BreakerState, Code, NodeState, NodeView, ServiceError};
@@ -39,7 +39,7 @@ pub struct NodeTable {
     nodes: Mutex<BTreeMap<NodeId, NodeView>>,
     /// How long a departed node stays listed, in milliseconds.
     gone_ms: u64,
-    rivals: Mutex<Vec<Rival>>,
+    conflicts: Mutex<Vec<ConflictingMaster>>,
     storage_faults: Mutex<Vec<StorageFaultView>>,
     /// This master's id, and its view of the leadership.
     led: OnceLock<(NodeId, Leadership)>,
@@ -51,7 +51,7 @@ impl Default for NodeTable {
     }
 }
 
-fn become_state(node: &mut NodeView, state: NodeState) {
+fn set_state(node: &mut NodeView, state: NodeState) {
     if node.state != state {
         (node.state, node.since_ms) = (state, unix_ms());
     }
@@ -62,7 +62,7 @@ impl NodeTable {
         Self {
             nodes: Mutex::default(),
             gone_ms,
-            rivals: Mutex::default(),
+            conflicts: Mutex::default(),
             storage_faults: Mutex::default(),
             shard_us: AtomicU64::new(0),
             led: OnceLock::new(),
@@ -129,12 +129,12 @@ impl NodeTable {
     }
 
     /// Returns the masters of this cluster that lead a separate store.
-    pub fn rivals(&self) -> Vec<Rival> {
-        self.rivals.lock().clone()
+    pub fn conflicts(&self) -> Vec<ConflictingMaster> {
+        self.conflicts.lock().clone()
     }
 
-    pub(crate) fn set_rivals(&self, rivals: Vec<Rival>) {
-        *self.rivals.lock() = rivals;
+    pub(crate) fn set_conflicts(&self, conflicts: Vec<ConflictingMaster>) {
+        *self.conflicts.lock() = conflicts;
     }
 
     pub fn storage_faults(&self) -> Vec<StorageFaultView> {
@@ -209,9 +209,9 @@ impl NodeTable {
             node.version.clone_from(&seen.version);
             node.gossip = Some(seen.gossip.clone());
             if seen.role == Role::Master {
-                become_state(node, NodeState::Up);
+                set_state(node, NodeState::Up);
             } else if node.state.is_gone() {
-                become_state(node, NodeState::Known);
+                set_state(node, NodeState::Known);
             }
         });
     }
@@ -223,14 +223,14 @@ impl NodeTable {
         if let Some(node) = nodes.get_mut(id)
             && (node.role == Role::Master || node.state == NodeState::Known)
         {
-            become_state(node, gone);
+            set_state(node, gone);
         }
     }
 
     pub fn joined(&self, hello: &Hello) {
         self.change(&hello.node_id, |node| {
             node.role = Role::Worker;
-            become_state(node, NodeState::Up);
+            set_state(node, NodeState::Up);
             node.slots = hello.slots;
             node.zone.clone_from(&hello.zone);
             node.version.clone_from(&hello.version);
@@ -262,7 +262,7 @@ impl NodeTable {
     /// Notes that a worker was refused because it has another version.
     pub fn refused(&self, hello: &Hello, reason: &str) {
         self.change(&hello.node_id, |node| {
-            become_state(node, NodeState::Known);
+            set_state(node, NodeState::Known);
             node.slots = hello.slots;
             node.zone.clone_from(&hello.zone);
             node.version.clone_from(&hello.version);
@@ -281,14 +281,14 @@ impl NodeTable {
     }
 
     pub fn draining(&self, id: &NodeId) {
-        self.change(id, |node| become_state(node, NodeState::Draining));
+        self.change(id, |node| set_state(node, NodeState::Draining));
     }
 
     /// Notes that a worker's link is closed. `next` is [`NodeState::Left`] or [`NodeState::Lost`], or
     /// [`NodeState::Known`] if its process has a newer link.
     pub fn unlinked(&self, id: &NodeId, next: NodeState) {
         self.change(id, |node| {
-            become_state(node, next);
+            set_state(node, next);
             node.leased = 0;
             (node.breaker, node.note) = (BreakerState::Closed, None);
             (node.cpu_pressure, node.memory_pressure, node.memory_available_bytes) = (None, None, None);

@@ -150,7 +150,7 @@ impl LocalMaster {
 
     fn fail_served(&self, error: &ServiceError) {
         for entry in self.jobs.active() {
-            entry.become_state(JobState::Failed, Some(error.clone()));
+            entry.set_state(JobState::Failed, Some(error.clone()));
             entry.results.finish_error(error.clone());
             self.jobs.stop_serving(entry.id, true);
         }

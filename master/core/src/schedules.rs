@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 const LATE_MS: u64 = 5_000;
 /// The maximum number of due runs examined per decision. It bounds the work for a per-second pattern after long
 /// downtime.
-const LOOK_MAX: u32 = 10_000;
+const DUE_RUNS_MAX: u32 = 10_000;
 
 /// The statistics of one schedule's runs.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,7 +21,7 @@ pub(crate) struct ScheduleFigures {
     pub schedule: ScheduleId,
     pub namespace: Namespace,
     /// The number of skipped runs, for any reason.
-    pub left_out: u64,
+    pub skipped: u64,
     pub history: RunHistory,
 }
 
@@ -54,11 +54,11 @@ pub(crate) enum ScheduleDecision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EarlierRuns {
     /// Earlier runs, if any, continue concurrently.
-    GoOn,
+    Continue,
     /// The new run waits for the earlier runs to end.
-    GoFirst,
+    FinishFirst,
     /// The earlier runs are cancelled.
-    End,
+    Cancel,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,11 +82,11 @@ impl RunRules {
     fn beside_earlier(&self, due_ms: u64, now_ms: u64) -> ScheduleDecision {
         let run = |earlier| ScheduleDecision::Run { due_ms, earlier };
         match self.overlap {
-            Overlap::Allow => run(EarlierRuns::GoOn),
-            Overlap::Queue => run(EarlierRuns::GoFirst),
-            Overlap::Replace => run(EarlierRuns::End),
+            Overlap::Allow => run(EarlierRuns::Continue),
+            Overlap::Queue => run(EarlierRuns::FinishFirst),
+            Overlap::Replace => run(EarlierRuns::Cancel),
             // Catch-up runs are all due at once, so they are queued; skipping overlaps would run only the first.
-            Overlap::Skip if is_older(due_ms, LATE_MS, now_ms) => run(EarlierRuns::GoFirst),
+            Overlap::Skip if is_older(due_ms, LATE_MS, now_ms) => run(EarlierRuns::FinishFirst),
             Overlap::Skip => ScheduleDecision::Skip { runs: 1, up_to_ms: due_ms, reason: SkipReason::Overlap },
         }
     }
@@ -117,7 +117,7 @@ fn decide_with(
         return ScheduleDecision::Wait(Some(first_ms));
     }
     let due = std::iter::successors(Some(first_ms), |last_ms| next_after(*last_ms));
-    let due: Vec<u64> = due.take_while(|due_ms| *due_ms <= now_ms).take(LOOK_MAX as usize).collect();
+    let due: Vec<u64> = due.take_while(|due_ms| *due_ms <= now_ms).take(DUE_RUNS_MAX as usize).collect();
     // The due times ascend, so the runs that are too old come first. Among the remaining late runs, the newest are
     // kept.
     let too_old = due.partition_point(|due_ms| is_older(*due_ms, rules.window_ms(), now_ms));
@@ -126,7 +126,7 @@ fn decide_with(
     match skipped.checked_sub(1).and_then(|last| due.get(last)) {
         Some(&up_to_ms) => ScheduleDecision::Skip { runs: skipped as u64, up_to_ms, reason: SkipReason::Missed },
         None if is_busy => rules.beside_earlier(first_ms, now_ms),
-        None => ScheduleDecision::Run { due_ms: first_ms, earlier: EarlierRuns::GoOn },
+        None => ScheduleDecision::Run { due_ms: first_ms, earlier: EarlierRuns::Continue },
     }
 }
 
@@ -145,11 +145,11 @@ pub fn spec_of(record: &ScheduleRecord) -> Result<ScheduleSpec, ServiceError> {
 pub struct ScheduledUploads(BTreeSet<(String, Namespace)>);
 
 impl ScheduledUploads {
-    pub fn of<'a>(specs: impl IntoIterator<Item = &'a ScheduleSpec>) -> Self {
-        Self::of_jobs(specs.into_iter().map(|spec| &spec.job))
+    pub fn from_schedules<'a>(specs: impl IntoIterator<Item = &'a ScheduleSpec>) -> Self {
+        Self::from_jobs(specs.into_iter().map(|spec| &spec.job))
     }
 
-    pub(crate) fn of_jobs<'a>(specs: impl IntoIterator<Item = &'a JobSpec>) -> Self {
+    pub(crate) fn from_jobs<'a>(specs: impl IntoIterator<Item = &'a JobSpec>) -> Self {
         let uploads =
             |spec: &'a JobSpec| spec.uploads().map(|digest| (digest.to_owned(), spec.queue.namespace.clone()));
         Self(specs.into_iter().flat_map(uploads).collect())
@@ -199,8 +199,8 @@ mod tests {
     #[test]
     fn run_is_submitted_when_due() {
         assert_eq!(decide_at(0.5, MissedRuns::Skip), ScheduleDecision::Wait(Some(MINUTE)));
-        assert_eq!(decide_at(1.0, MissedRuns::Skip), run(1, EarlierRuns::GoOn));
-        assert_eq!(decide_at(1.05, MissedRuns::Run), run(1, EarlierRuns::GoOn));
+        assert_eq!(decide_at(1.0, MissedRuns::Skip), run(1, EarlierRuns::Continue));
+        assert_eq!(decide_at(1.05, MissedRuns::Run), run(1, EarlierRuns::Continue));
     }
 
     #[test]
@@ -212,12 +212,12 @@ mod tests {
 
     #[test]
     fn missed_runs_are_caught_up_within_limits() {
-        assert_eq!(decide_at(3.5, MissedRuns::Run), run(1, EarlierRuns::GoOn));
+        assert_eq!(decide_at(3.5, MissedRuns::Run), run(1, EarlierRuns::Continue));
         let skip = |runs| ScheduleDecision::Skip { runs, up_to_ms: runs * MINUTE, reason: MISSED };
         assert_eq!(decide_at(5.5, MissedRuns::Run), skip(2));
         let within = RunRules { missed_within_ms: Some(2 * MINUTE), ..rules(MissedRuns::Run, Overlap::Skip) };
         assert_eq!(decide_by(3.5, &within, false), skip(1));
-        assert_eq!(decide_by(2.5, &within, false), run(1, EarlierRuns::GoOn));
+        assert_eq!(decide_by(2.5, &within, false), run(1, EarlierRuns::Continue));
     }
 
     #[test]
@@ -225,10 +225,14 @@ mod tests {
         let meet = |minutes, missed, overlap| decide_by(minutes, &rules(missed, overlap), true);
         let skipped = ScheduleDecision::Skip { runs: 1, up_to_ms: MINUTE, reason: SkipReason::Overlap };
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Skip), skipped);
-        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Queue), run(1, EarlierRuns::GoFirst));
-        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Replace), run(1, EarlierRuns::End));
-        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Allow), run(1, EarlierRuns::GoOn));
-        assert_eq!(meet(1.5, MissedRuns::Run, Overlap::Skip), run(1, EarlierRuns::GoFirst), "a catch-up run is queued");
+        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Queue), run(1, EarlierRuns::FinishFirst));
+        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Replace), run(1, EarlierRuns::Cancel));
+        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Allow), run(1, EarlierRuns::Continue));
+        assert_eq!(
+            meet(1.5, MissedRuns::Run, Overlap::Skip),
+            run(1, EarlierRuns::FinishFirst),
+            "a catch-up run is queued"
+        );
     }
 
     #[test]
@@ -236,7 +240,7 @@ mod tests {
         let pattern = CronPattern::parse("* * * * * *", "UTC").expect("a pattern");
         let now_ms = 365 * 24 * 60 * MINUTE;
         match decide(&pattern, 0, &rules(MissedRuns::Run, Overlap::Skip), false, now_ms) {
-            ScheduleDecision::Skip { runs, .. } => assert_eq!(runs, u64::from(LOOK_MAX) - 3),
+            ScheduleDecision::Skip { runs, .. } => assert_eq!(runs, u64::from(DUE_RUNS_MAX) - 3),
             other => panic!("{other:?}"),
         }
     }
@@ -245,7 +249,7 @@ mod tests {
     fn schedule_keeps_its_upload_in_use() {
         let spec = r#"{"cron":"@monthly","job":{"queue":{"namespace":"a"},"kind":{"map":{"formula":"x","name":"y",
             "schema":{"format":"csv","delimiter":44,"columns":[]},"input":{"uploaded":{"digest":"d"}}}}}}"#;
-        let uploads = ScheduledUploads::of(&[serde_json::from_str(spec).expect("a spec")]);
+        let uploads = ScheduledUploads::from_schedules(&[serde_json::from_str(spec).expect("a spec")]);
         let [own, other]: [Namespace; 2] = ["a", "b"].map(|name| name.parse().expect("a name"));
         assert!(uploads.reads("d", None) && uploads.reads("d", Some(&own)));
         assert!(!uploads.reads("d", Some(&other)) && !uploads.reads("e", None));
@@ -293,14 +297,14 @@ mod tests {
         /// Simulates a master with periods of downtime, and runs of varying duration.
         #[test]
         fn each_run_is_decided_exactly_once(
-            place in prop::sample::select(&CHANGES[..]),
+            transition in prop::sample::select(&CHANGES[..]),
             pattern in prop::sample::select(&PATTERNS[..]),
             rules in any_rules(),
             absences in prop::collection::vec((1..900 * MINUTE, 1..900 * MINUTE), 0..6),
             lengths in prop::collection::vec(1..300 * MINUTE, 1..8),
         ) {
-            let next_after = memoised_pattern(pattern, place.0);
-            let start_ms = moment(place.1);
+            let next_after = memoised_pattern(pattern, transition.0);
+            let start_ms = moment(transition.1);
             let end_ms = start_ms + 6 * 24 * 60 * MINUTE;
             // The periods in which the master is down.
             let (mut away, mut at_ms) = (Vec::new(), start_ms);
@@ -338,8 +342,9 @@ mod tests {
                     ScheduleDecision::Run { due_ms, earlier } => {
                         prop_assert_eq!(Some(due_ms), next_after(decided_ms));
                         prop_assert!(due_ms <= now_ms && now_ms - due_ms <= rules.window_ms());
-                        let begin_ms = if earlier == EarlierRuns::GoFirst { busy_until_ms.max(now_ms) } else { now_ms };
-                        if earlier == EarlierRuns::End {
+                        let begin_ms =
+                            if earlier == EarlierRuns::FinishFirst { busy_until_ms.max(now_ms) } else { now_ms };
+                        if earlier == EarlierRuns::Cancel {
                             busy_until_ms = busy_until_ms.min(now_ms);
                         }
                         prop_assert!(busy_until_ms <= begin_ms || rules.overlap == Overlap::Allow, "two runs overlap");
@@ -356,13 +361,14 @@ mod tests {
 
         #[test]
         fn daily_time_runs_once_per_day_across_dst(
-            place in prop::sample::select(&CHANGES[..]),
+            transition in prop::sample::select(&CHANGES[..]),
             (hour, minute) in (0..24, 0..60),
         ) {
-            let pattern = CronPattern::parse(&format!("{minute} {hour} * * *"), place.0).expect("a pattern");
-            let zone = jiff::tz::TimeZone::get(place.0).expect("a zone");
+            let pattern = CronPattern::parse(&format!("{minute} {hour} * * *"), transition.0).expect("a pattern");
+            let zone = jiff::tz::TimeZone::get(transition.0).expect("a zone");
             let day = |ms: u64| jiff::Timestamp::from_millisecond(ms as i64).expect("a time").to_zoned(zone.clone()).date();
-            let runs = std::iter::successors(pattern.next_after(moment(place.1)), |last_ms| pattern.next_after(*last_ms));
+            let runs =
+                std::iter::successors(pattern.next_after(moment(transition.1)), |last_ms| pattern.next_after(*last_ms));
             let days: Vec<_> = runs.take(7).map(day).collect();
             for pair in days.windows(2) {
                 prop_assert_eq!(pair[0].tomorrow().expect("a day"), pair[1]);

@@ -47,10 +47,10 @@ impl LeadersTree {
         let (sender, dispatcher) = watch::channel(None);
         let (stop, gave_up) = (CancellationToken::new(), CancellationToken::new());
         let keeper = TreeKeeper { args, leadership, before, sender: Arc::new(sender), stop: stop.clone() };
-        let told = gave_up.clone();
+        let signal = gave_up.clone();
         let task = tasks::spawn(async move {
             if keeper.run().await.is_err() {
-                told.cancel();
+                signal.cancel();
             }
         });
         Self { dispatcher, stop, gave_up, task }

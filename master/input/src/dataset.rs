@@ -177,26 +177,26 @@ pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option
 #[derive(Debug)]
 pub struct AdmittedParts {
     /// The shared directories of the job's namespace.
-    folders: SharedFolders,
+    dirs: SharedFolders,
     stores: Arc<ObjectStores>,
     upload: Option<Arc<TableFile>>,
 }
 
 impl AdmittedParts {
     pub fn new(
-        folders: SharedFolders,
+        dirs: SharedFolders,
         stores: Arc<ObjectStores>,
         upload: Option<TableLocation>,
     ) -> Result<Self, ServiceError> {
-        Ok(Self { folders, stores, upload: upload.map(|place| place.open().map(Arc::new)).transpose()? })
+        Ok(Self { dirs, stores, upload: upload.map(|location| location.open().map(Arc::new)).transpose()? })
     }
 }
 
 impl PartOpener for AdmittedParts {
-    fn open(&self, part: &TablePart, _folder: Option<&str>) -> Result<PartBytes, TableError> {
+    fn open(&self, part: &TablePart, _dir: Option<&str>) -> Result<PartBytes, TableError> {
         match part.place {
             PartPlace::Shared { ref path, version } => {
-                PartBytes::of_file(self.folders.open(None, Path::new(path)).map_err(io::Error::other)?, version)
+                PartBytes::of_file(self.dirs.open(None, Path::new(path)).map_err(io::Error::other)?, version)
             }
             PartPlace::Object(ref object) => Ok(PartBytes::Ranges(self.stores.open(object))),
             PartPlace::Uploaded { offset, bytes } => {
@@ -209,7 +209,7 @@ impl PartOpener for AdmittedParts {
 
     fn folder(&self, part: &TablePart) -> Option<String> {
         let PartPlace::Shared { path, .. } = &part.place else { return None };
-        Some(self.folders.folder_of(Path::new(path)).ok()??.to_str()?.to_owned())
+        Some(self.dirs.folder_of(Path::new(path)).ok()??.to_str()?.to_owned())
     }
 }
 
@@ -259,8 +259,8 @@ mod tests {
         let source = Source::file(File::open(TABLE).unwrap()).unwrap();
         let (bytes, schema) = (source.len(), infer_columnar(TableFormat::Parquet, source).unwrap().schema);
         let parts = ["s3://lake/a", "s3://lake/b"].into_iter().zip(etags).map(|(url, etag)| {
-            let place = PartPlace::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
-            TablePart { name: url.into(), place, values: Vec::new(), rewritten: false }
+            let location = PartPlace::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
+            TablePart { name: url.into(), place: location, values: Vec::new(), rewritten: false }
         });
         let (opener, mut last) = (Arc::new(CountingOpener::default()), None);
         let index = DatasetIndex::new(parts.collect(), schema, opener.clone());

@@ -39,7 +39,7 @@ pub struct IndexProgress {
 pub struct TableLocation {
     pub path: PathBuf,
     /// The directory that the path must not escape through a symbolic link.
-    pub folder: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
     /// The version that the job was submitted with, if other processes may write to the file.
     pub version: Option<FileVersion>,
 }
@@ -48,8 +48,8 @@ impl TableLocation {
     /// Opens the file as it was when its job was submitted.
     pub fn open(&self) -> Result<TableFile, ServiceError> {
         let name = name_of(&self.path);
-        let file = match &self.folder {
-            Some(folder) => open_below(folder, &self.path).map_err(|error| shared_file_error(&error))?,
+        let file = match &self.dir {
+            Some(dir) => open_below(dir, &self.path).map_err(|error| shared_file_error(&error))?,
             None => File::open(&self.path).map_err(|error| table_error(&name, &error.into()))?,
         };
         TableFile::new(name.clone(), file, self.version).map_err(|error| table_error(&name, &error))
@@ -96,7 +96,7 @@ impl PulledShard {
 
 #[derive(Debug)]
 pub struct TableIndex {
-    place: TableLocation,
+    location: TableLocation,
     schema: TableSchema,
     blocks: RwLock<Blocks>,
     /// The open file of a columnar table. Its footer has the number of rows.
@@ -123,10 +123,10 @@ fn exactly_at(offset: &u64) -> BlockStart {
 
 impl TableIndex {
     /// Creates an empty index; [`Self::build`] reads the file.
-    pub fn new(place: TableLocation, schema: TableSchema) -> Self {
+    pub fn new(location: TableLocation, schema: TableSchema) -> Self {
         let (blocks, file) = (RwLock::default(), OnceLock::new());
         Self {
-            place,
+            location,
             schema,
             blocks,
             file,
@@ -137,13 +137,13 @@ impl TableIndex {
     }
 
     /// Creates an empty index for a text upload that is still arriving.
-    pub fn of_arriving(upload: ArrivingTable, schema: TableSchema) -> Self {
+    pub fn from_arriving(upload: ArrivingTable, schema: TableSchema) -> Self {
         let path = upload.path.clone();
-        Self { arriving: Some(upload), ..Self::new(TableLocation { path, folder: None, version: None }, schema) }
+        Self { arriving: Some(upload), ..Self::new(TableLocation { path, dir: None, version: None }, schema) }
     }
 
-    pub fn place(&self) -> &TableLocation {
-        &self.place
+    pub fn location(&self) -> &TableLocation {
+        &self.location
     }
 
     /// Measures the memory that [`Self::build`] allocates up front; the rest grows gradually. Read errors are ignored
@@ -155,7 +155,7 @@ impl TableIndex {
     }
 
     fn opened_bytes(&self) -> Option<u64> {
-        let source = Source::file(self.place.open().ok()?.file().try_clone().ok()?).ok()?;
+        let source = Source::file(self.location.open().ok()?.file().try_clone().ok()?).ok()?;
         ColumnarFile::opened_bytes(self.schema.format, &source).ok()
     }
 
@@ -188,7 +188,7 @@ impl TableIndex {
         if let Some(upload) = &self.arriving {
             return self.follow(upload, report);
         }
-        let table = self.place.open()?;
+        let table = self.location.open()?;
         let built = if self.schema.format.is_columnar() {
             self.open_columns(&table, report)
         } else {
@@ -205,12 +205,12 @@ impl TableIndex {
 
     /// Returns the length of the file, if it is a shared text file.
     pub(crate) fn shared_text_bytes(&self) -> Option<u64> {
-        if self.schema.format.is_columnar() { None } else { self.place.version.map(|version| version.bytes) }
+        if self.schema.format.is_columnar() { None } else { self.location.version.map(|version| version.bytes) }
     }
 
     /// Checks the header, and returns the file's key in the cache of indexes. Blocks.
     pub(crate) fn identity(&self) -> Result<Option<blake3::Hash>, ServiceError> {
-        let table = self.place.open()?;
+        let table = self.location.open()?;
         table.check_columns(&self.schema).map_err(|error| table_error(table.path(), &error))?;
         Ok(file_identity(&table, &self.schema))
     }
@@ -225,7 +225,7 @@ impl TableIndex {
     }
 
     fn read_file(&self, table: &TableFile, report: impl FnMut(IndexProgress)) -> Result<(), TableError> {
-        if self.place.version.is_some() {
+        if self.location.version.is_some() {
             table.check_columns(&self.schema)?;
         }
         let read = |buffer: &mut [u8]| {
@@ -258,7 +258,7 @@ impl TableIndex {
             Ok(len)
         };
         let built = self.read_rows(read, report);
-        built.map_err(|error| broken.unwrap_or_else(|| table_error(&name_of(&self.place.path), &error)))
+        built.map_err(|error| broken.unwrap_or_else(|| table_error(&name_of(&self.location.path), &error)))
     }
 
     /// Indexes the bytes that `read` supplies. `read` returns their number: 0 at the end, or `None` to be called again.
@@ -336,7 +336,7 @@ impl TableIndex {
         let mut out = vec![0; left.min(len)];
         match &self.arriving {
             Some(upload) => upload.file().read_exact_at(&mut out, first + offset)?,
-            None => File::open(&self.place.path)?.read_exact_at(&mut out, first + offset)?,
+            None => File::open(&self.location.path)?.read_exact_at(&mut out, first + offset)?,
         }
         Ok(out)
     }
@@ -377,23 +377,23 @@ mod tests {
         std::fs::write(file.path(), "x\n".to_owned() + &"1\n".repeat(rows as usize)).expect("written");
         let column = TableColumn::new("x", "x", ColumnType::Int);
         let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: vec![column], arrow: None };
-        let place = TableLocation { path: file.path().to_owned(), folder: None, version: None };
-        let index = TableIndex::new(place, schema);
+        let location = TableLocation { path: file.path().to_owned(), dir: None, version: None };
+        let index = TableIndex::new(location, schema);
         let read = |meanwhile: &dyn Fn()| {
-            let mut told = Vec::new();
+            let mut reports = Vec::new();
             let report = |progress| {
-                if told.is_empty() {
+                if reports.is_empty() {
                     meanwhile();
                 }
-                told.push(progress);
+                reports.push(progress);
             };
             index.build(report).expect("an index");
-            assert_eq!(told.last(), Some(&IndexProgress { rows, last: true }));
+            assert_eq!(reports.last(), Some(&IndexProgress { rows, last: true }));
             assert_eq!(
                 index.range(BLOCK_ROWS, BLOCK_ROWS),
                 Some([2 + 2 * BLOCK_ROWS, 2 + 4 * BLOCK_ROWS].each_ref().map(exactly_at))
             );
-            told.len()
+            reports.len()
         };
         assert!(read(&|| assert!(read(&|| {}) > 1)) > 1, "two passes at once");
         assert_eq!(read(&|| {}), 1, "a complete index is reported once");

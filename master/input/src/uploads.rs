@@ -36,7 +36,7 @@ const NAMESPACE_ARRIVING_MAX: usize = 4;
 
 #[derive(Debug)]
 pub struct Uploads {
-    folder: PathBuf,
+    dir: PathBuf,
     bytes_max: u64,
     ledger: Arc<ByteLedger>,
     /// The quota charge of each upload, by digest and owner.
@@ -100,20 +100,20 @@ impl Drop for Announcement<'_> {
 }
 
 impl Uploads {
-    /// Opens the uploads in `folder`, creating the directory if needed. `bytes_max` limits the size of one upload.
+    /// Opens the uploads in `dir`, creating the directory if needed. `bytes_max` limits the size of one upload.
     /// Fails if the directory can't be created.
-    pub fn open(folder: PathBuf, bytes_max: u64, ledger: Arc<ByteLedger>) -> std::io::Result<Self> {
-        std::fs::create_dir_all(&folder)?;
+    pub fn open(dir: PathBuf, bytes_max: u64, ledger: Arc<ByteLedger>) -> std::io::Result<Self> {
+        std::fs::create_dir_all(&dir)?;
         let mut owned = BTreeMap::new();
-        for file in std::fs::read_dir(&folder)?.flatten() {
+        for file in std::fs::read_dir(&dir)?.flatten() {
             if let Some((digest, Some(owner))) = file.file_name().to_str().and_then(parse_name)
-                && let Ok(bytes) = std::fs::metadata(folder.join(digest))
+                && let Ok(bytes) = std::fs::metadata(dir.join(digest))
             {
                 let charge = ledger.found(&owner, StoredKind::Uploads, bytes.len());
                 owned.insert((digest.to_owned(), owner), charge);
             }
         }
-        Ok(Self { folder, bytes_max, ledger, owned: Mutex::new(owned), arriving: Mutex::default() })
+        Ok(Self { dir, bytes_max, ledger, owned: Mutex::new(owned), arriving: Mutex::default() })
     }
 
     /// Whether the namespace is sending this upload, and no job has taken it yet.
@@ -129,7 +129,7 @@ impl Uploads {
         namespace: &Namespace,
         job: JobId,
     ) -> Result<Option<ArrivingTable>, ServiceError> {
-        let mark = self.folder.join(format!("early-{digest}-{job}"));
+        let mark = self.dir.join(format!("early-{digest}-{job}"));
         if early_digest(&format!("early-{digest}-{job}")).is_some() && mark.exists() {
             let message =
                 format!("job {job} was interrupted before the upload of its table had ended; submit it again");
@@ -141,18 +141,18 @@ impl Uploads {
         let key = (digest.to_owned(), namespace.clone());
         let upload = self.arriving.lock().get_mut(&key).and_then(Option::take);
         let Some(upload) = upload else { return Ok(None) };
-        let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.folder));
+        let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.dir));
         marked
             .map_err(|error| ServiceError::new(Code::SpoolWrite, format!("mark job {job} as begun early: {error}")))?;
-        Ok(Some(ArrivingTable { upload, path: self.folder.join(digest), mark }))
+        Ok(Some(ArrivingTable { upload, path: self.dir.join(digest), mark }))
     }
 
     /// Lets a job read this file while it is written, unless too many uploads are already arriving.
     fn announce(&self, digest: &str, namespace: &Namespace, file: File) -> Option<Announcement<'_>> {
         let (key, mut arriving) = ((digest.to_owned(), namespace.clone()), self.arriving.lock());
         let own = arriving.keys().filter(|(_, sender)| sender == namespace).count();
-        let has_room = arriving.len() < ARRIVING_MAX && own < NAMESPACE_ARRIVING_MAX;
-        if !has_room || arriving.contains_key(&key) || !matches!(parse_name(digest), Some((_, None))) {
+        let has_capacity = arriving.len() < ARRIVING_MAX && own < NAMESPACE_ARRIVING_MAX;
+        if !has_capacity || arriving.contains_key(&key) || !matches!(parse_name(digest), Some((_, None))) {
             return None;
         }
         let upload = Arc::new(ArrivingUpload { file, end: OnceLock::new() });
@@ -162,7 +162,7 @@ impl Uploads {
 
     /// Returns the file of an upload, if it exists. Validates `digest`, so that the path can't escape the directory.
     pub fn path(&self, digest: &str) -> Option<PathBuf> {
-        let path = self.folder.join(digest);
+        let path = self.dir.join(digest);
         (matches!(parse_name(digest), Some((_, None))) && path.is_file()).then_some(path)
     }
 
@@ -172,9 +172,9 @@ impl Uploads {
         let is_asked = |(_, owner): &&(String, Namespace)| namespace.is_none_or(|namespace| namespace == owner);
         let owned: Vec<_> = self.owned.lock().keys().filter(is_asked).take(max).cloned().collect();
         let described = |(digest, owner): (String, Namespace)| {
-            let bytes = std::fs::metadata(self.folder.join(&digest)).ok()?.len();
+            let bytes = std::fs::metadata(self.dir.join(&digest)).ok()?.len();
             // Use the owner marker's time: the data file's would reveal when another namespace sent the same bytes.
-            let sent = std::fs::metadata(self.folder.join(owner_name(&digest, &owner))).ok()?.modified().ok()?;
+            let sent = std::fs::metadata(self.dir.join(owner_name(&digest, &owner))).ok()?.modified().ok()?;
             Some((sent.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs() * 1000, owner, Upload { digest, bytes }))
         };
         let mut listed: Vec<_> = owned.into_iter().filter_map(described).collect();
@@ -194,12 +194,12 @@ impl Uploads {
     /// Removes unused uploads older than `kept_min`, and the remains of interrupted ones. `is_used` returns whether
     /// jobs of the given namespace, or of any for `None`, read a digest.
     pub fn sweep(&self, kept_min: Duration, is_used: impl Fn(&str, Option<&Namespace>) -> bool) {
-        let Ok(files) = std::fs::read_dir(&self.folder) else { return };
+        let Ok(files) = std::fs::read_dir(&self.dir) else { return };
         let mut names: Vec<String> = files.flatten().filter_map(|file| file.file_name().into_string().ok()).collect();
         // Visit owner markers, whose names are longer, before their data file.
         names.sort_by_key(|name| std::cmp::Reverse(name.len()));
         for name in names {
-            let path = self.folder.join(&name);
+            let path = self.dir.join(&name);
             let age = std::fs::metadata(&path).and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
             let mut owned = self.owned.lock();
             let is_kept = parse_name(&name).is_some_and(|(digest, owner)| {
@@ -257,8 +257,8 @@ impl Uploads {
     }
 
     fn new_part(&self) -> Result<NamedTempFile, ServiceError> {
-        let part = tempfile::Builder::new().prefix(".part-").tempfile_in(&self.folder);
-        part.map_err(|error| disk("create a file for the upload", &self.folder, &error))
+        let part = tempfile::Builder::new().prefix(".part-").tempfile_in(&self.dir);
+        part.map_err(|error| disk("create a file for the upload", &self.dir, &error))
     }
 
     async fn write(
@@ -289,10 +289,10 @@ impl Uploads {
             if batch.bytes == 0 {
                 break;
             }
-            let room = self.ledger.room(namespace, StoredKind::Uploads, batch.bytes as u64)?;
+            let reservation = self.ledger.room(namespace, StoredKind::Uploads, batch.bytes as u64)?;
             let written = blocking(move || batch.store(&mut hasher, &mut file).map(|()| (file, hasher)));
             (file, hasher) = written.await.map_err(|error| disk("write the upload", part.path(), &error))?;
-            if let (Some(all), Some(more)) = (&mut charge, room.written()) {
+            if let (Some(all), Some(more)) = (&mut charge, reservation.written()) {
                 all.absorb(more);
             }
         }
@@ -303,8 +303,8 @@ impl Uploads {
             let message = format!("the upload's digest is {digest}, not the declared one; has the file changed?");
             return Err(ServiceError::new(Code::UploadBroken, message));
         }
-        let target = self.folder.join(&digest);
-        let mark = self.folder.join(owner_name(&digest, namespace));
+        let target = self.dir.join(&digest);
+        let mark = self.dir.join(owner_name(&digest, namespace));
         {
             // The lock keeps a sweep from running between storing the data file and its owner marker.
             let mut owned = self.owned.lock();
@@ -312,9 +312,9 @@ impl Uploads {
             File::create(&mark).map_err(|error| disk("mark the upload's owner", &mark, &error))?;
             owned.insert((digest.clone(), namespace.clone()), charge);
         }
-        let folder = self.folder.clone();
-        let synced = blocking(move || files::sync_folder(&folder)).await;
-        synced.map_err(|error| disk("sync the directory of uploads", &self.folder, &error))?;
+        let dir = self.dir.clone();
+        let synced = blocking(move || files::sync_folder(&dir)).await;
+        synced.map_err(|error| disk("sync the directory of uploads", &self.dir, &error))?;
         Ok(Upload { digest, bytes: len })
     }
 }
@@ -343,14 +343,14 @@ mod tests {
         stream::iter(parts).boxed()
     }
 
-    fn open(folder: &Path, bytes_max: u64) -> Uploads {
-        Uploads::open(folder.to_owned(), bytes_max, Arc::default()).expect("open")
+    fn open(dir: &Path, bytes_max: u64) -> Uploads {
+        Uploads::open(dir.to_owned(), bytes_max, Arc::default()).expect("open")
     }
 
     #[tokio::test]
     async fn upload_is_found_by_its_digest() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let uploads = open(&folder.path().join("uploads"), 100);
+        let dir = tempfile::tempdir().expect("a directory");
+        let uploads = open(&dir.path().join("uploads"), 100);
         let upload = uploads.receive(&Namespace::default(), chunks(&["a,b\n", "1,2\n"])).await.expect("received");
         assert_eq!(upload.bytes, 8);
         let path = uploads.path(&upload.digest).expect("found");
@@ -361,22 +361,22 @@ mod tests {
 
     #[tokio::test]
     async fn digest_alone_grants_no_access() {
-        let folder = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
-        let uploads = open(folder.path(), 100);
+        let uploads = open(dir.path(), 100);
         let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
         assert_eq!([&one, &other].map(|name| uploads.is_owned(&digest, name)), [true, false]);
     }
 
     #[tokio::test]
     async fn uploader_keeps_access_after_restart() {
-        let folder = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
-        let uploads = open(folder.path(), 100);
+        let uploads = open(dir.path(), 100);
         let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
         assert_eq!(uploads.receive(&other, chunks(&["12", "34"])).await.expect("received").digest, digest);
         drop(uploads);
-        let uploads = open(folder.path(), 100);
+        let uploads = open(dir.path(), 100);
         assert_eq!([&one, &other].map(|name| uploads.is_owned(&digest, name)), [true, true]);
         assert_eq!(uploads.ledger.stored(), [(one.clone(), [0, 4, 0]), (other.clone(), [0, 4, 0])]);
         uploads.sweep(Duration::ZERO, |_, owner| owner == Some(&other));
@@ -384,13 +384,13 @@ mod tests {
         assert!(uploads.path(&digest).is_some(), "the other namespace still owns the upload");
         assert_eq!(uploads.ledger.stored(), [(one, [0; 3]), (other, [0, 4, 0])]);
         uploads.sweep(Duration::ZERO, |_, _| false);
-        assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
     }
 
     #[tokio::test]
     async fn sweep_removes_old_unused_uploads() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let uploads = open(folder.path(), 100);
+        let dir = tempfile::tempdir().expect("a directory");
+        let uploads = open(dir.path(), 100);
         let namespace = Namespace::default();
         let used = uploads.receive(&namespace, chunks(&["1"])).await.expect("received").digest;
         let unused = uploads.receive(&namespace, chunks(&["2"])).await.expect("received").digest;
@@ -403,15 +403,15 @@ mod tests {
     #[tokio::test]
     async fn early_reader_sees_upload_outcome() {
         use futures_util::FutureExt;
-        let folder = tempfile::tempdir().expect("a directory");
-        let (uploads, namespace) = (open(folder.path(), 100), Namespace::default());
+        let dir = tempfile::tempdir().expect("a directory");
+        let (uploads, namespace) = (open(dir.path(), 100), Namespace::default());
         let (other, digest) = ("other".parse::<Namespace>().expect("a name"), blake3::hash(b"1234").to_string());
         let mut job = JobId(0);
         for (sent, is_finished, end) in
             [("1234", false, Err("upload_broken")), ("1235", true, Err("upload_broken")), ("1234", true, Ok(Some(0)))]
         {
             job.0 += 1;
-            let (go_on, gate) = tokio::sync::oneshot::channel::<()>();
+            let (release, gate) = tokio::sync::oneshot::channel::<()>();
             let bytes = stream::once(gate.map(|_| Ok(Bytes::new()))).chain(chunks(&[sent])).boxed();
             let mut receiving = Box::pin(uploads.receive_announced(&namespace, &digest, true, bytes));
             assert!((&mut receiving).now_or_never().is_none());
@@ -423,7 +423,7 @@ mod tests {
                 uploads.take_arriving(&digest, &namespace, job).expect("marked").expect("the upload is arriving");
             assert!(!uploads.is_arriving(&digest, &namespace), "a job has taken the upload");
             assert_eq!(upload.read_at(&mut [0; 8], 0), Ok(None));
-            drop(go_on);
+            drop(release);
             if is_finished {
                 assert_eq!((&mut receiving).await.is_ok(), end.is_ok());
             }
@@ -439,26 +439,26 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_upload_leaves_no_trace() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let uploads = open(folder.path(), 5);
+        let dir = tempfile::tempdir().expect("a directory");
+        let uploads = open(dir.path(), 5);
         let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("too large");
         assert_eq!(error.kind, ErrorKind::TooLarge);
-        assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
         assert_eq!(uploads.ledger.stored(), [(Namespace::default(), [0; 3])]);
     }
 
     #[tokio::test]
     async fn upload_fails_when_storage_runs_out() {
         use quipu_master_store::disk_space::DiskWatch;
-        let folder = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         let limits = quipu_node::config::LimitsConfig { namespace_upload_bytes_max: 5, ..Default::default() };
         for (free_min, code) in [(0, "namespace_storage"), (u64::MAX, "disk_full")] {
-            let ledger = ByteLedger::new(DiskWatch::new(folder.path().into(), free_min), &limits, &BTreeMap::new());
-            let uploads = Uploads::open(folder.path().to_owned(), 100, Arc::new(ledger)).expect("open");
+            let ledger = ByteLedger::new(DiskWatch::new(dir.path().into(), free_min), &limits, &BTreeMap::new());
+            let uploads = Uploads::open(dir.path().to_owned(), 100, Arc::new(ledger)).expect("open");
             let error =
                 uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("no disk space");
             assert_eq!((error.kind, error.code.as_str()), (ErrorKind::Busy, code));
-            assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 0);
+            assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
         }
     }
 }

@@ -259,7 +259,7 @@ impl Repair {
     fn scheduled(&self) -> Result<ScheduledUploads, StoreError> {
         let schedules = self.replicas.local.store.schedules()?;
         let specs: Vec<_> = schedules.iter().filter_map(|(_, record)| spec_of(record).ok()).collect();
-        Ok(ScheduledUploads::of(&specs))
+        Ok(ScheduledUploads::from_schedules(&specs))
     }
 
     fn sweep_uploads(&self) -> Result<(), StoreError> {

@@ -1,9 +1,9 @@
 //! Stores the results of jobs and streams them to readers: the outputs of shards in row order ([`log`]), large
-//! documents in chunks ([`pieces`]), and temporary files for groups and sorted rows ([`spill`]).
+//! documents in chunks ([`chunks`]), and temporary files for groups and sorted rows ([`spill`]).
 //!
 //! Deciding when a shard or a job is done belongs in `quipu-master-core`, and records and blobs in
 //! `quipu-master-store`.
 
+pub mod chunks;
 pub mod log;
-pub mod pieces;
 pub mod spill;

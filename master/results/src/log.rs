@@ -3,14 +3,14 @@
 //! One interface covers two kinds of storage. *In memory* (embedded), rows are buffered until the single reader takes
 //! them, and the scheduler's window bounds the buffer. *On disk* (cluster), a small output is stored with its shard's
 //! record, and a larger one in a file that is synced before the record. Both stay readable until the job is removed.
-//! Disk space is reserved before an output is fetched ([`ResultLog::room`]).
+//! Disk space is reserved before an output is fetched ([`ResultLog::reserve`]).
 //!
 //! If the master sorts or limits a job's rows, the outputs are *hidden*: readers wait for the result that replaces
 //! them.
 
 mod reading;
 
-pub use reading::in_pieces;
+pub use reading::split_into_chunks;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -125,26 +125,26 @@ impl ResultLog {
     }
 
     /// Opens a log on the disk, with its recorded outputs.
-    pub fn on_disk(header: Bytes, place: DiskResults) -> Result<Self, StoreError> {
-        let log = Self::new(header, Storage::Disk(place), ResultParts::default());
+    pub fn on_disk(header: Bytes, disk: DiskResults) -> Result<Self, StoreError> {
+        let log = Self::new(header, Storage::Disk(disk), ResultParts::default());
         log.find_recorded()?;
         Ok(log)
     }
 
     /// Loads the recorded outputs, including those that a dispatcher died before learning of.
     pub fn find_recorded(&self) -> Result<(), StoreError> {
-        let Storage::Disk(place) = &self.storage else { return Ok(()) };
-        let (mut segments, is_shared) = (BTreeMap::new(), place.store.is_shared());
-        let places = place.store.places(place.job)?;
-        place.store.shards(place.job, &mut |first_row, shard| {
+        let Storage::Disk(disk) = &self.storage else { return Ok(()) };
+        let (mut segments, is_shared) = (BTreeMap::new(), disk.store.is_shared());
+        let locations = disk.store.places(disk.job)?;
+        disk.store.shards(disk.job, &mut |first_row, shard| {
             let offset = match shard.output {
                 OutputRecord::Spooled { offset, .. } => Some(offset),
                 OutputRecord::Inline(_) | OutputRecord::Filed { .. } => {
-                    places.get(&first_row).map(|place| place.offset)
+                    locations.get(&first_row).map(|record| record.offset)
                 }
                 OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Run(_) => return true,
             };
-            let stored = match (OutputBlob::of(place.job, first_row, &shard.output), offset) {
+            let stored = match (OutputBlob::of(disk.job, first_row, &shard.output), offset) {
                 (None, _) => StoredRows::Record,
                 (Some(OutputBlob { len, digest, .. }), Some(offset)) if !is_shared => {
                     StoredRows::Spooled { offset, len, digest }
@@ -159,18 +159,18 @@ impl ResultLog {
         Ok(())
     }
 
-    pub fn ended(place: DiskResults, head: ResultHead) -> Result<Self, StoreError> {
+    pub fn ended(disk: DiskResults, head: ResultHead) -> Result<Self, StoreError> {
         let log = match &head {
-            ResultHead::Rows { header, .. } => Self::on_disk(header.clone(), place)?,
-            ResultHead::Document(_) | ResultHead::Pieces(_) => Self::of_document(place),
+            ResultHead::Rows { header, .. } => Self::on_disk(header.clone(), disk)?,
+            ResultHead::Document(_) | ResultHead::Pieces(_) => Self::for_document(disk),
         };
         log.finish_with(&head);
         Ok(log)
     }
 
     /// Creates a log on the disk for a job whose only result is a document.
-    pub fn of_document(place: DiskResults) -> Self {
-        Self::new(Bytes::new(), Storage::Disk(place), ResultParts::default())
+    pub fn for_document(disk: DiskResults) -> Self {
+        Self::new(Bytes::new(), Storage::Disk(disk), ResultParts::default())
     }
 
     fn new(header: Bytes, storage: Storage, inner: ResultParts) -> Self {
@@ -203,13 +203,13 @@ impl ResultLog {
 
     /// Removes the file of hidden outputs, once the result that replaces them is recorded. Blocks.
     pub fn remove_hidden_outputs(&self) {
-        let Storage::Disk(place) = &self.storage else { return };
+        let Storage::Disk(disk) = &self.storage else { return };
         self.inner.lock().file = None;
         // With a replicated log there is no such file, and each master removes the blobs that no record names.
-        match std::fs::remove_file(&place.path) {
-            Ok(()) => place.ledger.results_cut(place.job, blobs::stored_bytes(place.folder(), place.job)),
+        match std::fs::remove_file(&disk.path) {
+            Ok(()) => disk.ledger.results_cut(disk.job, blobs::stored_bytes(disk.dir(), disk.job)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(job_id = %place.job, %error, "remove unsorted rows"),
+            Err(error) => tracing::warn!(job_id = %disk.job, %error, "remove unsorted rows"),
         }
     }
 
@@ -224,52 +224,52 @@ impl ResultLog {
     }
 
     pub fn disk(&self) -> Option<&DiskResults> {
-        if let Storage::Disk(place) = &self.storage { Some(place) } else { None }
+        if let Storage::Disk(disk) = &self.storage { Some(disk) } else { None }
     }
 
     /// Reserves disk space for `len` bytes of a shard's output, before they are fetched. Fails with [`Code::DiskFull`]
     /// if the disk is full, and with [`Code::NamespaceStorage`] over the quota of the job's namespace.
-    pub fn room(&self, len: u64) -> Result<StorageReservation, ServiceError> {
-        self.room_beyond(len, RECORD_BYTES_MAX)
+    pub fn reserve(&self, len: u64) -> Result<StorageReservation, ServiceError> {
+        self.reserve_beyond(len, RECORD_BYTES_MAX)
     }
 
-    /// Like [`Self::room`], for the list of files that a shard has written.
-    pub fn room_for_file_list(&self, len: u64) -> Result<StorageReservation, ServiceError> {
-        self.room_beyond(len, FILE_LIST_RECORD_BYTES_MAX)
+    /// Like [`Self::reserve`], for the list of files that a shard has written.
+    pub fn reserve_file_list(&self, len: u64) -> Result<StorageReservation, ServiceError> {
+        self.reserve_beyond(len, FILE_LIST_RECORD_BYTES_MAX)
     }
 
     /// Reserves disk space for an output. One of up to `record_bytes` goes into its shard's record, and needs no
     /// reservation.
-    fn room_beyond(&self, len: u64, record_bytes: usize) -> Result<StorageReservation, ServiceError> {
+    fn reserve_beyond(&self, len: u64, record_bytes: usize) -> Result<StorageReservation, ServiceError> {
         match &self.storage {
             Storage::Memory(_) => Ok(StorageReservation::default()),
-            Storage::Disk(place)
+            Storage::Disk(disk)
                 if len <= record_bytes as u64 && self.inner.lock().recorded_bytes <= RECORDED_BYTES_MAX =>
             {
-                place.ledger.disk().check().map(|()| StorageReservation::default())
+                disk.ledger.disk().check().map(|()| StorageReservation::default())
             }
-            Storage::Disk(place) => place.ledger.room(&place.namespace, StoredKind::Results, len),
+            Storage::Disk(disk) => disk.ledger.room(&disk.namespace, StoredKind::Results, len),
         }
     }
 
     /// Charges the result of a job's reductions, which is about to be recorded, to its quota. Fails like
-    /// [`Self::room`].
+    /// [`Self::reserve`].
     pub fn charge_document(&self, len: u64) -> Result<(), ServiceError> {
-        let Storage::Disk(place) = &self.storage else { return Ok(()) };
-        place.ledger.document_removed(place.job);
+        let Storage::Disk(disk) = &self.storage else { return Ok(()) };
+        disk.ledger.document_removed(disk.job);
         if len > RECORD_BYTES_MAX as u64 {
-            place.ledger.check_record(&place.namespace, len)?;
-            place.ledger.document_found(place.job, &place.namespace, len);
+            disk.ledger.check_record(&disk.namespace, len)?;
+            disk.ledger.document_found(disk.job, &disk.namespace, len);
         }
         Ok(())
     }
 
-    /// Checks that there is disk space for a partial of `len` bytes. Fails like [`Self::room`].
+    /// Checks that there is disk space for a partial of `len` bytes. Fails like [`Self::reserve`].
     pub fn check_partial(&self, len: u64) -> Result<(), ServiceError> {
         match &self.storage {
             Storage::Memory(_) => Ok(()),
-            Storage::Disk(place) if len <= UNMERGED_BYTES_MAX as u64 => place.ledger.disk().check(),
-            Storage::Disk(place) => place.ledger.check_record(&place.namespace, len),
+            Storage::Disk(disk) if len <= UNMERGED_BYTES_MAX as u64 => disk.ledger.disk().check(),
+            Storage::Disk(disk) => disk.ledger.check_record(&disk.namespace, len),
         }
     }
 
@@ -291,10 +291,10 @@ impl ResultLog {
         (inner.spooled_bytes, inner.blob_bytes) = (file_end, blob_bytes);
         match &self.storage {
             // Another master may have led when the blobs were written, so the ledger may not know them.
-            Storage::Disk(place) if blob_bytes > 0 => {
-                place.ledger.results_found(place.job, &place.namespace, file_end + blob_bytes);
+            Storage::Disk(disk) if blob_bytes > 0 => {
+                disk.ledger.results_found(disk.job, &disk.namespace, file_end + blob_bytes);
             }
-            Storage::Disk(place) => place.ledger.results_cut(place.job, file_end),
+            Storage::Disk(disk) => disk.ledger.results_cut(disk.job, file_end),
             Storage::Memory(_) => {}
         }
         true
@@ -303,47 +303,51 @@ impl ResultLog {
     /// Stores a shard's output, durably if it goes to the disk; [`Self::commit`] makes it part of the results. Returns
     /// its location, and its entry for the shard's record. Fails if the file is at its limit or can't be written, and
     /// with [`Code::DiskFull`] if the disk has filled up since the reservation.
-    pub fn put(&self, bytes: Bytes, room: StorageReservation) -> Result<(StoredRows, OutputRecord), ServiceError> {
-        self.put_as(bytes, room, false)
+    pub fn put(
+        &self,
+        bytes: Bytes,
+        reservation: StorageReservation,
+    ) -> Result<(StoredRows, OutputRecord), ServiceError> {
+        self.put_as(bytes, reservation, false)
     }
 
     /// Like [`Self::put`]. With `is_blob`, even an unreplicated master stores the bytes outside the job's file.
     fn put_as(
         &self,
         bytes: Bytes,
-        room: StorageReservation,
+        reservation: StorageReservation,
         is_blob: bool,
     ) -> Result<(StoredRows, OutputRecord), ServiceError> {
         let len = bytes.len() as u64;
-        let place = match &self.storage {
+        let disk = match &self.storage {
             Storage::Memory(_) => return Ok((StoredRows::Memory(bytes), OutputRecord::None)),
-            Storage::Disk(_) if !room.is_charged() => {
+            Storage::Disk(_) if !reservation.is_charged() => {
                 self.inner.lock().recorded_bytes += len;
                 return Ok((StoredRows::Record, OutputRecord::Inline(bytes)));
             }
-            Storage::Disk(place) => place,
+            Storage::Disk(disk) => disk,
         };
-        let blob = OutputBlob { job: place.job, first_row: None, len, digest: *blake3::hash(&bytes).as_bytes() };
+        let blob = OutputBlob { job: disk.job, first_row: None, len, digest: *blake3::hash(&bytes).as_bytes() };
         let spool = {
             let mut inner = self.inner.lock();
             if let Some(ResultsEnd::Error(error)) = &inner.end {
                 return Err(error.clone());
             }
             let offset = inner.spooled_bytes;
-            if offset + inner.blob_bytes + len > place.bytes_max {
+            if offset + inner.blob_bytes + len > disk.bytes_max {
                 return Err(ServiceError::new(
                     Code::SpoolFull,
                     format!(
                         "results are over the limit of {} bytes (limits.job_spool_bytes_max); use --reduce, or raise it",
-                        place.bytes_max
+                        disk.bytes_max
                     ),
                 ));
             }
             let file = match &inner.file {
-                _ if is_blob || place.store.is_shared() => None,
+                _ if is_blob || disk.store.is_shared() => None,
                 Some(file) => Some(Arc::clone(file)),
                 None => {
-                    let file = place.open().map_err(|error| place.trouble("open the file of results", &error))?;
+                    let file = disk.open().map_err(|error| disk.write_error("open the file of results", &error))?;
                     Some(Arc::clone(inner.file.insert(Arc::new(file))))
                 }
             };
@@ -357,35 +361,35 @@ impl ResultLog {
         let digest = blob.digest;
         let written = match spool {
             Some((file, offset)) => {
-                place.append(&file, offset, &bytes).map(|()| StoredRows::Spooled { offset, len, digest })
+                disk.append(&file, offset, &bytes).map(|()| StoredRows::Spooled { offset, len, digest })
             }
-            None if place.store.is_shared() => place.replicate(blob, &bytes).map(|()| StoredRows::Blob(blob)),
-            None => blobs::write(place.folder(), &blob, &bytes[..])
+            None if disk.store.is_shared() => disk.replicate(blob, &bytes).map(|()| StoredRows::Blob(blob)),
+            None => blobs::write(disk.dir(), &blob, &bytes[..])
                 .map(|()| StoredRows::Blob(blob))
-                .map_err(|error| place.trouble(&format!("write {len} bytes of results"), &error)),
+                .map_err(|error| disk.write_error(&format!("write {len} bytes of results"), &error)),
         };
         let mut inner = self.inner.lock();
         inner.writing -= 1;
         let stored = written?;
         // Once an error is noted here, the job's file and its charge are removed, so no new charge may be added.
         if !matches!(inner.end, Some(ResultsEnd::Error(_)))
-            && let Some(charge) = room.written()
+            && let Some(charge) = reservation.written()
         {
-            place.ledger.results_written(place.job, charge);
+            disk.ledger.results_written(disk.job, charge);
         }
         Ok((stored, OutputRecord::Filed { len, digest }))
     }
 
-    /// Stores the next chunk of a large document. Blocks, and fails like [`Self::room`] and [`Self::put`].
-    pub(crate) fn put_piece(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
-        let room = self.room(bytes.len() as u64)?;
+    /// Stores the next chunk of a large document. Blocks, and fails like [`Self::reserve`] and [`Self::put`].
+    pub(crate) fn put_chunk(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
+        let reservation = self.reserve(bytes.len() as u64)?;
         // Store the chunk as a blob if there are hidden outputs, because the job's file is removed with them.
-        self.put_as(bytes, room, self.hides_outputs)
-            .map(|(stored, output)| ResultPiece { output, place: stored.place() })
+        self.put_as(bytes, reservation, self.hides_outputs)
+            .map(|(stored, output)| ResultPiece { output, place: stored.location() })
     }
 
     /// Drops the chunks of an unfinished document, and returns their size in bytes.
-    pub fn drop_pieces(&self) -> u64 {
+    pub fn drop_chunks(&self) -> u64 {
         let inner = self.inner.lock();
         let (bytes, file) = (inner.spooled_bytes + inner.blob_bytes, inner.file.clone());
         drop(inner);
@@ -450,12 +454,12 @@ impl ResultLog {
         match head {
             ResultHead::Rows { rows, .. } => self.finish_rows(*rows),
             ResultHead::Document(document) => self.finish_document(document.clone()),
-            ResultHead::Pieces(pieces) => {
-                for (piece, row) in pieces.iter().zip(0..) {
-                    let blob = self.disk().and_then(|place| OutputBlob::of(place.job, row, &piece.output));
+            ResultHead::Pieces(chunks) => {
+                for (chunk, row) in chunks.iter().zip(0..) {
+                    let blob = self.disk().and_then(|disk| OutputBlob::of(disk.job, row, &chunk.output));
                     self.commit(row, 1, blob.map_or(StoredRows::Record, StoredRows::Blob));
                 }
-                self.finish_rows(pieces.len() as u64);
+                self.finish_rows(chunks.len() as u64);
             }
         }
     }
@@ -492,7 +496,7 @@ impl ResultLog {
 
 impl StoredRows {
     /// Returns the output's offset in its job's file, if it is stored there.
-    pub fn place(&self) -> Option<PlaceRecord> {
+    pub fn location(&self) -> Option<PlaceRecord> {
         if let Self::Spooled { offset, .. } = *self { Some(PlaceRecord { offset }) } else { None }
     }
 
@@ -507,11 +511,11 @@ impl StoredRows {
 
 impl DiskResults {
     /// Returns the directory of all jobs' results.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    pub fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
+    pub fn write_error(&self, doing: &str, error: &std::io::Error) -> ServiceError {
         match error.kind() {
             std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
                 ServiceError::new(Code::DiskFull, format!("{doing}: {error}"))
@@ -525,14 +529,14 @@ impl DiskResults {
         let written = file
             .write_all_at(bytes, offset)
             .and_then(|()| if cfg!(feature = "unsafe-no-sync") { Ok(()) } else { file.sync_data() });
-        written.map_err(|error| self.trouble(&format!("write {} bytes of results", bytes.len()), &error))
+        written.map_err(|error| self.write_error(&format!("write {} bytes of results", bytes.len()), &error))
     }
 
     /// Stores an output durably on this master and on a quorum. A disk error does not fail the job: the job is held,
     /// and another master may lead by the time it resumes.
     fn replicate(&self, blob: OutputBlob, bytes: &[u8]) -> Result<(), ServiceError> {
         let too_few = |message| ServiceError::new(Code::TooFewCopies, message);
-        blobs::write(self.folder(), &blob, bytes)
+        blobs::write(self.dir(), &blob, bytes)
             .map_err(|error| too_few(format!("write {} bytes of results: {}", blob.len, error.kind())))?;
         let replicas = self.store.replicas().ok_or_else(|| too_few("the master is stopping".to_owned()))?;
         blobs::wait_for(async move { replicas.replicate(Blob::Output(blob)).await })
@@ -541,8 +545,8 @@ impl DiskResults {
     /// Opens the file, and creates it durably if it is missing.
     fn open(&self) -> std::io::Result<File> {
         let file = File::options().create(true).truncate(false).read(true).write(true).open(&self.path)?;
-        if let Some(folder) = self.path.parent() {
-            files::sync_folder(folder)?;
+        if let Some(dir) = self.path.parent() {
+            files::sync_folder(dir)?;
         }
         Ok(file)
     }
@@ -631,9 +635,9 @@ mod tests {
             put(&log, 2, "cd");
             log.finish_rows(4);
             let rest: Vec<Bytes> =
-                log.read_from(offset).expect("first read").map(|piece| piece.expect("rows")).collect().await;
+                log.read_from(offset).expect("first read").map(|chunk| chunk.expect("rows")).collect().await;
             assert_eq!(rest.concat(), b"habcd"[offset as usize..], "{offset}");
-            assert!(rest.iter().all(|piece| !piece.is_empty()), "{rest:?}");
+            assert!(rest.iter().all(|chunk| !chunk.is_empty()), "{rest:?}");
         }
         let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         log.finish_document(Bytes::from_static(b"{}"));
@@ -643,18 +647,18 @@ mod tests {
 
     #[tokio::test]
     async fn deleted_output_reports_job_error() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let opened = quipu_master_store::Opened::on_disk(folder.path()).expect("opens");
-        let place = DiskResults {
+        let dir = tempfile::tempdir().expect("a directory");
+        let opened = quipu_master_store::Opened::on_disk(dir.path()).expect("opens");
+        let disk = DiskResults {
             store: Arc::new(opened.start(Arc::new(|_| {})).expect("starts")),
             job: JobId(7),
             namespace: Namespace::default(),
             ledger: Arc::default(),
-            path: folder.path().join("7"),
+            path: dir.path().join("7"),
             bytes_max: 1,
         };
         for (is_forgotten, code) in [(false, "cancelled"), (true, "unknown_job")] {
-            let log = Arc::new(ResultLog::on_disk(Bytes::new(), place.clone()).expect("a log"));
+            let log = Arc::new(ResultLog::on_disk(Bytes::new(), disk.clone()).expect("a log"));
             // The store no longer has a record of this output.
             log.commit(0, 1, StoredRows::Record);
             let reader = tokio::spawn({

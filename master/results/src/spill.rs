@@ -26,31 +26,31 @@ impl RunStorage for DiskResults {
     }
 
     fn create(&self) -> Result<Box<dyn RunFile>, ReduceError> {
-        let file = tempfile::tempfile_in(self.folder());
-        let file = file.map_err(|error| storage_error(self.trouble("create a file for groups", &error)))?;
-        Ok(Box::new(SpilledRun { place: self.clone(), file, charge: None }))
+        let file = tempfile::tempfile_in(self.dir());
+        let file = file.map_err(|error| storage_error(self.write_error("create a file for groups", &error)))?;
+        Ok(Box::new(SpilledRun { disk: self.clone(), file, charge: None }))
     }
 }
 
 struct SpilledRun {
-    place: DiskResults,
+    disk: DiskResults,
     file: File,
     charge: Option<Charge>,
 }
 
 impl fmt::Debug for SpilledRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SpilledRun").field("job", &self.place.job).finish_non_exhaustive()
+        f.debug_struct("SpilledRun").field("job", &self.disk.job).finish_non_exhaustive()
     }
 }
 
 impl RunFile for SpilledRun {
     fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError> {
-        let place = &self.place;
-        let room =
-            place.ledger.room(&place.namespace, StoredKind::Results, bytes.len() as u64).map_err(storage_error)?;
-        self.file.write_all(bytes).map_err(|error| storage_error(place.trouble("write groups", &error)))?;
-        match (&mut self.charge, room.written()) {
+        let disk = &self.disk;
+        let reservation =
+            disk.ledger.room(&disk.namespace, StoredKind::Results, bytes.len() as u64).map_err(storage_error)?;
+        self.file.write_all(bytes).map_err(|error| storage_error(disk.write_error("write groups", &error)))?;
+        match (&mut self.charge, reservation.written()) {
             (Some(all), Some(more)) => all.absorb(more),
             (all, more) => *all = all.take().or(more),
         }
@@ -68,28 +68,28 @@ impl RunFile for SpilledRun {
 
 /// The memory budget and the spill file for sorting rows.
 pub struct SortSpill {
-    place: DiskResults,
+    disk: DiskResults,
     charges: Vec<Charge>,
 }
 
 impl SortSpill {
-    pub fn new(place: &DiskResults) -> Self {
-        Self { place: place.clone(), charges: Vec::new() }
+    pub fn new(disk: &DiskResults) -> Self {
+        Self { disk: disk.clone(), charges: Vec::new() }
     }
 }
 
 impl SortSpace for SortSpill {
     fn memory_bytes(&self) -> usize {
-        self.place.memory_bytes_max().min(TemporarySpace.memory_bytes())
+        self.disk.memory_bytes_max().min(TemporarySpace.memory_bytes())
     }
 
     fn create_file(&mut self) -> io::Result<File> {
-        tempfile::tempfile_in(self.place.folder())
+        tempfile::tempfile_in(self.disk.dir())
     }
 
     fn reserve(&mut self, bytes: u64) -> io::Result<()> {
-        let room = self.place.ledger.room(&self.place.namespace, StoredKind::Results, bytes);
-        self.charges.extend(room.map_err(io::Error::other)?.written());
+        let reservation = self.disk.ledger.room(&self.disk.namespace, StoredKind::Results, bytes);
+        self.charges.extend(reservation.map_err(io::Error::other)?.written());
         Ok(())
     }
 }

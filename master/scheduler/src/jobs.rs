@@ -255,12 +255,12 @@ impl Job {
             // Leave a trailing partial granule uncut, since more rows may arrive.
             rows -= rows % granule;
         }
-        let room = self.window.saturating_sub(self.cursor);
-        if rows > room {
-            let whole = room - room % granule;
+        let window_rows = self.window.saturating_sub(self.cursor);
+        if rows > window_rows {
+            let whole = window_rows - window_rows % granule;
             // A window that is smaller than a granule must not stall the job.
             let is_lowest = || self.shards.first_key_value().is_none_or(|(&lowest, _)| lowest > self.cursor);
-            rows = if whole == 0 && room > 0 && is_lowest() { rows.min(granule) } else { whole };
+            rows = if whole == 0 && window_rows > 0 && is_lowest() { rows.min(granule) } else { whole };
         }
         rows
     }
@@ -749,12 +749,12 @@ impl Jobs {
     /// Returns whether the sets of a job's shards agree with the shards' states.
     #[cfg(test)]
     pub fn indices_hold(job: &Job) -> bool {
-        let of_state = |state| -> BTreeSet<u64> {
+        let in_state = |state| -> BTreeSet<u64> {
             job.shards.values().filter(|shard| shard.state == state).map(|shard| shard.first_row).collect()
         };
         let states = || job.shards.values().map(|shard| shard.state);
-        of_state(ShardState::Queued) == job.queued
-            && of_state(ShardState::Quarantined) == job.quarantined
+        in_state(ShardState::Queued) == job.queued
+            && in_state(ShardState::Quarantined) == job.quarantined
             && states().map(|state| state.attempts().count() as u64).sum::<u64>() == job.leased
             && states().filter(|state| matches!(state, ShardState::Speculated { .. })).count() as u64 == job.speculated
     }

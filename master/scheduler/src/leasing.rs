@@ -66,7 +66,7 @@ impl Scheduler {
 
     /// Returns the job that is served next, and the worker that gets its shard.
     fn next_placement(&self) -> Option<(JobId, WorkerId)> {
-        if !self.workers.is_anyone_free() {
+        if !self.workers.has_free_worker() {
             return None;
         }
         let policy = self.context.config.settings.placement;

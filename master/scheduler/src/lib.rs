@@ -261,7 +261,7 @@ impl Scheduler {
             // A newer master leads and wants this output; acknowledging would destroy it.
             return;
         }
-        if self.is_of_another_node(worker, &lease) {
+        if self.belongs_to_other_node(worker, &lease) {
             // The shard was leased to another node. Discard this output, and let that node's attempt continue.
             self.context.emit(Effect::AcknowledgeShard { worker, lease });
             return;
@@ -394,7 +394,7 @@ impl Scheduler {
     fn adopt_held(&mut self, worker: WorkerId, held: &[HeldShard]) {
         let epoch = self.epoch;
         for &HeldShard { lease, first_row, rows } in held.iter().filter(|held| held.lease.epoch < epoch) {
-            let has_credit = self.workers.get(worker).is_some_and(Worker::has_room);
+            let has_credit = self.workers.get(worker).is_some_and(Worker::has_free_credit);
             let is_adopted = has_credit && self.jobs.get_mut(lease.job).is_some_and(|job| job.adopt(first_row, rows));
             if is_adopted {
                 self.grant(worker, lease.job, first_row, Some(lease));

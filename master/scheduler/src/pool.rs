@@ -94,7 +94,7 @@ impl<'a> WorkerPool<'a> {
             spared.extend(self.members().filter(|&(id, worker)| {
                 self.workers.is_spared(worker)
                     && self.is_willing(worker)
-                    && worker.has_room()
+                    && worker.has_free_credit()
                     && self.workers.reserved() != Some(id)
             }));
             spared.sort_by_key(|(_, worker)| worker.load_permille());

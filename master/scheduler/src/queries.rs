@@ -44,15 +44,15 @@ impl Scheduler {
     /// Returns whether `lease` was granted to a node other than that of `worker`. An earlier connection of the same
     /// node is not another node. Returns false for an attempt that is no longer known, since a report of it has no
     /// effect.
-    pub fn is_of_another_node(&self, worker: WorkerId, lease: &Lease) -> bool {
-        let of_shard = || {
+    pub fn belongs_to_other_node(&self, worker: WorkerId, lease: &Lease) -> bool {
+        let shard_owner = || {
             if lease.epoch != self.epoch {
                 return None;
             }
             let shard = self.jobs.get(lease.job)?.shard(lease.shard)?;
             shard.issued.iter().find(|(attempt, _)| *attempt == lease.attempt).map(|(_, node)| *node)
         };
-        let owner = self.attempts.find(lease).map(|attempt| attempt.node).or_else(of_shard);
+        let owner = self.attempts.find(lease).map(|attempt| attempt.node).or_else(shard_owner);
         let speaker = self.workers.get(worker).map(|worker| worker.node);
         owner.zip(speaker).is_some_and(|(owner, speaker)| owner != speaker)
     }
@@ -248,7 +248,7 @@ impl Scheduler {
         }
         let count = |is: fn(&Worker) -> bool| self.workers.iter().filter(|(_, worker)| is(worker)).count();
         let conditions = [
-            (count(|worker| !worker.has_room()), "busy"),
+            (count(|worker| !worker.has_free_credit()), "busy"),
             (count(|worker| worker.draining), "draining"),
             (count(|worker| worker.suspect), "unresponsive"),
             (count(|worker| worker.backoff_until.is_some()), "backing off after rejecting a shard"),

@@ -120,13 +120,13 @@ impl Worker {
         !self.draining && !self.suspect
     }
 
-    pub fn has_room(&self) -> bool {
+    pub fn has_free_credit(&self) -> bool {
         self.held.len() < self.credits as usize
     }
 
-    fn room(&self) -> Option<FreeKey> {
+    fn current_free_key(&self) -> Option<FreeKey> {
         let has_spare = || self.held.len() < (self.credits + self.spare_credits) as usize;
-        (self.has_room() || has_spare()).then(|| (!self.has_room(), self.load_permille()))
+        (self.has_free_credit() || has_spare()).then(|| (!self.has_free_credit(), self.load_permille()))
     }
 
     pub fn has_idle_slot(&self) -> bool {
@@ -156,7 +156,7 @@ pub(super) struct Census {
 }
 
 impl Census {
-    pub fn of(worker: &Worker, breaker: &Breaker) -> Self {
+    pub fn new(worker: &Worker, breaker: &Breaker) -> Self {
         let (present, slots) = (worker.is_present(), u64::from(worker.facts.slots));
         let if_present = |count: u64| if present { count } else { 0 };
         Self {
@@ -237,7 +237,7 @@ impl Workers {
         free.inspect(|_| visit()).filter_map(|(_, id)| Some((*id, self.table.get(id)?)))
     }
 
-    pub fn is_anyone_free(&self) -> bool {
+    pub fn has_free_worker(&self) -> bool {
         self.free.first().is_some_and(|((is_full, _), _)| !is_full)
     }
 
@@ -597,9 +597,9 @@ impl Workers {
     /// Updates a worker's entry in `free`, and its part of the census.
     fn refresh(&mut self, id: WorkerId) {
         let Some(worker) = self.table.get(&id) else { return };
-        let part = Census::of(worker, self.breaker(worker));
+        let part = Census::new(worker, self.breaker(worker));
         let may_get = self.is_willing(worker) && self.reserved != Some(id);
-        let key = if may_get { worker.room() } else { None };
+        let key = if may_get { worker.current_free_key() } else { None };
         let Some(worker) = self.table.get_mut(&id) else { return };
         self.census.subtract(std::mem::replace(&mut worker.part, part));
         self.census.add(part);
@@ -670,18 +670,18 @@ impl Workers {
         let may_be_given = |id, worker: &Worker| self.is_willing(worker) && self.reserved != Some(id);
         let free = self.iter().filter(|(id, worker)| may_be_given(*id, worker));
         let mut census = Census::default();
-        self.iter().for_each(|(_, worker)| census.add(Census::of(worker, self.breaker(worker))));
-        let mut free = Vec::from_iter(free.filter_map(|(id, worker)| Some((worker.room()?, id))));
+        self.iter().for_each(|(_, worker)| census.add(Census::new(worker, self.breaker(worker))));
+        let mut free = Vec::from_iter(free.filter_map(|(id, worker)| Some((worker.current_free_key()?, id))));
         free.sort_unstable();
         free.iter().eq(&self.free) && census == self.census
     }
 
     /// Returns whether each node lists exactly its workers, and every disconnected node has a breaker worth keeping.
     pub fn nodes_hold(&self) -> bool {
-        let of_workers: BTreeSet<_> = self.iter().map(|(id, worker)| (worker.node, id)).collect();
-        let of_nodes = self.nodes.iter().flat_map(|(&key, node)| node.connections.iter().map(move |&id| (key, id)));
+        let by_worker: BTreeSet<_> = self.iter().map(|(id, worker)| (worker.node, id)).collect();
+        let by_node = self.nodes.iter().flat_map(|(&key, node)| node.connections.iter().map(move |&id| (key, id)));
         let gone = self.nodes.iter().filter(|(_, node)| node.connections.is_empty());
-        of_workers == of_nodes.collect()
+        by_worker == by_node.collect()
             && gone.clone().all(|(_, node)| !node.breaker.is_plain())
             && gone.map(|(&key, _)| key).collect::<BTreeSet<_>>() == self.nodes_gone
     }

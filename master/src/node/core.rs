@@ -115,7 +115,7 @@ fn job_opener(storage: &StorageStage, webhooks: Arc<WebhookHosts>, config: &Mast
         tokens: Arc::clone(&storage.tables.tokens),
         webhooks,
         library: Arc::clone(&storage.tables.library),
-        output_folders: SharedFolders::Below(config.output_paths.clone()),
+        output_dirs: SharedFolders::Below(config.output_paths.clone()),
         stores: Arc::clone(&config.stores),
         data_zones: Arc::new(DataZones {
             prefixes: config.data_zones.clone(),
@@ -129,7 +129,7 @@ fn job_opener(storage: &StorageStage, webhooks: Arc<WebhookHosts>, config: &Mast
         store: Arc::clone(&storage.store),
         admission: Live::new(admission),
         uploads: Some(Arc::clone(&storage.uploads)),
-        results: ResultStorage::Disk { folder: storage.layout.results(), job_bytes_max: limits.job_spool_bytes_max },
+        results: ResultStorage::Disk { dir: storage.layout.results(), job_bytes_max: limits.job_spool_bytes_max },
         ledger: Arc::clone(&storage.ledger),
         sign: Some(sign),
     }

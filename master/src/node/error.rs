@@ -1,6 +1,6 @@
 //! Why a master fails to start, or stops by itself.
 
-use quipu_master_cluster::rivals::Rival;
+use quipu_master_cluster::conflicts::ConflictingMaster;
 use quipu_master_replication::{LogEnd, PeersError};
 use quipu_master_server::http::HttpError;
 use quipu_master_store::StoreError;
@@ -21,7 +21,7 @@ pub enum MasterNodeError {
     Spawn(#[from] ractor::SpawnErr),
     /// Two masters with separate stores would compete for the same workers.
     #[error("master {0} already runs in this cluster, with a separate store")]
-    Rival(Rival),
+    Rival(ConflictingMaster),
     /// A conflict with another store. `contents` describes this master's store, or is `None` if that was unused and has
     /// been removed.
     #[error("{cause}. {}", advice(.contents.as_deref()))]

@@ -6,8 +6,8 @@ use super::error::MasterNodeError;
 use super::gossip::follow_gossip;
 use super::pump::pump;
 use super::tuner::MasterTuner;
+use quipu_master_cluster::conflicts::{ConflictWatcher, ConflictingMaster};
 use quipu_master_cluster::metrics::{GossipCollector, LinkCollector};
-use quipu_master_cluster::rivals::{ConflictWatcher, Rival};
 use quipu_master_core::tree::NodeTree;
 use quipu_master_replication::SharedLog;
 use quipu_master_server::http::{self, HttpConfig};
@@ -134,7 +134,7 @@ async fn start_gossip(
     mut config: GossipConfig,
     store: Arc<Store>,
     log: Option<&SharedLog>,
-) -> Result<(ConflictWatcher, Option<Rival>), MasterNodeError> {
+) -> Result<(ConflictWatcher, Option<ConflictingMaster>), MasterNodeError> {
     config.identity.log = log.map(SharedLog::address);
     // A master that has not joined the replicated log yet has no jobs of its own to lose.
     let has_store = log.is_none_or(SharedLog::has_store);

@@ -107,7 +107,7 @@ pub(super) async fn pump(
                             let _ = link.send(peer, WorkerCommand::DialLeader { address });
                         }
                     }
-                    (Ok(message), Some(dispatcher)) => dispatcher.worker_said(WorkerId(peer.0), message),
+                    (Ok(message), Some(dispatcher)) => dispatcher.handle_worker_event(WorkerId(peer.0), message),
                     (Ok(_), None) => {}
                     (Err(reason), _) => {
                         tracing::warn!(node = certified.name.as_str(), reason, "worker misbehaves, its link is closed");

@@ -32,8 +32,8 @@ impl MasterTuner {
         let Admission {
             limits: LimitsConfig { formula, .. },
             tokens,
-            folders,
-            output_folders,
+            dirs,
+            output_dirs,
             stores,
             webhooks,
             library,
@@ -43,12 +43,12 @@ impl MasterTuner {
         let limits = LimitsConfig { formula, ..limits.clone() };
         self.admission.set(Admission {
             tokens,
-            output_folders,
+            output_dirs,
             stores,
             webhooks,
             library,
             data_zones,
-            ..Admission::new(&limits, namespaces, folders)
+            ..Admission::new(&limits, namespaces, dirs)
         });
         self.tunables.set(Tunables::new(scheduler, namespaces));
         self.ledger.set_quotas(&limits, namespaces);

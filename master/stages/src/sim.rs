@@ -114,7 +114,7 @@ impl SimLeader {
 }
 
 struct SimCluster {
-    chance: StdRng,
+    rng: StdRng,
     now: u64,
     leader: SimLeader,
     workers: Vec<WorkerId>,
@@ -142,9 +142,9 @@ fn cancelled() -> ServiceError {
 impl SimCluster {
     fn new(seed: u64) -> Self {
         let (stored, job_log, outputs, recovered) = Default::default();
-        let (chance, workers) = (StdRng::seed_from_u64(seed), (0..=seed % 4).map(WorkerId).collect());
+        let (rng, workers) = (StdRng::seed_from_u64(seed), (0..=seed % 4).map(WorkerId).collect());
         Self {
-            chance,
+            rng,
             now: 10,
             leader: SimLeader::new(1),
             workers,
@@ -180,17 +180,17 @@ impl SimCluster {
             self.now += 10;
             let is_eventful = self.cancelled_in.is_some() && (self.leader.is_ending || self.is_in(Stage::Commit));
             let may_fail = is_eventful || self.cancelled_in != Some(Stage::Commit);
-            if faults > 0 && may_fail && self.chance.random_bool(if is_eventful { 0.3 } else { 0.06 }) {
+            if faults > 0 && may_fail && self.rng.random_bool(if is_eventful { 0.3 } else { 0.06 }) {
                 faults -= 1;
                 self.fault();
-            } else if self.cancelled_in.is_some_and(|stage| self.is_in(stage)) && self.chance.random_bool(0.3) {
+            } else if self.cancelled_in.is_some_and(|stage| self.is_in(stage)) && self.rng.random_bool(0.3) {
                 self.stop(cancelled());
-            } else if !self.late_commits.is_empty() && self.chance.random_bool(0.2) {
+            } else if !self.late_commits.is_empty() && self.rng.random_bool(0.2) {
                 self.wake();
             } else if let Some(record) = self.leader.proposals.pop_front() {
                 self.record(record);
             } else if !self.leader.attempts.is_empty() {
-                let attempt = self.leader.attempts.swap_remove(self.chance.random_range(..self.leader.attempts.len()));
+                let attempt = self.leader.attempts.swap_remove(self.rng.random_range(..self.leader.attempts.len()));
                 if let Err(error) = self.execute(&attempt) {
                     self.stop(error);
                 }
@@ -251,7 +251,7 @@ impl SimCluster {
         self.stop_stages();
         self.leader.events.push_back(SchedulerEvent::JobCancelled { job: JOB });
         self.pause(|attempt| attempt.lease.job == Stage::Commit.id(JOB));
-        let ends_at = self.now + self.chance.random_range(0..50);
+        let ends_at = self.now + self.rng.random_range(0..50);
         assert!(self.leader.outputs.abort(JOB, error.clone().into(), ends_at), "a shard was leased");
         self.leader.error = Some(error);
         // The leases of paused workers expire.
@@ -307,7 +307,7 @@ impl SimCluster {
     }
 
     fn fault(&mut self) {
-        let (kind, victim) = (self.chance.random_range(0..4), self.chance.random_range(..self.workers.len()));
+        let (kind, victim) = (self.rng.random_range(0..4), self.rng.random_range(..self.workers.len()));
         let worker = self.workers[victim];
         if kind == 0 {
             return self.elect();
@@ -388,7 +388,7 @@ impl SimCluster {
             }
             Effect::EndJob { job, .. } if job == abort => {
                 // An abort may also fail after it has taken effect.
-                let has_failed = self.chance.random_bool(0.2);
+                let has_failed = self.rng.random_bool(0.2);
                 let outcome =
                     if has_failed { AbortOutcome::Failed } else { AbortOutcome::Answered(abort_output.clone()) };
                 outputs.abort_ended(JOB, outcome, self.now);
@@ -421,14 +421,14 @@ impl SimCluster {
         let read = |source: &RunSource| {
             let holder = source.holder.map(|holder| sources.holders[holder as usize].node.clone());
             let units =
-                [holder, None].into_iter().find_map(|place| self.stored.get(&(place, source.stage, source.run)));
+                [holder, None].into_iter().find_map(|location| self.stored.get(&(location, source.stage, source.run)));
             units.map(|units| (source.stage, *units)).ok_or(*source)
         };
         let event = match sources.runs.iter().map(read).collect::<Result<Vec<_>, _>>() {
             Ok(inputs) => {
                 let output = self.compute(attempt, &inputs);
                 let (failed_row, busy_us) =
-                    (output.first_error.as_ref().map(|error| error.row), self.chance.random_range(1..200_000));
+                    (output.first_error.as_ref().map(|error| error.row), self.rng.random_range(1..200_000));
                 self.outputs.insert(lease, StageOutput { made_by: Some(node(worker)), ..output });
                 SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row, digest: [0; 32], rows_left: 0 }
             }

@@ -67,7 +67,7 @@ impl TestMaster {
         let args = LocalMasterArgs {
             store,
             admission: Admission { tokens, ..Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any) },
-            results: ResultStorage::Disk { folder: layout.results(), job_bytes_max: limits.job_spool_bytes_max },
+            results: ResultStorage::Disk { dir: layout.results(), job_bytes_max: limits.job_spool_bytes_max },
             uploads: Some(Arc::new(uploads)),
             eval,
             tunables: Tunables::new(&scheduler, &BTreeMap::new()),

@@ -106,7 +106,7 @@ impl ScriptedWorker {
     }
 
     fn say(&self, event: WorkerEvent) {
-        self.dispatcher.worker_said(CONNECTION, event);
+        self.dispatcher.handle_worker_event(CONNECTION, event);
     }
 }
 

@@ -135,8 +135,8 @@ impl Core {
     }
 
     /// Returns whether `lease` was given to a node other than that of `worker`.
-    pub fn is_of_another_node(&self, worker: WorkerId, lease: &Lease) -> bool {
-        self.scheduler.is_of_another_node(worker, lease)
+    pub fn belongs_to_other_node(&self, worker: WorkerId, lease: &Lease) -> bool {
+        self.scheduler.belongs_to_other_node(worker, lease)
     }
 
     pub fn leased_by(&self, worker: WorkerId) -> u32 {

@@ -33,7 +33,7 @@ impl DispatcherHandle {
         self.actor.get_cell()
     }
 
-    pub(super) fn tell(&self, message: DispatcherMessage) {
+    pub(super) fn send(&self, message: DispatcherMessage) {
         let _ = self.actor.cast(message);
     }
 
@@ -47,16 +47,16 @@ impl DispatcherHandle {
 
     /// Notifies the dispatcher that new jobs are in the store.
     pub(crate) fn jobs_submitted(&self) {
-        self.tell(DispatcherMessage::Submitted);
+        self.send(DispatcherMessage::Submitted);
     }
 
     /// Notifies the dispatcher that jobs were paused, resumed or reprioritised. The index has their new state.
     pub(crate) fn jobs_changed(&self) {
-        self.tell(DispatcherMessage::JobsChanged);
+        self.send(DispatcherMessage::JobsChanged);
     }
 
     pub fn tunables_changed(&self) {
-        self.tell(DispatcherMessage::TunablesChanged);
+        self.send(DispatcherMessage::TunablesChanged);
     }
 
     /// Cancels jobs. Fails while the dispatcher is being restarted.
@@ -78,32 +78,32 @@ impl DispatcherHandle {
 
     /// Registers a worker's connection, under an id that was never used before.
     pub fn worker_connected(&self, worker: WorkerId, link: Arc<dyn WorkerConnection>) {
-        self.tell(DispatcherMessage::WorkerConnected(worker, link));
+        self.send(DispatcherMessage::WorkerConnected(worker, link));
     }
 
     /// Forwards a worker's event. Chunks of inputs and outputs go directly to the transfers, bypassing the dispatcher's
     /// mailbox.
-    pub fn worker_said(&self, worker: WorkerId, event: WorkerEvent) {
+    pub fn handle_worker_event(&self, worker: WorkerId, event: WorkerEvent) {
         match event {
             WorkerEvent::OutputDelivered { lease, offset, bytes } => {
                 self.transfers.output_delivered(worker, lease, offset, bytes);
             }
             WorkerEvent::LookupWanted { lease, offset } if self.transfers.lookup_wanted(worker, lease, offset) => {}
             WorkerEvent::InputWanted { lease, offset } if self.transfers.input_wanted(worker, lease, offset) => {}
-            event => self.tell(DispatcherMessage::WorkerSaid(worker, event)),
+            event => self.send(DispatcherMessage::WorkerEventReceived(worker, event)),
         }
     }
 
     pub fn worker_disconnected(&self, worker: WorkerId) {
-        self.tell(DispatcherMessage::WorkerDisconnected(worker));
+        self.send(DispatcherMessage::WorkerDisconnected(worker));
     }
 
     pub fn worker_expelled(&self, worker: WorkerId) {
-        self.tell(DispatcherMessage::WorkerExpelled(worker));
+        self.send(DispatcherMessage::WorkerExpelled(worker));
     }
 
     /// Reports that a worker's connection was replaced by a newer one from the same process.
     pub fn worker_replaced(&self, worker: WorkerId) {
-        self.tell(DispatcherMessage::WorkerReplaced(worker));
+        self.send(DispatcherMessage::WorkerReplaced(worker));
     }
 }

@@ -175,8 +175,8 @@ impl Leasing<'_> {
         }
         match Stage::of(id) {
             Some(Stage::Index) => {
-                let place = entry.index.as_ref()?.as_file()?.place();
-                return file_range(place, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
+                let location = entry.index.as_ref()?.as_file()?.location();
+                return file_range(location, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
             }
             Some(Stage::Merge) => {
                 return self.stages.get_mut(&entry.id)?.key_ranges(range, node).map(ShardInput::Groups);
@@ -198,7 +198,7 @@ impl Leasing<'_> {
                 {
                     let [start, end] = index.range(first_row, rows)?;
                     let records_after = [start.records_after, end.records_after];
-                    file_range(index.place(), start.offset..end.offset, records_after).map(ShardInput::File)
+                    file_range(index.location(), start.offset..end.offset, records_after).map(ShardInput::File)
                 } else {
                     let shard = pulled_shard(entry, id, range);
                     Some(ShardInput::Pulled { len: index.pulled_bytes(&shard)? })
@@ -253,9 +253,9 @@ fn pulled_shard(entry: &JobEntry, id: JobId, RowRange { first_row, rows }: RowRa
     PulledShard::new(first_row, rows, columns)
 }
 
-fn file_range(place: &TableLocation, bytes: Range<u64>, records_after: [u8; 2]) -> Option<FileRange> {
+fn file_range(location: &TableLocation, bytes: Range<u64>, records_after: [u8; 2]) -> Option<FileRange> {
     let text = |path: &PathBuf| path.to_str().map(str::to_owned);
-    let (path, folder) = (text(&place.path)?, place.folder.as_ref().and_then(text));
+    let (path, dir) = (text(&location.path)?, location.dir.as_ref().and_then(text));
     let (offset, len) = (bytes.start, bytes.end - bytes.start);
-    Some(FileRange { path, folder, version: place.version, offset, len, records_after })
+    Some(FileRange { path, folder: dir, version: location.version, offset, len, records_after })
 }

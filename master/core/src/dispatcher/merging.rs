@@ -17,7 +17,7 @@ use quipu_spec::ids::JobId;
 use std::sync::Arc;
 
 /// The approximate size in bytes of one command of a checkpoint.
-const PIECE_BYTES: usize = 4 << 20;
+const CHECKPOINT_CHUNK_BYTES: usize = 4 << 20;
 
 /// The result of merging runs of a job into one.
 pub(crate) struct Compaction {
@@ -93,7 +93,7 @@ impl Merging {
         {
             return;
         }
-        let mut partials = compaction.runs.partials(reducers, PIECE_BYTES).peekable();
+        let mut partials = compaction.runs.partials(reducers, CHECKPOINT_CHUNK_BYTES).peekable();
         let (pass, freed_bytes) = (recorded.pass(), run_bytes - bytes);
         let ranges = progress.ranges.clone();
         let (store, dispatcher) = (Arc::clone(&ctx.args.opener.store), ctx.myself.clone());
@@ -104,8 +104,8 @@ impl Merging {
                 let (ranges, is_last) = (ranges.clone(), partials.peek().is_none());
                 let fits = |partial: &Vec<u8>| partial.len() as u64 <= super::reducing::SHARED_RECORD_BYTES_MAX;
                 is_taken = partial.ok().filter(fits).is_some_and(|partial| {
-                    let piece = CheckpointPiece { job, epoch, ranges, number, is_last, partial: partial.into() };
-                    let decided = store.decide_blocking(vec![Command::AddPiece(Box::new(piece))]);
+                    let chunk = CheckpointPiece { job, epoch, ranges, number, is_last, partial: partial.into() };
+                    let decided = store.decide_blocking(vec![Command::AddPiece(Box::new(chunk))]);
                     decided.is_ok_and(|outcomes| outcomes == [CommandOutcome::Done])
                 });
                 number += 1;

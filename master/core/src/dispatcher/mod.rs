@@ -21,10 +21,10 @@
 //! [`state`] owns these parts and calls them. [`phase`] has the diagram of a job's phases, and
 //! [`crate::jobs::attempts`] tracks the state of each attempt.
 
-mod chores;
 mod core;
-mod ending;
 mod handle;
+mod housekeeping;
+mod job_end;
 mod leasing;
 mod merging;
 mod peers;
@@ -46,7 +46,7 @@ use crate::jobs::attempts::AttemptTable;
 use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::opening::JobOpener;
 use crate::metrics::DispatchMetrics;
-use chores::DueRead;
+use housekeeping::DueRead;
 use quipu_api::service::ServiceError;
 use quipu_master_cluster::nodes::NodeTable;
 use quipu_master_input::assembly::IndexAssembly;
@@ -138,7 +138,7 @@ impl Context {
         self.args.jobs.get(job.owner())
     }
 
-    fn tell(&self, message: DispatcherMessage) {
+    fn send(&self, message: DispatcherMessage) {
         // The cast fails only while this actor stops; the message is then not needed.
         let _ = self.myself.cast(message);
     }
@@ -189,7 +189,7 @@ pub(crate) enum DispatcherMessage {
     /// The due jobs and schedules have been read from the store.
     DueRead(DueRead),
     /// The store has decided the commands for the due work.
-    ChoresDone {
+    HousekeepingDone {
         forgotten: Vec<JobId>,
         /// Whether more work is due.
         more: bool,
@@ -205,7 +205,7 @@ pub(crate) enum DispatcherMessage {
     Drain(NodeId, RpcReplyPort<Result<(), ServiceError>>),
     /// A worker has connected, under an id that was never used before.
     WorkerConnected(WorkerId, Arc<dyn WorkerConnection>),
-    WorkerSaid(WorkerId, WorkerEvent),
+    WorkerEventReceived(WorkerId, WorkerEvent),
     WorkerDisconnected(WorkerId),
     /// A worker's connection was replaced by a newer one from the same process.
     WorkerReplaced(WorkerId),
@@ -228,7 +228,7 @@ pub(crate) enum DispatcherMessage {
     /// An output is stored, or its transfer failed.
     Delivered(Box<Delivered>),
     /// Check whether the disk has space for the held jobs.
-    LookForRoom,
+    DiskCheckDue,
     /// This master has answered a probe of shared storage.
     StorageProbed(Box<quipu_scheduler::storage::StorageEvent>),
     StorageTick,
@@ -287,10 +287,10 @@ impl Actor for Dispatcher {
             DispatcherMessage::Compacted(job, compacted) => state.compacted(job, compacted),
             DispatcherMessage::CheckpointEnded(job, end) => state.checkpoint_ended(job, &end),
             DispatcherMessage::DueRead(read) => state.due_read(read),
-            DispatcherMessage::ChoresDone { forgotten, more } => state.chores_done(forgotten, more),
+            DispatcherMessage::HousekeepingDone { forgotten, more } => state.housekeeping_done(forgotten, more),
             DispatcherMessage::TunablesChanged => state.follow_tunables(),
             DispatcherMessage::JobsChanged => state.jobs_changed(),
-            DispatcherMessage::Tick => state.begin_chores(),
+            DispatcherMessage::Tick => state.begin_housekeeping(),
             DispatcherMessage::Explain(job, reply) => {
                 // The send fails only if the caller no longer waits.
                 let _ = reply.send(state.explain(job));
@@ -301,7 +301,7 @@ impl Actor for Dispatcher {
                 let _ = reply.send(state.drain(&node));
             }
             DispatcherMessage::WorkerConnected(worker, link) => state.worker_connected(worker, link),
-            DispatcherMessage::WorkerSaid(worker, event) => state.worker_said(worker, event),
+            DispatcherMessage::WorkerEventReceived(worker, event) => state.handle_worker_event(worker, event),
             DispatcherMessage::WorkerDisconnected(worker) => state.worker_disconnected(worker),
             DispatcherMessage::WorkerReplaced(worker) => state.worker_replaced(worker),
             DispatcherMessage::WorkerExpelled(worker) => state.worker_expelled(worker),
@@ -313,7 +313,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::ResultsTaken(job) => state.move_window(job),
             DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),
             DispatcherMessage::Delivered(delivered) => state.delivered(*delivered),
-            DispatcherMessage::LookForRoom => state.look_for_room(),
+            DispatcherMessage::DiskCheckDue => state.check_disk_space(),
             DispatcherMessage::StorageProbed(answered) => state.step_storage(*answered),
             DispatcherMessage::StorageTick => state.storage_tick(),
             DispatcherMessage::TimerFired => state.step(SchedulerEvent::TimerFired),

@@ -92,7 +92,7 @@ impl Peers {
     }
 
     /// Returns the welcomed connection of a node.
-    pub fn of_node(&self, node: &NodeId) -> Option<WorkerId> {
+    pub fn find_node(&self, node: &NodeId) -> Option<WorkerId> {
         let is_node = |peer: &ConnectedWorker| peer.hello.as_ref().is_some_and(|hello| hello.node_id == *node);
         self.by_id.iter().find(|(_, peer)| is_node(peer)).map(|(worker, _)| *worker)
     }

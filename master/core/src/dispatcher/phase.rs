@@ -24,7 +24,7 @@
 //! - A queued job stays in the queue until its end is durable, so its turn can come while it is `Concluding`. That
 //!   opening is part of the [`PendingEnd`].
 
-use super::ending::Ending;
+use super::job_end::JobEnd;
 use quipu_api::service::ServiceError;
 use quipu_master_access::permits::NamespacePermit;
 use quipu_scheduler::JobOutcome;
@@ -60,8 +60,8 @@ pub(super) struct Opening {
 
 /// A job's outcome whose record is being written.
 pub(super) struct PendingEnd {
-    pub ending: Ending,
-    /// Whether the job was cancelled too late to change `ending`. This matters only if the job is to be retried.
+    pub job_end: JobEnd,
+    /// Whether the job was cancelled too late to change `job_end`. This matters only if the job is to be retried.
     pub is_cancelled: bool,
     /// A permit held for a large result, so that such results do not accumulate in the store's queue.
     pub permit: Option<NamespacePermit>,
@@ -254,10 +254,10 @@ impl JobPhases {
     }
 
     /// Marks a job's end as being written, and drops the facts of the served job.
-    pub fn conclude(&mut self, job: JobId, ending: Ending) {
+    pub fn conclude(&mut self, job: JobId, job_end: JobEnd) {
         let opening = self.jobs.get(&job).and_then(TrackedJob::opening);
         let is_cancelled = self.jobs.get(&job).is_some_and(TrackedJob::awaits_cancellation);
-        let conclusion = PendingEnd { ending, is_cancelled, permit: None, opening };
+        let conclusion = PendingEnd { job_end, is_cancelled, permit: None, opening };
         self.insert(job, JobPhase::Concluding(Box::new(conclusion)));
     }
 

@@ -3,7 +3,7 @@
 //! A further pass schedules the same job again. Nothing is recorded when it begins: its first partial makes the store
 //! drop the previous pass, and a master that restarts before then derives the same pass again.
 
-use super::ending::JobResult;
+use super::job_end::JobResult;
 use super::selecting::SelectionEnd;
 use super::{Context, DispatcherMessage};
 use crate::errors::store_error;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError};
 use quipu_master_access::permits::{NamespacePermit, NamespacePermits};
-use quipu_master_results::pieces::PieceWriter;
+use quipu_master_results::chunks::ResultChunkWriter;
 use quipu_master_results::spill::storage_error;
 use quipu_master_stages::graph::FinalStage;
 use quipu_master_stages::merge::{MergeInput, check_file_list};
@@ -57,12 +57,12 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
     if !has_groups && !recorded.reducers.as_ref().is_some_and(JobReducers::may_take_passes) {
         return false;
     }
-    let limit = ResultLimit::of(ctx, entry);
+    let limit = ResultLimit::new(ctx, entry);
     let work = move |entry: &JobEntry, permit| {
         let recorded = entry.recorded();
         let (reducers, counts) = (recorded.reducers.clone(), (recorded.progress.rows(), recorded.progress.failed));
         drop(recorded);
-        let reducers = reducers.ok_or_else(|| super::ending::cancelled(entry.id))?;
+        let reducers = reducers.ok_or_else(|| super::job_end::cancelled(entry.id))?;
         match reducers.next_pass().map_err(job_error)? {
             Some(next) => again(next),
             None => result(entry, reducers, counts, limit, permit).map_err(|error| limit.error(error)),
@@ -141,7 +141,7 @@ fn result(
             })?;
             return Ok(PassEnd::Digest(hasher.finalize()));
         }
-        Some(groups) if limit.takes_pieces => in_pieces(entry, groups, limit.bytes_max)?,
+        Some(groups) if limit.is_chunked => write_in_chunks(entry, groups, limit.bytes_max)?,
         _ => {
             let (document, estimates) =
                 entry.admitted.shape.finish_with_estimates(reducers, rows, failed, limit.bytes_max)?;
@@ -157,11 +157,11 @@ fn result(
 }
 
 /// Writes the rows of groups to the store in chunks as they are produced. A small result stays one document.
-fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<JobResult, ReduceError> {
-    let mut pieces = PieceWriter::new(&entry.results);
+fn write_in_chunks(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<JobResult, ReduceError> {
+    let mut chunks = ResultChunkWriter::new(&entry.results);
     let estimates =
-        entry.admitted.shape.write_groups(groups, bytes_max, &mut |bytes| pieces.push(bytes).map_err(storage_error))?;
-    Ok((pieces.finish().map_err(storage_error)?, estimates))
+        entry.admitted.shape.write_groups(groups, bytes_max, &mut |bytes| chunks.push(bytes).map_err(storage_error))?;
+    Ok((chunks.finish().map_err(storage_error)?, estimates))
 }
 
 fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
@@ -183,21 +183,21 @@ struct ResultLimit {
     /// The name of the limit, for error messages.
     name: &'static str,
     /// Whether the result is stored in chunks, so that the limit applies only to rows that are not stored yet.
-    takes_pieces: bool,
+    is_chunked: bool,
 }
 
 impl ResultLimit {
-    fn of(ctx: &Context, entry: &JobEntry) -> Self {
+    fn new(ctx: &Context, entry: &JobEntry) -> Self {
         let namespace = &entry.admitted.spec.queue.namespace;
         let memory = ctx.args.opener.ledger.memory().budget(HeldKind::Jobs, Some(namespace)).max();
         let memory = (memory, "half of limits.job_memory_bytes_max");
-        let takes_pieces = ctx.store().takes_pieces();
-        let (bytes_max, name) = if ctx.store().is_shared() && !takes_pieces {
+        let is_chunked = ctx.store().takes_pieces();
+        let (bytes_max, name) = if ctx.store().is_shared() && !is_chunked {
             memory.min((SHARED_RECORD_BYTES_MAX, "a record that older masters share"))
         } else {
             memory
         };
-        Self { bytes_max, name, takes_pieces }
+        Self { bytes_max, name, is_chunked }
     }
 
     fn error(self, error: ReduceError) -> ServiceError {

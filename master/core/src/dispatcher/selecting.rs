@@ -7,7 +7,7 @@
 //! A job with a limit and no order stops early. When the recorded shards have enough rows, the scheduler is told that a
 //! later row has failed, and so finishes only the rows before it.
 
-use super::ending::{Ending, cancelled};
+use super::job_end::{JobEnd, cancelled};
 use super::reducing::PassEnd;
 use super::{Context, DispatcherMessage};
 use crate::errors::store_error;
@@ -15,7 +15,7 @@ use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_dataset::encode::{LimitReached, RowSelector, SortSpace, TemporarySpace};
 use quipu_master_access::permits::NamespacePermits;
-use quipu_master_results::pieces::PieceWriter;
+use quipu_master_results::chunks::ResultChunkWriter;
 use quipu_master_results::spill::SortSpill;
 use quipu_master_store::record::ResultHead;
 use quipu_net::tasks;
@@ -38,16 +38,16 @@ pub(crate) enum SelectionEnd {
 }
 
 impl SelectionEnd {
-    pub(super) fn into_ending(self, entry: &JobEntry) -> Ending {
+    pub(super) fn into_job_end(self, entry: &JobEntry) -> JobEnd {
         match self {
-            Self::Rows { result, ignored_row } => Ending {
+            Self::Rows { result, ignored_row } => JobEnd {
                 state: JobState::Succeeded,
                 error: None,
                 result: Some(result),
                 only_row: ignored_row,
                 estimates: ResultEstimates::default(),
             },
-            Self::FailedRow(row) => Ending::of_failed_row(entry, row),
+            Self::FailedRow(row) => JobEnd::from_failed_row(entry, row),
         }
     }
 }
@@ -90,19 +90,19 @@ pub(super) fn begin(
 
 /// Builds the job's result from the outputs up to the one that contains `stop_row`, or else from all outputs. Blocks.
 fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Result<SelectionEnd, ServiceError> {
-    let (mut pieces, mut document) = (PieceWriter::new(&entry.results), Vec::<u8>::new());
+    let (mut chunks, mut document) = (ResultChunkWriter::new(&entry.results), Vec::<u8>::new());
     let disk = entry.results.disk();
     let written = match disk {
         Some(disk) => {
             // An older master would keep the records of the shards beside those of the result's chunks.
             disk.store.check_planning().map_err(store_error)?;
-            write_rows(entry, selector, stop_row, Box::new(SortSpill::new(disk)), &mut pieces)
+            write_rows(entry, selector, stop_row, Box::new(SortSpill::new(disk)), &mut chunks)
         }
         None => write_rows(entry, selector, stop_row, Box::new(TemporarySpace), &mut document),
     };
     let full_at = written.map_err(|error| match (error.downcast::<ServiceError>(), disk) {
         (Ok(error), _) => error,
-        (Err(error), Some(disk)) if error.raw_os_error().is_some() => disk.trouble("sort the rows", &error),
+        (Err(error), Some(disk)) if error.raw_os_error().is_some() => disk.write_error("sort the rows", &error),
         (Err(error), _) => ServiceError::new(Code::BadPartial, format!("sort and limit the rows: {error}")),
     })?;
     if let (Some(row), None) = (stop_row, full_at) {
@@ -111,7 +111,7 @@ fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Re
     // The output of a shard that would fail the job ends before its failed row.
     let is_past_limit = |row: &u64| full_at.is_some_and(|end| *row >= end || entry.admitted.plan.fail_fast);
     let ignored_row = entry.recorded().progress.errors.first().map(|error| error.row).filter(is_past_limit);
-    let result = if disk.is_some() { pieces.into_pieces()? } else { ResultHead::Document(document.into()) };
+    let result = if disk.is_some() { chunks.into_chunks()? } else { ResultHead::Document(document.into()) };
     Ok(SelectionEnd::Rows { result, ignored_row })
 }
 

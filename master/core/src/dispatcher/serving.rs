@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 const OPENING_MAX: usize = 16;
 /// The delays before reopening a job: after other masters were unavailable, and after its groups lacked disk space.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
-const REOPEN_PAUSE_FOR_ROOM: Duration = Duration::from_secs(2);
+const REOPEN_PAUSE_FOR_DISK: Duration = Duration::from_secs(2);
 /// Bytes of results that may wait in memory for the reader of an embedded job.
 const RESULT_WINDOW_BYTES: u64 = 32 * 1024 * 1024;
 /// The number of shards that always fit into the window, however large their rows: Parquet row groups can't be split.
@@ -40,7 +40,7 @@ pub(crate) type OpenOutcome = Result<Option<Arc<JobEntry>>, ServiceError>;
 #[derive(Default)]
 pub(super) struct Serving {
     /// When opening a job first failed for lack of disk space. The job returns to the queue between tries.
-    without_room: BTreeMap<JobId, Instant>,
+    disk_waits: BTreeMap<JobId, Instant>,
 }
 
 /// A job whose turn has come, with everything that opening it needs.
@@ -72,7 +72,7 @@ impl JobToOpen {
         if let Ok(Err(error)) = &opened
             && may_open_later(error)
         {
-            tokio::time::sleep(if lacks_disk(error) { REOPEN_PAUSE_FOR_ROOM } else { REOPEN_PAUSE }).await;
+            tokio::time::sleep(if lacks_disk(error) { REOPEN_PAUSE_FOR_DISK } else { REOPEN_PAUSE }).await;
         }
         opened.unwrap_or_else(|panic| Err(ServiceError::new(Code::BadSpec, format!("open job {job}: {panic}"))))
     }
@@ -91,12 +91,12 @@ fn lacks_disk(error: &ServiceError) -> bool {
 impl Serving {
     /// Notes the outcome of opening a job. If it failed for lack of disk space, returns how long the job has waited for
     /// it.
-    pub fn note_room(&mut self, job: JobId, error: Option<&ServiceError>) -> Option<Duration> {
+    pub fn note_disk_wait(&mut self, job: JobId, error: Option<&ServiceError>) -> Option<Duration> {
         let Some(error) = error.filter(|error| lacks_disk(error)) else {
-            self.without_room.remove(&job);
+            self.disk_waits.remove(&job);
             return None;
         };
-        let since = self.without_room.entry(job).or_insert_with(|| {
+        let since = self.disk_waits.entry(job).or_insert_with(|| {
             tracing::warn!(job_id = %job, error = error.message, "job waits for memory for its groups");
             Instant::now()
         });
@@ -127,7 +127,7 @@ impl Serving {
                 });
             } else {
                 // The store is in memory, so opening does not block.
-                ctx.tell(DispatcherMessage::Opened(job, open.run()));
+                ctx.send(DispatcherMessage::Opened(job, open.run()));
             }
         }
     }
@@ -247,14 +247,14 @@ pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool)
     let (entry, memory) = (Arc::clone(entry), Arc::clone(ctx.args.opener.ledger.memory()));
     tasks::spawn_blocking(move || {
         // If the dispatcher has stopped, its successor reads the file again.
-        let tell = |found| drop(dispatcher.cast(DispatcherMessage::Indexed(entry.id, found)));
+        let notify = |found| drop(dispatcher.cast(DispatcherMessage::Indexed(entry.id, found)));
         index.measure();
         let built = entry.charge_memory(&memory).and_then(|()| {
             let report = |progress| match entry.charge_memory(&memory) {
-                Ok(()) => tell(Ok(progress)),
+                Ok(()) => notify(Ok(progress)),
                 Err(error) => {
                     index.stop();
-                    tell(Err(error));
+                    notify(Err(error));
                 }
             };
             match by_workers.then(|| index.assembly_for_workers()).transpose()?.flatten() {
@@ -266,7 +266,7 @@ pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool)
             }
         });
         if let Err(error) = built {
-            tell(Err(error));
+            notify(Err(error));
         }
     });
 }

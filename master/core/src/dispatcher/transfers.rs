@@ -69,7 +69,7 @@ pub(super) enum OutputDestination {
 
 impl OutputDestination {
     pub fn blocks(&self) -> bool {
-        matches!(self, Self::Rows(results, room) if results.is_on_disk() && room.is_charged())
+        matches!(self, Self::Rows(results, reservation) if results.is_on_disk() && reservation.is_charged())
     }
 
     pub fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {
@@ -77,9 +77,9 @@ impl OutputDestination {
             Self::Partial => StoredOutput::in_record(OutputRecord::Partial(bytes)),
             Self::Record => StoredOutput::in_record(OutputRecord::Inline(bytes)),
             Self::Nowhere => StoredOutput::in_record(OutputRecord::None),
-            Self::Rows(results, room) => {
+            Self::Rows(results, reservation) => {
                 let hidden_rows = if results.hides_outputs() { count_arrow_rows(&bytes) } else { 0 };
-                let (stored, record) = results.put(bytes, room)?;
+                let (stored, record) = results.put(bytes, reservation)?;
                 StoredOutput { rows: Some(stored), record, hidden_rows }
             }
         })
@@ -300,10 +300,10 @@ impl Transfers {
             let lease = from.lease;
             let is_wanted =
                 |transfers: &OpenTransfers| transfers.pulls.get(&lease).is_some_and(|pull| pull.number == number);
-            let mut room = pin!(memory.output(&namespace, len));
-            let room: OutputReservation = loop {
-                match timeout(renew_every.max(RENEWAL_PERIOD_MIN), &mut room).await {
-                    Ok(room) => break room,
+            let mut reservation = pin!(memory.output(&namespace, len));
+            let reservation: OutputReservation = loop {
+                match timeout(renew_every.max(RENEWAL_PERIOD_MIN), &mut reservation).await {
+                    Ok(reservation) => break reservation,
                     Err(_) => match transfers.upgrade() {
                         Some(transfers) if is_wanted(&transfers.inner.lock()) => renew(),
                         _ => return,
@@ -320,7 +320,7 @@ impl Transfers {
                 inner.pulls.remove(&lease);
             }
             let store = move || {
-                let _room = room;
+                let _reservation = reservation;
                 done(received.and_then(|bytes| {
                     if *blake3::hash(&bytes).as_bytes() != digest {
                         let reason = "the output does not have the digest that was announced";

@@ -53,9 +53,9 @@ pub struct Admission {
     pub tokens: Arc<TokenTable>,
     /// The directories in which a `map` may read a file by path, unless its namespace has its own. On a cluster only
     /// the operator may allow this, since nodes can read files that the tenant cannot.
-    pub folders: SharedFolders,
+    pub dirs: SharedFolders,
     /// Where workers may write datasets, unless the namespace has directories of its own.
-    pub output_folders: SharedFolders,
+    pub output_dirs: SharedFolders,
     /// The object stores, with the URLs that jobs may read and write.
     pub stores: Arc<ObjectStores>,
     /// The hosts that webhooks may notify of a job's end.
@@ -112,23 +112,15 @@ impl AdmittedJob {
 
 impl Admission {
     /// Creates an admission check from the limits and the quotas of the configured namespaces.
-    pub fn new(
-        limits: &LimitsConfig,
-        namespaces: &BTreeMap<Namespace, NamespaceQuota>,
-        folders: SharedFolders,
-    ) -> Self {
+    pub fn new(limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>, dirs: SharedFolders) -> Self {
         let (limits, namespaces) = (limits.clone(), namespaces.clone());
         let (tokens, webhooks, library) = (Arc::default(), Arc::default(), Arc::default());
         Self {
             limits,
             namespaces,
             tokens,
-            output_folders: if folders == SharedFolders::Any {
-                SharedFolders::Any
-            } else {
-                SharedFolders::Below(Vec::new())
-            },
-            folders,
+            output_dirs: if dirs == SharedFolders::Any { SharedFolders::Any } else { SharedFolders::Below(Vec::new()) },
+            dirs,
             stores: Arc::default(),
             webhooks,
             library,
@@ -233,7 +225,7 @@ impl Admission {
             return Err(ServiceError::new(Code::BadReduction, message));
         }
         if let JobKind::Map { input: TableInput::Shared { path, .. }, .. } = &spec.kind {
-            self.folder_of(&spec.queue.namespace, path)?;
+            self.dir_of(&spec.queue.namespace, path)?;
         }
         if let JobKind::Map { input: TableInput::Dataset(dataset), schema, .. } = &spec.kind {
             check_dataset(dataset, schema).map_err(|error| ServiceError::new(Code::BadSchema, error.to_string()))?;
@@ -248,7 +240,7 @@ impl Admission {
                 "exact quantiles may take several passes, which workers can't merge; leave out --direct or --exact";
             return Err(ServiceError::new(Code::BadField, message));
         }
-        let plan = JobPlan { data_zone: self.data_zones.of(spec), ..self.plan(&program, spec) };
+        let plan = JobPlan { data_zone: self.data_zones.for_job(spec), ..self.plan(&program, spec) };
         let windows = program.window_passes().iter().map(|pass| plan_window(pass, &plan)).collect::<Result<_, _>>()?;
         let has_selector = spec.selects_rows() && spec.sink.is_none();
         Ok(AdmittedJob {

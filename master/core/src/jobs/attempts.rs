@@ -133,7 +133,7 @@ struct JobAttempts {
 }
 
 /// Returns the range of all leases of a shard. A shard keeps its number and its rows over all attempts of an epoch.
-fn of_shard(lease: &Lease) -> RangeInclusive<Lease> {
+fn shard_leases(lease: &Lease) -> RangeInclusive<Lease> {
     Lease { attempt: AttemptId(0), ..*lease }..=Lease { attempt: AttemptId(u64::MAX), ..*lease }
 }
 
@@ -171,7 +171,7 @@ impl JobAttempts {
                 span.fail(outcome.name(), note.unwrap_or_default());
             }
         }
-        let runs_elsewhere = self.live.range(of_shard(lease)).next().is_some();
+        let runs_elsewhere = self.live.range(shard_leases(lease)).next().is_some();
         let again =
             !matches!(view.outcome, AttemptOutcome::Completed | AttemptOutcome::Superseded | AttemptOutcome::Stopped);
         if again && !runs_elsewhere {
@@ -219,9 +219,9 @@ struct AttemptsByJob {
 
 impl AttemptsByJob {
     /// Returns the number of attempts of a job's stages, and those that are kept.
-    fn of_stages(&self, id: JobId) -> (u64, Vec<AttemptView>) {
+    fn for_stages(&self, id: JobId) -> (u64, Vec<AttemptView>) {
         let Some(job) = self.jobs.get(&id) else { return (0, Vec::new()) };
-        let (mut total, mut views) = job.totals_job.map(|totals| self.of_totals(totals)).unwrap_or_default();
+        let (mut total, mut views) = job.totals_job.map(|totals| self.for_totals(totals)).unwrap_or_default();
         total += job.stage_total;
         views.extend(job.stage_history.iter().cloned());
         for stage in job.figures.own_stages().into_iter().filter_map(|stage| self.jobs.get(&stage.id(id))) {
@@ -232,8 +232,8 @@ impl AttemptsByJob {
     }
 
     /// Returns all attempts of a job that computes totals, labelled as its owner's totals stage.
-    fn of_totals(&self, id: JobId) -> (u64, Vec<AttemptView>) {
-        let (mut total, mut views) = self.of_stages(id);
+    fn for_totals(&self, id: JobId) -> (u64, Vec<AttemptView>) {
+        let (mut total, mut views) = self.for_stages(id);
         if let Some(job) = self.jobs.get(&id) {
             total += job.total;
             views.extend(job.views().cloned());
@@ -271,7 +271,7 @@ impl AttemptTable {
         let job = inner.jobs.entry(lease.job).or_default();
         job.total += 1;
         let again =
-            job.history.queued.remove(&first_row).is_some() || job.live.range(of_shard(&lease)).next().is_some();
+            job.history.queued.remove(&first_row).is_some() || job.live.range(shard_leases(&lease)).next().is_some();
         if again {
             job.history.retried(first_row, rows);
         }
@@ -345,7 +345,7 @@ impl AttemptTable {
             None => (job.history.completed_late(lease)?, None),
         };
         job.history.queued.remove(&first_row);
-        let others = job.live.range_mut(of_shard(lease)).filter(|(other, _)| *other != lease);
+        let others = job.live.range_mut(shard_leases(lease)).filter(|(other, _)| *other != lease);
         others.for_each(|(_, attempt)| attempt.beaten = true);
         span
     }
@@ -405,8 +405,8 @@ impl AttemptTable {
     /// Ends the attempts of a lost connection.
     pub fn lost(&self, worker: WorkerId, now_ms: u64) {
         for job in self.inner.lock().jobs.values_mut() {
-            let of_worker = job.live.iter().filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording());
-            let leases: Vec<Lease> = of_worker.map(|(lease, _)| *lease).collect();
+            let on_worker = job.live.iter().filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording());
+            let leases: Vec<Lease> = on_worker.map(|(lease, _)| *lease).collect();
             for lease in &leases {
                 job.end(lease, AttemptOutcome::Lost, now_ms, None);
             }
@@ -470,7 +470,7 @@ impl AttemptTable {
     /// Copies the attempts of a job that has computed totals to its owner, because the job is about to be forgotten.
     pub fn close_totals(&self, job: JobId, owner: JobId) {
         let mut inner = self.inner.lock();
-        let (total, views) = inner.of_totals(job);
+        let (total, views) = inner.for_totals(job);
         if let Some(owner) = inner.jobs.get_mut(&owner).filter(|owner| owner.totals_job == Some(job)) {
             owner.totals_job = None;
             owner.keep_stage(total, views);
@@ -505,9 +505,9 @@ impl AttemptTable {
         }
     }
 
-    pub fn of_job(&self, job: JobId, now_ms: u64) -> AttemptList {
+    pub fn for_job(&self, job: JobId, now_ms: u64) -> AttemptList {
         let inner = self.inner.lock();
-        let (stage_total, mut stage_attempts) = inner.of_stages(job);
+        let (stage_total, mut stage_attempts) = inner.for_stages(job);
         let Some(job) = inner.jobs.get(&job) else { return AttemptList::default() };
         let mut attempts: Vec<AttemptView> = job.views().cloned().collect();
         for list in [&mut attempts, &mut stage_attempts] {
@@ -601,7 +601,7 @@ mod tests {
     }
 
     fn outcomes(attempts: &AttemptTable) -> Vec<AttemptOutcome> {
-        attempts.of_job(JOB, 0).attempts.iter().map(|attempt| attempt.outcome).collect()
+        attempts.for_job(JOB, 0).attempts.iter().map(|attempt| attempt.outcome).collect()
     }
 
     fn map(attempts: &AttemptTable, done: &[(u64, u64)]) -> Vec<(u64, u64, u64, u64)> {
@@ -646,7 +646,7 @@ mod tests {
         assert_eq!(outcomes(&attempts), [AttemptOutcome::Running], "an attempt that is being recorded does not end");
         attempts.recorded(&lease, AttemptOutcome::Completed);
         assert!(!attempts.is_recording(Some(JOB)) && !attempts.is_recording(None));
-        let view = attempts.of_job(JOB, 0).attempts.remove(0);
+        let view = attempts.for_job(JOB, 0).attempts.remove(0);
         assert_eq!((view.outcome, view.rows_done, view.ended_at_ms), (AttemptOutcome::Completed, 10, Some(5)));
         assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Late);
         assert!(!attempts.progressed(&lease, 3));
@@ -741,7 +741,7 @@ mod tests {
     fn closed_stage_moves_attempts_to_job() {
         let (attempts, totals, merge) = (AttemptTable::default(), JobId(8), Stage::Merge.id(JOB));
         let stages =
-            || Vec::from_iter(attempts.of_job(JOB, 0).stage_attempts.into_iter().filter_map(|view| view.stage));
+            || Vec::from_iter(attempts.for_job(JOB, 0).stage_attempts.into_iter().filter_map(|view| view.stage));
         attempts.plan_stages(totals, Some(JOB), |figures| figures.plan(0, false, false));
         begin(&attempts, lease_of(totals, 0, 1), 1);
         assert_eq!(stages(), ["totals"]);
@@ -753,7 +753,7 @@ mod tests {
         assert_eq!(stages(), ["totals", "merge"]);
         attempts.close_stage(merge, 4);
         assert_eq!(stages(), ["totals", "merge"]);
-        let list = attempts.of_job(JOB, 0);
+        let list = attempts.for_job(JOB, 0);
         assert_eq!((list.total, list.stage_total), (0, 2));
         assert_eq!(attempts.held_by(WorkerId(1)), []);
     }
@@ -765,7 +765,7 @@ mod tests {
             begin(&attempts, lease(attempt, attempt), 1);
             complete(&attempts, lease(attempt, attempt), attempt);
         }
-        let list = attempts.of_job(JOB, 0);
+        let list = attempts.for_job(JOB, 0);
         assert_eq!((list.total, list.attempts.len()), (ATTEMPTS_KEPT_MAX as u64 * 3, ATTEMPTS_KEPT_MAX));
         for attempt in 0..ATTEMPTS_KEPT_MAX as u64 * 3 {
             let attempt = attempt + 10_000;
@@ -773,7 +773,7 @@ mod tests {
             let outcome = if attempt % 2 == 0 { AttemptOutcome::Failed } else { AttemptOutcome::Stopped };
             attempts.ended(&lease(attempt, attempt), outcome, attempt, None);
         }
-        let kept = attempts.of_job(JOB, 0).attempts;
+        let kept = attempts.for_job(JOB, 0).attempts;
         assert_eq!(kept.len(), ATTEMPTS_KEPT_MAX + WRONG_KEPT_MAX);
         assert!(kept[..WRONG_KEPT_MAX].iter().all(|attempt| attempt.outcome == AttemptOutcome::Failed));
         for job in 0..JOBS_KEPT_MAX as u64 * 2 {

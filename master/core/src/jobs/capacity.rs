@@ -10,25 +10,25 @@ impl Admission {
     /// Reserves capacity for the jobs being submitted; `more` has their number per namespace. They count as pending
     /// until [`Index::arrived`], so that concurrent requests cannot reserve the same capacity. If too many jobs are
     /// pending, fails with the kind `Busy` and a retry delay.
-    pub(crate) fn make_room(
+    pub(crate) fn reserve_capacity(
         &self,
         jobs: &mut Index,
         opener: Opener,
         more: &BTreeMap<Namespace, usize>,
     ) -> Result<(), ServiceError> {
-        self.check_room(jobs, more.values().sum())?;
+        self.check_pending(jobs, more.values().sum())?;
         for (taken, (namespace, count)) in more.iter().enumerate() {
             if let Err(refused) = self.check_namespace(jobs, opener, namespace, *count) {
                 more.iter().take(taken).for_each(|(namespace, count)| jobs.arrived(namespace, *count));
                 return Err(refused);
             }
-            let is_named = self.has_place(namespace);
+            let is_named = self.is_declared(namespace);
             jobs.expect(namespace, *count, (!is_named).then_some(opener));
         }
         Ok(())
     }
 
-    fn check_room(&self, jobs: &Index, more: usize) -> Result<(), ServiceError> {
+    fn check_pending(&self, jobs: &Index, more: usize) -> Result<(), ServiceError> {
         let (pending, bytes) = (jobs.pending_count(), jobs.pending_bytes());
         let message = if pending + jobs.arriving_count() + more > self.limits.jobs_pending_max {
             format!(
@@ -47,7 +47,7 @@ impl Admission {
     }
 
     /// Returns whether an operator has declared a namespace, in the configuration or with a token scoped to it.
-    pub(crate) fn has_place(&self, namespace: &Namespace) -> bool {
+    pub(crate) fn is_declared(&self, namespace: &Namespace) -> bool {
         namespace.is_default() || self.namespaces.contains_key(namespace) || self.tokens.names(namespace)
     }
 
@@ -59,11 +59,13 @@ impl Admission {
         more: usize,
     ) -> Result<(), ServiceError> {
         let (usage, arriving) = (jobs.usage(namespace), jobs.arriving_at(namespace));
-        if !jobs.is_open(namespace) && !self.has_place(namespace) {
+        if !jobs.is_open(namespace) && !self.is_declared(namespace) {
             let (own, all) = jobs.opened(opener);
-            let of_token = (own, self.limits.namespaces_per_token_max, "limits.namespaces_per_token_max");
-            let of_all = (all, self.limits.namespaces_max, "limits.namespaces_max");
-            if let Some((count, _, limit)) = [of_token, of_all].into_iter().find(|(count, max, _)| count >= max) {
+            let token_limit = (own, self.limits.namespaces_per_token_max, "limits.namespaces_per_token_max");
+            let cluster_limit = (all, self.limits.namespaces_max, "limits.namespaces_max");
+            if let Some((count, _, limit)) =
+                [token_limit, cluster_limit].into_iter().find(|(count, max, _)| count >= max)
+            {
                 let message = format!(
                     "{count} undeclared namespaces already have jobs ({limit}), and {namespace} is new; an operator \
                      can declare it in the configuration, or by creating a token scoped to it"
@@ -113,7 +115,7 @@ mod tests {
         let opener = Opener::Token(TokenId(1));
         let ask = |index: &mut Index, name: &Namespace, count| {
             let more = [(name.clone(), count)].into();
-            admission.make_room(index, opener, &more).map_err(|refused| refused.code.to_string())
+            admission.reserve_capacity(index, opener, &more).map_err(|refused| refused.code.to_string())
         };
         assert_eq!(ask(&mut index, &name, 2), Ok(()));
         assert_eq!(ask(&mut index, &name, 2), Err("namespace_jobs".into()), "arriving jobs count as pending");

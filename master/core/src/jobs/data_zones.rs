@@ -14,7 +14,7 @@ pub struct DataZones {
 
 impl DataZones {
     /// Returns the zone of the job's first file.
-    pub(crate) fn of(&self, spec: &JobSpec) -> Option<Arc<str>> {
+    pub(crate) fn for_job(&self, spec: &JobSpec) -> Option<Arc<str>> {
         let JobKind::Map { input, .. } = &spec.kind else { return None };
         let location = match input {
             TableInput::Shared { path, .. } => Some(path),
@@ -25,12 +25,12 @@ impl DataZones {
                 PartPlace::Uploaded { .. } => None,
             },
         };
-        let zone = location.map_or(Some(self.uploads.as_str()), |location| self.of_location(location));
+        let zone = location.map_or(Some(self.uploads.as_str()), |location| self.for_location(location));
         zone.filter(|zone| !zone.is_empty()).map(Arc::from)
     }
 
     /// Returns the zone of the longest prefix that matches whole path components.
-    fn of_location(&self, location: &str) -> Option<&str> {
+    fn for_location(&self, location: &str) -> Option<&str> {
         let entries = self.prefixes.iter().filter_map(|entry| entry.rsplit_once('='));
         let covers =
             |prefix: &str| location.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -48,6 +48,6 @@ mod tests {
         let prefixes = ["s3://lake=eu", "s3://lake/site=us/=us/a", "/mnt/=ap"].map(String::from).into();
         let zones = DataZones { prefixes, uploads: String::new() };
         let found = ["s3://lake/t.csv", "s3://lake/site=us/t.csv", "s3://lake2/t.csv", "/mnt/t.csv"];
-        assert_eq!(found.map(|location| zones.of_location(location)), [Some("eu"), Some("us/a"), None, Some("ap")]);
+        assert_eq!(found.map(|location| zones.for_location(location)), [Some("eu"), Some("us/a"), None, Some("ap")]);
     }
 }

@@ -175,7 +175,7 @@ impl JobEntry {
     }
 
     /// Moves the job to a state if [`JobState`] allows it; returns whether it did.
-    pub(crate) fn become_state(&self, next: JobState, error: Option<ServiceError>) -> bool {
+    pub(crate) fn set_state(&self, next: JobState, error: Option<ServiceError>) -> bool {
         let elapsed_ms = self.age_ms();
         self.view.send_if_modified(|view| {
             let legal = view.state.may_become(next);
@@ -335,19 +335,19 @@ impl JobTable {
     }
 
     /// Reads the index of all jobs.
-    pub fn index<T>(&self, look: impl FnOnce(&mut Index) -> T) -> T {
-        look(&mut self.inner.lock().index)
+    pub fn index<T>(&self, access: impl FnOnce(&mut Index) -> T) -> T {
+        access(&mut self.inner.lock().index)
     }
 
     /// Reserves capacity for the jobs about to be submitted, which `jobs` counts per namespace. Fails if that exceeds a
     /// quota or a limit.
-    pub(crate) fn make_room(
+    pub(crate) fn reserve_capacity(
         self: &Arc<Self>,
         admission: &Admission,
         opener: Opener,
         jobs: BTreeMap<Namespace, usize>,
     ) -> Result<ArrivingJobs, ServiceError> {
-        self.index(|index| admission.make_room(index, opener, &jobs))?;
+        self.index(|index| admission.reserve_capacity(index, opener, &jobs))?;
         Ok(ArrivingJobs { table: Arc::clone(self), jobs })
     }
 

@@ -20,14 +20,14 @@ pub struct LookupFiles(Vec<LookupFile>);
 struct LookupFile {
     path: PathBuf,
     /// The directory that symbolic links in the path must not leave.
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
     bytes: u64,
 }
 
 impl LookupFile {
     fn open(&self) -> Result<File, ServiceError> {
-        let folders = self.folder.clone().map_or(SharedFolders::Any, |folder| SharedFolders::Below(vec![folder]));
-        folders.open(None, &self.path).map_err(|error| shared_file_error(&error))
+        let dirs = self.dir.clone().map_or(SharedFolders::Any, |dir| SharedFolders::Below(vec![dir]));
+        dirs.open(None, &self.path).map_err(|error| shared_file_error(&error))
     }
 }
 
@@ -37,15 +37,15 @@ impl LookupFiles {
     pub fn find(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
         let namespace = &spec.queue.namespace;
         let find = |LookupTable { digest, bytes, path, .. }: &LookupTable| {
-            let (path, folder) = match (path, &opener.uploads) {
-                (Some(path), _) => (path.into(), opener.admission.get().folder_of(namespace, path)?),
+            let (path, dir) = match (path, &opener.uploads) {
+                (Some(path), _) => (path.into(), opener.admission.get().dir_of(namespace, path)?),
                 (None, Some(uploads)) => {
                     let owned = if uploads.is_owned(digest, namespace) { uploads.path(digest) } else { None };
                     (owned.ok_or_else(|| unknown_upload(digest))?, None)
                 }
                 (None, None) => return Err(no_uploads()),
             };
-            Ok(LookupFile { path, folder, bytes: *bytes })
+            Ok(LookupFile { path, dir, bytes: *bytes })
         };
         spec.lookups.values().map(|lookup| find(&lookup.table)).collect::<Result<_, _>>().map(Self)
     }
@@ -68,8 +68,8 @@ impl LookupFiles {
     pub(super) fn changed<'a>(opener: &JobOpener, spec: &'a JobSpec) -> Result<Option<&'a str>, ServiceError> {
         for table in spec.lookups.values().map(|lookup| &lookup.table) {
             let Some(path) = &table.path else { continue };
-            let folder = opener.admission.get().folder_of(&spec.queue.namespace, path)?;
-            let file = LookupFile { path: path.into(), folder, bytes: table.bytes }.open()?;
+            let dir = opener.admission.get().dir_of(&spec.queue.namespace, path)?;
+            let file = LookupFile { path: path.into(), dir, bytes: table.bytes }.open()?;
             let current = describe_table(table.schema.clone(), file.take(table.bytes.saturating_add(1)));
             if current.is_ok_and(|current| current.digest != table.digest) {
                 return Ok(Some(path));

@@ -40,7 +40,7 @@ pub enum ResultStorage {
     Memory,
     /// Results go into the store, and into files in a directory.
     Disk {
-        folder: PathBuf,
+        dir: PathBuf,
         /// The maximum bytes of one job's results.
         job_bytes_max: u64,
     },
@@ -76,7 +76,7 @@ impl JobOpener {
                 let early =
                     early.map_or(Ok(None), |(uploads, digest)| uploads.take_arriving(digest, namespace, job))?;
                 Some(Arc::new(match early {
-                    Some(upload) => RowIndex::File(Box::new(TableIndex::of_arriving(upload, schema.clone()))),
+                    Some(upload) => RowIndex::File(Box::new(TableIndex::from_arriving(upload, schema.clone()))),
                     None => self
                         .check_upload(&admitted.spec)
                         .and_then(|()| self.row_index(namespace, input, schema.clone()))?,
@@ -87,7 +87,7 @@ impl JobOpener {
         let recheck = record.recheck().map(|asked| self.recheck(job, asked, index.as_deref())).transpose()?;
         let header = Bytes::from(admitted.header.clone());
         let results = match self.disk_results(job, &record.fixed.namespace) {
-            Some(disk) if recheck.is_some() || admitted.ends_with_stage() => ResultLog::of_document(disk),
+            Some(disk) if recheck.is_some() || admitted.ends_with_stage() => ResultLog::for_document(disk),
             Some(disk) => {
                 let results = ResultLog::on_disk(header, disk).map_err(store_error)?;
                 // Nothing is being written yet, so the rewind cannot fail.
@@ -111,7 +111,7 @@ impl JobOpener {
         specs: impl IntoIterator<Item = &'a JobSpec>,
     ) -> Option<BoxFuture<'static, Result<(), ServiceError>>> {
         let (replicas, uploads) = (self.store.replicas()?, self.uploads.as_ref()?);
-        let mut missing = ScheduledUploads::of_jobs(specs).into_all();
+        let mut missing = ScheduledUploads::from_jobs(specs).into_all();
         missing.retain(|(digest, owner)| !uploads.is_owned(digest, owner) || uploads.path(digest).is_none());
         if missing.is_empty() {
             return None;
@@ -127,9 +127,9 @@ impl JobOpener {
 
     /// Returns the recorded outputs of a job that no master has any more. Blocks.
     pub(crate) fn lost_outputs(&self, job: JobId) -> Result<Vec<OutputBlob>, ServiceError> {
-        let ResultStorage::Disk { folder, .. } = &self.results else { return Ok(Vec::new()) };
+        let ResultStorage::Disk { dir, .. } = &self.results else { return Ok(Vec::new()) };
         let mut missing = blobs::outputs(&self.store, job).map_err(store_error)?;
-        missing.retain(|blob| blobs::locate(&*self.store, folder, blob).is_none());
+        missing.retain(|blob| blobs::locate(&*self.store, dir, blob).is_none());
         if !missing.is_empty()
             && let Some(replicas) = self.store.replicas()
         {
@@ -230,21 +230,21 @@ impl JobOpener {
     pub(crate) fn disk_results(&self, job: JobId, namespace: &Namespace) -> Option<DiskResults> {
         match &self.results {
             ResultStorage::Memory => None,
-            ResultStorage::Disk { folder, job_bytes_max } => Some(DiskResults {
+            ResultStorage::Disk { dir, job_bytes_max } => Some(DiskResults {
                 store: Arc::clone(&self.store),
                 job,
                 namespace: namespace.clone(),
                 ledger: Arc::clone(&self.ledger),
-                path: folder.join(job.to_string()),
+                path: dir.join(job.to_string()),
                 bytes_max: *job_bytes_max,
             }),
         }
     }
 
     pub(crate) fn remove_results(&self, job: JobId) {
-        let ResultStorage::Disk { folder, .. } = &self.results else { return };
+        let ResultStorage::Disk { dir, .. } = &self.results else { return };
         self.ledger.document_removed(job);
-        match blobs::remove(folder, job) {
+        match blobs::remove(dir, job) {
             Ok(()) => self.ledger.results_removed(job),
             Err(cause) => tracing::warn!(job_id = %job, error = %cause, "remove results"),
         }
@@ -253,8 +253,8 @@ impl JobOpener {
     /// Removes result files left by a crash: those of jobs that were removed, or have no results. Only a leader may
     /// call this, because a follower may not know every job yet.
     pub(crate) fn sweep_results(&self, jobs: &JobTable) {
-        let ResultStorage::Disk { folder, .. } = &self.results else { return };
-        for job in blobs::jobs(folder) {
+        let ResultStorage::Disk { dir, .. } = &self.results else { return };
+        for job in blobs::jobs(dir) {
             let is_orphan = match jobs.index(|index| index.state(job)) {
                 None => true,
                 Some(JobState::Failed | JobState::Cancelled) => matches!(self.store.result(job), Ok(None)),
@@ -296,7 +296,7 @@ impl JobOpener {
         let Some(digest) = input.upload() else { return Ok(()) };
         match &self.uploads {
             Some(uploads) if !uploads.is_owned(digest, &spec.queue.namespace) => Err(unknown_upload(digest)),
-            _ => self.upload_place(digest).map(drop),
+            _ => self.upload_location(digest).map(drop),
         }
     }
 
@@ -308,15 +308,15 @@ impl JobOpener {
     }
 
     /// Returns the location of a shared file. Fails if the namespace may not read the path.
-    pub(super) fn shared_place(&self, namespace: &Namespace, path: &str) -> Result<TableLocation, ServiceError> {
-        let folder = self.admission.get().folder_of(namespace, path)?;
-        Ok(TableLocation { path: PathBuf::from(path), folder, version: None })
+    pub(super) fn shared_location(&self, namespace: &Namespace, path: &str) -> Result<TableLocation, ServiceError> {
+        let dir = self.admission.get().dir_of(namespace, path)?;
+        Ok(TableLocation { path: PathBuf::from(path), dir, version: None })
     }
 
     /// Returns the location of an upload. Fails if this master does not have it.
-    fn upload_place(&self, digest: &str) -> Result<TableLocation, ServiceError> {
+    fn upload_location(&self, digest: &str) -> Result<TableLocation, ServiceError> {
         let path = self.uploads.as_ref().ok_or_else(no_uploads)?.path(digest).ok_or_else(|| unknown_upload(digest))?;
-        Ok(TableLocation { path, folder: None, version: None })
+        Ok(TableLocation { path, dir: None, version: None })
     }
 
     fn row_index(
@@ -325,20 +325,20 @@ impl JobOpener {
         input: &TableInput,
         schema: TableSchema,
     ) -> Result<RowIndex, ServiceError> {
-        let place = match input {
+        let location = match input {
             TableInput::Shared { path, version } => {
-                TableLocation { version: *version, ..self.shared_place(namespace, path)? }
+                TableLocation { version: *version, ..self.shared_location(namespace, path)? }
             }
-            TableInput::Uploaded { digest } => self.upload_place(digest)?,
+            TableInput::Uploaded { digest } => self.upload_location(digest)?,
             TableInput::Dataset(dataset) => {
-                let upload = dataset.upload.as_deref().map(|digest| self.upload_place(digest)).transpose()?;
+                let upload = dataset.upload.as_deref().map(|digest| self.upload_location(digest)).transpose()?;
                 let admission = self.admission.get();
-                let parts = AdmittedParts::new(admission.folders_of(namespace), Arc::clone(&admission.stores), upload)?;
+                let parts = AdmittedParts::new(admission.dirs_of(namespace), Arc::clone(&admission.stores), upload)?;
                 let index = DatasetIndex::new(dataset.parts.clone(), schema, Arc::new(parts));
                 return Ok(RowIndex::Dataset(Box::new(index)));
             }
         };
-        Ok(RowIndex::File(Box::new(TableIndex::new(place, schema))))
+        Ok(RowIndex::File(Box::new(TableIndex::new(location, schema))))
     }
 }
 

@@ -75,11 +75,11 @@ impl Recheck {
         let is_long = opener.ledger.document_bytes(job) > 0;
         let _alone = is_long.then(|| READING.lock());
         let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
-        let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
+        let disk = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
         let spec = opener.spec(job)?;
         // The shards of a job with a sink list its files, and their records outlast the commit.
         let has_rows = matches!(head, ResultHead::Rows { .. }) || spec.sink.is_some();
-        let (result, result_bytes) = ResultLog::ended(place, head).map_err(store_error)?.digest()?;
+        let (result, result_bytes) = ResultLog::ended(disk, head).map_err(store_error)?.digest()?;
         let document = (!has_rows).then(|| *result.as_bytes());
         let statement = Statement {
             job,

@@ -65,7 +65,7 @@ impl Admission {
             let shard_rows_max = plan.shard_rows_max.min(rows.max(1).next_multiple_of(plan.granule));
             return JobPlan { shard_rows_max, initial_rows: plan.initial_rows.min(shard_rows_max), ..plan };
         }
-        if self.folders == SharedFolders::Any || !spec.reads_shared_file() {
+        if self.dirs == SharedFolders::Any || !spec.reads_shared_file() {
             return plan;
         }
         // A cluster's master only leases and records the shards of such jobs, so the shards are long. A worker can

@@ -19,15 +19,15 @@ const PARTITION_COLUMNS_MAX: usize = 16;
 impl Admission {
     /// Returns the shared directories and URLs that the jobs of a namespace may read.
     pub(crate) fn table_access(&self, namespace: &Namespace) -> TableAccess {
-        let (folders, urls) = (self.folders_of(namespace), self.urls_of(namespace));
-        TableAccess { folders, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }
+        let (dirs, urls) = (self.dirs_of(namespace), self.urls_of(namespace));
+        TableAccess { folders: dirs, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }
     }
 
     /// Refuses a dataset with parts at paths or URLs that the namespace may not read.
     pub(super) fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
         let urls = self.urls_of(namespace);
         dataset.parts.iter().try_for_each(|part| match &part.place {
-            PartPlace::Shared { path, .. } => self.folder_of(namespace, path).map(drop),
+            PartPlace::Shared { path, .. } => self.dir_of(namespace, path).map(drop),
             PartPlace::Object(object) => urls
                 .check(&object.url, "cluster.shared_urls")
                 .map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string())),
@@ -78,8 +78,8 @@ impl Admission {
             urls.check(location, "cluster.output_urls, or those of the namespace").map_err(|error| error.to_string())
         } else {
             let own = quota.and_then(|quota| quota.output_paths.clone());
-            let folders = own.map_or_else(|| self.output_folders.clone(), SharedFolders::Below);
-            folders.folder_of(Path::new(location)).map(drop).map_err(|_| {
+            let dirs = own.map_or_else(|| self.output_dirs.clone(), SharedFolders::Below);
+            dirs.folder_of(Path::new(location)).map(drop).map_err(|_| {
                 format!(
                     "{location:.300} is not below a directory in cluster.output_paths, or in those of the namespace"
                 )
@@ -99,9 +99,9 @@ impl Admission {
             own.unwrap_or_else(|| if let SharedUrls::Below(all) = all { all.clone() } else { Vec::new() })
         };
         NamespaceStorage {
-            shared_paths: paths(own.shared_paths, &self.folders),
+            shared_paths: paths(own.shared_paths, &self.dirs),
             shared_urls: urls(own.shared_urls, &self.stores.inputs),
-            output_paths: paths(own.output_paths, &self.output_folders),
+            output_paths: paths(own.output_paths, &self.output_dirs),
             output_urls: urls(own.output_urls, &self.stores.outputs),
         }
     }
@@ -111,15 +111,15 @@ impl Admission {
         own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below)
     }
 
-    pub(crate) fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
+    pub(crate) fn dirs_of(&self, namespace: &Namespace) -> SharedFolders {
         let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
-        own.map_or_else(|| self.folders.clone(), SharedFolders::Below)
+        own.map_or_else(|| self.dirs.clone(), SharedFolders::Below)
     }
 
     /// Returns the allowed directory below which a table must be opened. Fails if the namespace may not read the path.
-    pub(crate) fn folder_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
-        let folders = self.folders_of(namespace);
-        let folder = folders.folder_of(Path::new(path)).map(|folder| folder.map(Path::to_owned));
-        folder.map_err(|error| shared_file_error(&error))
+    pub(crate) fn dir_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
+        let dirs = self.dirs_of(namespace);
+        let dir = dirs.folder_of(Path::new(path)).map(|dir| dir.map(Path::to_owned));
+        dir.map_err(|error| shared_file_error(&error))
     }
 }

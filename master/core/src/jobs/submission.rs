@@ -49,7 +49,7 @@ pub(crate) enum JobOrigin {
 
 impl JobOpener {
     /// Checks a new job, and builds the command that accepts it. Every submission goes through here, whatever its
-    /// origin, and must have reserved capacity ([`JobTable::make_room`](crate::jobs::entry::JobTable::make_room)).
+    /// origin, and must have reserved capacity ([`crate::jobs::entry::JobTable::reserve_capacity`]).
     /// Fails if the job is invalid, or its namespace does not allow it.
     pub(crate) fn submission(
         &self,
@@ -73,15 +73,16 @@ impl JobOpener {
                 // Only a retry may keep the run's identity. A new job that copies an earlier spec would otherwise
                 // commit no rows.
                 let kept = (is_retry && !sink.run.is_empty()).then(|| identity_of(&sink.run).to_owned());
-                let of_key =
+                let key_identity =
                     request.idempotency_key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
                 // An embedded cluster's process holds a lock under the run id that it has chosen, so that id must stay.
-                let is_claimed = admission.folders == SharedFolders::Any
+                let is_claimed = admission.dirs == SharedFolders::Any
                     && !is_retry
-                    && of_key.as_deref() == Some(identity_of(&sink.run));
+                    && key_identity.as_deref() == Some(identity_of(&sink.run));
                 if !is_claimed {
                     let run = run_id(unix_ms(), rand::random());
-                    sink.run = kept.or(of_key).map_or_else(|| run.clone(), |identity| with_identity(&run, &identity));
+                    sink.run =
+                        kept.or(key_identity).map_or_else(|| run.clone(), |identity| with_identity(&run, &identity));
                 }
             } else if is_retry || matches!(origin, JobOrigin::Schedule { .. }) {
                 return Err(repeated_sink());
@@ -111,7 +112,7 @@ impl JobOpener {
         let mut new = new_job(spec, defined, checked.rows, unix_ms(), admission.limits.dependents_max)?;
         let namespace = spec.queue.namespace.as_str();
         let opener = request.token.map_or(Opener::Cluster, Opener::Token);
-        new.opened_by = (!admission.has_place(&spec.queue.namespace)).then_some(opener.number());
+        new.opened_by = (!admission.is_declared(&spec.queue.namespace)).then_some(opener.number());
         new.owner = request.token;
         new.facts.retention_ms = new.facts.retention_ms.map(|ms| ms.min(admission.limits.retention_max_ms));
         new.facts.traceparent = request.traceparent;
@@ -177,7 +178,7 @@ impl JobOpener {
         let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
         self.admission.get().check_files(input)?;
         for (path, version) in input.shared_files_mut() {
-            let current = self.shared_place(&spec.queue.namespace, path)?.open()?.version();
+            let current = self.shared_location(&spec.queue.namespace, path)?.open()?.version();
             // The version that a client or an earlier run has seen matters only if a total was computed from it.
             if let (Some(total), Some(seen)) = (&total, version.replace(current))
                 && seen != current

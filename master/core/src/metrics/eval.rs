@@ -37,8 +37,8 @@ impl Collector for EvalCollector {
         let outcomes = [("value", evaluations.saturating_sub(failed)), ("failed", failed)];
         let outcomes = outcomes.map(|(outcome, count)| ([("outcome", outcome)], count));
         counters(encoder, "quipu_eval_formulas", "Formulas evaluated synchronously, by outcome", outcomes)?;
-        let places = [("inline", inline), ("pool", pooled)].map(|(place, count)| ([("place", place)], count));
-        counters(encoder, "quipu_eval_requests", "Synchronous evaluation requests, by where they ran", places)?;
+        let sites = [("inline", inline), ("pool", pooled)].map(|(site, count)| ([("place", site)], count));
+        counters(encoder, "quipu_eval_requests", "Synchronous evaluation requests, by where they ran", sites)?;
         counter(
             encoder,
             "quipu_eval_refused",

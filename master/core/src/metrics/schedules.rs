@@ -36,15 +36,15 @@ impl fmt::Debug for SchedulesCollector {
 impl Collector for SchedulesCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let lines = lines(&self.jobs.schedule_figures());
-        let of = |line: &Line| [("schedule", line.schedule.clone()), ("namespace", line.namespace.clone())];
+        let line_labels = |line: &Line| [("schedule", line.schedule.clone()), ("namespace", line.namespace.clone())];
         let runs = lines.iter().flat_map(|line| {
             line.runs.map(|(outcome, count)| {
-                let [schedule, namespace] = of(line);
+                let [schedule, namespace] = line_labels(line);
                 ([schedule, namespace, ("outcome", outcome.to_owned())], count)
             })
         });
         counters(&mut encoder, "quipu_schedule_runs", "Scheduled runs that finished or were skipped", runs)?;
-        let failures = lines.iter().map(|line| (of(line), line.failures_in_a_row as i64));
+        let failures = lines.iter().map(|line| (line_labels(line), line.failures_in_a_row as i64));
         let help = "Runs of a schedule that failed or were refused since the last success";
         gauges(&mut encoder, "quipu_schedule_failures_in_a_row", help, failures)
     }
@@ -64,7 +64,7 @@ fn lines(all: &[ScheduleFigures]) -> Vec<Line> {
 
 fn line(figures: &ScheduleFigures) -> Line {
     let RunHistory { succeeded, failed, cancelled, refused, overlapped, failures_in_a_row, .. } = figures.history;
-    let missed = figures.left_out.saturating_sub(refused + overlapped);
+    let missed = figures.skipped.saturating_sub(refused + overlapped);
     let runs = [
         ("succeeded", succeeded),
         ("failed", failed),
@@ -88,7 +88,7 @@ mod tests {
         let figures = |number: usize| ScheduleFigures {
             schedule: ScheduleId(number as u64),
             namespace: Namespace::default(),
-            left_out: 6,
+            skipped: 6,
             history: RunHistory { refused: 1, overlapped: 2, failures_in_a_row: number as u64, ..Default::default() },
         };
         let all: Vec<_> = (1..=SCHEDULES_EXPORTED_MAX + 2).map(figures).collect();

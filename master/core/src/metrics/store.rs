@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 /// The label for memory charged to callers who see all namespaces. No namespace can have this name.
-const OF_ALL: &str = "_all";
+const ALL_NAMESPACES: &str = "_all";
 
 /// Reads the store's size at each scrape.
 pub struct StoreCollector {
@@ -58,21 +58,21 @@ impl Collector for StoreCollector {
         let stored = by_namespace(StoredKind::ALL.map(StoredKind::name), &stored, Namespace::as_str);
         gauges(encoder, "quipu_stored_bytes", "Bytes on the disk that count against a namespace's quotas", stored)?;
         let held = by_namespace(HeldKind::ALL.map(HeldKind::name), &held, |name| {
-            name.as_ref().map_or(OF_ALL, Namespace::as_str)
+            name.as_ref().map_or(ALL_NAMESPACES, Namespace::as_str)
         });
         gauges(encoder, "quipu_memory_bytes", "Bytes of memory that are charged to a namespace", held)?;
-        if let Some(room) = self.ledger.disk().room() {
+        if let Some(space) = self.ledger.disk().room() {
             gauge(
                 encoder,
                 "quipu_disk_free_bytes",
                 "Free bytes on the disk of the data directory",
-                room.free_bytes as f64,
+                space.free_bytes as f64,
             )?;
             gauge(
                 encoder,
                 "quipu_disk_reserved_bytes",
                 "Bytes of that disk that results and uploads must leave free (limits.disk_free_min_bytes)",
-                room.free_min_bytes as f64,
+                space.free_min_bytes as f64,
             )?;
         }
         Ok(())
@@ -90,8 +90,8 @@ fn by_namespace<'a, N, const KINDS: usize>(
     if !others.is_empty() {
         lines.push((OTHERS, std::array::from_fn(|kind| others.iter().map(|(_, bytes)| bytes[kind]).sum())));
     }
-    let of_kinds = |(name, bytes): (&'a str, [u64; KINDS])| {
+    let by_kind = |(name, bytes): (&'a str, [u64; KINDS])| {
         kinds.into_iter().zip(bytes).map(move |(kind, bytes)| ([("namespace", name), ("kind", kind)], bytes as f64))
     };
-    lines.into_iter().flat_map(of_kinds).collect()
+    lines.into_iter().flat_map(by_kind).collect()
 }

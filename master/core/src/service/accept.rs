@@ -57,7 +57,8 @@ impl MasterService {
         }
         // All jobs come from one request, and so have the same token.
         let token = requests.first().and_then(|request| request.token);
-        let _arriving = self.jobs.make_room(&self.admission(), token.map_or(Opener::Cluster, Opener::Token), more)?;
+        let _arriving =
+            self.jobs.reserve_capacity(&self.admission(), token.map_or(Opener::Cluster, Opener::Token), more)?;
         let parent = requests.iter().find_map(|request| request.traceparent.as_deref()?.parse().ok());
         let mut admission = TraceSpan::begin("admit job", SpanKind::Internal, parent);
         let trace = parent.or(admission.context());
@@ -154,7 +155,7 @@ impl MasterService {
 
 /// Returns the size of a spec in parts, which determines how long it takes to check.
 fn parts(spec: &JobSpec) -> usize {
-    let of_kind = match &spec.kind {
+    let in_kind = match &spec.kind {
         JobKind::Eval { formulas } => formulas.len(),
         JobKind::Map { schema, .. } => schema.columns.len(),
         JobKind::Sweep { axes, .. } => axes.iter().map(|axis| listed(&axis.values)).sum(),
@@ -166,7 +167,7 @@ fn parts(spec: &JobSpec) -> usize {
     let added = looked_up + spec.aggregates.len() + spec.by.len() + spec.all_draws().flat_map(Draw::formulas).count();
     let keys = spec.sort.len() + spec.order_by.len() + spec.unique.as_ref().map_or(0, Vec::len);
     let added = added + keys + spec.drop.len() + spec.rename.len();
-    of_kind + added + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
+    in_kind + added + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
 }
 
 fn listed(values: &AxisValues) -> usize {

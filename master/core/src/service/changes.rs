@@ -63,7 +63,7 @@ impl MasterService {
     ) -> Result<Outcomes, ServiceError> {
         let commands = jobs.iter().map(|&job| Command::ChangeJob { job, paused, priority }).collect();
         let outcomes = self.store().decide(commands).await.map_err(store_error)?;
-        self.tell_of_changes();
+        self.notify_dispatcher();
         let outcome = |(&job, outcome): (&JobId, CommandOutcome)| {
             let is_changed = match outcome {
                 CommandOutcome::Done => Ok(true),
@@ -88,11 +88,11 @@ impl MasterService {
             Ok(())
         })
         .await?;
-        self.tell_of_changes();
+        self.notify_dispatcher();
         Ok(())
     }
 
-    fn tell_of_changes(&self) {
+    fn notify_dispatcher(&self) {
         // A dispatcher that is still starting reads the index itself.
         if let Some(dispatcher) = &*self.dispatcher.borrow() {
             dispatcher.jobs_changed();
@@ -162,9 +162,9 @@ impl MasterService {
     fn fits(&self, query: &JobQuery, job: JobId, recorded: JobState) -> bool {
         let has = |state| query.states.is_empty() || query.states.contains(&state);
         // Running is not a durable state: the index has such a job as queued.
-        let is_told = recorded != JobState::Queued || has(JobState::Queued) == has(JobState::Running);
+        let is_decisive = recorded != JobState::Queued || has(JobState::Queued) == has(JobState::Running);
         let needs_record = query.name.is_some() || !query.labels.is_empty() || query.schedule.is_some();
-        if is_told && (!has(recorded) || !needs_record) {
+        if is_decisive && (!has(recorded) || !needs_record) {
             return has(recorded);
         }
         // The job may have been removed since the index was read.
@@ -179,9 +179,9 @@ impl MasterService {
         if open.is_empty() {
             return Ok(0);
         }
-        if let Some(trouble) = self.store().failure() {
+        if let Some(failure) = self.store().failure() {
             // The store has failed, so the jobs' ends could not be recorded.
-            return Err(store_error(trouble));
+            return Err(store_error(failure));
         }
         self.dispatcher()?.cancel(open.clone())?;
         let ended = async {

@@ -1,6 +1,6 @@
 //! The master's service for the health, nodes and masters of a cluster.
 
-use super::{MasterService, to_its_end};
+use super::{MasterService, run_to_completion};
 use crate::errors::store_error;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -8,17 +8,17 @@ use futures_util::stream::BoxStream;
 use quipu_api::detail::{ClusterView, NodeAttempt};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::service::{ClusterService, Code, MasterChange, MasterView, NodeView, ServiceError};
-use quipu_master_cluster::rivals::Rival;
+use quipu_master_cluster::conflicts::ConflictingMaster;
 use quipu_spec::ids::NodeId;
 
 #[async_trait]
 impl ClusterService for MasterService {
     fn ready(&self) -> Result<(), ServiceError> {
         self.opener.ledger.disk().check()?;
-        if let Some(trouble) = self.store().failure() {
-            return Err(store_error(trouble));
+        if let Some(failure) = self.store().failure() {
+            return Err(store_error(failure));
         }
-        if !self.nodes.rivals().is_empty() && !self.nodes.has_worker() {
+        if !self.nodes.conflicts().is_empty() && !self.nodes.has_worker() {
             // This endpoint is unauthenticated, so the message names no node.
             let message = "it has no worker, and the cluster has another master with a separate store";
             return Err(ServiceError::new(Code::NotReady, message));
@@ -28,7 +28,7 @@ impl ClusterService for MasterService {
 
     fn warnings(&self) -> Vec<String> {
         let masters = self.masters.iter().flat_map(|members| members.views()).filter_map(|master| master.warning());
-        self.nodes.rivals().iter().map(Rival::warning).chain(masters).collect()
+        self.nodes.conflicts().iter().map(ConflictingMaster::warning).chain(masters).collect()
     }
 
     async fn cluster(&self) -> Result<ClusterView, ServiceError> {
@@ -53,7 +53,7 @@ impl ClusterService for MasterService {
 
     async fn revoke_node(&self, node: NodeId) -> Result<(), ServiceError> {
         let service = self.clone();
-        to_its_end(async move { service.joined_workers()?.revoke(&node).await }).await
+        run_to_completion(async move { service.joined_workers()?.revoke(&node).await }).await
     }
 
     async fn scale(&self, bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
@@ -69,7 +69,7 @@ impl ClusterService for MasterService {
             Some(members) => {
                 let mut views = members.views();
                 if let Some(leader) = views.iter_mut().find(|master| master.leader && master.trouble.is_none()) {
-                    leader.trouble = self.nodes.rivals().first().map(Rival::warning);
+                    leader.trouble = self.nodes.conflicts().first().map(ConflictingMaster::warning);
                 }
                 Ok(views)
             }
@@ -84,7 +84,7 @@ impl ClusterService for MasterService {
                 "this cluster has a single master, whose job log is not replicated",
             ));
         };
-        to_its_end(async move { members.change(&master, change).await }).await
+        run_to_completion(async move { members.change(&master, change).await }).await
     }
 
     async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use quipu_api::service::{Code, DataService, NamespaceStorage, ServiceError, Upload};
-use quipu_master_results::log::{ResultLog, in_pieces};
+use quipu_master_results::log::{ResultLog, split_into_chunks};
 use quipu_master_store::blobs::Blob;
 use quipu_master_store::memory::{HeldKind, charged_bytes};
 use quipu_master_store::reads::Reads;
@@ -97,7 +97,7 @@ impl MasterService {
             // Split the document into chunks, because the server would charge a large buffer a second time.
             ResultHead::Document(document) if bytes > 0 => {
                 let whole = read(ResultHead::Document(charged_bytes(document, charge)))?;
-                Ok(whole.flat_map(|piece| stream::iter(in_pieces(piece))).boxed())
+                Ok(whole.flat_map(|chunk| stream::iter(split_into_chunks(chunk))).boxed())
             }
             head => read(head),
         }

@@ -45,7 +45,7 @@ impl MasterService {
     pub(super) fn detail_of(&self, view: &JobView) -> Result<JobDetail, ServiceError> {
         let mut spec = self.spec(view.id)?;
         let (program, mut warnings) = self.review(&spec);
-        let form = program.as_ref().and_then(form);
+        let form = program.as_ref().and_then(describe_formula);
         warnings.extend(estimate_warnings(&view.estimates));
         warnings.extend(quipu_api::client_rows::warning(view, &spec));
         let formulas = match &mut spec.kind {
@@ -112,9 +112,9 @@ impl MasterService {
     pub(super) fn tally(&self, wanted: Option<&Namespace>) -> JobTally {
         let counts = self.jobs.counts().into_iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == name));
         let counts = counts.map(|(name, counts)| {
-            let mut told = StateCounts::default();
-            JobState::ALL.into_iter().for_each(|state| *told.of(state) = counts.states[state as usize]);
-            (name, told)
+            let mut reported = StateCounts::default();
+            JobState::ALL.into_iter().for_each(|state| *reported.of(state) = counts.states[state as usize]);
+            (name, reported)
         });
         JobTally { paused: self.paused(wanted), ..JobTally::new(counts.collect()) }
     }
@@ -122,12 +122,12 @@ impl MasterService {
     /// Returns the storage totals over all namespaces.
     fn storage(&self) -> StorageView {
         let ledger = &self.opener.ledger;
-        let room = ledger.disk().room();
+        let space = ledger.disk().room();
         let stored = ledger.stored();
         let sum = |kind: StoredKind| stored.iter().map(|(_, bytes)| bytes[kind as usize]).sum();
         StorageView {
-            disk_free_bytes: room.map(|room| room.free_bytes),
-            disk_free_min_bytes: room.map(|room| room.free_min_bytes),
+            disk_free_bytes: space.map(|space| space.free_bytes),
+            disk_free_min_bytes: space.map(|space| space.free_min_bytes),
             result_bytes: sum(StoredKind::Results),
             upload_bytes: sum(StoredKind::Uploads),
             jobs_held: self.jobs.running().jobs_held,
@@ -136,7 +136,7 @@ impl MasterService {
 
     pub(super) fn attempts_of(&self, job: JobId) -> Result<AttemptList, ServiceError> {
         self.view(job)?;
-        Ok(self.jobs.attempts.of_job(job, unix_ms()))
+        Ok(self.jobs.attempts.for_job(job, unix_ms()))
     }
 
     /// Returns the progress of a job that is not served, if this leader has run any of its stages.
@@ -153,12 +153,12 @@ impl MasterService {
 /// namespace, since a watcher may see only one namespace.
 fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
     let (mut jobs, mut count) = (Vec::new(), 0);
-    let mut told: BTreeMap<Namespace, usize> = BTreeMap::new();
+    let mut reported: BTreeMap<Namespace, usize> = BTreeMap::new();
     for view in views.filter(|view| view.state == JobState::Running) {
         count += 1;
-        let told = told.entry(view.namespace.clone()).or_default();
-        if *told < RUNNING_REPORTED_MAX {
-            *told += 1;
+        let reported = reported.entry(view.namespace.clone()).or_default();
+        if *reported < RUNNING_REPORTED_MAX {
+            *reported += 1;
             let rows_per_s = view.rows_done as f64 * 1000.0 / view.elapsed_ms.max(1) as f64;
             jobs.push(RunningJob { view, rows_per_s });
         }
@@ -167,20 +167,20 @@ fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
 }
 
 /// Describes how a job's only formula is evaluated. Returns `None` if the job has several formulas.
-fn form(program: &JobProgram) -> Option<FormulaForm> {
-    let (form, columns) = program.form()?;
+fn describe_formula(program: &JobProgram) -> Option<FormulaForm> {
+    let (description, columns) = program.form()?;
     Some(FormulaForm {
-        value_type: form.result_type.map(|ty| ty.name().to_owned()),
-        cost_ns: form.cost_ns,
+        value_type: description.result_type.map(|ty| ty.name().to_owned()),
+        cost_ns: description.cost_ns,
         columns: columns.iter().map(|(name, ty)| format!("{name}: {}", ty.name())).collect(),
-        lines: form.instructions.unwrap_or_default(),
-        because: form.because,
+        lines: description.instructions.unwrap_or_default(),
+        because: description.because,
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{JobState, JobView, RUNNING_REPORTED_MAX, form, running};
+    use super::{JobState, JobView, RUNNING_REPORTED_MAX, describe_formula, running};
     use quipu_calc::program::JobProgram;
     use quipu_spec::evaluation::TierChoice;
     use quipu_spec::ids::JobId;
@@ -195,32 +195,32 @@ mod tests {
         };
         let mut jobs: Vec<JobView> = (0..500).map(|id| job(id, "many")).collect();
         jobs.push(job(500, "one"));
-        let (told, count) = running(jobs.into_iter());
-        assert_eq!((told.len(), count), (RUNNING_REPORTED_MAX + 1, 501));
-        assert_eq!(told.last().map(|job| job.view.id), Some(JobId(500)));
+        let (reported, count) = running(jobs.into_iter());
+        assert_eq!((reported.len(), count), (RUNNING_REPORTED_MAX + 1, 501));
+        assert_eq!(reported.last().map(|job| job.view.id), Some(JobId(500)));
     }
 
-    fn form_of(kind: &str) -> Option<quipu_api::detail::FormulaForm> {
+    fn describe(kind: &str) -> Option<quipu_api::detail::FormulaForm> {
         let spec: JobSpec = serde_json::from_str(&format!("{{\"kind\":{kind}}}")).unwrap();
-        form(&JobProgram::compile(&spec, &Default::default(), TierChoice::Auto).ok()?)
+        describe_formula(&JobProgram::compile(&spec, &Default::default(), TierChoice::Auto).ok()?)
     }
 
     #[test]
     fn description_lists_compiled_instructions() {
         let axes = r#"[{"name":"unused","values":{"list":[{"int":1}]}},
             {"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]"#;
-        let form = form_of(&format!(r#"{{"sweep":{{"formula":"x * 2","name":"r","axes":{axes}}}}}"#)).unwrap();
-        assert_eq!(form.value_type.as_deref(), Some("int"));
-        assert_eq!(form.columns, ["x: int"]);
-        assert!(form.lines.iter().any(|line| line.contains("column 0")), "{:?}", form.lines);
-        assert!(form.cost_ns > 0.0 && form.because.is_none());
+        let description = describe(&format!(r#"{{"sweep":{{"formula":"x * 2","name":"r","axes":{axes}}}}}"#)).unwrap();
+        assert_eq!(description.value_type.as_deref(), Some("int"));
+        assert_eq!(description.columns, ["x: int"]);
+        assert!(description.lines.iter().any(|line| line.contains("column 0")), "{:?}", description.lines);
+        assert!(description.cost_ns > 0.0 && description.because.is_none());
     }
 
     #[test]
     fn uncompiled_formula_reports_reason() {
-        let form = form_of(r#"{"eval":{"formulas":["len((1, 2))"]}}"#).unwrap();
-        assert_eq!(form.value_type.as_deref(), Some("int"));
-        assert!(form.lines.is_empty() && form.because.is_some());
-        assert!(form_of(r#"{"eval":{"formulas":["1","2"]}}"#).is_none());
+        let description = describe(r#"{"eval":{"formulas":["len((1, 2))"]}}"#).unwrap();
+        assert_eq!(description.value_type.as_deref(), Some("int"));
+        assert!(description.lines.is_empty() && description.because.is_some());
+        assert!(describe(r#"{"eval":{"formulas":["1","2"]}}"#).is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! The master's service for the functions that formulas may call.
 
-use super::{MasterService, to_its_end};
+use super::{MasterService, run_to_completion};
 use async_trait::async_trait;
 use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::service::{FunctionService, ServiceError};
@@ -17,7 +17,7 @@ impl FunctionService for MasterService {
             let admission = service.admission();
             admission.library.add(service.store(), &admission.limits, &caller, functions).await
         };
-        to_its_end(add).await
+        run_to_completion(add).await
     }
 
     async fn functions(&self, namespace: Option<&Namespace>) -> Result<Vec<FunctionView>, ServiceError> {
@@ -32,7 +32,7 @@ impl FunctionService for MasterService {
             let admission = service.admission();
             admission.library.remove(service.store(), &admission.limits, &namespace, &name).await
         };
-        to_its_end(remove).await
+        run_to_completion(remove).await
     }
 
     fn function_set(&self, namespace: &Namespace) -> FunctionSet {

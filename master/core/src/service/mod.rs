@@ -157,7 +157,7 @@ impl MasterService {
 }
 
 /// Runs `work` to completion even if the client disconnects, because the steps after a commit must not be skipped.
-async fn to_its_end<T: Send + 'static>(
+async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
 ) -> Result<T, ServiceError> {
     let done = tasks::spawn(work).await;

@@ -1,6 +1,6 @@
 //! The master's service for submitting and changing jobs.
 
-use super::{MasterService, to_its_end};
+use super::{MasterService, run_to_completion};
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::submission::JobOrigin;
 use async_trait::async_trait;
@@ -15,7 +15,7 @@ use quipu_spec::job::{JobKind, JobSpec, TableInput};
 impl QueueService for MasterService {
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {
         let service = self.clone();
-        to_its_end(async move { service.accept_one(request, JobOrigin::Client).await }).await
+        run_to_completion(async move { service.accept_one(request, JobOrigin::Client).await }).await
     }
 
     async fn submit_batch(
@@ -23,7 +23,7 @@ impl QueueService for MasterService {
         requests: Vec<SubmitRequest>,
     ) -> Result<Vec<Result<JobId, ServiceError>>, ServiceError> {
         let service = self.clone();
-        let answers = to_its_end(async move { service.accept(requests, JobOrigin::Client).await }).await?;
+        let answers = run_to_completion(async move { service.accept(requests, JobOrigin::Client).await }).await?;
         Ok(answers.into_iter().map(|answer| answer.map(|(job, _)| job)).collect())
     }
 
@@ -54,7 +54,8 @@ impl QueueService for MasterService {
         let snapshot = snapshot_warning(job, &spec);
         let request = SubmitRequest { spec, traceparent: view.traceparent, idempotency_key, token: None };
         let service = self.clone();
-        let mut again = to_its_end(async move { service.accept_one(request, JobOrigin::Retry(job)).await }).await?;
+        let mut again =
+            run_to_completion(async move { service.accept_one(request, JobOrigin::Retry(job)).await }).await?;
         again.warnings.extend(snapshot);
         Ok(JobView { retry_of: Some(job), ..again })
     }
@@ -92,29 +93,29 @@ impl QueueService for MasterService {
         spec.commit = None;
         let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: None };
         let (service, origin) = (self.clone(), JobOrigin::Recheck { job, permille });
-        to_its_end(async move { service.accept_one(request, origin).await }).await
+        run_to_completion(async move { service.accept_one(request, origin).await }).await
     }
 
     async fn cancel(&self, job: JobId) -> Result<(), ServiceError> {
         self.view(job)?;
         let service = self.clone();
-        to_its_end(async move { service.end_jobs(&[job]).await.map(drop) }).await
+        run_to_completion(async move { service.end_jobs(&[job]).await.map(drop) }).await
     }
 
     async fn forget(&self, job: JobId) -> Result<(), ServiceError> {
         let service = self.clone();
-        let forgotten = to_its_end(async move { service.forget_jobs(vec![job]).await }).await?;
+        let forgotten = run_to_completion(async move { service.forget_jobs(vec![job]).await }).await?;
         forgotten.into_iter().try_for_each(|(_, outcome)| outcome.map(drop))
     }
 
     async fn change_jobs(&self, selection: JobSelection, change: JobChange) -> Result<ChangedJobs, ServiceError> {
         let service = self.clone();
-        to_its_end(async move { service.change_selected(selection, change).await }).await
+        run_to_completion(async move { service.change_selected(selection, change).await }).await
     }
 
     async fn pause_queue(&self, namespace: Option<&Namespace>, paused: bool) -> Result<(), ServiceError> {
         let (service, namespace) = (self.clone(), namespace.cloned());
-        to_its_end(async move { service.pause(namespace, paused).await }).await
+        run_to_completion(async move { service.pause(namespace, paused).await }).await
     }
 }
 

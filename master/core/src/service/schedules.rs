@@ -1,7 +1,7 @@
 //! Recurring jobs. A schedule is a record in the store, and the commit that submits a run also advances that record, so
 //! a crash cannot submit a run twice.
 
-use super::{MasterService, to_its_end};
+use super::{MasterService, run_to_completion};
 use crate::errors::store_error;
 use crate::jobs::opening::JobOpener;
 use crate::jobs::submission::JobOrigin;
@@ -40,7 +40,7 @@ impl ScheduleService for MasterService {
             fetch.await?;
         }
         let service = self.clone();
-        to_its_end(async move { add(&service, spec, idempotency_key).await }).await
+        run_to_completion(async move { add(&service, spec, idempotency_key).await }).await
     }
 
     async fn schedules(&self, namespace: Option<&Namespace>) -> Result<Vec<ScheduleView>, ServiceError> {
@@ -56,7 +56,7 @@ impl ScheduleService for MasterService {
             fetch.await?;
         }
         let service = self.clone();
-        to_its_end(async move { edit(&service, schedule, spec).await }).await
+        run_to_completion(async move { edit(&service, schedule, spec).await }).await
     }
 
     async fn run_schedule(
@@ -69,7 +69,7 @@ impl ScheduleService for MasterService {
         spec.queue.after = self.on_blocking_thread(unfinished).await?;
         let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: None };
         let (service, origin) = (self.clone(), JobOrigin::Schedule { schedule, due_ms: None });
-        let job = to_its_end(async move { service.accept_one(request, origin).await }).await?;
+        let job = run_to_completion(async move { service.accept_one(request, origin).await }).await?;
         Ok(JobView { schedule: Some(schedule), ..job })
     }
 
@@ -79,7 +79,7 @@ impl ScheduleService for MasterService {
         change: ScheduleChange,
     ) -> Result<ScheduleView, ServiceError> {
         let service = self.clone();
-        to_its_end(async move { apply_change(&service, schedule, change).await }).await
+        run_to_completion(async move { apply_change(&service, schedule, change).await }).await
     }
 }
 
@@ -100,10 +100,10 @@ async fn add(
     let key = idempotency_key.map(|key| (scoped_key(KeyOwner::Schedule, namespace.as_str(), &key), digest));
     let is_known =
         || key.as_ref().is_some_and(|(key, _)| matches!(store.kv().get(Table::Keys, key.as_bytes()), Ok(Some(_))));
-    let room = match room(service, namespace, json.len() as u64) {
+    let reservation = match reserve_schedule(service, namespace, json.len() as u64) {
         // A repeated request needs no reservation: the store returns the existing schedule.
         Err(_) if is_known() => StorageReservation::default(),
-        room => room?,
+        reservation => reservation?,
     };
     let command = Command::AddSchedule { spec: json.into(), key };
     let outcome = store.decide(vec![command]).await.map_err(store_error)?;
@@ -113,7 +113,7 @@ async fn add(
     };
     let id = match outcome[..] {
         [CommandOutcome::Scheduled(id)] => {
-            if let Some(charge) = room.written() {
+            if let Some(charge) = reservation.written() {
                 service.opener.ledger.schedule_added(id, namespace.clone(), charge);
             }
             id
@@ -211,13 +211,13 @@ async fn edit(service: &MasterService, id: ScheduleId, spec: ScheduleSpec) -> Re
     }
     let (json, spec) = service.on_blocking_thread(move |service| Ok((check(service, Some(id), &spec)?, spec))).await?;
     let namespace = &spec.job.queue.namespace;
-    let room = bytes_room(service, namespace, json.len() as u64)?;
+    let reservation = reserve_bytes(service, namespace, json.len() as u64)?;
     let is_same_pattern = (&spec.cron, &spec.time_zone) == (&before.cron, &before.time_zone);
     let decided_ms = (!is_same_pattern).then(unix_ms);
     let command = Command::EditSchedule { schedule: id, spec: json.into(), decided_ms };
     match service.opener.store.decide(vec![command]).await.map_err(store_error)?[..] {
         [CommandOutcome::Done] => {
-            if let Some(charge) = room.written() {
+            if let Some(charge) = reservation.written() {
                 service.opener.ledger.schedule_removed(id);
                 service.opener.ledger.schedule_added(id, namespace.clone(), charge);
             }
@@ -228,7 +228,11 @@ async fn edit(service: &MasterService, id: ScheduleId, spec: ScheduleSpec) -> Re
 }
 
 /// Checks the limits on schedules, and reserves storage for one more in a namespace.
-fn room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageReservation, ServiceError> {
+fn reserve_schedule(
+    service: &MasterService,
+    namespace: &Namespace,
+    bytes: u64,
+) -> Result<StorageReservation, ServiceError> {
     let ledger = &service.opener.ledger;
     let limits = &service.opener.admission.get().limits;
     let (own, own_max) = (ledger.schedules(Some(namespace)).len(), limits.namespace_schedules_max);
@@ -241,7 +245,7 @@ fn room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<St
     if ledger.schedules(None).len() >= limits.schedules_max {
         return Err(too_many(limits));
     }
-    bytes_room(service, namespace, bytes)
+    reserve_bytes(service, namespace, bytes)
 }
 
 fn too_many(limits: &LimitsConfig) -> ServiceError {
@@ -253,7 +257,11 @@ fn too_many(limits: &LimitsConfig) -> ServiceError {
     ServiceError::new(Code::TooManySchedules, message)
 }
 
-fn bytes_room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageReservation, ServiceError> {
+fn reserve_bytes(
+    service: &MasterService,
+    namespace: &Namespace,
+    bytes: u64,
+) -> Result<StorageReservation, ServiceError> {
     let ledger = &service.opener.ledger;
     let limits = &service.opener.admission.get().limits;
     let stored: u64 = ledger.stored().iter().map(|(_, bytes)| bytes[StoredKind::Schedules as usize]).sum();

@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, watch};
 
 /// The maximum bytes of an on-disk output that are buffered per reader, however slow it is. A chunk of this size is
 /// compressed in less than a millisecond.
-const PIECE_BYTES_MAX: u64 = 64 << 10;
+const READ_CHUNK_BYTES_MAX: u64 = 64 << 10;
 
 /// Limits how many threads check large outputs against their digests at once, so that readers cannot take every CPU.
 static LONG_OUTPUTS: Semaphore = Semaphore::const_new(2);
@@ -61,7 +61,7 @@ impl ResultLog {
         let (first, mut rest) = self.read_or_fetch(first_row, &stored).map_err(io::Error::other)?;
         take(&first)?;
         while rest.len > 0 {
-            take(&self.read_piece(&mut rest).map_err(unreadable)?)?;
+            take(&self.read_chunk(&mut rest).map_err(unreadable)?)?;
         }
         Ok(first_row + rows)
     }
@@ -83,11 +83,11 @@ impl ResultLog {
             Some(ResultsEnd::Rows(_)) | None => add(&self.header),
         }
         for (first_row, (_, stored)) in segments {
-            let trouble = |what| self.unreadable(first_row, what);
+            let unreadable = |what| self.unreadable(first_row, what);
             let (first, mut rest) = self.read_or_fetch(first_row, &stored)?;
             add(&first);
             while rest.len > 0 {
-                add(&self.read_piece(&mut rest).map_err(trouble)?);
+                add(&self.read_chunk(&mut rest).map_err(unreadable)?);
             }
         }
         Ok((hasher.finalize(), len))
@@ -103,20 +103,24 @@ impl ResultLog {
         if let StoredRows::Memory(bytes) = stored {
             return Ok((bytes, BlobRange::default()));
         }
-        let is_long = stored.file_bytes().is_some_and(|len| len > PIECE_BYTES_MAX);
+        let is_long = stored.file_bytes().is_some_and(|len| len > READ_CHUNK_BYTES_MAX);
         // Acquiring cannot fail, because the semaphore is never closed.
         let _turn = if is_long { LONG_OUTPUTS.acquire().await.ok() } else { None };
-        self.read_apart(move |log| log.read_or_fetch(first_row, &stored)).await
+        self.read_on_blocking_thread(move |log| log.read_or_fetch(first_row, &stored)).await
     }
 
     /// Reads the next chunk of an output in a file.
-    async fn go_on(self: &Arc<Self>, first_row: u64, mut range: BlobRange) -> Result<(Bytes, BlobRange), ServiceError> {
+    async fn read_next_chunk(
+        self: &Arc<Self>,
+        first_row: u64,
+        mut range: BlobRange,
+    ) -> Result<(Bytes, BlobRange), ServiceError> {
         let read =
-            move |log: &Self| Ok((log.read_piece(&mut range).map_err(|what| log.unreadable(first_row, what))?, range));
-        self.read_apart(read).await
+            move |log: &Self| Ok((log.read_chunk(&mut range).map_err(|what| log.unreadable(first_row, what))?, range));
+        self.read_on_blocking_thread(read).await
     }
 
-    async fn read_apart<T: Send + 'static>(
+    async fn read_on_blocking_thread<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, ServiceError> + Send + 'static,
     ) -> Result<T, ServiceError> {
@@ -129,9 +133,7 @@ impl ResultLog {
     /// not succeed.
     fn unreadable(&self, first_row: u64, what: String) -> ServiceError {
         match &self.storage {
-            Storage::Disk(place) if matches!(place.store.output(place.job, first_row), Ok(None)) => {
-                unknown_job(place.job)
-            }
+            Storage::Disk(disk) if matches!(disk.store.output(disk.job, first_row), Ok(None)) => unknown_job(disk.job),
             _ => ServiceError::new(Code::SpoolRead, format!("read results from row {first_row} on: {what}")),
         }
     }
@@ -139,9 +141,9 @@ impl ResultLog {
     /// Like [`Self::begin_output`], but blocks. Fetches a missing or damaged output from another master.
     fn read_or_fetch(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, BlobRange), ServiceError> {
         let read = || self.read_stored(first_row, stored).map_err(|what| self.unreadable(first_row, what));
-        let (StoredRows::Blob(blob), Storage::Disk(place)) = (stored, &self.storage) else { return read() };
+        let (StoredRows::Blob(blob), Storage::Disk(disk)) = (stored, &self.storage) else { return read() };
         let blob = OutputBlob { first_row: Some(first_row), ..*blob };
-        match (read(), place.store.replicas()) {
+        match (read(), disk.store.replicas()) {
             (Err(error), Some(replicas)) if error.known_code() == Some(Code::SpoolRead) => {
                 let is_fetched = blobs::wait_for(async move { replicas.fetch(Blob::Output(blob)).await })?;
                 if is_fetched { read() } else { Err(blob.lost()) }
@@ -153,21 +155,21 @@ impl ResultLog {
     fn read_stored(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, BlobRange), String> {
         match (stored, &self.storage) {
             (StoredRows::Memory(bytes), _) => Ok((bytes.clone(), BlobRange::default())),
-            (StoredRows::Record, Storage::Disk(place)) => match place.store.output(place.job, first_row) {
+            (StoredRows::Record, Storage::Disk(disk)) => match disk.store.output(disk.job, first_row) {
                 Ok(Some(OutputRecord::Inline(bytes))) => Ok((bytes, BlobRange::default())),
                 Ok(_) => Err("they are not there".into()),
                 Err(error) => Err(error.to_string()),
             },
-            (&StoredRows::Spooled { offset, len, digest }, Storage::Disk(place)) => {
-                let read = self.read_checked(BlobRange { path: place.path.as_path().into(), offset, len }, digest)?;
-                read.ok_or_else(|| format!("results/{} is damaged at byte {offset}", place.job))
+            (&StoredRows::Spooled { offset, len, digest }, Storage::Disk(disk)) => {
+                let read = self.read_checked(BlobRange { path: disk.path.as_path().into(), offset, len }, digest)?;
+                read.ok_or_else(|| format!("results/{} is damaged at byte {offset}", disk.job))
             }
-            (StoredRows::Blob(blob), Storage::Disk(place)) => {
-                let range = blobs::locate(&*place.store, place.folder(), blob).ok_or("they are missing")?;
+            (StoredRows::Blob(blob), Storage::Disk(disk)) => {
+                let range = blobs::locate(&*disk.store, disk.dir(), blob).ok_or("they are missing")?;
                 self.read_checked(range, blob.digest)?.ok_or_else(|| {
                     // Remove the damaged blob so that it counts as missing. If that fails, the next read finds it
                     // damaged again.
-                    let _ = std::fs::remove_file(blob.path(place.folder()));
+                    let _ = std::fs::remove_file(blob.path(disk.dir()));
                     "they are damaged".into()
                 })
             }
@@ -177,33 +179,33 @@ impl ResultLog {
 
     /// Returns the first chunk of a range and the rest of the range, or `None` if the whole does not match `digest`.
     fn read_checked(&self, mut unread: BlobRange, digest: [u8; 32]) -> Result<Option<(Bytes, BlobRange)>, String> {
-        let first = self.read_piece(&mut unread)?;
+        let first = self.read_chunk(&mut unread)?;
         let rest = unread.clone();
         let mut hasher = blake3::Hasher::new();
         hasher.update(&first);
         while unread.len > 0 {
-            hasher.update(&self.read_piece(&mut unread)?);
+            hasher.update(&self.read_chunk(&mut unread)?);
         }
         Ok((hasher.finalize() == digest).then_some((first, rest)))
     }
 
     /// Reads the first chunk of a range, and advances the range past it. The file is opened each time, so that a
     /// stalled reader does not pin the disk space of a forgotten job.
-    fn read_piece(&self, range: &mut BlobRange) -> Result<Bytes, String> {
-        let Storage::Disk(place) = &self.storage else { return Err("they are not on the disk".into()) };
-        let len = range.len.min(PIECE_BYTES_MAX);
+    fn read_chunk(&self, range: &mut BlobRange) -> Result<Bytes, String> {
+        let Storage::Disk(disk) = &self.storage else { return Err("they are not on the disk".into()) };
+        let len = range.len.min(READ_CHUNK_BYTES_MAX);
         let mut bytes = vec![0; len as usize];
         let read = File::open(&range.path).and_then(|file| file.read_exact_at(&mut bytes, range.offset));
-        read.map_err(|error| format!("results/{} ({error})", place.job))?;
+        read.map_err(|error| format!("results/{} ({error})", disk.job))?;
         range.skip(len);
         Ok(bytes.into())
     }
 }
 
 /// Splits a large buffer of results into chunks that share its memory.
-pub fn in_pieces(piece: Result<Bytes, ServiceError>) -> Vec<Result<Bytes, ServiceError>> {
-    match piece {
-        Ok(bytes) => bytes.chunks(PIECE_BYTES_MAX as usize).map(|part| Ok(bytes.slice_ref(part))).collect(),
+pub fn split_into_chunks(chunk: Result<Bytes, ServiceError>) -> Vec<Result<Bytes, ServiceError>> {
+    match chunk {
+        Ok(bytes) => bytes.chunks(READ_CHUNK_BYTES_MAX as usize).map(|part| Ok(bytes.slice_ref(part))).collect(),
         Err(error) => vec![Err(error)],
     }
 }
@@ -247,15 +249,15 @@ impl Reader {
                 self.to_skip -= skipped;
                 self.rest.skip(skipped);
                 if self.rest.len > 0 {
-                    let piece = self.log.go_on(self.first_row, self.rest.clone()).await;
-                    return Some(match self.take(piece) {
-                        Ok(piece) => Ok(piece),
+                    let chunk = self.log.read_next_chunk(self.first_row, self.rest.clone()).await;
+                    return Some(match self.take(chunk) {
+                        Ok(chunk) => Ok(chunk),
                         Err(error) => Err(self.reason_of(error).await),
                     });
                 }
             }
             self.changed.borrow_and_update();
-            match self.look() {
+            match self.peek_next() {
                 Next::Segment(rows, stored) => {
                     let first_row = self.row;
                     (self.first_row, self.row) = (first_row, first_row + rows);
@@ -269,8 +271,8 @@ impl Reader {
                         self.to_skip -= len;
                         continue;
                     }
-                    let piece = self.log.begin_output(first_row, stored).await;
-                    let body = match self.take(piece) {
+                    let chunk = self.log.begin_output(first_row, stored).await;
+                    let body = match self.take(chunk) {
                         Ok(body) => body,
                         Err(error) => return Some(Err(self.reason_of(error).await)),
                     };
@@ -321,9 +323,9 @@ impl Reader {
         error
     }
 
-    fn take(&mut self, piece: Result<(Bytes, BlobRange), ServiceError>) -> Result<Bytes, ServiceError> {
-        self.done = piece.is_err();
-        let (bytes, rest) = piece?;
+    fn take(&mut self, chunk: Result<(Bytes, BlobRange), ServiceError>) -> Result<Bytes, ServiceError> {
+        self.done = chunk.is_err();
+        let (bytes, rest) = chunk?;
         self.rest = rest;
         Ok(bytes)
     }
@@ -340,7 +342,7 @@ impl Reader {
         !std::mem::replace(&mut self.begun, true)
     }
 
-    fn look(&self) -> Next {
+    fn peek_next(&self) -> Next {
         let mut inner = self.log.inner.lock();
         let segment = if inner.is_hidden {
             None

@@ -39,7 +39,7 @@ struct Candidate<'a> {
 }
 
 impl<'a> Candidate<'a> {
-    fn of(worker: WorkerId, state: &'a Worker, job: &Job) -> Self {
+    fn new(worker: WorkerId, state: &'a Worker, job: &Job) -> Self {
         Self {
             worker,
             node: state.node,
@@ -83,7 +83,7 @@ fn choose(
     let levels = |worker: &Worker| job.plan.data_zone.as_ref().map(|zone| shared_levels(zone, &worker.facts.zone));
     let nearest = job.plan.data_zone.as_ref().and_then(|_| allowed().filter_map(|(_, worker)| levels(worker)).max());
     let candidates = allowed().filter(|(_, worker)| levels(worker) == nearest);
-    let candidates = candidates.map(|(id, worker)| Candidate::of(id, worker, job));
+    let candidates = candidates.map(|(id, worker)| Candidate::new(id, worker, job));
     match policy {
         PlacementPolicy::LeastLoaded => least_loaded::choose(candidates),
         PlacementPolicy::RoundRobin => round_robin::choose(candidates),

@@ -22,7 +22,8 @@ fn candidate(worker: u64) -> Candidate<'static> {
 #[test]
 fn least_loaded_breaks_ties_by_rate() {
     let at = |worker, load_permille, rate| Candidate { load_permille, rate, ..candidate(worker) };
-    let choose = |of: &[Candidate<'static>]| least_loaded::choose(of.iter().copied()).map(|worker| worker.0);
+    let choose =
+        |candidates: &[Candidate<'static>]| least_loaded::choose(candidates.iter().copied()).map(|worker| worker.0);
     assert_eq!(choose(&[]), None);
     assert_eq!(
         choose(&[at(1, 0, Some(1.0)), at(2, 0, Some(3.0)), at(3, 0, Some(2.0)), at(4, 500, Some(9.0))]),
@@ -37,7 +38,8 @@ fn least_loaded_breaks_ties_by_rate() {
 fn round_robin_ignores_load() {
     let at =
         |worker, last, load_permille| Candidate { last_granted: AttemptId(last), load_permille, ..candidate(worker) };
-    let choose = |of: &[Candidate<'static>]| round_robin::choose(of.iter().copied()).map(|worker| worker.0);
+    let choose =
+        |candidates: &[Candidate<'static>]| round_robin::choose(candidates.iter().copied()).map(|worker| worker.0);
     assert_eq!(choose(&[at(1, 9, 0), at(2, 7, 900), at(3, 8, 0)]), Some(2));
     assert_eq!(choose(&[at(1, 9, 0), at(2, 7, 900), at(3, 0, 500)]), Some(3));
 }
@@ -70,7 +72,7 @@ fn consistent_hash_is_stable_on_node_loss() {
     }
     // Each node gets about an equal share.
     for worker in all {
-        let share = homes.values().filter(|&&of| of == worker).count();
+        let share = homes.values().filter(|&&home| home == worker).count();
         assert!((150..250).contains(&share), "{worker} has {share} of 1000");
     }
 }
@@ -84,8 +86,8 @@ fn consistent_hash_bounds_load() {
     for placed in 0..40 {
         let all = held.iter().zip(1..).map(|(&held, worker)| Candidate { held, slots, ..candidate(worker) });
         let chosen = consistent_hash::choose(all, 42, placed, 12).unwrap().0 as usize - 1;
-        let someone_idles = held.iter().any(|&held| held < slots);
-        assert!(!someone_idles || held[chosen] < slots, "{held:?}");
+        let has_idle_worker = held.iter().any(|&held| held < slots);
+        assert!(!has_idle_worker || held[chosen] < slots, "{held:?}");
         held[chosen] += 1;
         let mean = (placed + 1).div_ceil(4);
         assert!(held[chosen] <= slots.max(mean * 5 / 4 + 1), "{held:?}");

@@ -28,8 +28,8 @@ pub fn worker_on_trial_has_one_probe(ledger: &Ledger, core: &Scheduler) -> bool 
         Circuit::HalfOpen { probe, .. } => {
             let granted: Vec<_> =
                 ledger.granted.iter().filter(|(to, _)| *to == id).map(|(_, lease)| lease.attempt).collect();
-            let mut of_node = core.workers.iter().filter(|(_, other)| other.node == worker.node);
-            let is_held = probe.is_none_or(|probe| of_node.any(|(_, other)| other.held.contains(&probe)));
+            let mut on_node = core.workers.iter().filter(|(_, other)| other.node == worker.node);
+            let is_held = probe.is_none_or(|probe| on_node.any(|(_, other)| other.held.contains(&probe)));
             is_held && (granted.is_empty() || granted == Vec::from_iter(probe))
         }
         _ => true,
@@ -65,7 +65,7 @@ pub fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
 }
 
 /// At least one present worker is not quarantined.
-pub fn somebody_may_always_work(_: &Ledger, core: &Scheduler) -> bool {
+pub fn some_worker_is_always_eligible(_: &Ledger, core: &Scheduler) -> bool {
     let mut present = core.workers.iter().filter(|(_, worker)| !worker.draining && !worker.suspect).peekable();
     present.peek().is_none() || present.any(|(_, worker)| !core.workers.breaker(worker).is_open())
 }

@@ -3,8 +3,8 @@
 //! core's indexes with its state.
 
 use super::fairness::{
-    group_stays_within_its_rate, quarantine_has_a_reason, somebody_may_always_work, worker_in_quarantine_gets_nothing,
-    worker_on_trial_has_one_probe, worker_that_keeps_failing_is_in_quarantine,
+    group_stays_within_its_rate, quarantine_has_a_reason, some_worker_is_always_eligible,
+    worker_in_quarantine_gets_nothing, worker_on_trial_has_one_probe, worker_that_keeps_failing_is_in_quarantine,
     worker_under_pressure_gets_nothing_while_another_is_fit,
 };
 use super::ledger::{Ledger, SeenJob, SeenLease};
@@ -72,7 +72,7 @@ pub const AFTER_STEP: &[(&str, AfterStep)] = named![
     no_live_attempt_of_what_is_not_wanted,
     timer_is_armed_for_what_is_due,
     nothing_is_overdue,
-    free_workers_are_those_with_room,
+    free_workers_are_those_with_credit,
     ready_jobs_are_those_with_something_to_lease,
     higher_priority_does_not_wait_for_a_lower_one,
     held_shards_are_adopted_or_ended,
@@ -84,7 +84,7 @@ pub const AFTER_STEP: &[(&str, AfterStep)] = named![
     worker_on_trial_has_one_probe,
     worker_that_keeps_failing_is_in_quarantine,
     quarantine_has_a_reason,
-    somebody_may_always_work,
+    some_worker_is_always_eligible,
     worker_under_pressure_gets_nothing_while_another_is_fit,
 ];
 
@@ -423,7 +423,7 @@ fn nothing_is_overdue(_: &Ledger, core: &Scheduler) -> bool {
 }
 
 /// The set of free workers and the census match a scan of all workers.
-fn free_workers_are_those_with_room(_: &Ledger, core: &Scheduler) -> bool {
+fn free_workers_are_those_with_credit(_: &Ledger, core: &Scheduler) -> bool {
     core.workers.indices_hold()
 }
 
@@ -572,7 +572,7 @@ fn uncut_rows_are_all_others(ledger: &Ledger, core: &Scheduler) -> bool {
 
 /// Lists state left behind by ended jobs. Workers, their breakers and the rate limits of groups may remain.
 pub fn leftovers(core: &Scheduler) -> Vec<String> {
-    let of_workers = core.workers.iter().flat_map(|(id, worker)| {
+    let in_workers = core.workers.iter().flat_map(|(id, worker)| {
         let held = (!worker.held.is_empty()).then(|| format!("worker {id} holds {:?}", worker.held));
         let jobs = Workers::measured_jobs(worker).map(move |job| format!("worker {id} has a rate of job {job}"));
         let trial = matches!(core.workers.breaker(worker).circuit, Circuit::HalfOpen { probe: Some(_), .. });
@@ -580,7 +580,7 @@ pub fn leftovers(core: &Scheduler) -> Vec<String> {
         held.into_iter().chain(jobs).chain(trial)
     });
     let stays = |key| matches!(key, TimerKey::Backoff(_) | TimerKey::Breaker(_) | TimerKey::Group(_));
-    let of_sets = [
+    let in_sets = [
         ("jobs", core.jobs.iter().count()),
         ("attempts", core.attempts.iter().count()),
         ("ready jobs", core.groups.ready_jobs().count()),
@@ -592,5 +592,5 @@ pub fn leftovers(core: &Scheduler) -> Vec<String> {
         ("failures of groups", core.groups.failures()),
         ("timers", core.context.timers.iter().filter(|(_, key)| !stays(*key)).count()),
     ];
-    of_workers.chain(of_sets.iter().filter(|(_, count)| *count > 0).map(|set| format!("{set:?}"))).collect()
+    in_workers.chain(in_sets.iter().filter(|(_, count)| *count > 0).map(|set| format!("{set:?}"))).collect()
 }

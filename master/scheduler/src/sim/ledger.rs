@@ -229,8 +229,8 @@ impl Ledger {
     }
 
     pub fn live(&self, job: JobId, shard: ShardId) -> impl Iterator<Item = &SeenLease> {
-        let of_shard = move |lease: &&Lease| lease.job == job && lease.shard == shard;
-        self.live.iter().filter(of_shard).filter_map(|lease| self.leases.get(lease))
+        let is_same_shard = move |lease: &&Lease| lease.job == job && lease.shard == shard;
+        self.live.iter().filter(is_same_shard).filter_map(|lease| self.leases.get(lease))
     }
 
     fn die(&mut self, lease: Lease) {
@@ -412,7 +412,7 @@ impl Ledger {
     pub fn see_effect(&mut self, effect: &Effect) {
         match effect {
             Effect::RecordCompletion { job, shard, first_row, rows, lease } => {
-                let completed = self.completed.filter(|(_, of, _)| of == lease);
+                let completed = self.completed.filter(|(_, other, _)| other == lease);
                 if let Some(node) = completed.and_then(|(worker, ..)| self.node_of(worker)) {
                     self.nodes.insert(node, SeenNode::default());
                 }

@@ -1,6 +1,6 @@
 //! Drives the merging of groups with random partials, compactions and disk space.
 
-use super::chance::Chance;
+use super::rng::SimRng;
 use crate::merging::{DiskSpace, MergeGoal, MergeState, RunStatus, SURPLUS_BYTES_MAX};
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
@@ -89,7 +89,7 @@ impl SimulatedJob {
 #[test]
 fn simulated_jobs_stay_within_memory() {
     for seed in 0..200 {
-        let (mut random, mut state) = (Chance::new(seed), MergeState::default());
+        let (mut random, mut state) = (SimRng::new(seed), MergeState::default());
         let (mut jobs, mut disk) = (BTreeMap::<JobId, SimulatedJob>::new(), DiskSpace::Ample);
         for _ in 0..300 {
             let id = JobId(random.within(0..4));

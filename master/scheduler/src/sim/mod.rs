@@ -4,21 +4,21 @@
 //! and tests liveness: every job ends within a bounded time, and a job submitted then has the expected outcome.
 //! `QUIPU_SIM_SEEDS` sets the number of seeds, `QUIPU_SIM_FIRST` the first of them, and `QUIPU_SIM_SEED` replays one.
 
-pub(crate) mod chance;
 mod fairness;
 mod invariants;
 mod ledger;
 mod measures;
 mod merging;
 mod process;
+pub(crate) mod rng;
 mod store;
 mod workload;
 mod world;
 
-use chance::{Counted, Counts};
 use measures::Measures;
 use parking_lot::Mutex;
 use quipu_spec::scheduling::PlacementPolicy;
+use rng::{Counted, Counts};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use world::World;
@@ -42,8 +42,8 @@ const FEW_SHARDS_MIN: usize = 5;
 fn run(seed: u64) -> (Counts, Measures) {
     let mut world = World::new(seed);
     world.run();
-    let (shards, faults) = (world.shards_leased(), world.counts.of(Counted::FaultInjected));
-    let ends_early = world.is_metered() || world.counts.of(Counted::Poisoned) > 0;
+    let (shards, faults) = (world.shards_leased(), world.counts.get(Counted::FaultInjected));
+    let ends_early = world.is_metered() || world.counts.get(Counted::Poisoned) > 0;
     let shards_min = if ends_early { FEW_SHARDS_MIN } else { SHARDS_MIN };
     assert!(shards >= shards_min, "only {shards} shards were leased:\n{}", world.counts);
     assert!(faults >= FAULTS_MIN, "only {faults} faults were injected");

@@ -73,8 +73,8 @@ impl Store {
         self.pending.push_back(record);
     }
 
-    pub fn is_submit_pending(&self, of: JobId) -> bool {
-        self.pending.iter().any(|record| matches!(record, Record::Submitted { job, .. } if *job == of))
+    pub fn is_submit_pending(&self, wanted: JobId) -> bool {
+        self.pending.iter().any(|record| matches!(record, Record::Submitted { job, .. } if *job == wanted))
     }
 
     /// Commits all records before position `up_to`, and returns them.

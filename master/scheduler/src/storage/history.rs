@@ -25,8 +25,8 @@ pub(super) enum Standing {
 pub(super) struct MountHistory(Vec<UsedMount>);
 
 /// Returns whether a record and a mount cover the same path: each of the two mounts would hold both datasets.
-fn overlaps(used: &UsedMount, folder: &str, mount: &Mount) -> bool {
-    folder.starts_with(&used.mount.point) && used.folder.starts_with(&mount.point)
+fn overlaps(used: &UsedMount, dir: &str, mount: &Mount) -> bool {
+    dir.starts_with(&used.mount.point) && used.folder.starts_with(&mount.point)
 }
 
 impl MountHistory {
@@ -34,8 +34,8 @@ impl MountHistory {
         Self(used)
     }
 
-    pub fn standing(&self, folder: &str, mount: &Mount) -> Standing {
-        let overlapping = || self.0.iter().filter(|used| overlaps(used, folder, mount));
+    pub fn standing(&self, dir: &str, mount: &Mount) -> Standing {
+        let overlapping = || self.0.iter().filter(|used| overlaps(used, dir, mount));
         let Some(deepest) = overlapping().map(|used| &used.mount.point).max_by_key(|point| point.len()) else {
             return Standing::Unknown;
         };
@@ -51,21 +51,21 @@ impl MountHistory {
     }
 
     /// Notes that a dataset is written on these mounts of one storage. Returns the list if it has changed.
-    pub fn record(&mut self, folder: &str, mounts: Vec<&Mount>) -> Option<Vec<UsedMount>> {
+    pub fn record(&mut self, dir: &str, mounts: Vec<&Mount>) -> Option<Vec<UsedMount>> {
         let before = self.0.clone();
-        if !mounts.iter().any(|mount| self.standing(folder, mount) == Standing::Known) {
+        if !mounts.iter().any(|mount| self.standing(dir, mount) == Standing::Known) {
             // The storage is new, so drop the records of the mount that it replaces. Keep the records of datasets
             // outside that mount.
-            let overlapping = |used: &UsedMount| mounts.iter().any(|mount| overlaps(used, folder, mount));
+            let overlapping = |used: &UsedMount| mounts.iter().any(|mount| overlaps(used, dir, mount));
             let points = before.iter().filter(|used| overlapping(used)).map(|used| &used.mount.point);
             if let Some(deepest) = points.max_by_key(|point| point.len()) {
                 self.0.retain(|used| !(overlapping(used) && used.folder.starts_with(deepest)));
             }
         }
         for mount in mounts {
-            let used = UsedMount { folder: folder.to_owned(), mount: mount.clone() };
-            let of_folder = self.0.iter().filter(|known| known.folder == folder).count();
-            if of_folder < MOUNTS_PER_DATASET_MAX && !self.0.contains(&used) {
+            let used = UsedMount { folder: dir.to_owned(), mount: mount.clone() };
+            let mount_count = self.0.iter().filter(|known| known.folder == dir).count();
+            if mount_count < MOUNTS_PER_DATASET_MAX && !self.0.contains(&used) {
                 self.0.push(used);
             }
         }
@@ -88,8 +88,8 @@ mod tests {
 
     fn history(used: &[(&str, &str, &str)]) -> MountHistory {
         let mut history = MountHistory::new(Vec::new());
-        for (folder, point, source) in used {
-            history.record(folder, vec![&mount(point, source)]);
+        for (dir, point, source) in used {
+            history.record(dir, vec![&mount(point, source)]);
         }
         history
     }

@@ -223,7 +223,7 @@ impl StorageChecks {
         let input = (!inputs.is_empty())
             .then(|| self.add(owner, |id, context| Check::Input(InputCheck::start(id, inputs, context))));
         let output =
-            output.map(|folder| self.add(owner, |id, context| Check::Output(OutputCheck::start(id, folder, context))));
+            output.map(|dir| self.add(owner, |id, context| Check::Output(OutputCheck::start(id, dir, context))));
         self.jobs.insert(job, CheckedJob { input, output, ..CheckedJob::default() });
     }
 

@@ -54,18 +54,18 @@ struct Round {
 }
 
 impl Round {
-    fn begin(&mut self, phase: RoundPhase, nodes: Vec<ProbedNode>, folder: &str, context: &mut ProbeContext) {
+    fn begin(&mut self, phase: RoundPhase, nodes: Vec<ProbedNode>, dir: &str, context: &mut ProbeContext) {
         // Sort the deepest marks first: a node that lacks a mount may still share the directories above it.
         let mut marks = Vec::from_iter(self.marks.values().copied());
         marks.sort();
         for &node in &nodes {
-            let (folder, marks) = (folder.to_owned(), marks.clone());
+            let (dir, marks) = (dir.to_owned(), marks.clone());
             let request = match (phase, node) {
-                (RoundPhase::Mark, ProbedNode::Worker(worker)) => ProbeRequest::Mark { folder, number: worker.0 },
+                (RoundPhase::Mark, ProbedNode::Worker(worker)) => ProbeRequest::Mark { folder: dir, number: worker.0 },
                 (_, ProbedNode::Worker(worker)) => {
-                    ProbeRequest::Look { folder, marks, own: self.marks.get(&worker).copied() }
+                    ProbeRequest::Look { folder: dir, marks, own: self.marks.get(&worker).copied() }
                 }
-                (_, ProbedNode::Master) => ProbeRequest::Look { folder, marks, own: None },
+                (_, ProbedNode::Master) => ProbeRequest::Look { folder: dir, marks, own: None },
             };
             context.send(node, self.probe, request);
         }
@@ -106,7 +106,7 @@ impl Round {
 pub(super) struct OutputCheck {
     id: CheckId,
     /// The dataset that is probed.
-    folder: String,
+    dir: String,
     /// The path that messages name: the dataset, or the directory of a survey.
     pub path: String,
     has_job: bool,
@@ -125,8 +125,8 @@ pub(super) struct OutputCheck {
 }
 
 impl OutputCheck {
-    pub fn start(id: CheckId, folder: String, context: &mut ProbeContext) -> Self {
-        Self::new(id, folder.clone(), folder, true, context)
+    pub fn start(id: CheckId, dir: String, context: &mut ProbeContext) -> Self {
+        Self::new(id, dir.clone(), dir, true, context)
     }
 
     /// Checks a configured directory without a job. Reports faults only on evidence that the directory itself is
@@ -135,11 +135,11 @@ impl OutputCheck {
         Self::new(id, format!("{root}{SURVEY_DATASET}"), root, false, context)
     }
 
-    fn new(id: CheckId, folder: String, path: String, has_job: bool, context: &mut ProbeContext) -> Self {
+    fn new(id: CheckId, dir: String, path: String, has_job: bool, context: &mut ProbeContext) -> Self {
         let verdicts = Verdicts::default();
         let mut check = Self {
             id,
-            folder,
+            dir,
             path,
             has_job,
             rounds: 0,
@@ -173,7 +173,7 @@ impl OutputCheck {
         let (probe, phase) = (context.probe_id(self.id, self.rounds), RoundPhase::Mark);
         let (pending, has_success, deadline, marks, mounts, reports, faults) = Default::default();
         let round = Round { probe, phase, workers, pending, has_success, deadline, marks, mounts, reports, faults };
-        self.round.insert(round).begin(phase, nodes, &self.folder, context);
+        self.round.insert(round).begin(phase, nodes, &self.dir, context);
     }
 
     /// Returns the round in which a worker has made the mark that identifies its bucket.
@@ -182,13 +182,13 @@ impl OutputCheck {
     }
 
     pub fn commit_due(&mut self, context: &mut ProbeContext) {
-        if is_bucket(&self.folder) && self.last_started_at + BUCKET_PROOF_MS <= context.now {
+        if is_bucket(&self.dir) && self.last_started_at + BUCKET_PROOF_MS <= context.now {
             self.renew(context);
         }
     }
 
     pub fn files_lost(&mut self, context: &mut ProbeContext) {
-        self.needs_second_node = is_bucket(&self.folder);
+        self.needs_second_node = is_bucket(&self.dir);
         self.renew(context);
     }
 
@@ -237,8 +237,8 @@ impl OutputCheck {
 
     pub fn answered(&mut self, from: ProbedNode, probe: ProbeId, answer: ProbeAnswer, context: &mut ProbeContext) {
         let Some(round) = self.round.as_mut().filter(|round| round.probe == probe) else { return };
-        let is_of_phase = matches!(answer, ProbeAnswer::Mark(_)) == (round.phase == RoundPhase::Mark);
-        if !is_of_phase || !round.pending.remove(&from) {
+        let matches_phase = matches!(answer, ProbeAnswer::Mark(_)) == (round.phase == RoundPhase::Mark);
+        if !matches_phase || !round.pending.remove(&from) {
             return;
         }
         let outcome = match (answer, from) {
@@ -287,20 +287,20 @@ impl OutputCheck {
             if let ProbedNode::Worker(worker) = *node {
                 context.silent.insert(worker);
                 round.faults.entry(worker).or_insert_with(|| CheckFailure::silent(&self.path));
-            } else if is_bucket(&self.folder) {
+            } else if is_bucket(&self.dir) {
                 context.buckets_unreachable_until = context.now + BUCKETS_UNREACHABLE_MS;
             }
         }
-        let views = Views::new(&self.folder, &round.marks, &round.reports, round.unknown(), &context.history);
+        let views = Views::new(&self.dir, &round.marks, &round.reports, round.unknown(), &context.history);
         match round.phase {
             _ if round.marks.is_empty() => return self.conclude(round, &views, context),
             RoundPhase::Mark => {
                 // A worker that cannot write may still know where the dataset is.
                 let nodes = round.workers.iter().copied().map(ProbedNode::Worker).filter(|node| !late.contains(node));
-                round.begin(RoundPhase::Look, nodes.collect(), &self.folder, context);
+                round.begin(RoundPhase::Look, nodes.collect(), &self.dir, context);
             }
             RoundPhase::Look if views.need_witness(context) => {
-                round.begin(RoundPhase::Witness, vec![ProbedNode::Master], &self.folder, context);
+                round.begin(RoundPhase::Witness, vec![ProbedNode::Master], &self.dir, context);
             }
             RoundPhase::Look | RoundPhase::Witness => return self.conclude(round, &views, context),
         }
@@ -316,7 +316,7 @@ impl OutputCheck {
             choice => choice,
         };
         let chosen = if let ViewChoice::Chosen(view) = choice { Some(view) } else { None };
-        let is_quiet = self.path != self.folder && !chosen.is_some_and(SharedView::has_evidence);
+        let is_quiet = self.path != self.dir && !chosen.is_some_and(SharedView::has_evidence);
         self.verdicts.retry_at = None;
         for &worker in &round.workers {
             let node = ProbedNode::Worker(worker);
@@ -330,7 +330,7 @@ impl OutputCheck {
                 }
                 None if chosen.is_some() => {
                     self.verdicts.pass(worker, round.reports.get(&node).map(|found| found.mount.clone()), context);
-                    if self.has_job && is_bucket(&self.folder) {
+                    if self.has_job && is_bucket(&self.dir) {
                         // A running attempt may be about to look for an earlier mark.
                         self.proofs.entry(worker).or_insert(round.probe);
                     }
@@ -350,7 +350,7 @@ impl OutputCheck {
             let proven =
                 view.nodes.iter().filter(|node| **node == ProbedNode::Master || round.mounts.contains_key(node));
             let mounts = proven.filter_map(|node| round.reports.get(node)).map(|found| &found.mount);
-            if let Some(list) = context.history.record(&self.folder, mounts.collect()) {
+            if let Some(list) = context.history.record(&self.dir, mounts.collect()) {
                 context.effects.push(StorageEffect::RecordMounts(list));
             }
         }

@@ -82,7 +82,7 @@ pub(super) struct Views {
 
 impl Views {
     pub fn new(
-        folder: &str,
+        dir: &str,
         marks: &BTreeMap<WorkerId, ProbeMark>,
         reports: &BTreeMap<ProbedNode, ProbeFindings>,
         unknown: usize,
@@ -96,7 +96,7 @@ impl Views {
             let is_seen_by = |first: &ProbedNode| {
                 own.is_none_or(|own| reports.get(first).is_some_and(|report| report.seen.binary_search(own).is_ok()))
             };
-            let view = SharedView::new(node, own.is_some(), found, history.standing(folder, &found.mount));
+            let view = SharedView::new(node, own.is_some(), found, history.standing(dir, &found.mount));
             let key = first.filter(is_seen_by).unwrap_or(node);
             match by_first.get_mut(&key) {
                 Some(known) => known.merge(view),
@@ -110,7 +110,7 @@ impl Views {
             let has_datasets = view.content > StorageContent::Nothing;
             view.has_writer || view.is_accepted || view.is_network || view.is_known() || (has_datasets && !is_shared)
         });
-        Self { views, unknown, is_bucket: is_bucket(folder) }
+        Self { views, unknown, is_bucket: is_bucket(dir) }
     }
 
     /// Returns whether to probe the master too. That is unnecessary if several workers agree on a recorded mount, or on
@@ -126,14 +126,14 @@ impl Views {
         let order = |view: &SharedView| (view.rank(), view.nodes.len());
         let Some(best) = self.views.iter().max_by_key(|view| order(view)) else { return ViewChoice::Undecided };
         let size = best.nodes.len();
-        let is_rival = |other: &SharedView| {
+        let is_competitor = |other: &SharedView| {
             if other.rank() == best.rank() {
                 other.nodes.len() + self.unknown >= size
             } else {
                 other.nodes.len() > size && !best.is_accepted && other.is_network == best.is_network
             }
         };
-        if self.views.iter().filter(|other| other.nodes != best.nodes).any(is_rival) {
+        if self.views.iter().filter(|other| other.nodes != best.nodes).any(is_competitor) {
             return ViewChoice::Undecided;
         }
         if best.is_accepted || best.is_known() {
@@ -171,8 +171,8 @@ impl Views {
     }
 }
 
-pub(super) fn is_bucket(folder: &str) -> bool {
-    !folder.starts_with('/')
+pub(super) fn is_bucket(dir: &str) -> bool {
+    !dir.starts_with('/')
 }
 
 fn names(nodes: &[ProbedNode], context: &ProbeContext) -> String {

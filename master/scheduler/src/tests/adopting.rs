@@ -113,8 +113,8 @@ fn rows_of_open_shard_are_not_adopted() {
 fn only_older_epochs_are_adopted() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { rows_known: 0, rows_final: false, ..plan(0) });
-    let of = |epoch| HeldShard { lease: Lease { epoch, ..held(1, 50, 10).lease }, ..held(1, 50, 10) };
-    assert_eq!(fixture.join_with(1, 1, 2, vec![of(EPOCH), of(Epoch(EPOCH.0 + 1))]), []);
+    let held_in = |epoch| HeldShard { lease: Lease { epoch, ..held(1, 50, 10).lease }, ..held(1, 50, 10) };
+    assert_eq!(fixture.join_with(1, 1, 2, vec![held_in(EPOCH), held_in(Epoch(EPOCH.0 + 1))]), []);
 }
 
 #[test]

@@ -339,8 +339,8 @@ fn report_of_other_nodes_attempt_is_ignored() {
     let sent = leases(&fixture.join(1, 1, 1))[0];
     fixture.join(2, 1, 1);
     let forged = super::Sent { worker: WorkerId(2), ..sent };
-    assert!(fixture.core.is_of_another_node(WorkerId(2), &sent.lease));
-    assert!(!fixture.core.is_of_another_node(sent.worker, &sent.lease));
+    assert!(fixture.core.belongs_to_other_node(WorkerId(2), &sent.lease));
+    assert!(!fixture.core.belongs_to_other_node(sent.worker, &sent.lease));
     assert_eq!(fixture.complete(forged), [Effect::AcknowledgeShard { worker: WorkerId(2), lease: sent.lease }]);
     assert_eq!(fixture.panic(forged), []);
     assert_eq!(fixture.reject(forged), []);

@@ -73,8 +73,8 @@ fn idle_cluster_places_shards_by_weight() {
     fixture.join(2, 100, 200);
     fixture.core.workers.get_mut(WorkerId(2)).expect("joined").facts.weight = 3;
     let sent = leases(&fixture.submit(JobPlan { initial_rows: 10, ..plan(1_000) }));
-    let of = |worker| sent.iter().filter(|sent| sent.worker == WorkerId(worker)).count();
-    assert!((of(2)).abs_diff(3 * of(1)) <= 3 && sent.len() >= 100, "{} and {}", of(1), of(2));
+    let sent_to = |worker| sent.iter().filter(|sent| sent.worker == WorkerId(worker)).count();
+    assert!((sent_to(2)).abs_diff(3 * sent_to(1)) <= 3 && sent.len() >= 100, "{} and {}", sent_to(1), sent_to(2));
 }
 
 #[test]

@@ -187,7 +187,7 @@ fn explain_lists_work_ahead() {
         "other jobs of priority 0 that share the workers with this one: 1",
         "namespaces that run first because they have used less of their share: 1",
     ] {
-        assert!(lines.iter().any(|told| told == line), "{line} is not in {lines:?}");
+        assert!(lines.iter().any(|reported| reported == line), "{line} is not in {lines:?}");
     }
     assert!(!fixture.core.explain(JobId(5)).iter().any(|line| line.contains("higher priority")));
 }

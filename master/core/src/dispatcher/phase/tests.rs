@@ -1,7 +1,7 @@
 //! Tests of the transitions between job phases.
 
 use super::{JobPhase, JobPhases};
-use crate::dispatcher::ending::{Ending, cancelled};
+use crate::dispatcher::job_end::{JobEnd, cancelled};
 use futures_util::FutureExt;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_access::permits::NamespacePermits;
@@ -20,7 +20,7 @@ fn disk_full() -> ServiceError {
 }
 
 fn conclude(phases: &mut JobPhases) {
-    phases.conclude(JOB, Ending::without_result(cancelled(JOB)));
+    phases.conclude(JOB, JobEnd::without_result(cancelled(JOB)));
 }
 
 fn state(phases: &JobPhases) -> &'static str {

@@ -76,23 +76,23 @@ impl DispatcherState {
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
         // Check that the disk has space for the record. Rows reserve their space before they are fetched.
-        let (wanted, room) = if is_stage {
+        let (wanted, reservation) = if is_stage {
             (0, Ok(StorageReservation::default()))
         } else if !entry.admitted.has_row_results() {
             (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageReservation::default()))
         } else if entry.admitted.spec.sink.is_some() {
-            (len, entry.results.room_for_file_list(len))
+            (len, entry.results.reserve_file_list(len))
         } else {
-            (len, entry.results.room(len))
+            (len, entry.results.reserve(len))
         };
-        let room = match room {
-            Ok(room) => room,
+        let reservation = match reservation {
+            Ok(reservation) => reservation,
             Err(error) => return self.hold_or_fail(lease.job, wanted, error),
         };
         let destination = if is_stage || entry.admitted.ends_with_stage() {
             OutputDestination::Record
         } else if entry.admitted.reducers.is_none() {
-            OutputDestination::Rows(Arc::clone(&entry.results), room)
+            OutputDestination::Rows(Arc::clone(&entry.results), reservation)
         } else if entry.admitted.plan.fail_fast && !output.errors.is_empty() {
             OutputDestination::Nowhere
         } else {
@@ -141,12 +141,12 @@ impl DispatcherState {
     /// Passes a stored output to the scheduler, which decides whether it counts, or handles the failed transfer.
     pub fn delivered(&mut self, delivered: Delivered) {
         let Delivered { worker, lease, busy_us, counts, stored } = delivered;
-        let is_of_another_pass = |bytes: &[u8]| {
+        let is_other_pass = |bytes: &[u8]| {
             self.ctx.job(lease.job).is_some_and(|entry| entry.recorded().pass() != JobReducers::pass_of(bytes))
         };
         match stored {
             // The worker kept this partial across a restart of the master, which adopts shards by rows, not by pass.
-            Ok(StoredOutput { record: OutputRecord::Partial(bytes), .. }) if is_of_another_pass(&bytes) => {
+            Ok(StoredOutput { record: OutputRecord::Partial(bytes), .. }) if is_other_pass(&bytes) => {
                 self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
                 self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
                 self.step(SchedulerEvent::ShardRejected { worker, lease });

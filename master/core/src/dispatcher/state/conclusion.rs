@@ -2,7 +2,7 @@
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
-use crate::dispatcher::ending::{Ending, cancelled, deadline_passed};
+use crate::dispatcher::job_end::{JobEnd, cancelled, deadline_passed};
 use crate::dispatcher::phase::{JobPhase, PendingEnd};
 use crate::dispatcher::{reducing, selecting};
 use crate::jobs::entry::JobEntry;
@@ -26,7 +26,7 @@ impl DispatcherState {
             match self.phases.get(job) {
                 // The scheduler does not have the job.
                 Some(JobPhase::Held(_) | JobPhase::Reducing) => {
-                    self.propose_end(&entry, Ending::without_result(cancelled(job)));
+                    self.propose_end(&entry, JobEnd::without_result(cancelled(job)));
                 }
                 _ => self.step(SchedulerEvent::JobCancelled { job }),
             }
@@ -42,7 +42,7 @@ impl DispatcherState {
                 && let Some(deadline_ms) = entry.admitted.spec.deadline_ms
                 && entry.age_ms() >= deadline_ms
             {
-                self.propose_end(&entry, Ending::without_result(deadline_passed(job, deadline_ms)));
+                self.propose_end(&entry, JobEnd::without_result(deadline_passed(job, deadline_ms)));
             }
         }
     }
@@ -89,8 +89,9 @@ impl DispatcherState {
             self.phases.begin_reducing(job);
             return self.stop_attempts(job);
         }
-        let ending = Ending::of(&entry, outcome, self.phases.last_failure(job), |worker| self.name_of(worker));
-        self.propose_end(&entry, ending);
+        let job_end =
+            JobEnd::from_outcome(&entry, outcome, self.phases.last_failure(job), |worker| self.name_of(worker));
+        self.propose_end(&entry, job_end);
     }
 
     /// Ends a job for a reason that the scheduler does not know.
@@ -102,15 +103,15 @@ impl DispatcherState {
         if let Some(entry) = self.ctx.job(job)
             && !self.phases.is_concluding(job)
         {
-            self.propose_end(&entry, Ending::without_result(error));
+            self.propose_end(&entry, JobEnd::without_result(error));
         }
         self.step(SchedulerEvent::JobCancelled { job });
     }
 
     /// Stops a served job and records its end or its retry.
-    pub(super) fn propose_end(&mut self, entry: &JobEntry, ending: Ending) {
+    pub(super) fn propose_end(&mut self, entry: &JobEntry, job_end: JobEnd) {
         let job = entry.id;
-        if let Some(ResultHead::Document(document)) = &ending.result
+        if let Some(ResultHead::Document(document)) = &job_end.result
             && let Err(error) = entry.results.charge_document(document.len() as u64)
         {
             // A job that still has its partials can wait for disk space and build its result again.
@@ -120,17 +121,17 @@ impl DispatcherState {
             }
             return self.fail_job(job, error);
         }
-        if let Some(ResultHead::Pieces(_)) = &ending.result {
+        if let Some(ResultHead::Pieces(_)) = &job_end.result {
             // The chunks were charged as they were written, and the partials are about to be deleted.
             self.ctx.args.opener.ledger.document_removed(job);
         }
         self.release(job);
-        match &ending.error {
-            Some(error) if ending.may_be_tried_again(entry, &self.ctx) => {
-                let (ending, command) = Ending::postponed(&self.ctx, entry, error.clone());
-                self.record_end(job, ending, command);
+        match &job_end.error {
+            Some(error) if job_end.may_be_tried_again(entry, &self.ctx) => {
+                let (job_end, command) = JobEnd::postponed(&self.ctx, entry, error.clone());
+                self.record_end(job, job_end, command);
             }
-            _ => self.conclude(job, ending),
+            _ => self.conclude(job, job_end),
         }
     }
 
@@ -138,22 +139,22 @@ impl DispatcherState {
     pub(super) fn end_unserved(&mut self, job: JobId, error: ServiceError) {
         if !matches!(self.phases.get(job), Some(JobPhase::Opening(_) | JobPhase::Concluding(_))) {
             self.ctx.args.jobs.take_admitted(job);
-            self.conclude(job, Ending::without_result(error));
+            self.conclude(job, JobEnd::without_result(error));
         }
     }
 
-    fn conclude(&mut self, job: JobId, ending: Ending) {
-        if !self.abort_before(job, &ending) {
-            let command = ending.command(&self.ctx, job);
-            self.record_end(job, ending, command);
+    fn conclude(&mut self, job: JobId, job_end: JobEnd) {
+        if !self.abort_before(job, &job_end) {
+            let command = job_end.command(&self.ctx, job);
+            self.record_end(job, job_end, command);
         }
     }
 
-    /// Proposes the command that records `ending`. Its outcome returns as [`DispatcherMessage::Concluded`].
-    pub(super) fn record_end(&mut self, job: JobId, ending: Ending, command: Command) {
+    /// Proposes the command that records `job_end`. Its outcome returns as [`DispatcherMessage::Concluded`].
+    pub(super) fn record_end(&mut self, job: JobId, job_end: JobEnd, command: Command) {
         self.flush_records();
         let commit = self.spans.conclude(job);
-        self.phases.conclude(job, ending);
+        self.phases.conclude(job, job_end);
         self.ctx.propose(command, move |outcome| {
             drop(commit);
             DispatcherMessage::Concluded(job, outcome)
@@ -181,7 +182,7 @@ impl DispatcherState {
 
     /// Publishes a job's end once it is durable.
     pub fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
-        let Some(PendingEnd { ending, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
+        let Some(PendingEnd { job_end, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
         drop(permit);
         self.step_storage(StorageEvent::JobEnded { job });
         match outcome {
@@ -203,11 +204,11 @@ impl DispatcherState {
         if self.ctx.job(job).is_none() {
             self.ctx.attempts().close_unserved(job, unix_ms());
         }
-        ending.publish(&self.ctx, &mut self.spans, job);
+        job_end.publish(&self.ctx, &mut self.spans, job);
         if let Some(totals) = self.ctx.args.jobs.index(|index| index.awaited_totals(job)) {
             self.cancel(totals);
         }
-        if is_cancelled && !ending.state.is_final() {
+        if is_cancelled && !job_end.state.is_final() {
             self.end_unserved(job, cancelled(job));
         }
         self.open_next();

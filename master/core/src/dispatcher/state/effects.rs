@@ -73,7 +73,7 @@ impl DispatcherState {
             }
             Effect::CloseWorker { worker } => {
                 tracing::warn!(node_id = self.name_of(worker), "worker does not answer, its connection is closed");
-                self.part(worker, NodeState::Lost);
+                self.disconnect_worker(worker, NodeState::Lost);
             }
             Effect::ShowBreaker { worker, state, open_ms } => self.show_breaker(worker, state, open_ms),
             Effect::ShowVerified { job, is_alone } => {
@@ -131,8 +131,7 @@ impl DispatcherState {
         }
         self.show_load(worker);
         // A job that continues after a restart, or that is retried, is not counted a second time.
-        let is_first =
-            entry.become_state(JobState::Running, None) && entry.retries == 0 && entry.view().shards.done == 0;
+        let is_first = entry.set_state(JobState::Running, None) && entry.retries == 0 && entry.view().shards.done == 0;
         if is_first {
             self.ctx.args.metrics.job_queue.observe_time(entry.accepted_at.elapsed());
         }

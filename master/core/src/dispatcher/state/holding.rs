@@ -5,7 +5,7 @@
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
-use crate::dispatcher::ending::{Ending, deadline_passed};
+use crate::dispatcher::job_end::{JobEnd, deadline_passed};
 use quipu_api::service::{Code, ServiceError};
 use quipu_scheduler::SchedulerEvent;
 use quipu_spec::ids::JobId;
@@ -37,11 +37,11 @@ impl DispatcherState {
     }
 
     /// Resumes held jobs whose results fit again, and ends those that have waited too long.
-    pub fn look_for_room(&mut self) {
+    pub fn check_disk_space(&mut self) {
         self.is_disk_check_armed = false;
         self.ctx.store().free_room();
         // Keep the reservations until the loop ends, so that two jobs do not resume on the same free space.
-        let mut rooms = Vec::new();
+        let mut reservations = Vec::new();
         let held: Vec<_> =
             self.phases.all_held(Instant::now()).map(|(job, waited, error)| (job, waited, error.clone())).collect();
         for (job, waited, error) in held {
@@ -51,16 +51,16 @@ impl DispatcherState {
             };
             let deadline_ms = entry.admitted.spec.deadline_ms.filter(|ms| entry.age_ms() >= *ms);
             if let Some(deadline_ms) = deadline_ms {
-                self.propose_end(&entry, Ending::without_result(deadline_passed(job, deadline_ms)));
+                self.propose_end(&entry, JobEnd::without_result(deadline_passed(job, deadline_ms)));
             } else if waited >= self.ctx.args.disk_wait {
                 let message =
                     format!("{}; the job has waited for {} s (limits.disk_wait_ms)", error.message, waited.as_secs());
                 self.propose_end(
                     &entry,
-                    Ending::without_result(ServiceError { message, retry_after_s: None, ..error }),
+                    JobEnd::without_result(ServiceError { message, retry_after_s: None, ..error }),
                 );
             } else if !self.ctx.attempts().is_recording(Some(job)) && entry.results.rewind() {
-                rooms.extend(self.schedule(&entry));
+                reservations.extend(self.schedule(&entry));
             }
         }
         self.arm_disk_check();
@@ -70,7 +70,7 @@ impl DispatcherState {
     fn arm_disk_check(&mut self) {
         if !self.is_disk_check_armed && self.phases.all_held(Instant::now()).next().is_some() {
             self.is_disk_check_armed = true;
-            self.ctx.myself.send_after(DISK_CHECK_INTERVAL, || DispatcherMessage::LookForRoom);
+            self.ctx.myself.send_after(DISK_CHECK_INTERVAL, || DispatcherMessage::DiskCheckDue);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
-use crate::dispatcher::ending::cancelled;
+use crate::dispatcher::job_end::cancelled;
 use crate::dispatcher::serving;
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ServiceError};
@@ -21,7 +21,7 @@ impl DispatcherState {
     pub fn jobs_submitted(&mut self) {
         self.open_next();
         self.ctx.args.jobs.drop_admitted();
-        self.chores.watch_clock(&self.ctx);
+        self.housekeeping.watch_clock(&self.ctx);
     }
 
     /// Applies changes of priority and pause to the served jobs.
@@ -72,7 +72,7 @@ impl DispatcherState {
     /// Handles the end of an opening: schedules the job, returns it to the queue, or ends it.
     pub(super) fn serve(&mut self, job: JobId, opened: serving::OpenOutcome) {
         let is_cancelled = self.phases.end_opening(job);
-        let is_overdue = self.serving.note_room(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
+        let is_overdue = self.serving.note_disk_wait(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
         match opened {
             _ if is_cancelled => self.end_unserved(job, cancelled(job)),
             // The job's end was being written when its turn came, and may be durable by now.
@@ -99,8 +99,8 @@ impl DispatcherState {
             self.follow_outputs();
         }
         let wanted = serving::bytes_wanted(entry).max(self.phases.bytes_wanted(entry.id));
-        let room = entry.results.room(wanted);
-        if let Err(error) = &room
+        let reservation = entry.results.reserve(wanted);
+        if let Err(error) = &reservation
             && error.known_code() == Some(Code::DiskFull)
         {
             self.hold_or_fail(entry.id, wanted, error.clone());
@@ -135,7 +135,7 @@ impl DispatcherState {
         let by_workers = !self.ctx.args.shared_files && verified_permille == 0 && entry.recheck.is_none();
         serving::index_rows(&self.ctx, entry, by_workers);
         // A job over its quota fails later, when the size of its output is known.
-        room.ok()
+        reservation.ok()
     }
 
     /// Returns the share of a job's shards that are verified, in thousandths.

@@ -16,9 +16,9 @@ mod views;
 mod workers;
 
 use super::Context;
-use super::chores::{Chores, DueRead};
 use super::core::Core;
-use super::ending::{Ending, deadline_passed};
+use super::housekeeping::{DueRead, Housekeeping};
+use super::job_end::{JobEnd, deadline_passed};
 use super::merging::Merging;
 use super::peers::Peers;
 use super::phase::JobPhases;
@@ -61,9 +61,9 @@ pub(crate) struct DispatcherState {
     outputs: DirectOutputs,
     /// The abort stages that are in the scheduler, keyed by job.
     aborts: BTreeMap<JobId, AbortStage>,
-    chores: Chores,
+    housekeeping: Housekeeping,
     spans: JobSpans,
-    /// Whether a [`super::DispatcherMessage::LookForRoom`] is pending.
+    /// Whether a [`super::DispatcherMessage::DiskCheckDue`] is pending.
     is_disk_check_armed: bool,
 }
 
@@ -83,7 +83,7 @@ impl DispatcherState {
             holders: RunHolders::default(),
             outputs: DirectOutputs::default(),
             aborts: BTreeMap::new(),
-            chores: Chores::default(),
+            housekeeping: Housekeeping::default(),
             spans: JobSpans::default(),
             is_disk_check_armed: false,
         }
@@ -121,13 +121,13 @@ impl DispatcherState {
                 }
                 Found::Ended(record, result) => {
                     let (error, estimates) = (record.error.map(Into::into), record.estimates.unwrap_or_default());
-                    let ending = Ending { state: record.state, error, result, only_row: None, estimates };
-                    ending.publish(&self.ctx, &mut self.spans, entry.id);
+                    let job_end = JobEnd { state: record.state, error, result, only_row: None, estimates };
+                    job_end.publish(&self.ctx, &mut self.spans, entry.id);
                 }
                 Found::Gone => jobs.stop_serving(entry.id, false),
             }
         }
-        self.begin_chores();
+        self.begin_housekeeping();
         // Workers offer the outputs that they hold for these jobs as soon as they connect.
         let begun = Instant::now();
         while begun.elapsed() < TAKE_OVER_MAX
@@ -147,10 +147,10 @@ impl DispatcherState {
         }
     }
 
-    pub(super) fn begin_chores(&mut self) {
+    pub(super) fn begin_housekeeping(&mut self) {
         self.end_overdue_reductions();
         self.tick_outputs();
-        self.chores.begin(&self.ctx);
+        self.housekeeping.begin(&self.ctx);
     }
 
     /// Ends overdue jobs, and continues the housekeeping.
@@ -161,16 +161,16 @@ impl DispatcherState {
                 self.end_unserved(job, deadline_passed(job, deadline_ms));
             }
         }
-        self.chores.go_on(&self.ctx, read);
+        self.housekeeping.resume(&self.ctx, read);
     }
 
-    pub(super) fn chores_done(&mut self, forgotten: Vec<JobId>, more: bool) {
-        self.chores.done(&self.ctx, forgotten);
+    pub(super) fn housekeeping_done(&mut self, forgotten: Vec<JobId>, more: bool) {
+        self.housekeeping.done(&self.ctx, forgotten);
         self.open_next();
         if more {
-            self.chores.begin(&self.ctx);
+            self.housekeeping.begin(&self.ctx);
         } else {
-            self.chores.watch_clock(&self.ctx);
+            self.housekeeping.watch_clock(&self.ctx);
         }
     }
 
@@ -180,7 +180,7 @@ impl DispatcherState {
         self.peers.close_all();
         for entry in self.ctx.args.jobs.active() {
             if !self.ctx.store().is_durable() {
-                entry.become_state(JobState::Cancelled, Some(stopped()));
+                entry.set_state(JobState::Cancelled, Some(stopped()));
             }
             entry.results.finish_error(stopped());
         }

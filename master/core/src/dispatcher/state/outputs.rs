@@ -3,7 +3,7 @@
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
-use crate::dispatcher::ending::Ending;
+use crate::dispatcher::job_end::JobEnd;
 use crate::dispatcher::phase::JobPhase;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_master_stages::outputs::{ABORT_WAIT_MS, AbortOutcome, AbortStage, HeldEnd, OutputEffect};
@@ -35,7 +35,7 @@ impl DispatcherState {
                 && let Some(state) = record.output
                 && let Some(error) = self.outputs.recover(job, state, record.state.is_final())
             {
-                self.phases.conclude(job, Ending::without_result(error.into()));
+                self.phases.conclude(job, JobEnd::without_result(error.into()));
             }
         }
         Ok(())
@@ -52,8 +52,8 @@ impl DispatcherState {
     }
 
     /// Begins the abort of a job that has not succeeded. Returns true if the job's end is held back for the abort.
-    pub(super) fn abort_before(&mut self, job: JobId, ending: &Ending) -> bool {
-        let Some(error) = ending.error.clone() else {
+    pub(super) fn abort_before(&mut self, job: JobId, job_end: &JobEnd) -> bool {
+        let Some(error) = job_end.error.clone() else {
             self.outputs.succeeded(job);
             return false;
         };
@@ -69,7 +69,7 @@ impl DispatcherState {
             return false;
         }
         self.flush_records();
-        self.phases.conclude(job, ending.clone());
+        self.phases.conclude(job, job_end.clone());
         self.follow_outputs();
         self.ctx.myself.send_after(Duration::from_millis(ABORT_WAIT_MS), || DispatcherMessage::Tick);
         true
@@ -190,15 +190,15 @@ impl DispatcherState {
 
     fn release_end(&mut self, job: JobId, end: HeldEnd) {
         let Some(JobPhase::Concluding(pending)) = self.phases.get(job) else { return };
-        let mut ending = pending.ending.clone();
-        match (end, &mut ending.error) {
+        let mut job_end = pending.job_end.clone();
+        match (end, &mut job_end.error) {
             (HeldEnd::Committed(files), _) => {
                 let entry = self.ctx.job(job);
                 // The rows are in the dataset, so no quota may fail the job any more.
                 let _ = entry.as_ref().map(|entry| entry.results.charge_document(files.len() as u64));
                 let estimates = entry.map(|entry| entry.view().estimates).unwrap_or_default();
                 let result = Some(ResultHead::Document(files));
-                ending = Ending { state: JobState::Succeeded, error: None, result, only_row: None, estimates };
+                job_end = JobEnd { state: JobState::Succeeded, error: None, result, only_row: None, estimates };
             }
             (HeldEnd::InDoubt(reason), Some(error)) => {
                 let cause = if error.message.contains(&reason) { String::new() } else { format!(": {reason}") };
@@ -206,8 +206,8 @@ impl DispatcherState {
             }
             _ => {}
         }
-        let command = ending.command(&self.ctx, job);
-        self.record_end(job, ending, command);
+        let command = job_end.command(&self.ctx, job);
+        self.record_end(job, job_end, command);
     }
 
     pub(super) fn explain_abort(&self, job: JobId) -> Option<Vec<String>> {

@@ -1,13 +1,13 @@
 //! Handles the outcomes of compactions, checkpoints and reduction passes.
 
 use super::DispatcherState;
-use crate::dispatcher::ending::{Ending, JobResult};
+use crate::dispatcher::job_end::{JobEnd, JobResult};
 use crate::dispatcher::merging::{CheckpointEnd, Compaction};
 use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::reducing::PassEnd;
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::ServiceError;
-use quipu_master_results::pieces::PIECE_BYTES;
+use quipu_master_results::chunks::DOCUMENT_CHUNK_BYTES;
 use quipu_master_stages::partials::job_error;
 use quipu_master_store::record::ResultHead;
 use quipu_scheduler::JobOutcome;
@@ -68,7 +68,7 @@ impl DispatcherState {
                     self.phases.keep_permit(job, permit);
                 }
             }
-            Ok(PassEnd::Selected(end)) => self.propose_end(&entry, end.into_ending(&entry)),
+            Ok(PassEnd::Selected(end)) => self.propose_end(&entry, end.into_job_end(&entry)),
             Ok(PassEnd::Digest(digest)) => {
                 let Some(recheck) = &entry.recheck else { return };
                 self.end_reduced(
@@ -78,14 +78,14 @@ impl DispatcherState {
             }
             Err(error) => {
                 // Retry only when there is more free disk space than this try used.
-                let wanted = entry.results.drop_pieces() + PIECE_BYTES as u64;
+                let wanted = entry.results.drop_chunks() + DOCUMENT_CHUNK_BYTES as u64;
                 self.hold_or_fail(job, wanted, error);
             }
         }
     }
 
     fn end_reduced(&mut self, entry: &JobEntry, result: Result<JobResult, ServiceError>) {
-        self.propose_end(entry, Ending::of_result(entry, result));
+        self.propose_end(entry, JobEnd::from_result(entry, result));
         if self.phases.is_concluding(entry.id) {
             entry.recorded().reducers = None;
         }

@@ -1,7 +1,7 @@
 //! Passes the stages of a job's [`StageGraph`] to the scheduler, and their outputs and outcomes to the graph.
 
 use super::DispatcherState;
-use crate::dispatcher::ending::Ending;
+use crate::dispatcher::job_end::JobEnd;
 use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::recording::CompletedOutput;
 use crate::dispatcher::{reducing, serving};
@@ -212,7 +212,7 @@ impl DispatcherState {
         match ended {
             Ok(Some(file_list)) if self.phases.end_reducing(job) => {
                 let estimates = estimates_of_files(if entry.admitted.spec.reduces() { &file_list } else { &[] });
-                self.propose_end(&entry, Ending::of_result(&entry, Ok((ResultHead::Document(file_list), estimates))));
+                self.propose_end(&entry, JobEnd::from_result(&entry, Ok((ResultHead::Document(file_list), estimates))));
             }
             Ok(_) => self.follow_stages(&entry),
             Err(error) => self.fail_job(job, error),

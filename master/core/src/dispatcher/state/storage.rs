@@ -29,7 +29,7 @@ pub(super) struct CheckedStorage {
 impl CheckedStorage {
     pub fn new(ctx: &Context, recorded: Vec<MountRecord>) -> Self {
         let used = recorded.into_iter().map(Into::into).collect();
-        let roots = match &ctx.args.opener.admission.get().output_folders {
+        let roots = match &ctx.args.opener.admission.get().output_dirs {
             SharedFolders::Below(roots) => {
                 roots.iter().map(|root| normalized_folder(&root.to_string_lossy())).collect()
             }
@@ -125,7 +125,7 @@ impl DispatcherState {
     /// Returns the directories and object stores of all namespaces, as this master reaches them.
     fn own_storage(&self) -> ProbedStorage {
         let admission = self.ctx.args.opener.admission.get();
-        let (mut inputs, mut outputs) = (admission.folders.clone(), admission.output_folders.clone());
+        let (mut inputs, mut outputs) = (admission.dirs.clone(), admission.output_dirs.clone());
         if let (SharedFolders::Below(inputs), SharedFolders::Below(outputs)) = (&mut inputs, &mut outputs) {
             for quota in admission.namespaces.values() {
                 inputs.extend(quota.shared_paths.iter().flatten().cloned());

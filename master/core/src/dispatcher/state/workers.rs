@@ -20,18 +20,18 @@ impl DispatcherState {
         self.peers.connect(worker, link);
     }
 
-    pub fn worker_said(&mut self, worker: WorkerId, event: WorkerEvent) {
+    pub fn handle_worker_event(&mut self, worker: WorkerId, event: WorkerEvent) {
         if self.peers.hello(worker).is_none() && !matches!(event, WorkerEvent::Joined(_)) {
             tracing::debug!(worker_id = %worker, "message before hello dropped");
             return;
         }
-        if let Some(foreign) = event.leases().iter().find(|lease| self.core.is_of_another_node(worker, lease)) {
+        if let Some(foreign) = event.leases().iter().find(|lease| self.core.belongs_to_other_node(worker, lease)) {
             // Only a faulty worker reports another node's lease. Its shards are requeued; the other node's continue.
             tracing::warn!(
                 node_id = self.name_of(worker), job_id = %foreign.job, shard_id = %foreign.shard, attempt = %foreign.attempt,
                 "worker reported an attempt leased to another node; closing its connection"
             );
-            return self.part(worker, NodeState::Lost);
+            return self.disconnect_worker(worker, NodeState::Lost);
         }
         match event {
             WorkerEvent::Joined(hello) => self.welcome(worker, hello),
@@ -63,7 +63,7 @@ impl DispatcherState {
                 if self.core.wants(&lease) {
                     let is_denied = code == Code::UrlNotAllowed.as_str();
                     let reason = if is_denied { self.on_worker(worker, reason) } else { reason };
-                    self.fail_job(lease.job, told_by_worker(code, reason));
+                    self.fail_job(lease.job, worker_error(code, reason));
                 }
                 self.step(SchedulerEvent::ShardRejected { worker, lease });
             }
@@ -133,11 +133,11 @@ impl DispatcherState {
             return;
         }
         if self.is_taken(worker, &hello) {
-            return self.let_wait(worker, hello);
+            return self.park(worker, hello);
         }
         // The node may still have an older connection: its loss was not noticed yet, or the worker's agent was
         // restarted.
-        match self.peers.of_node(&hello.node_id) {
+        match self.peers.find_node(&hello.node_id) {
             Some(older) if older != worker => self.worker_replaced(older),
             Some(_) => self.lose_attempts(worker),
             None => {}
@@ -147,7 +147,7 @@ impl DispatcherState {
         }
         // Closing the older connection may have admitted a worker that was waiting for this node id.
         if self.is_taken(worker, &hello) {
-            return self.let_wait(worker, hello);
+            return self.park(worker, hello);
         }
         tracing::info!(
             node_id = %hello.node_id, generation = hello.generation.0, slots = hello.slots, zone = hello.zone,
@@ -179,13 +179,13 @@ impl DispatcherState {
 
     /// Returns true if another process is connected under this node id.
     fn is_taken(&self, worker: WorkerId, hello: &Hello) -> bool {
-        let first = self.peers.of_node(&hello.node_id).filter(|first| *first != worker);
+        let first = self.peers.find_node(&hello.node_id).filter(|first| *first != worker);
         first.and_then(|first| self.peers.hello(first)).is_some_and(|first| first.boot_id != hello.boot_id)
     }
 
     /// Parks the second of two workers with one node id until the first disconnects. This lets a worker whose machine
     /// was lost rejoin once its old connection times out.
-    fn let_wait(&mut self, worker: WorkerId, hello: Hello) {
+    fn park(&mut self, worker: WorkerId, hello: Hello) {
         let reason = format!(
             "another worker is connected as {}: give each worker a unique --node-id, or none; this one is accepted \
              once the other disconnects",
@@ -201,12 +201,12 @@ impl DispatcherState {
 
     /// Closes the old connection of a worker that has reconnected. Its attempts do not count as failed.
     pub fn worker_replaced(&mut self, worker: WorkerId) {
-        self.hand_back(worker);
-        self.part(worker, NodeState::Known);
+        self.return_shards(worker);
+        self.disconnect_worker(worker, NodeState::Known);
     }
 
     /// Returns a worker's shards to the queue, without counting their attempts as failed.
-    fn hand_back(&mut self, worker: WorkerId) {
+    fn return_shards(&mut self, worker: WorkerId) {
         let returned = self.ctx.attempts().held_by(worker);
         for lease in &returned {
             self.attempt_ended(lease, AttemptOutcome::Returned, None);
@@ -220,22 +220,22 @@ impl DispatcherState {
         let has_drained =
             self.peers.get(worker).is_some_and(|peer| peer.draining) && !self.ctx.attempts().is_busy(worker);
         if has_drained {
-            self.hand_back(worker);
+            self.return_shards(worker);
         }
-        self.part(worker, if has_drained { NodeState::Left } else { NodeState::Lost });
+        self.disconnect_worker(worker, if has_drained { NodeState::Left } else { NodeState::Lost });
     }
 
     /// Closes the connection of a worker that an operator revoked. It does not count as lost.
     pub fn worker_expelled(&mut self, worker: WorkerId) {
         let node_id = self.peers.get(worker).and_then(|peer| Some(peer.hello.as_ref()?.node_id.clone()));
-        self.part(worker, NodeState::Left);
+        self.disconnect_worker(worker, NodeState::Left);
         if let Some(node_id) = node_id {
             self.ctx.args.nodes.revoked(&node_id);
         }
     }
 
     /// Closes a connection and puts its node in the state `next`.
-    pub(super) fn part(&mut self, worker: WorkerId, next: NodeState) {
+    pub(super) fn disconnect_worker(&mut self, worker: WorkerId, next: NodeState) {
         let Some(peer) = self.peers.disconnect(worker) else { return };
         peer.link.close();
         if let Some(Hello { node_id, .. }) = &peer.hello {
@@ -269,7 +269,7 @@ impl DispatcherState {
     }
 
     pub fn drain(&mut self, node: &NodeId) -> Result<(), ServiceError> {
-        match self.peers.of_node(node) {
+        match self.peers.find_node(node) {
             Some(worker) => {
                 self.peers.send(worker, WorkerCommand::DrainWorker);
                 Ok(())
@@ -296,7 +296,7 @@ impl DispatcherState {
 }
 
 /// Converts a job error reported by a worker. A newer worker may send a code that is unknown here.
-fn told_by_worker(code: CodeText, message: String) -> ServiceError {
+fn worker_error(code: CodeText, message: String) -> ServiceError {
     let kind = code.parse().map_or(ErrorKind::Internal, Code::kind);
     ServiceError { kind, code, message, place: None, retry_after_s: None }
 }

@@ -20,7 +20,7 @@ async fn poisoned_job_is_retried_if_allowed() {
             tokio::select! {
                 () = bench.until(job, |reached| reached == state) => break,
                 (lease, ..) = worker.leased() => {
-                    worker.say(WorkerEvent::ShardFailed { lease, reason: "a test".into(), code: None });
+                    worker.send(WorkerEvent::ShardFailed { lease, reason: "a test".into(), code: None });
                 }
             }
         }
@@ -69,7 +69,7 @@ async fn shard_failure_with_code_ends_job() {
     let job = bench.submit(sweep(10)).await;
     let (lease, ..) = worker.leased().await;
     let (reason, code) = ("rows need 1 GB".to_owned(), Some(Code::WorkerMemory.into()));
-    worker.say(WorkerEvent::ShardFailed { lease, reason: reason.clone(), code });
+    worker.send(WorkerEvent::ShardFailed { lease, reason: reason.clone(), code });
     let views = bench.master.watch(job).await.expect("watched");
     let last = views
         .filter(|view| std::future::ready(view.state.is_final()))

@@ -90,13 +90,13 @@ async fn large_group_result_is_stored_in_chunks() {
     assert_eq!(end_of(&bench, job).await, None);
     let (head, result) = (bench.opener.store.result(job).expect("reads"), results_of(&bench, job).await);
     assert!(
-        matches!(&head, Some(quipu_master_store::record::ResultHead::Pieces(pieces)) if pieces.len() == result.len().div_ceil(4 << 20)),
+        matches!(&head, Some(quipu_master_store::record::ResultHead::Pieces(chunks)) if chunks.len() == result.len().div_ceil(4 << 20)),
         "{head:?}"
     );
     let key = |line: &str| line.strip_prefix("{\"x\":")?.split_once(',')?.0.parse().ok();
     assert!(String::from_utf8_lossy(&result).lines().map(key).eq((0..16 * BLOCK_ROWS).map(Some)));
     let rest = bench.master.results_from(job, 5_000_000).await.expect("results");
-    assert!(rest.map(|piece| piece.expect("bytes")).collect::<Vec<_>>().await.concat() == result[5_000_000..]);
+    assert!(rest.map(|chunk| chunk.expect("bytes")).collect::<Vec<_>>().await.concat() == result[5_000_000..]);
     // A checkpoint may still have a file open.
     while bench.opener.ledger.stored() != [(Namespace::default(), [result.len() as u64, 0, 0])] {
         tokio::task::yield_now().await;

@@ -1,9 +1,9 @@
 //! Tests of a real dispatcher with scripted workers. This file is their harness.
 
 mod completions;
-mod endings;
 mod failures;
 mod groups;
+mod interruptions;
 mod queue;
 mod restarts;
 mod store;
@@ -83,7 +83,7 @@ impl Worker {
     async fn leased(&mut self) -> (Lease, u64, u64, ShardInput) {
         match self.next().await {
             WorkerCommand::LeaseShard { lease, first_row, rows, input, .. } => {
-                self.say(WorkerEvent::ShardAccepted(lease));
+                self.send(WorkerEvent::ShardAccepted(lease));
                 (lease, first_row, rows, input)
             }
             other => panic!("{other:?}"),
@@ -109,14 +109,14 @@ impl Worker {
         }
     }
 
-    fn say(&self, event: WorkerEvent) {
-        self.dispatcher.worker_said(self.id, event);
+    fn send(&self, event: WorkerEvent) {
+        self.dispatcher.handle_worker_event(self.id, event);
     }
 
     fn complete(&self, lease: Lease, rows: u64, errors: Vec<RowError>, payload: Payload) {
         let (tier, failed) = (EvalTier::Jit, errors.len() as u64);
         let output = ShardOutput { tier, rows, rows_left: 0, failed, errors, payload, run_bytes: Default::default() };
-        self.say(WorkerEvent::ShardCompleted { lease, busy_us: 1_000, output });
+        self.send(WorkerEvent::ShardCompleted { lease, busy_us: 1_000, output });
     }
 }
 
@@ -125,7 +125,7 @@ struct Bench {
     tree: MasterTree,
     master: MasterService,
     opener: JobOpener,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Bench {
@@ -140,18 +140,18 @@ impl Bench {
         through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>,
         ordered: impl FnOnce(Box<dyn Sequencer>) -> Box<dyn Sequencer>,
     ) -> Self {
-        let folder = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         let jobs = Arc::new(JobTable::new(u64::MAX, false));
         let table = Arc::clone(&jobs);
-        let opened = Opened::on_disk(folder.path()).expect("opens").through(through);
+        let opened = Opened::on_disk(dir.path()).expect("opens").through(through);
         let store = opened.start(Arc::new(move |changes| table.apply(changes))).expect("starts").through(ordered);
-        let layout = Layout::new(folder.path());
+        let layout = Layout::new(dir.path());
         let admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedFolders::Below(Vec::new()));
         let opener = JobOpener {
             store: Arc::new(store),
             admission: Live::new(admission),
             uploads: Some(Arc::new(Uploads::open(layout.uploads(), 1 << 30, Arc::default()).expect("uploads"))),
-            results: ResultStorage::Disk { folder: layout.results(), job_bytes_max: 1 << 30 },
+            results: ResultStorage::Disk { dir: layout.results(), job_bytes_max: 1 << 30 },
             ledger: Arc::default(),
             sign: None,
         };
@@ -181,7 +181,7 @@ impl Bench {
             masters: None,
             eval: EvalEngine::new(EvalConfig::default()),
         };
-        Self { tree, master: service, opener, folder }
+        Self { tree, master: service, opener, dir }
     }
 
     fn dispatcher(&self) -> DispatcherHandle {
@@ -215,7 +215,7 @@ impl Bench {
         let digest = self.master.upload(&Namespace::default(), bytes).await.expect("taken").digest;
         let column = TableColumn::new("x", "x", ColumnType::Int);
         let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: vec![column], arrow: None };
-        let path = Layout::new(self.folder.path()).uploads().join(&digest);
+        let path = Layout::new(self.dir.path()).uploads().join(&digest);
         let input = TableInput::Uploaded { digest };
         let (formula, name) = ("x + 1".into(), "y".into());
         let job = self.submit(spec(JobKind::Map { formula, condition: None, name, schema, input })).await;
@@ -235,7 +235,7 @@ impl Bench {
         let (node, earlier) = (node_id.clone(), VecDeque::new());
         let worker = Worker { id: WorkerId(id), node, dispatcher: self.dispatcher(), commands, earlier };
         worker.dispatcher.worker_connected(worker.id, Arc::new(Sent(sender)));
-        worker.say(WorkerEvent::Joined(Hello {
+        worker.send(WorkerEvent::Joined(Hello {
             node_id,
             generation: Generation(1),
             boot_id: uuid::Uuid::new_v4(),
@@ -255,14 +255,14 @@ impl Bench {
     /// Blocks the dispatcher in a message handler until the returned sender is dropped.
     fn hold(&self) -> oneshot::Sender<()> {
         let (release, gate) = oneshot::channel();
-        self.dispatcher().tell(DispatcherMessage::Hold(gate));
+        self.dispatcher().send(DispatcherMessage::Hold(gate));
         release
     }
 
     /// Waits until the dispatcher has handled all earlier messages.
     async fn settle(&self) {
-        let nobody = NodeId::random(Role::Worker);
-        self.dispatcher().drain(nobody).await.expect_err("the node is unknown");
+        let unknown_node = NodeId::random(Role::Worker);
+        self.dispatcher().drain(unknown_node).await.expect_err("the node is unknown");
     }
 
     /// Waits until a job's state in the job table satisfies `is_reached`.
@@ -296,7 +296,7 @@ fn ready(bytes: &[u8]) -> Payload {
 
 async fn results_of(bench: &Bench, job: JobId) -> Vec<u8> {
     let results = bench.master.results(job).await.expect("results");
-    results.map(|piece| piece.expect("bytes")).collect::<Vec<Bytes>>().await.concat()
+    results.map(|chunk| chunk.expect("bytes")).collect::<Vec<Bytes>>().await.concat()
 }
 
 /// Starts a worker that runs the shards of jobs with this spec, a block at a time, until the handle is dropped.
@@ -320,8 +320,8 @@ async fn work_on(bench: &Bench, spec: &JobSpec) -> tokio_util::task::AbortOnDrop
                 payload,
                 run_bytes: Default::default(),
             };
-            worker.say(WorkerEvent::ShardAccepted(lease));
-            worker.say(WorkerEvent::ShardCompleted { lease, busy_us: 1_000, output });
+            worker.send(WorkerEvent::ShardAccepted(lease));
+            worker.send(WorkerEvent::ShardCompleted { lease, busy_us: 1_000, output });
         }
     }))
 }

@@ -77,8 +77,8 @@ async fn bulk_changes_take_few_commits() {
     let in_a = |jobs| JobSelection { namespace: "a".parse().ok(), ..selection(jobs) };
     let half = JobSelection { labels: [("half".into(), "0".into())].into(), ..in_a("all") };
     assert_eq!(change(half, JobChange::Cancel).await, (500, 500, 0));
-    let of_schedule = JobSelection { schedule: Some(ScheduleId(9)), ..selection("all") };
-    assert_eq!(change(of_schedule, JobChange::Cancel).await, (0, 0, 0), "no schedule has submitted a job");
+    let by_schedule = JobSelection { schedule: Some(ScheduleId(9)), ..selection("all") };
+    assert_eq!(change(by_schedule, JobChange::Cancel).await, (0, 0, 0), "no schedule has submitted a job");
     let running = JobSelection { states: vec![JobState::Running], ..selection("all") };
     assert_eq!(change(running, JobChange::Cancel).await, (0, 0, 0), "there is no worker");
     // Selects the ten newest jobs, all unfinished, and one that has ended. The other namespace's job is not visible.

@@ -27,10 +27,10 @@ async fn recorded_output_survives_restart() {
     let held = bench.hold();
     let results = Arc::clone(&bench.jobs().get(job).expect("served").results);
     let output = Bytes::from(b"7\n".repeat(5_000));
-    let room = results.room(output.len() as u64).expect("disk space");
-    let (stored, record) = results.put(output.clone(), room).expect("stored");
+    let reservation = results.reserve(output.len() as u64).expect("disk space");
+    let (stored, record) = results.put(output.clone(), reservation).expect("stored");
     let StoredRows::Spooled { offset, .. } = stored else { panic!("{stored:?}") };
-    let (epoch, place) = (lease.epoch, Some(PlaceRecord { offset }));
+    let (epoch, location) = (lease.epoch, Some(PlaceRecord { offset }));
     let completion = Completion {
         job,
         epoch,
@@ -41,7 +41,7 @@ async fn recorded_output_survives_restart() {
         errors: Vec::new(),
         output: record,
         made_by: None,
-        place,
+        place: location,
     };
     let recorded = bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
     assert_eq!(recorded, [CommandOutcome::Done]);
@@ -58,7 +58,7 @@ async fn recorded_output_survives_restart() {
         worker.acknowledged(lease).await;
         done += rows;
     }
-    let read = reading.map(|piece| piece.expect("bytes")).collect::<Vec<Bytes>>();
+    let read = reading.map(|chunk| chunk.expect("bytes")).collect::<Vec<Bytes>>();
     let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("all results").concat();
     assert!(read.windows(output.len()).any(|part| part == output), "the recorded output is not overwritten");
     assert_eq!(results_of(&bench, job).await, read);
@@ -122,9 +122,9 @@ async fn next_leader_removes_orphaned_results() {
     let (queued, cancelled) = (bench.submit(sweep(10)).await, bench.submit(sweep(10)).await);
     bench.master.cancel(cancelled).await.expect("cancelled");
     bench.until(cancelled, |state| state == JobState::Cancelled).await;
-    let file = |job: JobId| Layout::new(bench.folder.path()).results().join(job.to_string());
+    let file = |job: JobId| Layout::new(bench.dir.path()).results().join(job.to_string());
     let orphans = [file(cancelled), file(JobId(99))];
-    std::fs::create_dir_all(Layout::new(bench.folder.path()).results()).expect("a directory");
+    std::fs::create_dir_all(Layout::new(bench.dir.path()).results()).expect("a directory");
     for path in orphans.iter().chain([&file(queued)]) {
         std::fs::write(path, b"left by a crash").expect("written");
     }

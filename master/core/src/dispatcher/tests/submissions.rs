@@ -33,8 +33,8 @@ async fn retried_jobs_keep_dependencies() {
     assert_eq!(alone.known_code(), Some(Code::DependencyFailed));
     assert!(alone.message.contains(&format!("--with-dependents {first}")), "{alone}");
 
-    let dependents = async |of| {
-        let query = JobQuery { dependents_of: Some(of), limit: 9, ..JobQuery::default() };
+    let dependents = async |parent| {
+        let query = JobQuery { dependents_of: Some(parent), limit: 9, ..JobQuery::default() };
         bench.master.jobs(query).await.expect("listed").iter().map(|job| job.id).collect::<Vec<_>>()
     };
     assert_eq!(dependents(first).await, [second, third]);

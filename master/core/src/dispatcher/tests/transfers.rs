@@ -25,7 +25,7 @@ async fn relay_serves_only_leased_job() {
     let run = quipu_spec::stage::StageRun { first_row: 0, index_offset: 0, bytes: 1, checksum: 0 };
     for (request, lease) in [(1, Lease { job: foreign.job, ..*own }), (2, *own)] {
         let (holder, part) = (holder.node.clone(), RunPart { run, offset: 0, len: 1 });
-        reader.say(WorkerEvent::Exchange(ExchangeEvent::RunWanted { lease, request, holder, part }));
+        reader.send(WorkerEvent::Exchange(ExchangeEvent::RunWanted { lease, request, holder, part }));
     }
     let WorkerCommand::Exchange(answer) = reader.next().await else { panic!("no answer") };
     assert_eq!(answer, ExchangeCommand::DeliverRun { request: 1, answer: RunAnswer::Refused });
@@ -45,7 +45,7 @@ async fn transfers_bypass_busy_dispatcher() {
     let ShardInput::Pulled { len } = input else { panic!("{input:?}") };
     assert_eq!((lease.job, rows, len), (job, 3, 6));
     let held = bench.hold();
-    worker.say(WorkerEvent::InputWanted { lease, offset: 0 });
+    worker.send(WorkerEvent::InputWanted { lease, offset: 0 });
     match worker.next().await {
         WorkerCommand::DeliverInput { bytes, .. } => assert_eq!(bytes, &b"1\n2\n3\n"[..]),
         other => panic!("{other:?}"),
@@ -63,7 +63,7 @@ async fn transfers_bypass_busy_dispatcher() {
     for number in 0..3 {
         let offset = asked[number];
         let bytes = Bytes::copy_from_slice(&output[offset..offset + CHUNK_BYTES]);
-        worker.say(WorkerEvent::OutputDelivered { lease, offset: offset as u64, bytes });
+        worker.send(WorkerEvent::OutputDelivered { lease, offset: offset as u64, bytes });
         if number == 0 {
             asked.push(fetched(worker.next().await));
         }
@@ -72,7 +72,7 @@ async fn transfers_bypass_busy_dispatcher() {
     worker.acknowledged(lease).await;
     bench.until(job, |state| state == JobState::Succeeded).await;
     let results = bench.master.results(job).await.expect("results");
-    let results: Vec<Bytes> = results.map(|piece| piece.expect("bytes")).collect().await;
+    let results: Vec<Bytes> = results.map(|chunk| chunk.expect("bytes")).collect().await;
     assert!(results.concat().ends_with(&output), "the output is among the results");
     bench.tree.stop().await;
 }
@@ -102,7 +102,7 @@ async fn blocked_table_does_not_delay_other_jobs() {
     let mut worker = bench.join(1, 2).await;
     let (slow, ..) = worker.leased().await;
     let gate = Gate::shut(table);
-    worker.say(WorkerEvent::InputWanted { lease: slow, offset: 0 });
+    worker.send(WorkerEvent::InputWanted { lease: slow, offset: 0 });
     let quick = bench.submit(sweep(10)).await;
     for shard in 0..3 {
         let (lease, _, rows, _) = worker.leased().await;

@@ -34,9 +34,9 @@ async fn later_verification_names_faulty_worker() {
         other.acknowledged(lease).await;
         bench.until(again, |state| state == JobState::Succeeded).await;
         let signed: SignedStatement = serde_json::from_slice(&results_of(&bench, again).await).expect("a statement");
-        let Statement { job: of, result, verified, .. } = signed.statement;
+        let Statement { job: signed_job, result, verified, .. } = signed.statement;
         let whole = blake3::hash(&results_of(&bench, job).await);
-        assert_eq!((of, result), (job, whole.to_hex().to_string()));
+        assert_eq!((signed_job, result), (job, whole.to_hex().to_string()));
         assert_eq!((verified.shards, verified.shards_total, verified.differ), (1, 1, differ));
         let (made_by, again_by) = (Some(liar.node.clone()), Some(other.node.clone()));
         let differing = DifferingRows { first_row: 0, rows: 10, made_by, again_by };

@@ -35,17 +35,17 @@ async fn forged_lease_disconnects_worker() {
     let (lease, _, rows, _) = honest.leased().await;
     for (event, id) in forged(lease).into_iter().zip(2..) {
         let mut rogue = bench.join(id, 1).await;
-        rogue.say(event);
+        rogue.send(event);
         // The connection closes without any command about the job.
         assert!(rogue.commands.recv().await.is_none());
     }
-    honest.say(WorkerEvent::InputWanted { lease, offset: 0 });
+    honest.send(WorkerEvent::InputWanted { lease, offset: 0 });
     assert!(matches!(honest.next().await, WorkerCommand::DeliverInput { bytes, .. } if bytes == b"1\n2\n3\n"[..]));
     honest.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"2\n3\n4\n")));
     honest.acknowledged(lease).await;
     bench.until(job, |state| state == JobState::Succeeded).await;
     let results = bench.master.results(job).await.expect("results");
-    let results: Vec<Bytes> = results.map(|piece| piece.expect("bytes")).collect().await;
+    let results: Vec<Bytes> = results.map(|chunk| chunk.expect("bytes")).collect().await;
     assert!(results.concat().ends_with(b"2\n3\n4\n"), "{results:?}");
     assert!(!results.concat().windows(3).any(|bytes| bytes == b"666"), "{results:?}");
     bench.tree.stop().await;
@@ -68,7 +68,7 @@ async fn claimed_busy_time_is_capped() {
             payload,
             run_bytes: Default::default(),
         };
-        worker.say(WorkerEvent::ShardCompleted { lease, busy_us: u64::MAX, output });
+        worker.send(WorkerEvent::ShardCompleted { lease, busy_us: u64::MAX, output });
         worker.acknowledged(lease).await;
         bench.until(job, |state| state == JobState::Succeeded).await;
     }
@@ -130,13 +130,13 @@ async fn unaccepted_lease_does_not_fail_drain() {
         |node: &NodeId| bench.master.nodes.all().into_iter().find(|seen| seen.id == *node).map(|seen| seen.state);
     let mut worker = bench.join(1, 1).await;
     let WorkerCommand::LeaseShard { .. } = worker.next().await else { panic!("no lease") };
-    worker.say(WorkerEvent::DrainStarted { returned: Vec::new() });
+    worker.send(WorkerEvent::DrainStarted { returned: Vec::new() });
     worker.dispatcher.worker_disconnected(worker.id);
     let mut second = bench.join(2, 1).await;
     let (lease, ..) = second.leased().await;
     assert_eq!(state(&worker.node), Some(NodeState::Left));
     // A worker that disconnects with an accepted lease has not finished its drain.
-    second.say(WorkerEvent::DrainStarted { returned: Vec::new() });
+    second.send(WorkerEvent::DrainStarted { returned: Vec::new() });
     second.dispatcher.worker_disconnected(second.id);
     let mut third = bench.join(3, 1).await;
     assert_eq!(third.leased().await.0.shard, lease.shard);
@@ -162,7 +162,7 @@ async fn cancel_clears_worker_load() {
     for _ in 0..2 {
         let lease = worker.cancelled().await;
         assert!(held.contains(&lease));
-        worker.say(WorkerEvent::ShardRejected { lease, reason: "cancelled".into() });
+        worker.send(WorkerEvent::ShardRejected { lease, reason: "cancelled".into() });
     }
     bench.settle().await;
     assert_eq!((node().leased, node().rows_per_s), (0, 0.0));

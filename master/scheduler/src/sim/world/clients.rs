@@ -48,16 +48,16 @@ impl World {
             return;
         }
         let is_calm = self.is_calm();
-        if let Some(chance) = &mut self.changes
-            && (is_calm && was_paused || !is_calm && chance.permille(CHANGED_PERMILLE))
+        if let Some(rng) = &mut self.changes
+            && (is_calm && was_paused || !is_calm && rng.permille(CHANGED_PERMILLE))
         {
-            let is_paused = !is_calm && chance.permille(500);
-            let priority = if chance.permille(300) { chance.pick(&[-100, 0, 7]) } else { priority };
+            let is_paused = !is_calm && rng.permille(500);
+            let priority = if rng.permille(300) { rng.pick(&[-100, 0, 7]) } else { priority };
             return self.deliver(SchedulerEvent::JobChanged { job, priority, is_paused });
         }
         if !rows_final {
-            let known = rows.min(rows_known + self.chance.within(1..rows / 4 + 2));
-            let last = known == rows && self.chance.permille(500);
+            let known = rows.min(rows_known + self.rng.within(1..rows / 4 + 2));
+            let last = known == rows && self.rng.permille(500);
             self.deliver(SchedulerEvent::RowsKnown { job, rows: known, last });
         }
         if let Some(window_rows) = window_rows

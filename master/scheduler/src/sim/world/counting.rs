@@ -1,7 +1,7 @@
 //! Counts the situations that a simulation reached, to report them and to check coverage.
 
 use super::World;
-use crate::sim::chance::Counted;
+use crate::sim::rng::Counted;
 use crate::{Effect, JobOutcome, SchedulerEvent};
 use quipu_spec::ids::AttemptId;
 use quipu_spec::scheduling::{BreakerState, Lease, PlacementPolicy};

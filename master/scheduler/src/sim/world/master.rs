@@ -1,9 +1,9 @@
 //! The simulated master: the core, and a shell that commits records before it acknowledges them.
 
 use super::{Act, STEPS_MAX, World};
-use crate::sim::chance::Counted;
 use crate::sim::invariants::{AFTER_STEP, ON_EFFECT, SAMPLED, SAMPLED_STEPS};
 use crate::sim::process::{Command, Output, Report};
+use crate::sim::rng::Counted;
 use crate::sim::store::Record;
 use crate::{Effect, JobOutcome, Scheduler, SchedulerEvent};
 use quipu_spec::ids::{Epoch, JobId, WorkerId};
@@ -100,9 +100,9 @@ impl World {
             return;
         }
         self.is_committing = true;
-        let mut delay_ms = self.chance.within(0..20);
+        let mut delay_ms = self.rng.within(0..20);
         if self.fault(5, Counted::StoreStalled) {
-            delay_ms += self.chance.within(1_000..8_000);
+            delay_ms += self.rng.within(1_000..8_000);
         }
         self.at(self.now + delay_ms, Act::Commit(self.ledger.epoch, self.store.proposed()));
     }
@@ -191,7 +191,7 @@ impl World {
             self.break_link(link);
         }
         let pending = self.store.proposed() - self.store.committed();
-        let durable = if self.chance.permille(500) { 0 } else { self.chance.within(0..pending + 1) };
+        let durable = if self.rng.permille(500) { 0 } else { self.rng.within(0..pending + 1) };
         if durable > 0 {
             self.counts.note(Counted::DurableUnacknowledged);
         }
@@ -210,7 +210,7 @@ impl World {
         for job in open {
             let durable = &self.store.recover()[&job];
             let (mut plan, done) = (durable.plan.clone(), durable.done());
-            if !plan.rows_final && self.chance.permille(300) {
+            if !plan.rows_final && self.rng.permille(300) {
                 // The job's input is read again from the end of the last recorded shard.
                 let read_row = durable.ranges.values().map(|&(end_row, _)| end_row).max().unwrap_or(0);
                 if let Some(seen) = self.ledger.jobs.get_mut(&job) {
@@ -257,12 +257,12 @@ impl World {
             Report::DrainStarted(returned) => self.deliver(SchedulerEvent::WorkerDraining { worker, returned }),
             Report::Completed(lease, output) => {
                 // Skip the fetch when tenants compete: an executor would idle during it.
-                if !self.core.wants(&lease) || self.sharing.is_some() || self.chance.permille(700) {
+                if !self.core.wants(&lease) || self.sharing.is_some() || self.rng.permille(700) {
                     self.deliver_completion(worker, lease, output);
                 } else if self.fault(50, Counted::OutputGone) {
                     self.deliver(SchedulerEvent::ShardFailed { worker, lease });
                 } else {
-                    let fetched_at = self.now + self.chance.within(1..2_000);
+                    let fetched_at = self.now + self.rng.within(1..2_000);
                     self.at(fetched_at, Act::Fetched(worker, lease, output));
                 }
             }

@@ -9,11 +9,11 @@ mod network;
 mod sharing;
 mod workers;
 
-use super::chance::{Chance, Counted, Counts};
 use super::invariants::leftovers;
 use super::ledger::Ledger;
 use super::measures::Measures;
 use super::process::{Command, Fate, Output, Process, Report};
+use super::rng::{Counted, Counts, SimRng};
 use super::store::Store;
 use super::workload::{self, JobTruth};
 use crate::{Effect, JobOutcome, Millis, Scheduler, SchedulerEvent, Verification};
@@ -68,7 +68,7 @@ pub struct World {
     pub counts: Counts,
     pub measures: Measures,
     pub steps: u64,
-    chance: Chance,
+    rng: SimRng,
     ledger: Ledger,
     now: Millis,
     sequence: u64,
@@ -92,32 +92,32 @@ pub struct World {
     /// Jobs that were acknowledged to clients; none may be lost.
     acknowledged_submits: BTreeSet<JobId>,
     acknowledged_ends: BTreeMap<JobId, JobOutcome>,
-    /// Randomness for pausing, resuming and reprioritising jobs, if enabled. It is separate from `chance`, so that the
+    /// Randomness for pausing, resuming and reprioritising jobs, if enabled. It is separate from `rng`, so that the
     /// seeds of other simulations keep their histories.
-    changes: Option<Chance>,
+    changes: Option<SimRng>,
     /// The share of the watched tenant, in simulations of fairness.
     sharing: Option<Sharing>,
 }
 
 impl World {
     pub fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed);
-        let config = faults::config(&mut chance);
-        let mut processes: Vec<Process> = (0..chance.within(3..6))
+        let mut rng = SimRng::new(seed);
+        let config = faults::config(&mut rng);
+        let mut processes: Vec<Process> = (0..rng.within(3..6))
             .map(|_| {
-                let slots = chance.within(1..4) as usize;
-                let (zone, weight) = (chance.pick(&["a", "b", ""]), chance.pick(&[1, 2, 7]));
-                Process { zone, weight, ..Process::new(slots, slots * 2, chance.within(500..2_000)) }
+                let slots = rng.within(1..4) as usize;
+                let (zone, weight) = (rng.pick(&["a", "b", ""]), rng.pick(&[1, 2, 7]));
+                Process { zone, weight, ..Process::new(slots, slots * 2, rng.within(500..2_000)) }
             })
             .collect();
         let mut counts = Counts::default();
-        if chance.permille(100) {
+        if rng.permille(100) {
             counts.note(Counted::WorkerBrokenForGood);
             processes[0].broken_until = Millis::MAX;
-            processes[0].broken_fate = chance.pick(&[Fate::Panics, Fate::KillsItsProcess]);
+            processes[0].broken_fate = rng.pick(&[Fate::Panics, Fate::KillsItsProcess]);
         }
-        let rows_per_s = chance.pick(&faults::RATES);
-        let mut jobs = workload::jobs(&mut chance);
+        let rows_per_s = rng.pick(&faults::RATES);
+        let mut jobs = workload::jobs(&mut rng);
         if processes[0].broken_until == Millis::MAX {
             // No shard may kill processes, so that the broken worker is the only unhealthy one.
             for (_, fate) in jobs.iter_mut().filter_map(|truth| truth.poison.as_mut()) {
@@ -127,7 +127,7 @@ impl World {
         for _ in jobs.iter().filter(|truth| truth.poison.as_ref().is_some_and(|(rows, _)| rows.end - rows.start > 1)) {
             counts.note(Counted::JobThatFailsEverywhere);
         }
-        let (faults_left, fault_spacing_ms) = (chance.within(6..25), chance.pick(&[50, 300, 1_500]));
+        let (faults_left, fault_spacing_ms) = (rng.within(6..25), rng.pick(&[50, 300, 1_500]));
         Self {
             core: Scheduler::new(Epoch(1), config.clone()),
             counts,
@@ -154,7 +154,7 @@ impl World {
             acknowledged_ends: BTreeMap::new(),
             changes: None,
             sharing: None,
-            chance,
+            rng,
         }
     }
 
@@ -169,7 +169,7 @@ impl World {
 
     /// Creates a world like [`Self::verified`], whose clients pause and resume jobs and change their priorities.
     pub fn changing(seed: u64) -> Self {
-        Self { changes: Some(Chance::new(!seed)), ..Self::verified(seed) }
+        Self { changes: Some(SimRng::new(!seed)), ..Self::verified(seed) }
     }
 
     /// Creates a world that starts with the given placement policy.
@@ -204,7 +204,7 @@ impl World {
         }
         let calm_at = self.now;
         self.calm();
-        let probe = workload::probe(&mut self.chance);
+        let probe = workload::probe(&mut self.rng);
         let is_any_broken = self.processes.iter().any(|process| process.broken_until == Millis::MAX);
         let probed_at = self.now + if is_any_broken { HEALED_MS_MAX } else { 0 };
         self.jobs.push(JobTruth { submitted_at: probed_at, ..probe });
@@ -270,7 +270,7 @@ impl World {
     }
 
     fn fault(&mut self, permille: u64, what: Counted) -> bool {
-        let strikes = !self.is_calm() && self.chance.permille(permille);
+        let strikes = !self.is_calm() && self.rng.permille(permille);
         if strikes {
             self.counts.note(what);
         }

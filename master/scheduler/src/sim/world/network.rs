@@ -1,8 +1,8 @@
 //! The simulated network. Links keep the order of messages unless a fault is injected, and reconnect after a loss.
 
 use super::{Act, Link, World};
-use crate::sim::chance::Counted;
 use crate::sim::process::{Command, Report};
+use crate::sim::rng::Counted;
 use crate::{SchedulerEvent, WorkerFacts};
 use quipu_spec::ids::{NodeId, WorkerId};
 
@@ -11,16 +11,16 @@ impl World {
         if !self.links.get(&link).is_some_and(|link| link.up) || self.fault(5, Counted::MessageDropped) {
             return;
         }
-        let mut at = self.now + self.chance.within(1..20);
+        let mut at = self.now + self.rng.within(1..20);
         if self.fault(10, Counted::MessageOvertaken) {
-            at += self.chance.within(20..3_000);
+            at += self.rng.within(20..3_000);
         } else if let Some(link) = self.links.get_mut(&link) {
             at = at.max(link.next_at[direction]);
             link.next_at[direction] = at;
         }
         self.at(at, act());
         if self.fault(5, Counted::MessageDuplicated) {
-            let again_at = at + self.chance.within(0..3_000);
+            let again_at = at + self.rng.within(0..3_000);
             self.at(again_at, act());
         }
     }
@@ -40,8 +40,8 @@ impl World {
         let Some(link) = self.links.get_mut(&id).filter(|link| link.up) else { return };
         link.up = false;
         let process = link.process;
-        let closed_at = self.now + self.chance.pick(&[1, 2, 50, 3_000]);
-        let back_at = self.now + self.chance.within(5..1_000);
+        let closed_at = self.now + self.rng.pick(&[1, 2, 50, 3_000]);
+        let back_at = self.now + self.rng.within(5..1_000);
         self.at(closed_at, Act::LinkSeenClosed(id));
         if self.processes[process].link == Some(id) {
             self.processes[process].link = None;

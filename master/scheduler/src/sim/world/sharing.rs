@@ -43,7 +43,7 @@ impl World {
         for process in &mut world.processes {
             process.broken_until = 0;
         }
-        let (tenants, jobs) = workload::tenants(&mut world.chance);
+        let (tenants, jobs) = workload::tenants(&mut world.rng);
         let is_modest = |group: &str| group == MODEST;
         let weight = |is: &dyn Fn(&str) -> bool| -> u64 {
             tenants.iter().filter(|(group, _)| is(group)).map(|(_, terms)| u64::from(terms.weight)).sum()

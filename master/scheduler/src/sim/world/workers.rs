@@ -1,8 +1,8 @@
 //! The behaviour of simulated workers, spontaneous and in response to commands.
 
 use super::{Act, PERIODS_UNANSWERED_MAX, PROGRESS_MS, World};
-use crate::sim::chance::Counted;
 use crate::sim::process::{Command, Fate, Kept, Output, Report, Run};
+use crate::sim::rng::Counted;
 use quipu_spec::ids::WorkerId;
 use quipu_spec::scheduling::HostLoad;
 use quipu_spec::scheduling::Lease;
@@ -103,7 +103,7 @@ impl World {
                 busy_us *= 20;
             }
             if self.fault(10, Counted::Straggler) {
-                busy_us *= self.chance.within(10..80);
+                busy_us *= self.rng.within(10..80);
             }
             if fate == Fate::Completes && self.fault(5, Counted::ExecutorPanicked) {
                 fate = Fate::Panics;
@@ -207,7 +207,7 @@ impl World {
             self.break_link(link);
         }
         self.processes[index].die();
-        let back_at = self.now + self.chance.within(100..4_000);
+        let back_at = self.now + self.rng.within(100..4_000);
         self.at(back_at, Act::Start(index));
     }
 

@@ -7,7 +7,7 @@ use super::{ProbedNode, StorageEvent};
 use quipu_spec::error::Code;
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::storage::{StorageContent, StorageNeeds, StorageProblem};
-use world::{BUCKET, FOLDER, INPUT, SHARED, Site, World};
+use world::{BUCKET, DIR, INPUT, SHARED, Site, World};
 
 /// The disk of a master that does not mount the output.
 const MASTERS: u64 = 9;
@@ -107,7 +107,7 @@ fn network_mount_beats_host_with_two_nodes() {
 #[test]
 fn tie_fails_job_blaming_both_workers() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED)]);
-    assert_refused(&mut world, &format!("worker w1 cannot use {FOLDER}: it sees other storage there than worker w2"));
+    assert_refused(&mut world, &format!("worker w1 cannot use {DIR}: it sees other storage there than worker w2"));
     assert_eq!(blamed(&world), ["w1", "w2"]);
 }
 
@@ -331,7 +331,7 @@ fn later_stages_need_no_input() {
 
 fn in_bucket(master: Site, stores: &[u64]) -> World {
     let mut world = cluster(master, &Vec::from_iter(stores.iter().map(|disk| Site::in_store(*disk))));
-    world.folder = BUCKET;
+    world.dir = BUCKET;
     world
 }
 

@@ -11,15 +11,15 @@ const SEEDS_DEFAULT: u64 = 200;
 const FAULTS: u64 = 40;
 
 fn random_site(world: &mut World, private: u64) -> Site {
-    world.disk(private).content = world.chance.pick(&[StorageContent::Nothing, StorageContent::Dataset]);
-    match world.chance.within(0..12) {
+    world.disk(private).content = world.rng.pick(&[StorageContent::Nothing, StorageContent::Dataset]);
+    match world.rng.within(0..12) {
         0 => Site::unmounted(private),
         1 => Site::on(private),
         2 => Site { is_overlay: true, ..Site::on(private) },
         3 => Site::on(SHARED).read_only(),
         4 => Site::on(private).read_only(),
         5 => Site { read_problem: Some(StorageProblem::OtherVersion), ..Site::on(SHARED) },
-        6 => Site { stopped_until: world.now + world.chance.within(500..15_000), ..Site::on(SHARED) },
+        6 => Site { stopped_until: world.now + world.rng.within(500..15_000), ..Site::on(SHARED) },
         _ => Site::on(SHARED),
     }
 }
@@ -33,17 +33,17 @@ fn run(seed: u64) -> (usize, usize) {
     assert_eq!(world.finish(first).end, Some(Ok(())), "seed {seed}");
     for private in 2..2 + FAULTS {
         let (workers, site) = (world.workers(), random_site(&mut world, private));
-        let worker = (!workers.is_empty()).then(|| world.chance.pick(&workers));
-        match (world.chance.within(0..10), worker) {
+        let worker = (!workers.is_empty()).then(|| world.rng.pick(&workers));
+        match (world.rng.within(0..10), worker) {
             (0, _) => world.restart(),
             (1, Some(worker)) => world.lose(worker),
             (2..7, Some(worker)) => world.set(worker, site),
             _ => drop(world.join(site)),
         }
-        let (reads, writes) = (world.chance.permille(500), world.chance.permille(700));
+        let (reads, writes) = (world.rng.permille(500), world.rng.permille(700));
         world.submit(reads, writes);
-        let longest = world.chance.pick(&[20, 300, 15_000]);
-        let ms = world.chance.within(0..longest);
+        let longest = world.rng.pick(&[20, 300, 15_000]);
+        let ms = world.rng.within(0..longest);
         world.pass(ms);
     }
     world.workers().into_iter().for_each(|worker| world.set(worker, Site::on(SHARED)));

@@ -1,6 +1,6 @@
 //! A model of a cluster: the checks, the real scheduler, and nodes that each see one of several disks.
 
-use crate::sim::chance::Chance;
+use crate::sim::rng::SimRng;
 use crate::storage::{ProbedNode, StorageChecks, StorageEffect, StorageEvent, TICK_MS};
 use crate::{Effect, JobOutcome, JobPlan, Millis, Scheduler, SchedulerConfig, SchedulerEvent, WorkerFacts};
 use quipu_spec::error::Code;
@@ -12,7 +12,7 @@ use quipu_spec::storage::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const FOLDER: &str = "/out/d/";
+pub const DIR: &str = "/out/d/";
 pub const BUCKET: &str = "s3://lake/";
 pub const INPUT: &str = "/in/t.csv";
 /// The disk that all nodes should have.
@@ -82,10 +82,10 @@ pub struct Run {
 
 pub struct World {
     pub now: Millis,
-    pub chance: Chance,
+    pub rng: SimRng,
     pub checks: StorageChecks,
     scheduler: Scheduler,
-    pub folder: &'static str,
+    pub dir: &'static str,
     pub roots: Vec<String>,
     pub recorded: Vec<UsedMount>,
     pub disks: BTreeMap<u64, Disk>,
@@ -110,11 +110,11 @@ impl World {
         let (roots, recorded, disks, runs, messages, arrivals) = Default::default();
         Self {
             now: 0,
-            chance: Chance::new(seed),
+            rng: SimRng::new(seed),
             checks: StorageChecks::new(seed, Vec::new(), Vec::new()),
             scheduler: Scheduler::new(Epoch(1), SchedulerConfig::default()),
             sites: [(ProbedNode::Master, site)].into(),
-            folder: FOLDER,
+            dir: DIR,
             master_probes: 0,
             serial: 0,
             connections: 0,
@@ -161,7 +161,7 @@ impl World {
     pub fn restart(&mut self) {
         self.workers().into_iter().for_each(|worker| self.lose(worker));
         self.messages.clear();
-        self.checks = StorageChecks::new(self.chance.within(0..u64::MAX), self.recorded.clone(), self.roots.clone());
+        self.checks = StorageChecks::new(self.rng.within(0..u64::MAX), self.recorded.clone(), self.roots.clone());
         self.scheduler = Scheduler::new(Epoch(self.scheduler.epoch.0 + 1), SchedulerConfig::default());
         for job in Vec::from_iter(self.runs.iter().filter(|(_, run)| run.end.is_none()).map(|(job, _)| *job)) {
             self.begin(job);
@@ -169,8 +169,7 @@ impl World {
     }
 
     pub fn submit(&mut self, reads: bool, writes: bool) -> JobId {
-        let needs =
-            StorageNeeds { inputs: Vec::from_iter(reads.then(input)), output: writes.then(|| self.folder.into()) };
+        let needs = StorageNeeds { inputs: Vec::from_iter(reads.then(input)), output: writes.then(|| self.dir.into()) };
         let job = JobId(self.runs.len() as u64 + 1);
         self.runs.insert(job, Run { needs, ..Run::default() });
         self.begin(job);
@@ -219,7 +218,7 @@ impl World {
     fn send(&mut self, node: ProbedNode, message: Message) {
         let Some(site) = self.sites.get(&node) else { return };
         let at = self.arrivals.entry(node).or_default();
-        *at = (self.now.max(site.stopped_until) + self.chance.within(1..30)).max(*at);
+        *at = (self.now.max(site.stopped_until) + self.rng.within(1..30)).max(*at);
         self.serial += 1;
         self.messages.insert((*at, self.serial), (node, message));
     }
@@ -314,10 +313,11 @@ impl World {
         let needs = &self.runs[&lease.job].needs;
         let (reads, writes) = (!needs.inputs.is_empty(), needs.output.is_some());
         let remounted = (mount != Some(site.mount())).then_some(StorageProblem::Remounted);
-        let of_output = if writes { remounted.or(site.write_problem.clone()).map(StorageFault::Output) } else { None };
-        let of_input =
+        let output_fault =
+            if writes { remounted.or(site.write_problem.clone()).map(StorageFault::Output) } else { None };
+        let input_fault =
             if reads { site.read_problem.clone().map(|problem| StorageFault::Input(input(), problem)) } else { None };
-        if let Some(fault) = of_output.or(of_input) {
+        if let Some(fault) = output_fault.or(input_fault) {
             self.step(StorageEvent::AttemptFailed { worker, job: lease.job, fault });
             return self.schedule(SchedulerEvent::ShardRejected { worker, lease });
         }

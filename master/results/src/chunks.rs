@@ -6,25 +6,25 @@ use quipu_master_store::record::{ResultHead, ResultPiece};
 use std::io::{self, Write};
 
 /// The length in bytes of each chunk but the last.
-pub const PIECE_BYTES: usize = 4 << 20;
+pub const DOCUMENT_CHUNK_BYTES: usize = 4 << 20;
 
-/// A writer that stores a result in chunks. Its methods block, and fail as [`ResultLog::put_piece`] does.
-pub struct PieceWriter<'a> {
+/// A writer that stores a result in chunks. Its methods block, and fail as [`ResultLog::put_chunk`] does.
+pub struct ResultChunkWriter<'a> {
     results: &'a ResultLog,
-    pieces: Vec<ResultPiece>,
+    chunks: Vec<ResultPiece>,
     last: Vec<u8>,
 }
 
-impl<'a> PieceWriter<'a> {
+impl<'a> ResultChunkWriter<'a> {
     pub fn new(results: &'a ResultLog) -> Self {
-        Self { results, pieces: Vec::new(), last: Vec::new() }
+        Self { results, chunks: Vec::new(), last: Vec::new() }
     }
 
     pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), ServiceError> {
-        while let Some(filling) = bytes.split_off(..PIECE_BYTES - self.last.len()) {
+        while let Some(filling) = bytes.split_off(..DOCUMENT_CHUNK_BYTES - self.last.len()) {
             self.last.extend_from_slice(filling);
-            let piece = std::mem::replace(&mut self.last, Vec::with_capacity(PIECE_BYTES));
-            self.pieces.push(self.results.put_piece(piece.into())?);
+            let chunk = std::mem::replace(&mut self.last, Vec::with_capacity(DOCUMENT_CHUNK_BYTES));
+            self.chunks.push(self.results.put_chunk(chunk.into())?);
         }
         self.last.extend_from_slice(bytes);
         Ok(())
@@ -32,19 +32,19 @@ impl<'a> PieceWriter<'a> {
 
     /// Returns the result: a single document if it is shorter than one chunk.
     pub fn finish(self) -> Result<ResultHead, ServiceError> {
-        if self.pieces.is_empty() { Ok(ResultHead::Document(self.last.into())) } else { self.into_pieces() }
+        if self.chunks.is_empty() { Ok(ResultHead::Document(self.last.into())) } else { self.into_chunks() }
     }
 
     /// Returns the result as chunks, however short it is.
-    pub fn into_pieces(mut self) -> Result<ResultHead, ServiceError> {
+    pub fn into_chunks(mut self) -> Result<ResultHead, ServiceError> {
         if !self.last.is_empty() {
-            self.pieces.push(self.results.put_piece(self.last.into())?);
+            self.chunks.push(self.results.put_chunk(self.last.into())?);
         }
-        Ok(ResultHead::Pieces(self.pieces))
+        Ok(ResultHead::Pieces(self.chunks))
     }
 }
 
-impl Write for PieceWriter<'_> {
+impl Write for ResultChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.push(bytes).map(|()| bytes.len()).map_err(io::Error::other)
     }

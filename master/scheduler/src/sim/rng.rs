@@ -4,9 +4,9 @@ use std::fmt;
 use std::ops::Range;
 
 /// A SplitMix64 generator: the same seed gives the same sequence.
-pub struct Chance(u64);
+pub struct SimRng(u64);
 
-impl Chance {
+impl SimRng {
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -23,12 +23,12 @@ impl Chance {
         range.start + self.next() % (range.end - range.start)
     }
 
-    pub fn permille(&mut self, chance: u64) -> bool {
-        self.next() % 1_000 < chance
+    pub fn permille(&mut self, probability: u64) -> bool {
+        self.next() % 1_000 < probability
     }
 
-    pub fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[(self.next() % of.len() as u64) as usize]
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[(self.next() % choices.len() as u64) as usize]
     }
 }
 
@@ -123,7 +123,7 @@ impl Counts {
         self.0[what as usize] += 1;
     }
 
-    pub fn of(&self, what: Counted) -> u64 {
+    pub fn get(&self, what: Counted) -> u64 {
         self.0[what as usize]
     }
 

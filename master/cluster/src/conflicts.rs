@@ -21,19 +21,19 @@ use uuid::Uuid;
 const SEEDS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rival {
+pub struct ConflictingMaster {
     pub node_id: NodeId,
     /// The master's link address, or its gossip address if it has none.
     pub address: SocketAddr,
 }
 
-impl fmt::Display for Rival {
+impl fmt::Display for ConflictingMaster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {}", self.node_id, self.address)
     }
 }
 
-impl Rival {
+impl ConflictingMaster {
     /// Returns the warning for an operator, with the remedy.
     pub fn warning(&self) -> String {
         format!(
@@ -44,13 +44,16 @@ impl Rival {
 }
 
 /// Returns the `members` that conflict with this master, ignoring a predecessor at this master's own address.
-fn among(members: &[Member], me: &Member, store: Uuid) -> BTreeSet<Rival> {
-    let rivals = members.iter().filter(|member| {
+fn among(members: &[Member], me: &Member, store: Uuid) -> BTreeSet<ConflictingMaster> {
+    let conflicts = members.iter().filter(|member| {
         let facts = &member.identity;
         facts.role == Role::Master && facts.store.is_some_and(|other| other != store) && member.gossip != me.gossip
     });
-    rivals
-        .map(|member| Rival { node_id: member.id().clone(), address: member.identity.rpc.unwrap_or(member.gossip) })
+    conflicts
+        .map(|member| ConflictingMaster {
+            node_id: member.id().clone(),
+            address: member.identity.rpc.unwrap_or(member.gossip),
+        })
         .collect()
 }
 
@@ -63,43 +66,43 @@ pub struct ConflictWatcher {
 }
 
 impl ConflictWatcher {
-    fn rivals(&self) -> BTreeSet<Rival> {
+    fn conflicts(&self) -> BTreeSet<ConflictingMaster> {
         among(&self.gossip.members(), &self.gossip.me(), self.store.id())
     }
 
     /// Returns a live conflicting master, if the seeds know one.
-    pub async fn first(&self) -> Option<Rival> {
+    pub async fn first(&self) -> Option<ConflictingMaster> {
         let mut events = self.gossip.events();
         if self.gossip.members().is_empty() {
             // If no seed answers, this is the first node.
             let _ = timeout(SEEDS_TIMEOUT, events.recv()).await;
         }
-        let mut seen = self.rivals();
+        let mut seen = self.conflicts();
         if !seen.is_empty() {
             sleep(self.verdict).await;
-            let still = self.rivals();
-            seen.retain(|rival| still.contains(rival));
+            let still = self.conflicts();
+            seen.retain(|conflict| still.contains(conflict));
         }
         seen.pop_first()
     }
 
     /// Reports conflicting masters that appear or leave later, for as long as the master runs.
     pub async fn watch(self, nodes: Arc<NodeTable>, leadership: Leadership) {
-        let (mut before, mut told) = (BTreeSet::new(), BTreeSet::new());
+        let (mut before, mut reported) = (BTreeSet::new(), BTreeSet::new());
         loop {
             // A follower may not have adopted the other masters' store id yet.
-            let now = if leadership.is_here() { self.rivals() } else { BTreeSet::new() };
-            let sure: BTreeSet<Rival> = now.intersection(&before).cloned().collect();
-            for rival in sure.difference(&told) {
-                tracing::error!(warning = rival.warning(), "the cluster has another master with a separate store");
+            let now = if leadership.is_here() { self.conflicts() } else { BTreeSet::new() };
+            let sure: BTreeSet<ConflictingMaster> = now.intersection(&before).cloned().collect();
+            for conflict in sure.difference(&reported) {
+                tracing::error!(warning = conflict.warning(), "the cluster has another master with a separate store");
             }
-            for rival in told.difference(&sure) {
-                tracing::info!(node_id = %rival.node_id, "the master with a separate store has left");
+            for conflict in reported.difference(&sure) {
+                tracing::info!(node_id = %conflict.node_id, "the master with a separate store has left");
             }
-            if sure != told {
-                nodes.set_rivals(sure.iter().cloned().collect());
+            if sure != reported {
+                nodes.set_conflicts(sure.iter().cloned().collect());
             }
-            (before, told) = (now, sure);
+            (before, reported) = (now, sure);
             sleep(self.verdict).await;
         }
     }
@@ -139,7 +142,7 @@ mod tests {
             master("predecessor", 1, Some(other)),
             master("stranger", 4, Some(other)),
         ];
-        let rivals: Vec<String> = among(&members, &me, own).iter().map(ToString::to_string).collect();
-        assert_eq!(rivals, ["stranger at 10.0.0.1:4"]);
+        let conflicts: Vec<String> = among(&members, &me, own).iter().map(ToString::to_string).collect();
+        assert_eq!(conflicts, ["stranger at 10.0.0.1:4"]);
     }
 }

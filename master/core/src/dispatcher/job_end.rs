@@ -26,7 +26,7 @@ pub(crate) type JobResult = (ResultHead, ResultEstimates);
 
 /// The outcome of a job, or of a try that is followed by a retry.
 #[derive(Clone)]
-pub(super) struct Ending {
+pub(super) struct JobEnd {
     /// A final state, or [`JobState::Scheduled`] for a job that is retried.
     pub state: JobState,
     pub error: Option<ServiceError>,
@@ -36,14 +36,14 @@ pub(super) struct Ending {
     pub estimates: ResultEstimates,
 }
 
-impl Ending {
+impl JobEnd {
     pub fn without_result(error: ServiceError) -> Self {
         let state = if error.kind == ErrorKind::Cancelled { JobState::Cancelled } else { JobState::Failed };
         Self { state, error: Some(error), result: None, only_row: None, estimates: ResultEstimates::default() }
     }
 
     /// Returns the outcome of a job whose rows are all done.
-    pub fn of_result(entry: &JobEntry, result: Result<JobResult, ServiceError>) -> Self {
+    pub fn from_result(entry: &JobEntry, result: Result<JobResult, ServiceError>) -> Self {
         result.map_or_else(Self::without_result, |(result, estimates)| {
             let error = formulas_failed(entry);
             let state = if error.is_some() { JobState::Failed } else { JobState::Succeeded };
@@ -53,13 +53,13 @@ impl Ending {
 
     /// Returns the outcome of a job that failed at `row`. The number of failed rows after it depends on timing, so only
     /// that row is reported.
-    pub fn of_failed_row(entry: &JobEntry, row: u64) -> Self {
+    pub fn from_failed_row(entry: &JobEntry, row: u64) -> Self {
         Self { only_row: Some(row), ..Self::without_result(row_failed(entry, row)) }
     }
 
     /// Converts the scheduler's outcome. `last_failure` is why the job's last attempt failed, and `node` returns a
     /// worker's node name.
-    pub fn of(
+    pub fn from_outcome(
         entry: &JobEntry,
         outcome: JobOutcome,
         last_failure: Option<&str>,
@@ -67,7 +67,7 @@ impl Ending {
     ) -> Self {
         let job = entry.id;
         match outcome {
-            JobOutcome::Succeeded => Self::of_result(entry, finish_results(entry)),
+            JobOutcome::Succeeded => Self::from_result(entry, finish_results(entry)),
             JobOutcome::Cancelled => Self::without_result(cancelled(job)),
             JobOutcome::Disputed { first_row, rows, workers, wrong } => {
                 let verdict = match wrong {
@@ -87,7 +87,7 @@ impl Ending {
             JobOutcome::DeadlinePassed => {
                 Self::without_result(deadline_passed(job, entry.admitted.spec.deadline_ms.unwrap_or_default()))
             }
-            JobOutcome::FailedRow { row } => Self::of_failed_row(entry, row),
+            JobOutcome::FailedRow { row } => Self::from_failed_row(entry, row),
             JobOutcome::Poisoned { shard, first_row, rows, attempts } => {
                 let last_row = first_row + rows - 1;
                 let reason = last_failure
@@ -114,7 +114,7 @@ impl Ending {
             }
             (view.shards.queued, view.shards.leased, view.shards.done) = (0, 0, shards_done);
         });
-        let became = entry.become_state(*state, error.clone());
+        let became = entry.set_state(*state, error.clone());
         spans.end(job, || entry.view());
         if became {
             let (view, trace_id) = (entry.view(), trace_id_of(entry.traceparent.as_deref()));
@@ -182,8 +182,8 @@ impl Ending {
         tracing::warn!(job_id = %job, code = error.code.as_str(), error = error.message, pause_ms = pause.as_millis() as u64, "job is tried again");
         let not_before_ms = unix_ms().saturating_add(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
         let command = Command::Postpone { job, epoch: ctx.epoch, not_before_ms, error: error.clone().into() };
-        let ending = Self { state: JobState::Scheduled, ..Self::without_result(error) };
-        (ending, command)
+        let job_end = Self { state: JobState::Scheduled, ..Self::without_result(error) };
+        (job_end, command)
     }
 }
 
@@ -212,8 +212,8 @@ fn formulas_failed(entry: &JobEntry) -> Option<ServiceError> {
         return None;
     }
     let first = recorded.progress.errors.first();
-    let told = first.map(|first| format!("; first: formula {}: {} ({})", first.row, first.message, first.code));
-    let message = format!("{failed} of {rows} formulas failed{}", told.unwrap_or_default());
+    let detail = first.map(|first| format!("; first: formula {}: {} ({})", first.row, first.message, first.code));
+    let message = format!("{failed} of {rows} formulas failed{}", detail.unwrap_or_default());
     let error = ServiceError::new(Code::FormulasFailed, message);
     // A single formula that does not parse is invalid input, as it is for `quipu eval`.
     let is_refused = |first: &RowError| first.code.parse::<Code>().is_ok_and(|code| code.kind() == ErrorKind::Invalid);

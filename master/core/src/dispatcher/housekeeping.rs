@@ -32,8 +32,8 @@ const BATCH_MAX: usize = 1_000;
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Chores {
-    under_way: bool,
+pub(super) struct Housekeeping {
+    is_running: bool,
     timer: Option<AbortHandle>,
     swept_at: Option<Instant>,
     results_swept: bool,
@@ -56,7 +56,7 @@ impl Recurring {
         ScheduleFigures {
             schedule: self.id,
             namespace: self.spec.job.queue.namespace.clone(),
-            left_out: self.record.missed,
+            skipped: self.record.missed,
             history: self.record.history.clone(),
         }
     }
@@ -114,17 +114,17 @@ impl DueRuns {
                         SkipReason::Missed => LeftOut::Missed,
                         SkipReason::Overlap => LeftOut::Overlap,
                     };
-                    due.leave_out(schedule.id, up_to_ms, runs, reason);
+                    due.skip_runs(schedule.id, up_to_ms, runs, reason);
                 }
                 ScheduleDecision::Run { due_ms, earlier } => {
-                    let after = if earlier == EarlierRuns::GoFirst { unfinished.last() } else { None };
+                    let after = if earlier == EarlierRuns::FinishFirst { unfinished.last() } else { None };
                     match run(args, schedule, due_ms, after.copied()) {
-                        Ok((command, room)) => {
-                            due.arriving.push(room);
+                        Ok((command, reservation)) => {
+                            due.arriving.push(reservation);
                             due.commands.push(command);
-                            due.replaced.push(if earlier == EarlierRuns::End { unfinished } else { Vec::new() });
+                            due.replaced.push(if earlier == EarlierRuns::Cancel { unfinished } else { Vec::new() });
                         }
-                        Err(error) => due.leave_out(schedule.id, due_ms, 1, LeftOut::Refused(error.into())),
+                        Err(error) => due.skip_runs(schedule.id, due_ms, 1, LeftOut::Refused(error.into())),
                     }
                 }
             }
@@ -132,7 +132,7 @@ impl DueRuns {
         due
     }
 
-    fn leave_out(&mut self, schedule: ScheduleId, up_to_ms: u64, runs: u64, reason: LeftOut) {
+    fn skip_runs(&mut self, schedule: ScheduleId, up_to_ms: u64, runs: u64, reason: LeftOut) {
         match &reason {
             LeftOut::Missed => tracing::warn!(schedule_id = %schedule, runs, "missed runs of a schedule skipped"),
             LeftOut::Overlap => {
@@ -147,10 +147,10 @@ impl DueRuns {
     }
 }
 
-impl Chores {
+impl Housekeeping {
     /// Reads the due work from the store on a blocking thread. The result arrives as [`DispatcherMessage::DueRead`].
     pub fn begin(&mut self, ctx: &Context) {
-        if std::mem::replace(&mut self.under_way, true) {
+        if std::mem::replace(&mut self.is_running, true) {
             return;
         }
         self.sweep_uploads(ctx);
@@ -202,7 +202,7 @@ impl Chores {
         });
     }
 
-    pub fn go_on(&mut self, ctx: &Context, read: DueRead) {
+    pub fn resume(&mut self, ctx: &Context, read: DueRead) {
         self.schedules = read.schedules;
         self.propose(ctx, read.runs);
     }
@@ -219,7 +219,7 @@ impl Chores {
         commands.extend(outdated.iter().map(|&job| Command::Forget { job }));
         commands.extend(schedule_commands);
         if commands.is_empty() {
-            self.under_way = false;
+            self.is_running = false;
             return self.watch_clock(ctx);
         }
         let dispatcher = ctx.myself.clone();
@@ -236,17 +236,18 @@ impl Chores {
                     let refused = |outcome: &&CommandOutcome| {
                         matches!(outcome, CommandOutcome::Unknown | CommandOutcome::KeyReused(_))
                     };
-                    let of_schedules =
+                    let schedule_outcomes =
                         outcomes.get(outcomes.len().saturating_sub(replaced.len())..).unwrap_or_default();
-                    if let Some(outcome) = of_schedules.iter().find(refused) {
+                    if let Some(outcome) = schedule_outcomes.iter().find(refused) {
                         tracing::warn!(outcome = ?outcome, "run of a schedule not submitted");
                     }
-                    let accepted = of_schedules.iter().map(|outcome| matches!(outcome, CommandOutcome::Accepted(_)));
+                    let accepted =
+                        schedule_outcomes.iter().map(|outcome| matches!(outcome, CommandOutcome::Accepted(_)));
                     let ended = accepted.zip(replaced).filter(|(is_accepted, _)| *is_accepted);
                     // If the dispatcher has stopped, the replaced runs are not cancelled and run to completion.
                     let _ = dispatcher.cast(DispatcherMessage::Cancel(ended.flat_map(|(_, jobs)| jobs).collect()));
                     // If the dispatcher has stopped, its successor finds the due work.
-                    let _ = dispatcher.cast(DispatcherMessage::ChoresDone { forgotten: outdated, more });
+                    let _ = dispatcher.cast(DispatcherMessage::HousekeepingDone { forgotten: outdated, more });
                 }
             }),
         );
@@ -265,7 +266,7 @@ impl Chores {
                 .schedules()
                 .map_err(store_error)
                 .and_then(|records| records.iter().map(|(_, record)| spec_of(record)).collect());
-            match specs.map(|specs| ScheduledUploads::of(&specs)) {
+            match specs.map(|specs| ScheduledUploads::from_schedules(&specs)) {
                 Ok(scheduled) => uploads.sweep(UPLOAD_KEPT_MIN, |digest, owner| {
                     scheduled.reads(digest, owner) || jobs.index(|index| index.uses_upload(digest, owner))
                 }),
@@ -275,7 +276,7 @@ impl Chores {
     }
 
     pub fn done(&mut self, ctx: &Context, forgotten: Vec<JobId>) {
-        self.under_way = false;
+        self.is_running = false;
         if !forgotten.is_empty() {
             let opener = ctx.args.opener.clone();
             tasks::spawn_blocking(move || forgotten.into_iter().for_each(|job| opener.remove_results(job)));
@@ -322,7 +323,7 @@ fn run(
     spec.queue.after = opener.unfinished_runs_of(&schedule.spec.after, &args.jobs)?;
     spec.queue.after.extend(after.map(|job| Dependency { job, on: DependencyEnd::Any }));
     let one = [(spec.queue.namespace.clone(), 1)].into();
-    let room = args.jobs.make_room(&opener.admission.get(), Opener::Cluster, one)?;
+    let reservation = args.jobs.reserve_capacity(&opener.admission.get(), Opener::Cluster, one)?;
     let memory = opener.charge_functions(&spec)?;
     // A scheduled run has no client request, so it starts a new trace.
     let mut span = TraceSpan::begin("submit scheduled job", SpanKind::Internal, None);
@@ -331,5 +332,5 @@ fn run(
     let request = SubmitRequest { spec, traceparent, idempotency_key: None, token: None };
     let (command, _) =
         opener.submission(request, JobOrigin::Schedule { schedule: schedule.id, due_ms: Some(due_ms) })?;
-    Ok((command, (room, memory)))
+    Ok((command, (reservation, memory)))
 }
