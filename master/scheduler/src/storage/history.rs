@@ -64,8 +64,8 @@ impl MountHistory {
         }
         for mount in mounts {
             let used = UsedMount { dir: dir.to_owned(), mount: mount.clone() };
-            let of_folder = self.0.iter().filter(|known| known.dir == dir).count();
-            if of_folder < MOUNTS_PER_DATASET_MAX && !self.0.contains(&used) {
+            let mount_count = self.0.iter().filter(|known| known.dir == dir).count();
+            if mount_count < MOUNTS_PER_DATASET_MAX && !self.0.contains(&used) {
                 self.0.push(used);
             }
         }
