@@ -127,8 +127,8 @@ mod tests {
 
     #[test]
     fn full_log_file_is_rotated() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audit.ndjson");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.ndjson");
         let log = AuditLog::open(&path, 1_000).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         for number in 0..100 {
@@ -136,7 +136,7 @@ mod tests {
             runtime.block_on(log.write(entry));
         }
         let read = || -> Vec<serde_json::Value> {
-            let files: Vec<_> = std::fs::read_dir(folder.path()).unwrap().flatten().collect();
+            let files: Vec<_> = std::fs::read_dir(dir.path()).unwrap().flatten().collect();
             let texts = files.iter().map(|file| std::fs::read_to_string(file.path()).unwrap_or_default());
             texts
                 .flat_map(|text| text.lines().filter_map(|l| serde_json::from_str(l).ok()).collect::<Vec<_>>())
@@ -155,9 +155,9 @@ mod tests {
             (&last["caller"], &last["role"], &last["status"]),
             (&"cluster".into(), &"operate".into(), &202.into())
         );
-        assert!(folder.path().join("audit.ndjson.1").exists(), "full files are rotated");
+        assert!(dir.path().join("audit.ndjson.1").exists(), "full files are rotated");
         // Every entry is written by now.
-        let files = std::fs::read_dir(folder.path()).unwrap().count();
+        let files = std::fs::read_dir(dir.path()).unwrap().count();
         assert!(files <= FILES_KEPT + 1, "{files} files");
     }
 

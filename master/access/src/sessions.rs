@@ -58,7 +58,7 @@ impl Sessions {
         let plain: [u8; 32] = self.keys.get().open(cookie)?;
         let (id, sealed_at_ms) = plain.split_first_chunk::<24>()?;
         let session =
-            Session { id: SessionId::of_key(*id), sealed_at_ms: u64::from_be_bytes(sealed_at_ms.try_into().ok()?) };
+            Session { id: SessionId::from_key(*id), sealed_at_ms: u64::from_be_bytes(sealed_at_ms.try_into().ok()?) };
         if now_ms.saturating_sub(session.sealed_at_ms) >= self.idle_ms {
             return None;
         }

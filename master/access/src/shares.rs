@@ -164,13 +164,13 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         loop {
             let (owner, permit) = self.candidate(tenant, client, claim, now_ns)?;
             let (noted_ns, id) = permit;
-            let (of, by) = owner;
+            let (tenant_key, by) = owner;
             let occupant = self.release(id)?;
             let since_ns = occupant.idle_since_ns(now_ns);
             if since_ns <= noted_ns {
                 return Some(occupant);
             }
-            self.put(id, &of, &by, since_ns, occupant);
+            self.put(id, &tenant_key, &by, since_ns, occupant);
         }
     }
 
@@ -178,26 +178,28 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
     /// use.
     fn candidate(&self, tenant: &T, client: &C, claim: Claim, now_ns: u64) -> Option<((T, C), (u64, PermitId))> {
         let idle = |permits: &Client<P>| permits.0.first_key_value().map(|(key, _)| *key).filter(|key| key.0 < now_ns);
-        let of_tenant = |of: &T, clients: &Ranking<C, Client<P>>, but: Option<&C>, count: usize| {
+        let victim_in_tenant = |tenant_key: &T, clients: &Ranking<C, Client<P>>, but: Option<&C>, count: usize| {
             let mut larger = clients.larger(but, count);
-            larger.find_map(|(by, permits)| Some(((of.clone(), by.clone()), idle(permits)?)))
+            larger.find_map(|(by, permits)| Some(((tenant_key.clone(), by.clone()), idle(permits)?)))
         };
-        let of_others = |count: usize| {
-            self.tenants.larger(Some(tenant), count).find_map(|(of, clients)| of_tenant(of, clients, None, 0))
+        let victim_among_others = |count: usize| {
+            self.tenants
+                .larger(Some(tenant), count)
+                .find_map(|(tenant_key, clients)| victim_in_tenant(tenant_key, clients, None, 0))
         };
         let own = self.tenants.holders.get(tenant);
         let own_client = own.map_or(0, |clients| clients.count_of(client));
         let fair = || {
-            of_others(self.tenants.count_of(tenant) + 1)
-                .or_else(|| of_tenant(tenant, own?, Some(client), own_client + 1))
+            victim_among_others(self.tenants.count_of(tenant) + 1)
+                .or_else(|| victim_in_tenant(tenant, own?, Some(client), own_client + 1))
         };
         match claim {
             Claim::Share => fair(),
             Claim::Renewal => fair()
                 .or_else(|| Some(((tenant.clone(), client.clone()), idle(own?.holders.get(client)?)?)))
-                .or_else(|| of_tenant(tenant, own?, None, 0))
-                .or_else(|| of_others(0)),
-            Claim::Operator => fair().or_else(|| of_others(0)),
+                .or_else(|| victim_in_tenant(tenant, own?, None, 0))
+                .or_else(|| victim_among_others(0)),
+            Claim::Operator => fair().or_else(|| victim_among_others(0)),
         }
     }
 }
@@ -323,7 +325,7 @@ mod tests {
                 match step {
                     Step::Acquire(tenant, client, claim) => {
                         let claim = [Claim::Share, Claim::Renewal, Claim::Operator][usize::from(claim)];
-                        let count = |of: u8| list.iter().filter(|permit| permit.1 == of).count();
+                        let count = |holder: u8| list.iter().filter(|permit| permit.1 == holder).count();
                         let own = count(tenant);
                         let idle: Vec<_> = list.iter().filter(|permit| !permit.3.2.get()).collect();
                         let newcomer = guest(u32::try_from(now).unwrap(), now);
@@ -335,17 +337,17 @@ mod tests {
                             Ok((id, Some(evicted))) => {
                                 prop_assert_eq!(list.len(), permits_max);
                                 let at = list.iter().position(|permit| permit.3 == evicted).expect("it was there");
-                                let (_, of, by, _) = list[at].clone();
+                                let (_, holder, by, _) = list[at].clone();
                                 prop_assert!(!evicted.2.get(), "it was in use");
-                                let same = idle.iter().filter(|permit| (permit.1, permit.2) == (of, by));
+                                let same = idle.iter().filter(|permit| (permit.1, permit.2) == (holder, by));
                                 prop_assert!(same.into_iter().all(|permit| permit.3.1.get() >= evicted.1.get()));
                                 if let Some(most) = idle.iter().map(|permit| count(permit.1)).max()
                                     && most > own + 1
                                 {
-                                    prop_assert_eq!(count(of), most, "the largest holder is evicted");
+                                    prop_assert_eq!(count(holder), most, "the largest holder is evicted");
                                 }
-                                if claim == Claim::Share && of != tenant {
-                                    prop_assert!(count(of) > own + 1);
+                                if claim == Claim::Share && holder != tenant {
+                                    prop_assert!(count(holder) > own + 1);
                                 }
                                 list.remove(at);
                                 list.push((id, tenant, client, newcomer));

@@ -331,7 +331,7 @@ impl EvalEngine {
         };
         let shared = &*request.variables.0;
         match &request.subject {
-            EvalSubject::One(text) => Some(vec![price(text, Names::of(shared, &[]), 1)?]),
+            EvalSubject::One(text) => Some(vec![price(text, Names::new(shared, &[]), 1)?]),
             EvalSubject::Rows(text, columns) => {
                 let is_plain = |values: &[Scalar]| values.iter().all(|own| is_scalar(own) && is_alike(own, &values[0]));
                 if !columns.iter().all(|(_, values)| is_plain(values)) {
@@ -343,7 +343,7 @@ impl EvalEngine {
                 .iter()
                 .map(|one| {
                     let own = &*one.variables.0;
-                    all_scalars(own).then(|| price(&one.formula, Names::of(shared, own), 1))?
+                    all_scalars(own).then(|| price(&one.formula, Names::new(shared, own), 1))?
                 })
                 .collect(),
         }
@@ -371,7 +371,7 @@ impl EvalEngine {
         };
         match &request.subject {
             EvalSubject::One(text) => {
-                if let Some(one) = self.one(text, parsed.next(), shared, Names::of(shared, &[]), request) {
+                if let Some(one) = self.one(text, parsed.next(), shared, Names::new(shared, &[]), request) {
                     push(done, 0, one);
                 }
             }
@@ -394,7 +394,7 @@ impl EvalEngine {
                         // If a name occurs twice, the last one counts.
                         Cow::Owned([shared, own].concat())
                     };
-                    let names = Names::of(shared, own);
+                    let names = Names::new(shared, own);
                     let Some(one) = self.one(&one.formula, parsed.next(), &variables, names, request) else { return };
                     answer_bytes += push(done, index, one);
                 }
@@ -590,7 +590,7 @@ struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    fn of(shared: &'a [(String, Scalar)], own: &'a [(String, Scalar)]) -> Self {
+    fn new(shared: &'a [(String, Scalar)], own: &'a [(String, Scalar)]) -> Self {
         Self { shared, own, columns: &[], row: 0 }
     }
 

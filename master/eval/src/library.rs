@@ -29,7 +29,7 @@ const NAMESPACE_PART: usize = 2;
 #[derive(Debug, Default)]
 pub struct LibraryTable {
     /// The cluster-wide functions from the configuration.
-    of_all: FunctionLibrary,
+    global: FunctionLibrary,
     namespaces: RwLock<BTreeMap<Namespace, Own>>,
     /// A lock held from the check of a change until it is recorded, so that no other change invalidates the check.
     changing: Mutex<()>,
@@ -45,8 +45,8 @@ struct Own {
 }
 
 impl LibraryTable {
-    pub fn new(of_all: FunctionLibrary, records: Vec<FunctionRecord>) -> Self {
-        let table = Self { of_all, ..Self::default() };
+    pub fn new(global: FunctionLibrary, records: Vec<FunctionRecord>) -> Self {
+        let table = Self { global, ..Self::default() };
         let functions = records.into_iter().map(|record| (record.namespace.clone(), record.name.clone(), Some(record)));
         table.change(functions.collect());
         table
@@ -93,7 +93,7 @@ impl LibraryTable {
         formulas: impl Iterator<Item = &'f str>,
     ) {
         let own = self.namespaces.read().get(namespace).map(|own| Arc::clone(&own.library)).unwrap_or_default();
-        add_needed(definitions, &[&own, &self.of_all], formulas);
+        add_needed(definitions, &[&own, &self.global], formulas);
     }
 
     /// Returns the functions of a namespace, or of all namespaces, ordered by name.
@@ -137,7 +137,7 @@ impl LibraryTable {
             texts.insert(name.clone(), definition);
             names.push(name);
         }
-        self.check_room(&namespace, &texts, limits)?;
+        self.check_limits(&namespace, &texts, limits)?;
         let formula_limits = limits.formula.clone();
         self.check(texts.clone(), &formula_limits).await?;
         let is_known = |name: &String| {
@@ -195,7 +195,7 @@ impl LibraryTable {
         records.map(|(name, record)| (name.clone(), record.definition.clone())).collect()
     }
 
-    fn check_room(
+    fn check_limits(
         &self,
         namespace: &Namespace,
         texts: &BTreeMap<String, String>,
@@ -233,7 +233,7 @@ impl LibraryTable {
     /// arguments.
     async fn check(&self, texts: BTreeMap<String, String>, limits: &FormulaLimits) -> Result<(), ServiceError> {
         let mut definitions: Vec<String> = texts.values().cloned().collect();
-        add_needed(&mut definitions, &[&self.of_all], std::iter::empty());
+        add_needed(&mut definitions, &[&self.global], std::iter::empty());
         let limits = limits.clone();
         let check = move || {
             let refuse = |code, message| ServiceError::new(code, message).of_kind(ErrorKind::Invalid);
@@ -269,11 +269,10 @@ mod tests {
 
     async fn with_table() -> (Arc<LibraryTable>, tempfile::TempDir, Store) {
         let table = Arc::new(LibraryTable::new(FunctionLibrary::read("half(x) = x / 2"), Vec::new()));
-        let folder = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         let observer = Arc::clone(&table);
-        let store =
-            Opened::on_disk(folder.path()).expect("opens").start(Arc::new(move |changes| observer.apply(changes)));
-        (table, folder, store.expect("starts"))
+        let store = Opened::on_disk(dir.path()).expect("opens").start(Arc::new(move |changes| observer.apply(changes)));
+        (table, dir, store.expect("starts"))
     }
 
     fn new(definitions: &[&str]) -> NewFunctions {
@@ -283,7 +282,7 @@ mod tests {
     #[tokio::test]
     async fn changes_keep_library_consistent() {
         let limits = LimitsConfig { library_functions_max: 6, ..LimitsConfig::default() };
-        let (table, _folder, store) = with_table().await;
+        let (table, _dir, store) = with_table().await;
         let add = async |definitions: &[&str]| {
             let added = table.add(&store, &limits, &Caller::cluster(), new(definitions)).await;
             added
@@ -314,7 +313,7 @@ mod tests {
     #[tokio::test]
     async fn namespace_function_shadows_global_one() {
         let limits = LimitsConfig::default();
-        let (table, _folder, store) = with_table().await;
+        let (table, _dir, store) = with_table().await;
         let namespace: Namespace = "a".parse().expect("a name");
         let half = NewFunctions { namespace: namespace.clone(), ..new(&["half(x) = x * 0.5"]) };
         table.add(&store, &limits, &Caller::cluster(), half).await.expect("added");

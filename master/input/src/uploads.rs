@@ -148,7 +148,7 @@ impl Uploads {
         let key = (digest.to_owned(), namespace.clone());
         let upload = self.arriving().get_mut(&key).and_then(Option::take);
         let Some(upload) = upload else { return Ok(None) };
-        let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.folder));
+        let marked = File::create(&mark).and_then(|_| files::sync_dir(&self.folder));
         marked
             .map_err(|error| ServiceError::new(Code::SpoolWrite, format!("mark job {job} as begun early: {error}")))?;
         Ok(Some(ArrivingTable { upload, path: self.folder.join(digest), mark }))
@@ -279,7 +279,7 @@ impl Uploads {
         let mut bytes = bytes.fuse();
         let mut hasher = blake3::Hasher::new();
         let mut len = 0_u64;
-        let mut charge = self.ledger.room(namespace, StoredKind::Uploads, 0)?.written();
+        let mut charge = self.ledger.reserve(namespace, StoredKind::Uploads, 0)?.written();
         loop {
             let mut batch = UploadBatch::default();
             let read = batch.read(&mut bytes).await;
@@ -296,7 +296,7 @@ impl Uploads {
             if batch.bytes == 0 {
                 break;
             }
-            let room = self.ledger.room(namespace, StoredKind::Uploads, batch.bytes as u64)?;
+            let room = self.ledger.reserve(namespace, StoredKind::Uploads, batch.bytes as u64)?;
             let written = blocking(move || batch.store(&mut hasher, &mut file).map(|()| (file, hasher)));
             (file, hasher) = written.await.map_err(|error| disk("write the upload", part.path(), &error))?;
             if let (Some(all), Some(more)) = (&mut charge, room.written()) {
@@ -320,7 +320,7 @@ impl Uploads {
             owned.insert((digest.clone(), namespace.clone()), charge);
         }
         let folder = self.folder.clone();
-        let synced = blocking(move || files::sync_folder(&folder)).await;
+        let synced = blocking(move || files::sync_dir(&folder)).await;
         synced.map_err(|error| disk("sync the directory of uploads", &self.folder, &error))?;
         Ok(Upload { digest, bytes: len })
     }

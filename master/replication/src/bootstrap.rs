@@ -109,8 +109,8 @@ fn decide(me: MemberId, expects: Option<u16>, has_own_store: bool, seen: &[SeenM
     }
 }
 
-async fn look_around(members: &Members, gossip: &GossipHandle) -> Vec<SeenMaster> {
-    let look = async |Member { identity, .. }| {
+async fn probe_masters(members: &Members, gossip: &GossipHandle) -> Vec<SeenMaster> {
+    let probe = async |Member { identity, .. }| {
         let member = identity.log.map(|log| log.member);
         let report = match member {
             Some(member) => members.report_of(member).await.and_then(|health| health.replica),
@@ -124,7 +124,7 @@ async fn look_around(members: &Members, gossip: &GossipHandle) -> Vec<SeenMaster
             report,
         }
     };
-    join_all(gossip.members().into_iter().filter(|member| member.identity.role == Role::Master).map(look)).await
+    join_all(gossip.members().into_iter().filter(|member| member.identity.role == Role::Master).map(probe)).await
 }
 
 /// Asks a leader to add this master to the log.
@@ -137,7 +137,7 @@ pub(crate) async fn enter(members: &Members, gossip: &GossipHandle, me: &Candida
     let (log, store) = (members.log(), &members.repair.replicas.local.store);
     let (begun, mut logged) = (Instant::now(), (String::new(), false));
     while !me.is_taken_in(log) {
-        let seen = look_around(members, gossip).await;
+        let seen = probe_masters(members, gossip).await;
         // Read this before `belongs`, because a snapshot installed in between also has commands.
         let has_commands = store.has_jobs().map_err(|error| LogEnd::Failed(error.to_string()))?;
         let is_outside = !members.belongs() && log.term() == 0;
@@ -183,7 +183,7 @@ pub(crate) async fn displaced(members: &Members, gossip: &GossipHandle) -> LogEn
             return LogEnd::Cloned(original);
         }
         if is_disposable()
-            && let Some(better) = look_around(members, gossip).await.into_iter().find(is_better)
+            && let Some(better) = probe_masters(members, gossip).await.into_iter().find(is_better)
             // Check again: another master may have joined this log meanwhile, and then looks better.
             && is_disposable()
         {
@@ -226,8 +226,8 @@ mod tests {
         let pairs: Vec<(u64, u64)> = (0..5).flat_map(|a| (0..a).map(move |b| (a, b))).collect();
         for links in 0..1_u32 << pairs.len() {
             let is_linked = |a: u64, b: u64| {
-                let place = pairs.iter().position(|pair| *pair == (a.max(b), a.min(b)));
-                place.is_none_or(|place| links >> place & 1 == 1)
+                let bit = pairs.iter().position(|pair| *pair == (a.max(b), a.min(b)));
+                bit.is_none_or(|bit| links >> bit & 1 == 1)
             };
             let view = |me: u64| Vec::from_iter((0..5).filter(|other| is_linked(me, *other)));
             let founds = |me: &u64| {

@@ -34,7 +34,7 @@ pub struct Directory(Arc<Mutex<BTreeMap<MemberId, KnownMaster>>>);
 impl Directory {
     /// Updates the directory from gossip, until gossip ends.
     pub async fn follow(self, gossip: GossipHandle) {
-        let told = |event| match event {
+        let on_event = |event| match event {
             None => self.0.lock().values_mut().for_each(|known| known.leads = None),
             Some(
                 MemberEvent::Up(member) | MemberEvent::NewGeneration { member, .. } | MemberEvent::Changed(member),
@@ -54,7 +54,7 @@ impl Directory {
             }
             Some(MemberEvent::ClockSkew { .. } | MemberEvent::Stranger { .. }) => {}
         };
-        gossip.follow(told).await;
+        gossip.follow(on_event).await;
     }
 
     pub(super) fn add(&self, found: &Member) {

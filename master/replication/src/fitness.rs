@@ -140,7 +140,7 @@ impl Fitness {
     }
 
     /// Returns why this master should not lead, as a message for operators.
-    pub fn trouble(&self) -> Option<&'static str> {
+    pub fn problem(&self) -> Option<&'static str> {
         match self {
             Self { is_removed: true, .. } => Some(
                 "it was removed from the cluster, and only forwards requests; stop it, or let it join again with a new \
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn own_later_promises_are_not_rollback() {
-        assert_eq!(after(&[with(vec![witness(&[10, 50])])]).trouble(), None);
+        assert_eq!(after(&[with(vec![witness(&[10, 50])])]).problem(), None);
     }
 
     #[test]
@@ -252,6 +252,6 @@ mod tests {
         let behind = with(vec![leader(9, &[1, 2, 3])]);
         assert_eq!(after(std::slice::from_ref(&behind)).state(), ReplicaState::CatchingUp);
         let later = Observation { uptime: 2 * LAG_MAX, ..behind.clone() };
-        assert_eq!(after(&[behind, later]).trouble(), Some("it has not caught up with the leader"));
+        assert_eq!(after(&[behind, later]).problem(), Some("it has not caught up with the leader"));
     }
 }

@@ -24,7 +24,7 @@ pub struct MasterHealth {
     /// Number of outputs and uploads that the master lacks.
     pub missing: u64,
     /// The reason why the master should not lead, if any.
-    pub trouble: Option<String>,
+    pub problem: Option<String>,
     /// The state of the master's log. Release 4b189849 does not send it.
     #[serde(deserialize_with = "default_at_end")]
     pub replica: Option<ReplicaReport>,

@@ -52,7 +52,7 @@ impl Forming {
 impl LogView {
     /// Derives the view from Raft's metrics. A leader counts as deposed once no quorum has answered it for `lease`, or
     /// once `silent`, the time since this master heard from it, reaches `lease`.
-    fn of(now: &RaftMetrics<Types>, lease: Duration, silent: Duration) -> Self {
+    fn new(now: &RaftMetrics<Types>, lease: Duration, silent: Duration) -> Self {
         // Until an entry of this term is applied, the tables may lack what the previous leader acknowledged.
         let has_applied = now.last_applied.is_some_and(|last| last.leader_id.term == now.current_term);
         let mut voters = now.membership_config.voter_ids();
@@ -95,7 +95,7 @@ pub async fn follow(
     loop {
         let (mut view, stopped) = {
             let metrics = metrics.borrow_watched();
-            let view = LogView::of(&metrics, lease, members.leader_silence());
+            let view = LogView::new(&metrics, lease, members.leader_silence());
             (view, metrics.running_state.as_ref().err().map(ToString::to_string))
         };
         let (has_store, is_hung) = (view.votes, members.log().vitals.is_disk_hung());

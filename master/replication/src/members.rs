@@ -65,7 +65,7 @@ pub enum ChangeError {
     #[error("{0} does not vote yet, and can't lead")]
     NoVoter(String),
     #[error("{0} is unreachable; see `quipu master status`")]
-    Away(String),
+    Unreachable(String),
     #[error("the remaining masters would have no quorum; start or replace the unreachable ones first")]
     NoQuorum,
     #[error("{0} has not caught up: {1}")]
@@ -83,7 +83,7 @@ impl From<ChangeError> for ServiceError {
             | ChangeError::NameTaken(_)
             | ChangeError::NameInUse(_)
             | ChangeError::Unfit(..)
-            | ChangeError::Away(_)
+            | ChangeError::Unreachable(_)
             | ChangeError::NoQuorum
             | ChangeError::Behind(..)
             | ChangeError::Last(_)
@@ -336,10 +336,10 @@ impl Members {
             return Ok(());
         }
         if !self.ask_health(next.member).await {
-            return Err(ChangeError::Away(next.name.clone()));
+            return Err(ChangeError::Unreachable(next.name.clone()));
         }
-        if let Some(trouble) = self.monitor.health.get(next.member).and_then(|health| health.trouble) {
-            return Err(ChangeError::Unfit(next.name.clone(), trouble));
+        if let Some(problem) = self.monitor.health.get(next.member).and_then(|health| health.problem) {
+            return Err(ChangeError::Unfit(next.name.clone(), problem));
         }
         self.raft().trigger().transfer_leader(next.member).await.map_err(refused)?;
         let led = self.raft().wait(Some(TRANSFER_TIMEOUT)).current_leader(next.member, "the next leader").await;
@@ -350,12 +350,12 @@ impl Members {
     pub async fn hand_over(&self) -> Result<(), ChangeError> {
         let mut others = self.list();
         others.retain(|master| {
-            master.votes && self.monitor.health.get(master.member).is_some_and(|health| health.trouble.is_none())
+            master.votes && self.monitor.health.get(master.member).is_some_and(|health| health.problem.is_none())
         });
         others.sort_by_key(|master| master.has);
         while let Some(next) = others.pop() {
             match self.transfer_to(&next).await {
-                Err(ChangeError::Away(_) | ChangeError::Unfit(..)) => {}
+                Err(ChangeError::Unreachable(_) | ChangeError::Unfit(..)) => {}
                 done => return done,
             }
         }

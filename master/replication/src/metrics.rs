@@ -13,14 +13,15 @@ pub struct MastersCollector(pub Weak<Members>);
 
 impl Collector for MastersCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (mut well, mut troubled, mut away, mut term, mut missing) = (1, 0, 0, 0, 0);
+        let (mut healthy, mut degraded, mut unreachable, mut term, mut missing) = (1, 0, 0, 0, 0);
         if let Some(members) = self.0.upgrade() {
             let views = members.views();
-            away = views.iter().filter(|master| !master.up).count();
-            troubled = views.iter().filter(|master| master.trouble.is_some()).count();
-            (well, term, missing) = (views.len() - away - troubled, members.log().term(), members.repair.missing());
+            unreachable = views.iter().filter(|master| !master.up).count();
+            degraded = views.iter().filter(|master| master.trouble.is_some()).count();
+            (healthy, term, missing) =
+                (views.len() - unreachable - degraded, members.log().term(), members.repair.missing());
         }
-        let states = [("well", well), ("troubled", troubled), ("away", away)];
+        let states = [("well", healthy), ("troubled", degraded), ("away", unreachable)];
         let states = states.map(|(state, count)| ([("state", state)], count as f64));
         gauges(&mut encoder, "quipu_masters", "Masters of the job log, by state", states)?;
         gauge(&mut encoder, "quipu_leader_term", "Raft term, which increases with each election", term as f64)?;

@@ -103,13 +103,13 @@ impl Members {
     }
 
     /// Returns why this master should not lead.
-    pub(crate) fn own_trouble(&self) -> Option<&'static str> {
+    pub(crate) fn own_problem(&self) -> Option<&'static str> {
         if self.log().vitals.is_disk_hung() {
             Some("its disk hangs: a sync has not returned")
         } else if self.repair.replicas.local.ledger.disk().promise(0, 0).is_err() {
             Some("its disk has no space for results (limits.disk_free_min_bytes)")
         } else {
-            self.fitness().trouble()
+            self.fitness().problem()
         }
     }
 
@@ -141,7 +141,7 @@ impl Members {
             feature_level: FEATURE_LEVEL,
             now_ms: unix_ms(),
             missing: self.repair.missing(),
-            trouble: self.own_trouble().map(Into::into),
+            problem: self.own_problem().map(Into::into),
             replica: Some(replica),
         }
     }
@@ -172,24 +172,24 @@ impl Members {
             let answers = join_all(others.iter().map(|member| self.ask_health(*member))).await;
             table.retain(|member| others.contains(&member));
             self.repair.replicas.local.store.limit_features(table.feature_level().unwrap_or(FEATURE_LEVEL));
-            let trouble = self.own_trouble();
-            if std::mem::replace(&mut logged, trouble) != trouble {
-                match trouble {
-                    Some(trouble) => tracing::warn!(trouble, "this master is degraded"),
+            let problem = self.own_problem();
+            if std::mem::replace(&mut logged, problem) != problem {
+                match problem {
+                    Some(problem) => tracing::warn!(trouble = problem, "this master is degraded"),
                     None => tracing::info!("this master is healthy again"),
                 }
             }
             // With a hung disk, Raft may not answer.
             if self.log().leading_term().is_some() && !self.log().vitals.is_disk_hung() {
-                if let Some(trouble) = trouble
+                if let Some(problem) = problem
                     && matches!(timeout(health::SILENCE_MAX, self.hand_over()).await, Ok(Ok(())))
                 {
-                    tracing::warn!(trouble, "this master has transferred leadership");
+                    tracing::warn!(trouble = problem, "this master has transferred leadership");
                 }
                 // A change that is not decided in time is tried again.
                 let _ = timeout(health::PERIOD, self.update_members(&me)).await;
             }
-            let period = if trouble.is_some() || answers.contains(&false) { health::PERIOD } else { HEALTHY_PERIOD };
+            let period = if problem.is_some() || answers.contains(&false) { health::PERIOD } else { HEALTHY_PERIOD };
             sleep(if self.fitness().is_current() { period } else { STARTUP_PERIOD }).await;
         }
     }
@@ -227,7 +227,7 @@ impl Members {
                 behind: last.zip(master.has).map(|(last, has)| last - has),
                 missing: health.as_ref().map(|health| health.missing),
                 version: health.as_ref().map(|health| health.version.clone()),
-                trouble: health.and_then(|health| health.trouble),
+                trouble: health.and_then(|health| health.problem),
             }
         };
         let mut views: Vec<MasterView> = masters.into_iter().map(view).collect();

@@ -21,7 +21,7 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use quipu_master_store::blobs::PIECE_BYTES;
+use quipu_master_store::blobs::CHUNK_BYTES;
 use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
 use serde::Serialize;
@@ -227,7 +227,7 @@ impl LogPeer {
     }
 
     /// Sends a request like [`Self::call`], but reports any failure as unreachable, so that openraft backs off.
-    async fn tell<A: DeserializeOwned>(
+    async fn send_rpc<A: DeserializeOwned>(
         &self,
         call: LogCall,
         message: &impl Serialize,
@@ -273,7 +273,7 @@ impl RaftNetworkV2<Types> for LogPeer {
             return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("this master's disk hangs"))));
         }
         let time_limit = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
-        let reply: AppendReply = self.tell(LogCall::Append, &request, time_limit).await?;
+        let reply: AppendReply = self.send_rpc(LogCall::Append, &request, time_limit).await?;
         reply.into_result(&request).map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
@@ -282,7 +282,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.tell(LogCall::Vote, &VoteMessage::new(request), option.soft_ttl()).await
+        self.send_rpc(LogCall::Vote, &VoteMessage::new(request), option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -290,7 +290,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.tell(LogCall::PreVote, &VoteMessage::new(request), option.soft_ttl()).await
+        self.send_rpc(LogCall::PreVote, &VoteMessage::new(request), option.soft_ttl()).await
     }
 
     async fn transfer_leader(
@@ -298,7 +298,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.tell(LogCall::TransferLeader, &request, option.soft_ttl()).await
+        self.send_rpc(LogCall::TransferLeader, &request, option.soft_ttl()).await
     }
 
     /// Sends a snapshot without a timeout. Pings detect a dead receiver.
@@ -340,9 +340,9 @@ pub(crate) fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'stat
 pub(crate) fn read_body(bytes: impl Read + Send + 'static) -> Body {
     Body::from_stream(stream::try_unfold(bytes, |mut bytes| async move {
         let read = move || {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            (&mut bytes).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-            io::Result::Ok((!piece.is_empty()).then_some((piece, bytes)))
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            (&mut bytes).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            io::Result::Ok((!chunk.is_empty()).then_some((chunk, bytes)))
         };
         tasks::spawn_blocking(read).await?
     }))

@@ -42,7 +42,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after a failed accept: the process has no free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of received chunks that wait to be written.
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;
 /// Maximum size of a snapshot's header, which holds its position in the log and the membership.
 const STATE_HEAD_BYTES_MAX: usize = 1 << 20;
 
@@ -197,7 +197,7 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, R
 
 async fn append(members: &Members, request: AppendEntriesRequest<Types>) -> Result<Body, Refused> {
     // A write to a full disk would stop this master. Instead it falls behind, and catches up once there is space.
-    if !request.entries.is_empty() && !members.repair.replicas.local.ledger.disk().has_log_room() {
+    if !request.entries.is_empty() && !members.repair.replicas.local.ledger.disk().has_log_space() {
         return Err(failed("the disk of its data directory is full"));
     }
     let answer = members.raft().append_entries(request).await.map(AppendReply::new);
@@ -257,9 +257,9 @@ async fn receive(members: &Members, body: Body) -> Result<(Vote, ReceivedState),
 pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)> {
     let (mut body, mut read) = (body.into_data_stream(), BytesMut::new());
     while read.len() <= STATE_HEAD_BYTES_MAX
-        && let Some(piece) = body.next().await
+        && let Some(chunk) = body.next().await
     {
-        read.extend_from_slice(&piece.map_err(io::Error::other)?);
+        read.extend_from_slice(&chunk.map_err(io::Error::other)?);
         let Some((len, rest)) = read.split_first_chunk::<4>() else { continue };
         let Some((head, rest)) = rest.split_at_checked(u32::from_le_bytes(*len) as usize) else { continue };
         let rest = stream::iter([Ok(Bytes::copy_from_slice(rest))]).chain(body);
@@ -270,37 +270,37 @@ pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)>
 
 /// Adapts a streamed body to a blocking reader.
 pub struct Arriving {
-    pieces: mpsc::Receiver<io::Result<Bytes>>,
-    piece: Bytes,
+    chunks: mpsc::Receiver<io::Result<Bytes>>,
+    chunk: Bytes,
 }
 
 impl Arriving {
     /// Runs `reader` on a blocking thread, and feeds it the body as it arrives.
     pub async fn feed<T: Send + 'static>(body: Body, reader: impl FnOnce(Self) -> T + Send + 'static) -> io::Result<T> {
-        let (pieces, arrived) = mpsc::channel(PIECES_MAX);
-        let read = tasks::spawn_blocking(move || reader(Self { pieces: arrived, piece: Bytes::new() }));
+        let (chunks, arrived) = mpsc::channel(CHUNKS_MAX);
+        let read = tasks::spawn_blocking(move || reader(Self { chunks: arrived, chunk: Bytes::new() }));
         let mut body = body.into_data_stream();
-        while let Some(piece) = body.next().await {
+        while let Some(chunk) = body.next().await {
             // If the receiver is gone, the reader has failed and returns the reason.
-            if pieces.send(piece.map_err(io::Error::other)).await.is_err() {
+            if chunks.send(chunk.map_err(io::Error::other)).await.is_err() {
                 break;
             }
         }
-        drop(pieces);
+        drop(chunks);
         Ok(read.await?)
     }
 }
 
 impl Read for Arriving {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
-            match self.pieces.blocking_recv() {
-                Some(piece) => self.piece = piece?,
+        while self.chunk.is_empty() {
+            match self.chunks.blocking_recv() {
+                Some(chunk) => self.chunk = chunk?,
                 None => return Ok(0),
             }
         }
-        let len = buffer.len().min(self.piece.len());
-        self.piece.copy_to_slice(&mut buffer[..len]);
+        let len = buffer.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut buffer[..len]);
         Ok(len)
     }
 }

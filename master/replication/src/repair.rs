@@ -153,7 +153,7 @@ impl Repair {
         let mut outcome = Ok(());
         for blobs in Vec::from_iter(missing.clone()).chunks(ASKED_MAX) {
             let holders = self.replicas.holders(blobs, &BTreeSet::new()).await;
-            for (blob, holder) in blobs.iter().zip(holders.of_blobs) {
+            for (blob, holder) in blobs.iter().zip(holders.by_blob) {
                 let is_fetched = match holder {
                     Some(holder) if self.replicas.fetch_from(holder, blob).await.is_ok() => Ok(true),
                     Some(_) => self.replicas.fetch(blob.clone()).await.map_err(io::Error::other),
@@ -189,7 +189,7 @@ impl Repair {
     fn compare(&self, mut noted: Noted, before: BTreeSet<Blob>) -> Result<BTreeSet<Blob>, StoreError> {
         let local = &self.replicas.local;
         let mut missing = BTreeSet::new();
-        let mut look = |blob: Blob| missing.extend(local.locate(&blob).is_none().then_some(blob));
+        let mut check = |blob: Blob| missing.extend(local.locate(&blob).is_none().then_some(blob));
         for blob in before {
             match blob {
                 Blob::Output(output) => noted.outputs.push(output),
@@ -198,17 +198,17 @@ impl Repair {
         }
         if noted.everything {
             noted.jobs.extend(blobs::jobs(&local.results));
-            blobs::all_outputs(&local.store, &mut |output| look(Blob::Output(output)))?;
+            blobs::all_outputs(&local.store, &mut |output| check(Blob::Output(output)))?;
         }
         for OutputBlob { job, first_row, .. } in noted.outputs {
             // Read the record again, since the job may have been removed meanwhile.
             let Some(first_row) = first_row else { continue };
             let recorded =
-                local.store.output(job, first_row)?.and_then(|output| OutputBlob::of(job, first_row, &output));
-            recorded.map(Blob::Output).into_iter().for_each(&mut look);
+                local.store.output(job, first_row)?.and_then(|output| OutputBlob::from_record(job, first_row, &output));
+            recorded.map(Blob::Output).into_iter().for_each(&mut check);
         }
         if noted.uploads || noted.everything {
-            self.uploads()?.into_iter().for_each(&mut look);
+            self.uploads()?.into_iter().for_each(&mut check);
         }
         noted.jobs.into_iter().try_for_each(|job| self.collect(job))?;
         Ok(missing)
@@ -229,7 +229,7 @@ impl Repair {
         let removed = match kept {
             None => blobs::remove(&local.results, job).map(|()| local.ledger.results_removed(job)),
             Some(record) => {
-                let files = std::fs::read_dir(blobs::folder(&local.results, job)).into_iter().flatten().flatten();
+                let files = std::fs::read_dir(blobs::job_dir(&local.results, job)).into_iter().flatten().flatten();
                 // A file that is not named by a digest is still being written.
                 let whole = files.filter(|file| blake3::Hash::from_hex(file.file_name().as_encoded_bytes()).is_ok());
                 let removed = whole

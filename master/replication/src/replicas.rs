@@ -83,7 +83,7 @@ impl LocalBlobs {
     async fn write(&self, blob: &Blob, body: Body) -> io::Result<()> {
         match blob {
             &Blob::Output(output) => {
-                let _room = self.ledger.disk().promise(output.len, 0).map_err(io::Error::other)?;
+                let _reservation = self.ledger.disk().promise(output.len, 0).map_err(io::Error::other)?;
                 let results = self.results.clone();
                 Arriving::feed(body, move |bytes| blobs::write(&results, &output, bytes)).await?
             }
@@ -112,7 +112,7 @@ pub(super) struct BlobHead {
 /// The masters that hold a list of blobs.
 pub struct Holders {
     /// One holder per blob, if any was found, in the order of the blobs.
-    pub of_blobs: Vec<Option<MemberId>>,
+    pub by_blob: Vec<Option<MemberId>>,
     /// Whether a quorum has answered, counting this master.
     pub is_sure: bool,
 }
@@ -181,18 +181,18 @@ impl Replicas {
             let peer = self.network.member(&self.log, member, LogCall::HasBlobs);
             answers.push(async move { (member, peer.call::<Vec<bool>>(LogCall::HasBlobs, &blobs, ASK_TIMEOUT).await) });
         }
-        let (mut of_blobs, mut answered) = (vec![None; blobs.len()], lacking.clone());
+        let (mut by_blob, mut answered) = (vec![None; blobs.len()], lacking.clone());
         answered.insert(self.log.id);
-        while of_blobs.contains(&None)
+        while by_blob.contains(&None)
             && let Some((member, answer)) = answers.next().await
         {
             let Ok(has) = answer else { continue };
             answered.insert(member);
-            for (holder, has) in of_blobs.iter_mut().zip(has) {
+            for (holder, has) in by_blob.iter_mut().zip(has) {
                 *holder = holder.or(has.then_some(member));
             }
         }
-        Holders { of_blobs, is_sure: self.log.is_quorum(&answered) }
+        Holders { by_blob, is_sure: self.log.is_quorum(&answered) }
     }
 
     /// Copies a blob from `holder`. Fails with [`io::ErrorKind::NotFound`] if that master has no intact copy.
@@ -233,8 +233,8 @@ impl BlobReplicas for Replicas {
     async fn fetch(&self, blob: Blob) -> Result<bool, ServiceError> {
         let mut lacking = BTreeSet::new();
         loop {
-            let Holders { of_blobs, is_sure } = self.holders(std::slice::from_ref(&blob), &lacking).await;
-            let holder = match of_blobs[..] {
+            let Holders { by_blob, is_sure } = self.holders(std::slice::from_ref(&blob), &lacking).await;
+            let holder = match by_blob[..] {
                 [Some(holder)] => holder,
                 _ if is_sure => return Ok(false),
                 _ => return Err(too_few("the masters that may have a copy do not answer".into())),
@@ -250,8 +250,8 @@ impl BlobReplicas for Replicas {
     async fn lost(&self, blobs: Vec<Blob>) -> Vec<Blob> {
         let mut lost = Vec::new();
         for blobs in blobs.chunks(ASKED_MAX) {
-            let Holders { of_blobs, is_sure } = self.holders(blobs, &BTreeSet::new()).await;
-            let unheld = blobs.iter().zip(of_blobs).filter(|(_, holder)| is_sure && holder.is_none());
+            let Holders { by_blob, is_sure } = self.holders(blobs, &BTreeSet::new()).await;
+            let unheld = blobs.iter().zip(by_blob).filter(|(_, holder)| is_sure && holder.is_none());
             lost.extend(unheld.map(|(blob, _)| blob.clone()));
         }
         lost

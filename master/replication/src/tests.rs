@@ -25,7 +25,7 @@ struct Master {
     log: SharedLog,
 }
 
-async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, PeersError> {
+async fn start(dir: &Path, name: &str, join: bool) -> Result<Master, PeersError> {
     let node_id = NodeId::try_from(name.to_owned()).expect("an id");
     let name = node_name(Role::Master, &node_id, Uuid::new_v4());
     let secret = ClusterSecret::from_bytes([7; 32]);
@@ -35,8 +35,8 @@ async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, PeersErr
     let config =
         PeersConfig { bind, bootstrap, standby: false, replace: None, leader_zone: None, election_ms, scrub_ms: 1_000 };
     let peers = LogPeers::bind(config, &Arc::new(trust))?;
-    let (store, member) = LogMember::start(folder, peers.network.clone(), Arc::new(|_| {}))?;
-    let (store, layout) = (Arc::new(store), Layout::new(folder));
+    let (store, member) = LogMember::start(dir, peers.network.clone(), Arc::new(|_| {}))?;
+    let (store, layout) = (Arc::new(store), Layout::new(dir));
     let uploads = Arc::new(Uploads::open(layout.uploads(), 1 << 20, Arc::default()).expect("a directory"));
     let local = LocalBlobs { store: Arc::clone(&store), results: layout.results(), uploads, ledger: Arc::default() };
     let log =
@@ -100,16 +100,16 @@ impl Master {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_keep_jobs() {
-    let folders: [TempDir; 3] = std::array::from_fn(|_| tmpfs_dir());
+    let dirs: [TempDir; 3] = std::array::from_fn(|_| tmpfs_dir());
     {
         // Start from a standalone store with one job.
-        let store = open(folders[0].path());
+        let store = open(dirs[0].path());
         lead(&store);
         store.decide(vec![submit(new_job(Some("before")))]).await.expect("decided");
     }
-    let first = start(folders[0].path(), "master-1", false).await.expect("starts");
-    let second = start(folders[1].path(), "master-2", true).await.expect("starts");
-    let third = start(folders[2].path(), "master-3", true).await.expect("starts");
+    let first = start(dirs[0].path(), "master-1", false).await.expect("starts");
+    let second = start(dirs[1].path(), "master-2", true).await.expect("starts");
+    let third = start(dirs[2].path(), "master-3", true).await.expect("starts");
     tokio::join!(second.join(&first), third.join(&first));
     let names = |master: &Master| master.log.members.list().into_iter().map(|listed| listed.name).collect::<Vec<_>>();
     assert_eq!(names(&first).len(), 3);
@@ -134,31 +134,31 @@ async fn membership_changes_keep_jobs() {
 
     // A removed master does not rejoin by itself.
     drop(third);
-    let again = start(folders[2].path(), "master-3", true).await.expect("starts");
+    let again = start(dirs[2].path(), "master-3", true).await.expect("starts");
     assert!(!again.log.joins);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn used_store_founds_log_but_cannot_join() {
-    let folder = tmpfs_dir();
-    lead(&open(folder.path()));
-    let refused = start(folder.path(), "master-1", true).await.err().expect("refused").to_string();
+    let dir = tmpfs_dir();
+    lead(&open(dir.path()));
+    let refused = start(dir.path(), "master-1", true).await.err().expect("refused").to_string();
     assert!(refused.contains("a store of its own"), "{refused}");
-    drop(start(folder.path(), "master-1", false).await.expect("starts"));
-    let is_shared = || quipu_master_store::Opened::on_disk(folder.path()).expect("opens").is_shared().expect("read");
+    drop(start(dir.path(), "master-1", false).await.expect("starts"));
+    let is_shared = || quipu_master_store::Opened::on_disk(dir.path()).expect("opens").is_shared().expect("read");
     assert!(is_shared());
 
     // Recovery makes the store standalone, for when the other masters are gone permanently.
-    crate::raft::recover(folder.path()).expect("recovers");
+    crate::raft::recover(dir.path()).expect("recovers");
     assert!(!is_shared());
-    assert_eq!(lead(&open(folder.path())).0, 2, "the store keeps its commands");
+    assert_eq!(lead(&open(dir.path())).0, 2, "the store keeps its commands");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deposed_leader_is_refused() {
-    let folders: [TempDir; 2] = std::array::from_fn(|_| tmpfs_dir());
-    let first = start(folders[0].path(), "master-1", false).await.expect("starts");
-    let second = start(folders[1].path(), "master-2", true).await.expect("starts");
+    let dirs: [TempDir; 2] = std::array::from_fn(|_| tmpfs_dir());
+    let first = start(dirs[0].path(), "master-1", false).await.expect("starts");
+    let second = start(dirs[1].path(), "master-2", true).await.expect("starts");
     second.join(&first).await;
     let (replicas, owner, term) = (&first.log.members.repair.replicas, Namespace::default(), first.log.member.term());
     let bytes = futures_util::stream::iter([Ok("x\n1\n".into())]).boxed();
@@ -177,8 +177,8 @@ async fn deposed_leader_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn command_above_agreed_level_is_refused() {
-    let folder = tmpfs_dir();
-    let master = start(folder.path(), "master-1", false).await.expect("starts");
+    let dir = tmpfs_dir();
+    let master = start(dir.path(), "master-1", false).await.expect("starts");
     let newer = Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() };
     master.store.limit_features(1);
     let refused = master.store.decide(vec![newer.clone()]).await;

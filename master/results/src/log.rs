@@ -16,7 +16,7 @@ use quipu_master_store::blobs;
 use quipu_master_store::blobs::{Blob, BlobRange, OutputBlob};
 use quipu_master_store::ledger::{ByteLedger, StorageReservation, StoredKind};
 use quipu_master_store::reads::Reads;
-use quipu_master_store::record::{OutputRecord, PlaceRecord, ResultHead, ResultPiece};
+use quipu_master_store::record::{OutputRecord, ResultChunkRecord, ResultHead, SpoolRecord};
 use quipu_master_store::{Store, StoreError, files, unknown_job};
 use quipu_net::tasks;
 use quipu_spec::access::Namespace;
@@ -138,7 +138,7 @@ impl ResultLog {
     pub fn find_recorded(&self) -> Result<(), StoreError> {
         let Storage::Disk(place) = &self.storage else { return Ok(()) };
         let (mut segments, is_shared) = (BTreeMap::new(), place.store.is_shared());
-        let places = place.store.places(place.job)?;
+        let places = place.store.spool_offsets(place.job)?;
         place.store.shards(place.job, &mut |first_row, shard| {
             let offset = match shard.output {
                 OutputRecord::Spooled { offset, .. } => Some(offset),
@@ -147,7 +147,7 @@ impl ResultLog {
                 }
                 OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Run(_) => return true,
             };
-            let stored = match (OutputBlob::of(place.job, first_row, &shard.output), offset) {
+            let stored = match (OutputBlob::from_record(place.job, first_row, &shard.output), offset) {
                 (None, _) => StoredRows::Record,
                 (Some(OutputBlob { len, digest, .. }), Some(offset)) if !is_shared => {
                     StoredRows::Spooled { offset, len, digest }
@@ -165,7 +165,7 @@ impl ResultLog {
     pub fn ended(place: DiskResults, head: ResultHead) -> Result<Self, StoreError> {
         let log = match &head {
             ResultHead::Rows { header, .. } => Self::on_disk(header.clone(), place)?,
-            ResultHead::Document(_) | ResultHead::Pieces(_) => Self::of_document(place),
+            ResultHead::Document(_) | ResultHead::Chunks(_) => Self::of_document(place),
         };
         log.finish_with(&head);
         Ok(log)
@@ -267,7 +267,7 @@ impl ResultLog {
             Storage::Disk(place) if len <= record_bytes as u64 && self.lock().recorded_bytes <= RECORDED_BYTES_MAX => {
                 place.ledger.disk().check().map(|()| StorageReservation::default())
             }
-            Storage::Disk(place) => place.ledger.room(&place.namespace, StoredKind::Results, len),
+            Storage::Disk(place) => place.ledger.reserve(&place.namespace, StoredKind::Results, len),
         }
     }
 
@@ -396,11 +396,11 @@ impl ResultLog {
     }
 
     /// Stores the next chunk of a large document. Blocks, and fails like [`Self::room`] and [`Self::put`].
-    pub fn put_piece(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
+    pub fn put_piece(&self, bytes: Bytes) -> Result<ResultChunkRecord, ServiceError> {
         let room = self.room(bytes.len() as u64)?;
         // Store the chunk as a blob if there are hidden outputs, because the job's file is removed with them.
         self.put_as(bytes, room, self.hides_outputs)
-            .map(|(stored, output)| ResultPiece { output, place: stored.place() })
+            .map(|(stored, output)| ResultChunkRecord { output, spool: stored.place() })
     }
 
     /// Drops the chunks of an unfinished document, and returns their size in bytes.
@@ -469,9 +469,9 @@ impl ResultLog {
         match head {
             ResultHead::Rows { rows, .. } => self.finish_rows(*rows),
             ResultHead::Document(document) => self.finish_document(document.clone()),
-            ResultHead::Pieces(pieces) => {
+            ResultHead::Chunks(pieces) => {
                 for (piece, row) in pieces.iter().zip(0..) {
-                    let blob = self.disk().and_then(|place| OutputBlob::of(place.job, row, &piece.output));
+                    let blob = self.disk().and_then(|place| OutputBlob::from_record(place.job, row, &piece.output));
                     self.commit(row, 1, blob.map_or(StoredRows::Record, StoredRows::Blob));
                 }
                 self.finish_rows(pieces.len() as u64);
@@ -685,8 +685,8 @@ pub fn in_pieces(piece: Result<Bytes, ServiceError>) -> Vec<Result<Bytes, Servic
 
 impl StoredRows {
     /// Returns the output's offset in its job's file, if it is stored there.
-    pub fn place(&self) -> Option<PlaceRecord> {
-        if let Self::Spooled { offset, .. } = *self { Some(PlaceRecord { offset }) } else { None }
+    pub fn place(&self) -> Option<SpoolRecord> {
+        if let Self::Spooled { offset, .. } = *self { Some(SpoolRecord { offset }) } else { None }
     }
 
     /// Returns the length of an output that is in a file.
@@ -735,7 +735,7 @@ impl DiskResults {
     fn open(&self) -> std::io::Result<File> {
         let file = File::options().create(true).truncate(false).read(true).write(true).open(&self.path)?;
         if let Some(folder) = self.path.parent() {
-            files::sync_folder(folder)?;
+            files::sync_dir(folder)?;
         }
         Ok(file)
     }

@@ -2,7 +2,7 @@
 
 use crate::log::ResultLog;
 use quipu_api::service::ServiceError;
-use quipu_master_store::record::{ResultHead, ResultPiece};
+use quipu_master_store::record::{ResultChunkRecord, ResultHead};
 use std::io::{self, Write};
 
 /// The length in bytes of each chunk but the last.
@@ -11,7 +11,7 @@ pub const PIECE_BYTES: usize = 4 << 20;
 /// A writer that stores a result in chunks. Its methods block, and fail as [`ResultLog::put_piece`] does.
 pub struct PieceWriter<'a> {
     results: &'a ResultLog,
-    pieces: Vec<ResultPiece>,
+    pieces: Vec<ResultChunkRecord>,
     last: Vec<u8>,
 }
 
@@ -40,7 +40,7 @@ impl<'a> PieceWriter<'a> {
         if !self.last.is_empty() {
             self.pieces.push(self.results.put_piece(self.last.into())?);
         }
-        Ok(ResultHead::Pieces(self.pieces))
+        Ok(ResultHead::Chunks(self.pieces))
     }
 }
 

@@ -48,7 +48,7 @@ impl RunFile for SpilledRun {
     fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError> {
         let place = &self.place;
         let room =
-            place.ledger.room(&place.namespace, StoredKind::Results, bytes.len() as u64).map_err(storage_error)?;
+            place.ledger.reserve(&place.namespace, StoredKind::Results, bytes.len() as u64).map_err(storage_error)?;
         self.file.write_all(bytes).map_err(|error| storage_error(place.trouble("write groups", &error)))?;
         match (&mut self.charge, room.written()) {
             (Some(all), Some(more)) => all.absorb(more),
@@ -88,7 +88,7 @@ impl SortSpace for SortSpill {
     }
 
     fn reserve(&mut self, bytes: u64) -> io::Result<()> {
-        let room = self.place.ledger.room(&self.place.namespace, StoredKind::Results, bytes);
+        let room = self.place.ledger.reserve(&self.place.namespace, StoredKind::Results, bytes);
         self.charges.extend(room.map_err(io::Error::other)?.written());
         Ok(())
     }

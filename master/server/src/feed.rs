@@ -123,7 +123,7 @@ impl ClusterFeed {
                     for scope in &scopes {
                         number += 1;
                         match seen(&*self.service, &view, scope).await {
-                            Ok(view) => self.tell(scope, number, view),
+                            Ok(view) => self.publish(scope, number, view),
                             Err(error) => tracing::debug!(error = %error, "count the jobs of a namespace"),
                         }
                     }
@@ -139,7 +139,7 @@ impl ClusterFeed {
     }
 
     /// Sends a snapshot to the watchers of a scope, if it differs from the last one.
-    fn tell(&self, scope: &Scope, number: u64, view: ClusterView) {
+    fn publish(&self, scope: &Scope, number: u64, view: ClusterView) {
         let watched = self.watched.lock();
         let Some(snapshots) = watched.scopes.get(scope) else { return };
         snapshots.send_if_modified(|last| {
@@ -243,11 +243,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn feed_stops_without_watchers() {
         let master = TestMaster::start().await;
-        let looks = || master.spy.calls().cluster_reads;
+        let polls = || master.spy.calls().cluster_reads;
         let feed = ClusterFeed::new(master.spy.clone(), CancellationToken::new());
         let second = Duration::from_secs(1);
         let watchers = (feed.watch(None), feed.watch(None));
-        while looks() < 2 {
+        while polls() < 2 {
             tokio::time::advance(second).await;
         }
         drop(watchers);
@@ -255,9 +255,9 @@ mod tests {
         while Arc::strong_count(&feed) > 1 {
             tokio::time::advance(second).await;
         }
-        let before = looks();
+        let before = polls();
         let _again = feed.watch(None);
-        while looks() == before {
+        while polls() == before {
             tokio::time::advance(second).await;
         }
     }
@@ -266,8 +266,8 @@ mod tests {
     fn rate_converges_to_measurements() {
         let begun = Instant::now();
         let mut rate = JobRate { at: begun, rows: 0, rows_per_s: 0.0 };
-        for look in 1..=40 {
-            let (at, rows) = (begun + Duration::from_millis(500 * look), 1_000 * look);
+        for poll in 1..=40 {
+            let (at, rows) = (begun + Duration::from_millis(500 * poll), 1_000 * poll);
             rate = JobRate { at, rows, rows_per_s: rate.next(rows, at) };
         }
         assert!((rate.rows_per_s - 2_000.0).abs() < 20.0, "{}", rate.rows_per_s);

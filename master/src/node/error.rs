@@ -21,7 +21,7 @@ pub enum MasterNodeError {
     Spawn(#[from] ractor::SpawnErr),
     /// Two masters with separate stores would compete for the same workers.
     #[error("master {0} already runs in this cluster, with a separate store")]
-    Rival(Rival),
+    Conflict(Rival),
     /// A conflict with another store. `contents` describes this master's store, or is `None` if that was unused and has
     /// been removed.
     #[error("{cause}. {}", advice(.contents.as_deref()))]

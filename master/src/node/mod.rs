@@ -50,7 +50,7 @@ impl DataDirectory {
     fn explain(&self, error: MasterNodeError) -> MasterNodeError {
         if !matches!(
             error,
-            MasterNodeError::Rival(_) | MasterNodeError::LogEnded(LogEnd::HasStore | LogEnd::GaveWay(_))
+            MasterNodeError::Conflict(_) | MasterNodeError::LogEnded(LogEnd::HasStore | LogEnd::GaveWay(_))
         ) {
             return error;
         }

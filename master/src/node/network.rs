@@ -66,15 +66,15 @@ impl NetworkStage {
         let mut gossip_config = config.gossip;
         gossip_config.identity.rpc = Some(rpc_addr);
         gossip_config.identity.http = Some(http_addr);
-        let (lookout, rival) = start_gossip(gossip_config, store, log.as_ref()).await?;
-        let gossip = lookout.gossip.clone();
+        let (watcher, conflict) = start_gossip(gossip_config, store, log.as_ref()).await?;
+        let gossip = watcher.gossip.clone();
         metrics.add(GossipCollector { gossip: gossip.clone() });
 
-        if let Some(rival) = rival {
+        if let Some(conflict) = conflict {
             // The store may be discarded, so nothing may write to it afterwards.
             let tasks = Vec::new();
             Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks }.stop().await;
-            return Err(MasterNodeError::Rival(rival));
+            return Err(MasterNodeError::Conflict(conflict));
         }
 
         let messages_per_s_max = config.limits.worker_messages_per_s_max;
@@ -87,7 +87,7 @@ impl NetworkStage {
                 messages_per_s_max,
             )),
             tasks::spawn(follow_gossip(gossip.clone(), Arc::clone(&nodes))),
-            tasks::spawn(lookout.watch(nodes, leadership)),
+            tasks::spawn(watcher.watch(nodes, leadership)),
         ];
         if let Some(log) = &log {
             tasks.extend(log.follow(&gossip));
@@ -141,8 +141,8 @@ async fn start_gossip(
     config.identity.store = has_store.then(|| store.id());
     let verdict = config.verdict_after();
     let has_seeds = !config.seeds.is_empty();
-    let lookout = ConflictWatcher { gossip: Gossip::start(config).await?, store, verdict };
+    let watcher = ConflictWatcher { gossip: Gossip::start(config).await?, store, verdict };
     let yields = has_store && has_seeds && !log.is_some_and(SharedLog::has_peers);
-    let rival = if yields { lookout.first().await } else { None };
-    Ok((lookout, rival))
+    let conflict = if yields { watcher.first().await } else { None };
+    Ok((watcher, conflict))
 }

@@ -7,7 +7,7 @@
 
 use super::blobs;
 use super::disk::DirLock;
-use super::files::{Hashing, sync_folder};
+use super::files::{Hashing, sync_dir};
 use super::frames::{read_frame, write_frame};
 use super::kv::{LogKv, View, Writes};
 use super::reads::Reads;
@@ -55,11 +55,11 @@ pub struct Transferred {
 pub fn export(data_dir: &Path, target: &Path) -> Result<Transferred, StoreError> {
     let opened = Opened::existing(data_dir)?.checked(data_dir)?;
     let failed = |error: io::Error| StoreError::io("write the backup", target, error);
-    let folder = match target.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+    let dir = match target.parent() {
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     };
-    let mut part = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
+    let mut part = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
     let disk = opened.disk.as_ref().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
     let done = write_archive(&*disk.view(), data_dir, BufWriter::new(part.as_file_mut())).map_err(failed)?;
     part.as_file().sync_all().map_err(failed)?;
@@ -67,7 +67,7 @@ pub fn export(data_dir: &Path, target: &Path) -> Result<Transferred, StoreError>
         io::ErrorKind::AlreadyExists => StoreError::Exists { path: target.to_owned(), fix: "give a new file" },
         _ => failed(error.error),
     })?;
-    sync_folder(folder).map_err(failed)?;
+    sync_dir(dir).map_err(failed)?;
     Ok(done)
 }
 
@@ -99,7 +99,7 @@ impl LiveBackup {
         let left = fs::read_dir(data_dir)?
             .flatten()
             .filter(|file| file.file_name().to_string_lossy().starts_with(LINKS_PREFIX));
-        left.map(|folder| folder.path()).try_for_each(fs::remove_dir_all)
+        left.map(|dir| dir.path()).try_for_each(fs::remove_dir_all)
     }
 }
 
@@ -115,8 +115,8 @@ fn link_files(data_dir: &Path, links: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes an archive of the tables in `view`, and of the results and uploads below `folder`.
-fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<Transferred> {
+/// Writes an archive of the tables in `view`, and of the results and uploads below `dir`.
+fn write_archive(view: &dyn View, dir: &Path, out: impl Write) -> io::Result<Transferred> {
     let (mut tar, mut digests) = (tar::Builder::new(out), BTreeMap::new());
     // The records are read twice, because the tar header needs their total length.
     let (mut done, mut meta, mut hasher) = (Transferred::default(), Meta::default(), blake3::Hasher::new());
@@ -144,8 +144,8 @@ fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<
     io::copy(&mut io::repeat(0).take(len.next_multiple_of(TAR_BLOCK_BYTES) - len), tar.get_mut())?;
     digests.insert("records".to_owned(), hasher.finalize().to_hex().to_string());
 
-    for name in file_names(folder)? {
-        done.bytes += add_file(&mut tar, &name, &folder.join(&name), &mut digests)?;
+    for name in file_names(dir)? {
+        done.bytes += add_file(&mut tar, &name, &dir.join(&name), &mut digests)?;
         done.files += 1;
     }
     let digests = serde_json::to_vec(&digests)?;
@@ -190,17 +190,17 @@ fn add_file(
 
 /// Returns the relative paths of the results and uploads in a data directory.
 fn file_names(data_dir: &Path) -> io::Result<Vec<String>> {
-    let (mut names, mut folders) = (Vec::new(), vec!["results".to_owned(), "uploads".to_owned()]);
-    while let Some(folder) = folders.pop() {
-        let files = match fs::read_dir(data_dir.join(&folder)) {
+    let (mut names, mut dirs) = (Vec::new(), vec!["results".to_owned(), "uploads".to_owned()]);
+    while let Some(dir) = dirs.pop() {
+        let files = match fs::read_dir(data_dir.join(&dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             files => files?,
         };
         for file in files {
             let file = file?;
-            let name = format!("{folder}/{}", file.file_name().to_string_lossy());
+            let name = format!("{dir}/{}", file.file_name().to_string_lossy());
             if file.file_type()?.is_dir() {
-                folders.push(name);
+                dirs.push(name);
             } else if is_file_name(&name) {
                 names.push(name);
             }
@@ -237,14 +237,14 @@ pub fn import(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError>
 /// data directory does not count without it.
 fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
     let failed = |error: io::Error| StoreError::io("make a data directory", data_dir, error);
-    let folders = |data_dir: &Path| {
+    let dirs = |data_dir: &Path| {
         let layout = Layout::new(data_dir);
         [layout.results(), layout.uploads(), layout.store()]
     };
-    for folder in folders(data_dir) {
-        match fs::read_dir(&folder).map(|mut files| files.next().is_none()) {
+    for dir in dirs(data_dir) {
+        match fs::read_dir(&dir).map(|mut files| files.next().is_none()) {
             Ok(true) => {}
-            Ok(false) => return Err(StoreError::Exists { path: folder, fix: "import into a new data directory" }),
+            Ok(false) => return Err(StoreError::Exists { path: dir, fix: "import into a new data directory" }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
@@ -258,11 +258,11 @@ fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreErr
     }
     let staging = tempfile::Builder::new().prefix(STAGING_PREFIX).tempdir_in(data_dir).map_err(failed)?;
     let imported = import_into(source, staging.path())?;
-    for (from, to) in folders(staging.path()).into_iter().zip(folders(data_dir)) {
+    for (from, to) in dirs(staging.path()).into_iter().zip(dirs(data_dir)) {
         // Renaming replaces an empty directory.
         fs::rename(from, to).map_err(failed)?;
     }
-    sync_folder(data_dir).map_err(failed)?;
+    sync_dir(data_dir).map_err(failed)?;
     Ok(imported)
 }
 
@@ -300,12 +300,12 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
                     return Err(bad(format!("it has a file {name:.80}, which does not belong to a store")));
                 }
                 let target = data_dir.join(&name);
-                let folder = target.parent().unwrap_or(data_dir);
-                fs::create_dir_all(folder).map_err(failed)?;
+                let dir = target.parent().unwrap_or(data_dir);
+                fs::create_dir_all(dir).map_err(failed)?;
                 let mut file = File::create_new(&target).map_err(failed)?;
                 done.bytes += copy(&mut reader, &mut file)
                     .map_err(|(reads, error)| if reads { damaged(error) } else { failed(error) })?;
-                file.sync_all().and_then(|()| sync_folder(folder)).map_err(failed)?;
+                file.sync_all().and_then(|()| sync_dir(dir)).map_err(failed)?;
                 done.files += 1;
             }
         }
@@ -329,8 +329,8 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
     if let Some(mark) = &mut opened.mark {
         mark.set(meta.last_applied)?;
     }
-    for folder in [layout.results(), layout.uploads(), layout.store()] {
-        sync_folder(&folder).map_err(failed)?;
+    for dir in [layout.results(), layout.uploads(), layout.store()] {
+        sync_dir(&dir).map_err(failed)?;
     }
     Ok(done)
 }

@@ -3,10 +3,10 @@
 //! A single master appends outputs to one file per job, `results/JOB`. With a replicated log, each output is a file
 //! `results/JOB.blobs/DIGEST`, with the same name on every master. [`locate`] finds both.
 
-use super::files::sync_folder;
+use super::files::sync_dir;
 use super::reads::Reads;
 pub use super::record::OutputBlob;
-use super::record::{OutputRecord, PlaceRecord, ShardRecord, Table, decode, last_number, pair_key};
+use super::record::{OutputRecord, ShardRecord, SpoolRecord, Table, decode, last_number, pair_key};
 use super::{Store, StoreError};
 use async_trait::async_trait;
 use quipu_api::service::{Code, ServiceError};
@@ -18,9 +18,9 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const FOLDER_SUFFIX: &str = ".blobs";
+const DIR_SUFFIX: &str = ".blobs";
 /// Size of the chunks in which a blob is read or written.
-pub const PIECE_BYTES: usize = 256 << 10;
+pub const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Blob {
@@ -30,7 +30,7 @@ pub enum Blob {
 
 impl OutputBlob {
     pub fn path(&self, results: &Path) -> PathBuf {
-        folder(results, self.job).join(hex::encode(self.digest))
+        job_dir(results, self.job).join(hex::encode(self.digest))
     }
 
     /// Returns the error for an output that no master has.
@@ -100,13 +100,13 @@ impl BlobRange {
 }
 
 /// Returns the directory of a job's blobs.
-pub fn folder(results: &Path, job: JobId) -> PathBuf {
-    results.join(format!("{job}{FOLDER_SUFFIX}"))
+pub fn job_dir(results: &Path, job: JobId) -> PathBuf {
+    results.join(format!("{job}{DIR_SUFFIX}"))
 }
 
 /// Returns the job that owns the entry `name` of the `results` directory.
 pub fn job_of(name: &str) -> Option<JobId> {
-    let number = name.strip_suffix(FOLDER_SUFFIX).unwrap_or(name);
+    let number = name.strip_suffix(DIR_SUFFIX).unwrap_or(name);
     if number.bytes().all(|byte| byte.is_ascii_digit()) { number.parse().ok().map(JobId) } else { None }
 }
 
@@ -117,13 +117,13 @@ pub fn jobs(results: &Path) -> impl Iterator<Item = JobId> + use<> {
 
 /// Returns the size of a job's results on this master's disk.
 pub fn stored_bytes(results: &Path, job: JobId) -> u64 {
-    let blobs = fs::read_dir(folder(results, job)).into_iter().flatten().flatten().map(|file| file.metadata());
+    let blobs = fs::read_dir(job_dir(results, job)).into_iter().flatten().flatten().map(|file| file.metadata());
     blobs.chain([fs::metadata(results.join(job.to_string()))]).flatten().map(|file| file.len()).sum()
 }
 
 /// Removes the results of a job, if there are any.
 pub fn remove(results: &Path, job: JobId) -> io::Result<()> {
-    let removed = [fs::remove_file(results.join(job.to_string())), fs::remove_dir_all(folder(results, job))];
+    let removed = [fs::remove_file(results.join(job.to_string())), fs::remove_dir_all(job_dir(results, job))];
     removed
         .into_iter()
         .filter_map(Result::err)
@@ -143,8 +143,8 @@ pub fn locate(store: &impl Reads, results: &Path, blob: &OutputBlob) -> Option<B
 /// Returns the offset of an output in its job's result file.
 fn offset(store: &impl Reads, blob: &OutputBlob) -> Option<u64> {
     let first_row = blob.first_row?;
-    if let Some(place) = store.kv().get(Table::Places, &pair_key(blob.job, first_row)).ok()? {
-        return decode::<PlaceRecord>(Table::Places, &place).ok().map(|place| place.offset);
+    if let Some(spool) = store.kv().get(Table::SpoolOffsets, &pair_key(blob.job, first_row)).ok()? {
+        return decode::<SpoolRecord>(Table::SpoolOffsets, &spool).ok().map(|spool| spool.offset);
     }
     match store.output(blob.job, first_row).ok()?? {
         OutputRecord::Spooled { offset, .. } => Some(offset),
@@ -154,11 +154,11 @@ fn offset(store: &impl Reads, blob: &OutputBlob) -> Option<u64> {
 
 /// Stores an output durably. The file gets its final name only once it is complete and matches its digest.
 pub fn write(results: &Path, blob: &OutputBlob, bytes: impl Read) -> io::Result<()> {
-    let folder = folder(results, blob.job);
-    fs::create_dir_all(&folder)?;
-    let mut part = tempfile::Builder::new().prefix(".part-").tempfile_in(&folder)?;
+    let dir = job_dir(results, blob.job);
+    fs::create_dir_all(&dir)?;
+    let mut part = tempfile::Builder::new().prefix(".part-").tempfile_in(&dir)?;
     let mut bytes = super::files::Hashing::new(bytes.take(blob.len));
-    io::copy(&mut BufReader::with_capacity(PIECE_BYTES, &mut bytes), part.as_file_mut())?;
+    io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, &mut bytes), part.as_file_mut())?;
     if bytes.digest() != blob.digest {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the bytes do not match their digest"));
     }
@@ -166,7 +166,7 @@ pub fn write(results: &Path, blob: &OutputBlob, bytes: impl Read) -> io::Result<
         part.as_file().sync_data()?;
     }
     part.persist(blob.path(results)).map_err(|error| error.error)?;
-    sync_folder(&folder).and_then(|()| sync_folder(results))
+    sync_dir(&dir).and_then(|()| sync_dir(results))
 }
 
 /// Calls `each` with the outputs of every job.
@@ -174,7 +174,7 @@ pub fn all_outputs(store: &Store, each: &mut dyn FnMut(OutputBlob)) -> Result<()
     store.kv().scan(Table::Shards, &[], &[0xff; 17], &mut |key, value| {
         let shard: ShardRecord = decode(Table::Shards, value)?;
         let job = JobId(last_number(&key[..key.len().min(8)]));
-        OutputBlob::of(job, last_number(key), &shard.output).into_iter().for_each(&mut *each);
+        OutputBlob::from_record(job, last_number(key), &shard.output).into_iter().for_each(&mut *each);
         Ok(true)
     })
 }
@@ -182,7 +182,7 @@ pub fn all_outputs(store: &Store, each: &mut dyn FnMut(OutputBlob)) -> Result<()
 pub fn outputs(store: &Store, job: JobId) -> Result<Vec<OutputBlob>, StoreError> {
     let mut outputs = Vec::new();
     store.shards(job, &mut |first_row, shard| {
-        outputs.extend(OutputBlob::of(job, first_row, &shard.output));
+        outputs.extend(OutputBlob::from_record(job, first_row, &shard.output));
         true
     })?;
     Ok(outputs)

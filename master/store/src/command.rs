@@ -1,8 +1,8 @@
 //! Commands: the only way to change the store.
 
 use super::record::{
-    ErrorRecord, FunctionRecord, JobFacts, JoinTokenRecord, MountRecord, OutputRecord, OutputState, PlaceRecord,
-    RecheckRecord, SessionId, TokenRecord, form,
+    ErrorRecord, FunctionRecord, JobFacts, JoinTokenRecord, MountRecord, OutputRecord, OutputState, RecheckRecord,
+    SessionId, SpoolRecord, TokenRecord, remote,
 };
 use bytes::Bytes;
 use quipu_api::service::{JobState, ScheduleChange};
@@ -85,7 +85,7 @@ pub enum Command {
     ChangeSchedule {
         schedule: ScheduleId,
         /// The change to apply. Resuming counts the runs that were due during the pause as missed.
-        #[serde(with = "form::ScheduleChangeForm")]
+        #[serde(with = "remote::ScheduleChangeDef")]
         change: ScheduleChange,
     },
     AddToken(Box<TokenRecord>),
@@ -126,7 +126,7 @@ pub enum Command {
         /// The first rows of the lost shards.
         shards: Vec<u64>,
     },
-    AddPiece(Box<CheckpointPiece>),
+    AddChunk(Box<CheckpointChunk>),
     /// Replace the list of the mounts on which workers have written datasets.
     RecordMounts(Vec<MountRecord>),
     /// Set [`JobRecord::output`](super::record::JobRecord::output). For an ended job, it can only be cleared.
@@ -153,7 +153,7 @@ pub struct PlanStep {
 
 /// One chunk of a checkpoint, covering a range of keys: see [`StoredRuns`](super::progress::StoredRuns).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CheckpointPiece {
+pub struct CheckpointChunk {
     pub job: JobId,
     /// The proposer's epoch. Commands of earlier epochs are refused.
     pub epoch: Epoch,
@@ -233,14 +233,14 @@ pub struct Completion {
     pub rows: u64,
     pub failed: u64,
     /// The first failed rows.
-    #[serde(with = "form::row_errors")]
+    #[serde(with = "remote::row_errors")]
     pub errors: Vec<RowError>,
     pub output: OutputRecord,
     /// The node that computed the shard.
     pub made_by: Option<NodeId>,
     /// The output's offset in its job's result file. It is not serialised, since only an unreplicated log has it.
     #[serde(skip)]
-    pub place: Option<PlaceRecord>,
+    pub spool: Option<SpoolRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -248,7 +248,7 @@ pub struct Conclusion {
     pub job: JobId,
     /// The proposer's epoch. Commands of earlier epochs are refused.
     pub epoch: Epoch,
-    #[serde(with = "form::StateForm")]
+    #[serde(with = "remote::StateDef")]
     pub state: JobState,
     pub error: Option<ErrorRecord>,
     /// The lowest failed row, if only that row is reported. If the job succeeded, the row is past its limit, and no row

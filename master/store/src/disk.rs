@@ -33,7 +33,7 @@ pub struct DiskKv {
     keyspaces: RwLock<Keyspaces>,
     /// The last [`Keyspaces::generation`] that was allocated.
     last_generation: AtomicU64,
-    folder: PathBuf,
+    dir: PathBuf,
     disk: DiskWatch,
     /// The most recently started garbage collection thread.
     collector: Mutex<Option<JoinHandle<()>>>,
@@ -44,7 +44,7 @@ pub struct DiskKv {
 struct Keyspaces {
     generation: u64,
     /// One keyspace per table, in the order of [`Table::ALL`].
-    of_tables: Vec<Keyspace>,
+    by_table: Vec<Keyspace>,
     /// Garbage counters for the tables with large values.
     garbage: Arc<[(Table, TableGarbage); 2]>,
 }
@@ -55,14 +55,14 @@ impl Keyspaces {
         Ok(Self::new(generation, Table::ALL.iter().map(open).collect::<Result<_, _>>()?))
     }
 
-    fn new(generation: u64, of_tables: Vec<Keyspace>) -> Self {
+    fn new(generation: u64, by_table: Vec<Keyspace>) -> Self {
         let garbage =
-            [Table::Shards, Table::Results].map(|table| (table, TableGarbage::new(&of_tables[table as usize])));
-        Self { generation, of_tables, garbage: Arc::new(garbage) }
+            [Table::Shards, Table::Results].map(|table| (table, TableGarbage::new(&by_table[table as usize])));
+        Self { generation, by_table, garbage: Arc::new(garbage) }
     }
 
-    fn of(&self, table: Table) -> &Keyspace {
-        &self.of_tables[table as usize]
+    fn get(&self, table: Table) -> &Keyspace {
+        &self.by_table[table as usize]
     }
 
     fn add(&self, batch: &mut OwnedWriteBatch, writes: Writes) {
@@ -71,8 +71,8 @@ impl Keyspaces {
                 garbage.count(&key, value.as_deref());
             }
             match value {
-                Some(value) => batch.insert(self.of(table), key, value.as_ref()),
-                None => batch.remove(self.of(table), key),
+                Some(value) => batch.insert(self.get(table), key, value.as_ref()),
+                None => batch.remove(self.get(table), key),
             }
         }
     }
@@ -91,13 +91,13 @@ fn keyspace_name(table: Table, generation: u64) -> String {
 }
 
 impl DiskKv {
-    /// Opens the tables in `folder`, creating it if necessary. The caller must hold the data directory's lock. Fails if
+    /// Opens the tables in `dir`, creating it if necessary. The caller must hold the data directory's lock. Fails if
     /// the directory cannot be used, or was written by another version.
-    pub fn open(folder: &Path) -> Result<Self, StoreError> {
-        fs::create_dir_all(folder).map_err(|error| StoreError::io("make the store's directory", folder, error))?;
-        check_format(folder)?;
-        let failed = |error: fjall::Error| open_error(folder, &error);
-        let database = Database::builder(folder.join("tables"))
+    pub fn open(dir: &Path) -> Result<Self, StoreError> {
+        fs::create_dir_all(dir).map_err(|error| StoreError::io("make the store's directory", dir, error))?;
+        check_format(dir)?;
+        let failed = |error: fjall::Error| open_error(dir, &error);
+        let database = Database::builder(dir.join("tables"))
             .cache_size(CACHE_BYTES)
             .max_journaling_size(JOURNAL_BYTES)
             .manual_journal_persist(true)
@@ -108,18 +108,18 @@ impl DiskKv {
         let generation = own.get(GENERATION_KEY).map_err(failed)?.map_or(0, |bytes| last_number(&bytes));
         remove_generations(&database, |found| found != generation).map_err(failed)?;
         let keyspaces = Keyspaces::open(&database, generation).map_err(failed)?;
-        sync_names(folder)?;
+        sync_names(dir)?;
         let (keyspaces, last_generation) = (RwLock::new(keyspaces), AtomicU64::new(generation));
-        let (disk, collector) = (DiskWatch::new(folder.to_owned(), 0), Mutex::default());
-        Ok(Self { database, keyspaces, last_generation, folder: folder.to_owned(), disk, collector })
+        let (disk, collector) = (DiskWatch::new(dir.to_owned(), 0), Mutex::default());
+        Ok(Self { database, keyspaces, last_generation, dir: dir.to_owned(), disk, collector })
     }
 
     fn keyspace(&self, table: Table) -> Keyspace {
-        self.keyspaces.read().of(table).clone()
+        self.keyspaces.read().get(table).clone()
     }
 
     fn error_mapper(&self, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
-        error_mapper(&self.folder, doing)
+        error_mapper(&self.dir, doing)
     }
 
     /// Returns the bytes on disk, including the journals.
@@ -134,7 +134,7 @@ impl DiskKv {
 
     /// Rewrites the tables in order and drops overwritten values.
     pub fn compact(&self) -> Result<(), StoreError> {
-        for keyspace in &self.keyspaces.read().of_tables {
+        for keyspace in &self.keyspaces.read().by_table {
             keyspace
                 .rotate_memtable_and_wait()
                 .and_then(|()| keyspace.major_compact())
@@ -170,11 +170,7 @@ impl LogKv for DiskKv {
 
     fn view(&self) -> Arc<dyn View> {
         let keyspaces = self.keyspaces.read();
-        Arc::new(DiskView {
-            snapshot: self.database.snapshot(),
-            keyspaces: keyspaces.clone(),
-            folder: self.folder.clone(),
-        })
+        Arc::new(DiskView { snapshot: self.database.snapshot(), keyspaces: keyspaces.clone(), dir: self.dir.clone() })
     }
 
     fn receive(
@@ -187,7 +183,7 @@ impl LogKv for DiskKv {
         let received = Box::new(DiskState { kv: Arc::clone(&self), keyspaces });
         let (mut order, mut pending) = (FrameOrder::default(), next()?);
         while let Some((table, ..)) = pending {
-            let mut ingestion = received.keyspaces.of(table).start_ingestion().map_err(&map_error)?;
+            let mut ingestion = received.keyspaces.get(table).start_ingestion().map_err(&map_error)?;
             while let Some((_, key, value)) = pending.take_if(|(found, ..)| *found == table) {
                 order.check(table, &key)?;
                 ingestion.write(key, value).map_err(&map_error)?;
@@ -195,7 +191,7 @@ impl LogKv for DiskKv {
             }
             ingestion.finish().map_err(&map_error)?;
         }
-        sync_names(&self.folder)?;
+        sync_names(&self.dir)?;
         Ok(received)
     }
 }
@@ -213,9 +209,9 @@ impl Received for DiskState {
         let mut present = kv.keyspaces.write();
         let mut batch = kv.database.batch().durability(Some(durability()));
         // Recreate the garbage counters, now that the files of the keyspaces exist.
-        self.keyspaces = Keyspaces::new(self.keyspaces.generation, self.keyspaces.of_tables.clone());
+        self.keyspaces = Keyspaces::new(self.keyspaces.generation, self.keyspaces.by_table.clone());
         self.keyspaces.add(&mut batch, writes);
-        batch.insert(self.keyspaces.of(Table::Member), GENERATION_KEY, self.keyspaces.generation.to_be_bytes());
+        batch.insert(self.keyspaces.get(Table::Member), GENERATION_KEY, self.keyspaces.generation.to_be_bytes());
         batch.commit().map_err(kv.error_mapper("install a received state"))?;
         std::mem::swap(&mut *present, &mut self.keyspaces);
         Ok(())
@@ -269,13 +265,13 @@ impl Drop for DiskKv {
 struct DiskView {
     snapshot: Snapshot,
     keyspaces: Keyspaces,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl View for DiskView {
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
-        let range = self.snapshot.range(self.keyspaces.of(table), from..to);
-        scan(range, each, error_mapper(&self.folder, "read the store"))
+        let range = self.snapshot.range(self.keyspaces.get(table), from..to);
+        scan(range, each, error_mapper(&self.dir, "read the store"))
     }
 }
 
@@ -306,22 +302,21 @@ fn remove_generations(database: &Database, is_over: impl Fn(u64) -> bool) -> fja
 }
 
 /// Syncs the directory entries of the keyspaces. fjall syncs only the contents of those directories.
-fn sync_names(folder: &Path) -> Result<(), StoreError> {
-    for made in [folder.join("tables/keyspaces"), folder.join("tables")] {
-        super::files::sync_folder(&made)
-            .map_err(|error| StoreError::io("sync a directory of the store", &made, error))?;
+fn sync_names(dir: &Path) -> Result<(), StoreError> {
+    for made in [dir.join("tables/keyspaces"), dir.join("tables")] {
+        super::files::sync_dir(&made).map_err(|error| StoreError::io("sync a directory of the store", &made, error))?;
     }
     Ok(())
 }
 
-fn error_mapper(folder: &Path, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
-    let folder = folder.to_owned();
+fn error_mapper(dir: &Path, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
+    let dir = dir.to_owned();
     move |error| match error {
         // An error that does not come from the system means damaged data.
         fjall::Error::Storage(ref inner) if inner.source().is_none() => {
             StoreError::Corrupt { table: "all", problem: format!("{inner:?}") }
         }
-        error => StoreError::io(doing, &folder, problem(&error)),
+        error => StoreError::io(doing, &dir, problem(&error)),
     }
 }
 
@@ -332,32 +327,32 @@ fn durability() -> PersistMode {
 }
 
 /// Refuses a directory of another format version, and writes the version into a new one.
-fn check_format(folder: &Path) -> Result<(), StoreError> {
-    let path = folder.join(FORMAT_FILE);
+fn check_format(dir: &Path) -> Result<(), StoreError> {
+    let path = dir.join(FORMAT_FILE);
     let ours = format!("quipu store {FORMAT_VERSION}\n");
     match fs::read_to_string(&path) {
         Ok(found) if found == ours => Ok(()),
         Ok(found) => Err(StoreError::Format {
-            path: folder.to_owned(),
+            path: dir.to_owned(),
             found: found.trim().trim_start_matches("quipu store ").chars().take(40).collect(),
         }),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound && !folder.join("tables").exists() => {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && !dir.join("tables").exists() => {
             super::files::write_durably(&path, ours.as_bytes())
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(StoreError::Format { path: folder.to_owned(), found: "none (its file `format` is missing)".into() })
+            Err(StoreError::Format { path: dir.to_owned(), found: "none (its file `format` is missing)".into() })
         }
         Err(error) => Err(StoreError::io("read the store's format", path, error)),
     }
 }
 
-fn open_error(folder: &Path, error: &fjall::Error) -> StoreError {
+fn open_error(dir: &Path, error: &fjall::Error) -> StoreError {
     match error {
-        fjall::Error::Locked => StoreError::Locked { path: folder.to_owned() },
+        fjall::Error::Locked => StoreError::Locked { path: dir.to_owned() },
         fjall::Error::InvalidVersion(version) => {
-            StoreError::Format { path: folder.to_owned(), found: format!("{version:?} of its tables") }
+            StoreError::Format { path: dir.to_owned(), found: format!("{version:?} of its tables") }
         }
-        fjall::Error::Io(error) => StoreError::io("open the store", folder, error),
+        fjall::Error::Io(error) => StoreError::io("open the store", dir, error),
         error => StoreError::Corrupt { table: "all", problem: format!("{error:?}") },
     }
 }

@@ -37,7 +37,7 @@ struct Watched {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct SpaceReading {
     pub free_bytes: u64,
     pub free_min_bytes: u64,
 }
@@ -64,19 +64,19 @@ impl DiskWatch {
     }
 
     /// Returns the free bytes and the required minimum, or `None` if no directory is watched or the query fails.
-    pub fn room(&self) -> Option<Room> {
+    pub fn space(&self) -> Option<SpaceReading> {
         let disk = self.watched.as_ref()?;
         let stat = nix::sys::statvfs::statvfs(&disk.data_dir).ok()?;
         #[allow(clippy::useless_conversion, reason = "macOS counts blocks in 32 bits")]
         let free_bytes = u64::from(stat.blocks_available()).saturating_mul(stat.fragment_size());
-        Some(Room { free_bytes, free_min_bytes: disk.free_min_bytes })
+        Some(SpaceReading { free_bytes, free_min_bytes: disk.free_min_bytes })
     }
 
     /// Checks that there is space for the records of new work. Fails with [`Code::DiskFull`] until space is freed.
     pub fn check(&self) -> Result<(), ServiceError> {
         // If the free space is unknown, writing will show whether the disk is full.
-        match self.room() {
-            Some(room) if room.free_bytes < room.free_min_bytes / RECORDS_PART => Err(full(
+        match self.space() {
+            Some(space) if space.free_bytes < space.free_min_bytes / RECORDS_PART => Err(full(
                 "the master's free disk space is below the reserve for accepted jobs (limits.disk_free_min_bytes); \
                  new work is rejected until space is freed",
             )),
@@ -85,8 +85,8 @@ impl DiskWatch {
     }
 
     /// Returns whether there is enough free space for the job log to commit.
-    pub fn has_log_room(&self) -> bool {
-        self.room().is_none_or(|room| room.free_bytes >= room.free_min_bytes / LOG_PART)
+    pub fn has_log_space(&self) -> bool {
+        self.space().is_none_or(|space| space.free_bytes >= space.free_min_bytes / LOG_PART)
     }
 
     /// Reserves space for results or uploads of a namespace that already stores `held` bytes. Fails with
@@ -94,7 +94,7 @@ impl DiskWatch {
     pub fn promise(&self, bytes: u64, held: u64) -> Result<DiskReservation, ServiceError> {
         let Some(disk) = &self.watched else { return Ok(DiskReservation::default()) };
         let mut promised = disk.promised.lock();
-        if let Some(Room { free_bytes, free_min_bytes }) = self.room() {
+        if let Some(SpaceReading { free_bytes, free_min_bytes }) = self.space() {
             let taken = promised.saturating_add(free_min_bytes).saturating_add(bytes);
             let Some(left) = free_bytes.checked_sub(taken) else {
                 return Err(full(
@@ -131,20 +131,19 @@ mod tests {
 
     #[test]
     fn full_disk_rejects_new_work() {
-        let folder = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         assert!(DiskWatch::default().check().is_ok());
-        assert!(DiskWatch::new(folder.path().to_owned(), 1).check().is_ok());
-        let full =
-            DiskWatch::new(folder.path().to_owned(), u64::MAX).check().expect_err("the reserve exceeds any disk");
+        assert!(DiskWatch::new(dir.path().to_owned(), 1).check().is_ok());
+        let full = DiskWatch::new(dir.path().to_owned(), u64::MAX).check().expect_err("the reserve exceeds any disk");
         assert_eq!((full.kind, full.code.as_str()), (ErrorKind::Busy, "disk_full"));
         assert!(full.message.contains("limits.disk_free_min_bytes"), "{}", full.message);
     }
 
     #[test]
     fn reservations_leave_space_for_others() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let free = DiskWatch::new(folder.path().to_owned(), 1).room().expect("a disk").free_bytes;
-        let disk = DiskWatch::new(folder.path().to_owned(), free / 2);
+        let dir = tempfile::tempdir().expect("a directory");
+        let free = DiskWatch::new(dir.path().to_owned(), 1).space().expect("a disk").free_bytes;
+        let disk = DiskWatch::new(dir.path().to_owned(), free / 2);
         // Other processes write to this disk too, so leave a margin of a tenth of its free space.
         let first = disk.promise(free / 10 * 3, 0).expect("within the limit");
         assert!(disk.promise(free / 10 * 3, 0).is_err(), "the space is already reserved");

@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 
 /// Writes a file so that after a crash it has either the old or the new content.
 pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    let folder = path.parent().unwrap_or(Path::new("."));
+    let dir = path.parent().unwrap_or(Path::new("."));
     let written = (|| {
-        let mut file = tempfile::NamedTempFile::new_in(folder)?;
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
         file.write_all(bytes)?;
         file.as_file().sync_all()?;
         file.persist(path).map_err(|error| error.error)?;
-        sync_folder(folder)
+        sync_dir(dir)
     })();
     written.map_err(|error: std::io::Error| StoreError::io("write a file of the store", path, error))
 }
 
 /// Makes the entries of a directory durable.
-pub fn sync_folder(folder: &Path) -> std::io::Result<()> {
-    File::open(folder)?.sync_all()
+pub fn sync_dir(dir: &Path) -> std::io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 /// A reader that keeps the digest of what was read.
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn mark_survives_torn_write() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("mark");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("mark");
         let (mut mark, found) = HighWater::open(path.clone()).expect("opens");
         assert_eq!(found, 0);
         mark.set(7).expect("written");
@@ -122,12 +122,12 @@ mod tests {
 
     #[test]
     fn file_is_replaced_atomically() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("file");
         for text in ["old", "new"] {
             write_durably(&path, text.as_bytes()).expect("written");
             assert_eq!(fs::read_to_string(&path).expect("exists"), text);
         }
-        assert_eq!(fs::read_dir(folder.path()).expect("a directory").count(), 1, "no temporary file is left");
+        assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 1, "no temporary file is left");
     }
 }

@@ -50,7 +50,7 @@ impl TableGarbage {
         let (live, removed) = (self.live.load(Ordering::Relaxed), self.removed.load(Ordering::Relaxed));
         let is_most = || self.keyspace.disk_space().saturating_sub(live) >= live.max(GARBAGE_BYTES_MIN);
         let is_due = (removed >= GARBAGE_BYTES_MIN && is_most() || is_awaited && removed > LARGE_VALUE_BYTES as u64)
-            && disk.room().is_some_and(|room| room.free_bytes / 2 > live + GARBAGE_BYTES_MIN);
+            && disk.space().is_some_and(|space| space.free_bytes / 2 > live + GARBAGE_BYTES_MIN);
         let keyspace = is_due.then(|| self.keyspace.clone())?;
         self.removed.store(0, Ordering::Relaxed);
         let work = move || {
@@ -100,8 +100,8 @@ mod tests {
 
     #[test]
     fn only_removed_values_are_reclaimed() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let kv = DiskKv::open(folder.path()).expect("opens");
+        let dir = tempfile::tempdir().expect("a directory");
+        let kv = DiskKv::open(dir.path()).expect("opens");
         let value = Bytes::from(vec![7; VALUE_BYTES]);
         let write = |(job, value): (u64, Option<Bytes>)| ((Table::Results, job.to_be_bytes().to_vec()), value);
         for job in 0..8 {
@@ -110,7 +110,7 @@ mod tests {
         kv.compact().expect("compacted");
         kv.commit((1..8).map(|job| write((job, None))).collect()).expect("removed");
         kv.finish_collecting();
-        let left = bytes_below(&folder.path().join("tables/keyspaces"));
+        let left = bytes_below(&dir.path().join("tables/keyspaces"));
         assert!(left / VALUE_BYTES as u64 == 1, "{left} bytes are left");
         kv.commit([write((9, Some(value.clone())))].into()).expect("written");
         kv.compact().expect("compacted");
@@ -118,11 +118,11 @@ mod tests {
         for (is_awaited, values) in [(false, 2), (true, 1)] {
             kv.collect_garbage(is_awaited);
             kv.finish_collecting();
-            let left = bytes_below(&folder.path().join("tables/keyspaces"));
+            let left = bytes_below(&dir.path().join("tables/keyspaces"));
             assert!((left / VALUE_BYTES as u64).min(2) == values, "{left} bytes are left");
         }
         drop(kv);
-        let kv = DiskKv::open(folder.path()).expect("opens again");
+        let kv = DiskKv::open(dir.path()).expect("opens again");
         let read = |job: u64| kv.get(Table::Results, &job.to_be_bytes()).expect("reads");
         assert!(read(0) == Some(value) && read(1).is_none());
     }

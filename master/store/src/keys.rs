@@ -58,7 +58,7 @@ impl<'a> ScopedKey<'a> {
 /// Returns whether another version stored this same request. Keys are matched by the digest of a request's JSON, which
 /// changes when a version adds a field with a default. `read` returns the stored JSON, whose size is `stored_bytes`. It
 /// is not called if the request is far smaller.
-pub fn is_of_another_version<T: SpecJson>(
+pub fn is_from_another_version<T: SpecJson>(
     request: &T,
     stored_bytes: u64,
     read: impl FnOnce() -> Option<Bytes>,
@@ -71,8 +71,8 @@ pub fn is_of_another_version<T: SpecJson>(
 /// Returns whether the stored job is what a client of an earlier release submits for the same command as `request`. Such a
 /// client records neither its sort and limit, nor declared types, nor the sources of its files. It binds totals itself, and
 /// has other warnings. A stored job that has any of those records does not match. The other arguments are those of
-/// [`is_of_another_version`].
-pub fn is_of_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnOnce() -> Option<Bytes>) -> bool {
+/// [`is_from_another_version`].
+pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnOnce() -> Option<Bytes>) -> bool {
     let mut older = request.clone();
     (older.client_limit, older.keyed_text) = (None, None);
     older.sort_columns.clear();
@@ -109,7 +109,7 @@ mod tests {
 
     fn repeats(request: &JobSpec, stored: &JobSpec) -> bool {
         let json = stored.to_json().unwrap();
-        is_of_older_client(request, json.len() as u64, || Some(Bytes::from(json)))
+        is_from_older_client(request, json.len() as u64, || Some(Bytes::from(json)))
     }
 
     #[test]

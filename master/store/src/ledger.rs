@@ -167,7 +167,7 @@ impl ByteLedger {
     /// Reserves space for a namespace's bytes, before they are fetched and written. Fails with
     /// [`Code::NamespaceStorage`] over the quota, and with the transient [`Code::DiskFull`] if only the disk lacks
     /// space.
-    pub fn room(
+    pub fn reserve(
         &self,
         namespace: &Namespace,
         kind: StoredKind,
@@ -230,9 +230,9 @@ impl ByteLedger {
         self.inner.lock().results.remove(&job);
     }
 
-    /// Checks that there is space for a large record of the job log. Fails like [`Self::room`].
+    /// Checks that there is space for a large record of the job log. Fails like [`Self::reserve`].
     pub fn check_record(&self, namespace: &Namespace, bytes: u64) -> Result<(), ServiceError> {
-        let _charged = self.room(namespace, StoredKind::Results, bytes)?;
+        let _charged = self.reserve(namespace, StoredKind::Results, bytes)?;
         self.disk.promise((RECORD_COPIES - 1) * bytes, 0).map(drop)
     }
 
@@ -246,7 +246,12 @@ impl ByteLedger {
 
     /// Returns the bytes charged for a job's records in the job log, or 0 if they are too small to count.
     pub fn document_bytes(&self, job: JobId) -> u64 {
-        self.inner.lock().documents.get(&job).and_then(|room| room.charge.as_ref()).map_or(0, Charge::bytes)
+        self.inner
+            .lock()
+            .documents
+            .get(&job)
+            .and_then(|reservation| reservation.charge.as_ref())
+            .map_or(0, Charge::bytes)
     }
 
     pub fn document_removed(&self, job: JobId) {
@@ -299,14 +304,14 @@ mod tests {
         let quota = |bytes| NamespaceQuota { result_bytes_max: Some(bytes), ..NamespaceQuota::default() };
         let limits = LimitsConfig { namespace_upload_bytes_max: 50, ..LimitsConfig::default() };
         let ledger = ByteLedger::new(DiskWatch::default(), &limits, &BTreeMap::from([(small.clone(), quota(100))]));
-        let results = |namespace, bytes| ledger.room(namespace, StoredKind::Results, bytes);
+        let results = |namespace, bytes| ledger.reserve(namespace, StoredKind::Results, bytes);
         let first = results(&small, 80).expect("within the limit").written().expect("charged");
         ledger.results_written(JobId(1), first);
         let refused = results(&small, 30).expect_err("over its quota");
         assert_eq!(refused.code, "namespace_storage");
         assert!(refused.message.contains("quota of 100"), "{}", refused.message);
         assert!(results(&other, 1 << 30).is_ok(), "quotas are per namespace");
-        assert!(ledger.room(&other, StoredKind::Uploads, 51).is_err());
+        assert!(ledger.reserve(&other, StoredKind::Uploads, 51).is_err());
         ledger.results_cut(JobId(1), 60);
         assert!(results(&small, 30).is_ok(), "truncation releases quota");
         let found = ledger.found(&small, StoredKind::Results, 70).expect("it is there");

@@ -138,7 +138,7 @@ pub struct Opened {
     lock: Option<DirLock>,
     metrics: StoreMetrics,
     /// The disk's free space. Commits wait while the disk is full.
-    room: DiskWatch,
+    disk_watch: DiskWatch,
     /// Returns the system's Unix time in milliseconds.
     machine_ms: Box<dyn Fn() -> u64 + Send + Sync>,
 }
@@ -160,7 +160,7 @@ impl Opened {
             acknowledged: 0,
             lock: None,
             metrics: StoreMetrics::default(),
-            room: DiskWatch::default(),
+            disk_watch: DiskWatch::default(),
             machine_ms: Box::new(unix_ms),
         }
     }
@@ -188,16 +188,16 @@ impl Opened {
         let lock = DirLock::take(data_dir)?;
         backup::LiveBackup::remove_leftovers(data_dir)
             .map_err(|error| StoreError::io("remove what a backup has left", data_dir, error))?;
-        for folder in [layout.store(), layout.results(), layout.uploads()] {
-            std::fs::create_dir_all(&folder)
-                .map_err(|error| StoreError::io("create a subdirectory of the data directory", folder, error))?;
+        for dir in [layout.store(), layout.results(), layout.uploads()] {
+            std::fs::create_dir_all(&dir)
+                .map_err(|error| StoreError::io("create a subdirectory of the data directory", dir, error))?;
         }
         let disk = Arc::new(DiskKv::open(&layout.store())?);
         let (mark, acknowledged) = HighWater::open(layout.mark())?;
         // A commit is lost unless the entries of its directories are durable.
-        for folder in [&layout.store(), data_dir, data_dir.parent().unwrap_or(data_dir)] {
-            let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-            files::sync_folder(folder).map_err(|error| StoreError::io("sync a directory", folder, error))?;
+        for dir in [&layout.store(), data_dir, data_dir.parent().unwrap_or(data_dir)] {
+            let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+            files::sync_dir(dir).map_err(|error| StoreError::io("sync a directory", dir, error))?;
         }
         let meta = match disk.get(Table::Meta, META_KEY)? {
             Some(bytes) => record::decode(Table::Meta, &bytes)?,
@@ -205,8 +205,8 @@ impl Opened {
         };
         let kv: Arc<dyn Kv> = Arc::clone(&disk) as Arc<dyn Kv>;
         let (disk, mark, lock) = (Some(disk), Some(mark), Some(lock));
-        let (metrics, room, machine_ms) = (StoreMetrics::default(), DiskWatch::default(), Box::new(unix_ms));
-        Ok(Self { kv, disk, meta, mark, acknowledged, lock, metrics, room, machine_ms })
+        let (metrics, disk_watch, machine_ms) = (StoreMetrics::default(), DiskWatch::default(), Box::new(unix_ms));
+        Ok(Self { kv, disk, meta, mark, acknowledged, lock, metrics, disk_watch, machine_ms })
     }
 
     /// Refuses a store that has lost acknowledged commands, or promises to other masters.
@@ -253,8 +253,8 @@ impl Opened {
     }
 
     /// Makes commits wait while the watched disk is full.
-    pub fn waiting_for(mut self, room: DiskWatch) -> Self {
-        self.room = room;
+    pub fn waiting_for(mut self, disk_watch: DiskWatch) -> Self {
+        self.disk_watch = disk_watch;
         self
     }
 
@@ -265,8 +265,8 @@ impl Opened {
 
     /// Starts accepting commands, and calls `observer` with every change. Fails if the commit thread cannot be started.
     pub fn start(self, observer: Observer) -> Result<Store, StoreError> {
-        let Self { kv, disk, meta, mark, acknowledged: _, lock, metrics, room, machine_ms } = self;
-        let state = State { kv: Arc::clone(&kv), meta, machine_ms, mark, observer, metrics, disk: room };
+        let Self { kv, disk, meta, mark, acknowledged: _, lock, metrics, disk_watch, machine_ms } = self;
+        let state = State { kv: Arc::clone(&kv), meta, machine_ms, mark, observer, metrics, disk: disk_watch };
         let sequencer: Box<dyn Sequencer> = match disk {
             Some(_) => {
                 let started = GroupCommit::start(state);
@@ -328,9 +328,9 @@ impl Store {
             && self.sequencer.feature_level() >= wire::RUNS_LEVEL
     }
 
-    /// Returns whether a result may be [`ResultHead::Pieces`](record::ResultHead::Pieces).
-    pub fn takes_pieces(&self) -> bool {
-        self.is_durable() && self.sequencer.feature_level() >= wire::PIECES_LEVEL
+    /// Returns whether a result may be [`ResultHead::Chunks`](record::ResultHead::Chunks).
+    pub fn takes_chunks(&self) -> bool {
+        self.is_durable() && self.sequencer.feature_level() >= wire::CHUNKS_LEVEL
     }
 
     /// Fails while some master is too old to plan a job at its start, to follow a schedule that waits for another, or
@@ -377,7 +377,7 @@ impl Store {
 
     /// Checks that clients may propose more commands. The master's own are limited by credits and skip this check.
     /// Fails with [`StoreError::Busy`], or with the reason why the store has stopped.
-    pub fn check_room(&self) -> Result<(), StoreError> {
+    pub fn check_capacity(&self) -> Result<(), StoreError> {
         if let Some(failure) = self.sequencer.failure() {
             return Err(failure);
         }
@@ -393,7 +393,7 @@ impl Store {
     }
 
     /// Starts to reclaim the disk space of removed records, because a writer is waiting for space.
-    pub fn free_room(&self) {
+    pub fn reclaim_space(&self) {
         self.disk.iter().for_each(|disk| disk.collect_garbage(true));
     }
 

@@ -41,7 +41,7 @@ pub(crate) fn assign_upload_owners(opened: &Opened, layout: &Layout) -> Result<(
             File::create(directory.join(owner_name(&digest, &namespace))).map_err(failed)?;
         }
     }
-    files::sync_folder(&directory).map_err(failed)
+    files::sync_dir(&directory).map_err(failed)
 }
 
 /// Returns every upload with the owners that it already has, as it may after a downgrade.

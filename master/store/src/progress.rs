@@ -5,7 +5,7 @@ use super::command::Completion;
 use super::record::OutputRecord;
 #[cfg(doc)]
 use super::record::Table;
-use super::shard_key::{PieceId, ShardKey};
+use super::shard_key::{ChunkId, ShardKey};
 use crate::appended::Appended;
 use bytes::Bytes;
 use quipu_calc::reduce::{JobReducers, ReduceError};
@@ -24,7 +24,7 @@ pub struct Progress {
     pub next_shard: u64,
     pub failed: u64,
     /// The first failed rows, in row order.
-    #[serde(with = "super::record::form::row_errors")]
+    #[serde(with = "super::record::remote::row_errors")]
     pub errors: Vec<RowError>,
     /// The merged partials of all shards except the unmerged ones.
     pub partial: Option<Bytes>,
@@ -64,16 +64,16 @@ pub struct StoredRuns {
 pub struct Checkpoint {
     /// Number of rows covered. Rows are only added during a pass, so two checkpoints with the same count are equal.
     pub rows: u64,
-    pub pieces: Range<PieceId>,
+    pub chunks: Range<ChunkId>,
 }
 
 impl Checkpoint {
-    pub(crate) fn without_pieces(rows: u64, first_piece: PieceId) -> Self {
-        Self { rows, pieces: first_piece..first_piece }
+    pub(crate) fn without_chunks(rows: u64, first_chunk: ChunkId) -> Self {
+        Self { rows, chunks: first_chunk..first_chunk }
     }
 
-    pub(crate) fn piece_count(&self) -> u64 {
-        self.pieces.end.0 - self.pieces.start.0
+    pub(crate) fn chunk_count(&self) -> u64 {
+        self.chunks.end.0 - self.chunks.start.0
     }
 }
 
@@ -83,7 +83,7 @@ impl Progress {
     pub fn counts(&self, position: u64) -> bool {
         match ShardKey::at(position) {
             ShardKey::Shard { .. } => true,
-            ShardKey::Piece(piece) => self.runs.as_ref().is_some_and(|runs| runs.present.pieces.contains(&piece)),
+            ShardKey::Chunk(chunk) => self.runs.as_ref().is_some_and(|runs| runs.present.chunks.contains(&chunk)),
         }
     }
 
@@ -117,7 +117,7 @@ impl Progress {
         self.errors.truncate(ERRORS_KEPT_MAX);
         self.unmerged += u32::from(done.output.partial().is_some());
         if self.runs.is_none() && matches!(done.output, OutputRecord::Run(_)) {
-            let none = Checkpoint::without_pieces(0, PieceId::FIRST);
+            let none = Checkpoint::without_chunks(0, ChunkId::FIRST);
             self.runs = Some(StoredRuns { present: none.clone(), coming: none });
         }
         true
@@ -205,10 +205,10 @@ mod tests {
     #[test]
     fn shard_is_counted_once() {
         let errors = (4..9).map(|row| RowError::new(row, Code::IntOverflow, "m")).collect();
-        let (output, place) = (OutputRecord::Partial(Bytes::new()), None);
+        let (output, spool) = (OutputRecord::Partial(Bytes::new()), None);
         let (job, epoch, shard) = (JobId(1), Epoch(1), ShardId(7));
         let done =
-            Completion { job, epoch, shard, first_row: 4, rows: 8, failed: 5, errors, output, made_by: None, place };
+            Completion { job, epoch, shard, first_row: 4, rows: 8, failed: 5, errors, output, made_by: None, spool };
         let mut progress = Progress::default();
         assert!(progress.complete(&done));
         let counted = progress.clone();

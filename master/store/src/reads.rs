@@ -2,7 +2,7 @@
 
 use super::record::{
     FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, META_KEY, MOUNTS_KEY, Meta, MountRecord, NoticeRecord,
-    OutputRecord, PAUSED_QUEUE_KEY, PlaceRecord, Progress, ResultHead, ScheduleRecord, SessionId, ShardRecord, Table,
+    OutputRecord, PAUSED_QUEUE_KEY, Progress, ResultHead, ScheduleRecord, SessionId, ShardRecord, SpoolRecord, Table,
     TokenRecord, decode, job_key, last_number, pair_key,
 };
 use super::shard_key::ShardKey;
@@ -88,13 +88,13 @@ pub trait Reads {
     }
 
     /// Returns the offsets of a job's outputs in this master's result file, by first row.
-    fn places(&self, job: JobId) -> Result<BTreeMap<u64, PlaceRecord>, StoreError> {
-        let (mut places, from, to) = (BTreeMap::new(), pair_key(job, 0), job_key(JobId(job.0 + 1)));
-        self.kv().scan(Table::Places, &from, &to, &mut |key, value| {
-            places.insert(last_number(key), decode(Table::Places, value)?);
+    fn spool_offsets(&self, job: JobId) -> Result<BTreeMap<u64, SpoolRecord>, StoreError> {
+        let (mut spool_offsets, from, to) = (BTreeMap::new(), pair_key(job, 0), job_key(JobId(job.0 + 1)));
+        self.kv().scan(Table::SpoolOffsets, &from, &to, &mut |key, value| {
+            spool_offsets.insert(last_number(key), decode(Table::SpoolOffsets, value)?);
             Ok(true)
         })?;
-        Ok(places)
+        Ok(spool_offsets)
     }
 
     /// Calls `each` with every job, oldest first, until it returns false.

@@ -22,7 +22,7 @@ const GROUP_COMMANDS_MAX: usize = 20_000;
 /// Maximum bytes per commit, unless a single proposal is larger.
 const GROUP_BYTES_MAX: usize = 16 << 20;
 /// Polling interval for free disk space while a commit waits for it.
-const ROOM_PERIOD: Duration = Duration::from_millis(200);
+const SPACE_POLL_PERIOD: Duration = Duration::from_millis(200);
 
 /// Called with the outcomes of proposed commands, in their order. It must not propose anything itself.
 pub type Decided = Box<dyn FnOnce(Result<Vec<CommandOutcome>, StoreError>) + Send>;
@@ -188,7 +188,7 @@ fn run(shared: &CommitQueue, mut state: State) {
             waiting.push(decided);
             bytes += proposed_bytes;
         }
-        wait_for_room(shared, &state.disk);
+        wait_for_space(shared, &state.disk);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| state.decide(commands)))
             .unwrap_or_else(|_| Err(StoreError::Stopped("an internal error; see the log".into())));
         match outcome {
@@ -216,14 +216,14 @@ fn run(shared: &CommitQueue, mut state: State) {
 }
 
 /// Waits until the disk has space for a commit, or the store is closed. Proposers get no answer until then.
-fn wait_for_room(shared: &CommitQueue, disk: &DiskWatch) {
-    if disk.has_log_room() {
+fn wait_for_space(shared: &CommitQueue, disk: &DiskWatch) {
+    if disk.has_log_space() {
         return;
     }
     tracing::error!("the disk of the data directory is full: the job log waits for space");
     let mut queue = shared.queue.lock();
-    while !queue.closed && !disk.has_log_room() {
-        shared.changed.wait_for(&mut queue, ROOM_PERIOD);
+    while !queue.closed && !disk.has_log_space() {
+        shared.changed.wait_for(&mut queue, SPACE_POLL_PERIOD);
     }
     tracing::info!("the job log has resumed");
 }
@@ -266,7 +266,7 @@ pub fn bytes_of(command: &Command) -> usize {
             OutputRecord::None | OutputRecord::Spooled { .. } | OutputRecord::Filed { .. } => 0,
         },
         Command::Plan(step) => step.spec.len() + step.totals.as_ref().map_or(0, |job| job.spec.len()),
-        Command::AddPiece(piece) => piece.partial.len(),
+        Command::AddChunk(chunk) => chunk.partial.len(),
         Command::Conclude(end) => match &end.result {
             Some(ResultHead::Document(bytes)) => bytes.len().min(COUNTED_RESULT_BYTES_MAX),
             _ => 0,

@@ -11,9 +11,9 @@ use std::ops::Range;
 /// Identifies a chunk among all checkpoints of one job. It is stored as its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct PieceId(pub(crate) u64);
+pub struct ChunkId(pub(crate) u64);
 
-impl PieceId {
+impl ChunkId {
     /// The first chunk of a job's first checkpoint.
     pub const FIRST: Self = Self(1 << 63);
 
@@ -28,18 +28,18 @@ pub enum ShardKey {
     /// The output of the shard that starts at this row.
     Shard { first_row: u64 },
     /// A chunk of a checkpoint.
-    Piece(PieceId),
+    Chunk(ChunkId),
 }
 
 impl ShardKey {
     /// Returns the key at a position, such as those that [`Reads::shards`](crate::reads::Reads::shards) yields.
     pub fn at(position: u64) -> Self {
-        if position < PieceId::FIRST.0 { Self::Shard { first_row: position } } else { Self::Piece(PieceId(position)) }
+        if position < ChunkId::FIRST.0 { Self::Shard { first_row: position } } else { Self::Chunk(ChunkId(position)) }
     }
 
     /// Returns the keys of a range of chunks, in order.
-    pub fn pieces(range: Range<PieceId>) -> impl Iterator<Item = Self> {
-        (range.start.0..range.end.0).map(|position| Self::Piece(PieceId(position)))
+    pub fn chunks(range: Range<ChunkId>) -> impl Iterator<Item = Self> {
+        (range.start.0..range.end.0).map(|position| Self::Chunk(ChunkId(position)))
     }
 
     pub fn decode(key: &[u8]) -> Self {
@@ -49,7 +49,7 @@ impl ShardKey {
     pub fn encode(self, job: JobId) -> [u8; 16] {
         match self {
             Self::Shard { first_row } => pair_key(job, first_row),
-            Self::Piece(piece) => pair_key(job, piece.0),
+            Self::Chunk(chunk) => pair_key(job, chunk.0),
         }
     }
 
@@ -60,7 +60,7 @@ impl ShardKey {
 
     /// Returns the start and the exclusive end of a scan over the shards of a job, without its chunks.
     pub fn shard_bounds(job: JobId) -> ([u8; 16], [u8; 16]) {
-        (pair_key(job, 0), pair_key(job, PieceId::FIRST.0))
+        (pair_key(job, 0), pair_key(job, ChunkId::FIRST.0))
     }
 }
 
@@ -75,14 +75,14 @@ mod tests {
     }
 
     #[test]
-    fn piece_is_stored_with_top_bit() {
-        let key = ShardKey::Piece(PieceId::FIRST.next()).encode(JobId(7));
+    fn chunk_is_stored_with_top_bit() {
+        let key = ShardKey::Chunk(ChunkId::FIRST.next()).encode(JobId(7));
         assert_eq!(key, [0, 0, 0, 0, 0, 0, 0, 7, 0x80, 0, 0, 0, 0, 0, 0, 1]);
     }
 
     #[test]
     fn boundary_keys_round_trip() {
-        for key in [ShardKey::Shard { first_row: (1 << 63) - 1 }, ShardKey::Piece(PieceId::FIRST)] {
+        for key in [ShardKey::Shard { first_row: (1 << 63) - 1 }, ShardKey::Chunk(ChunkId::FIRST)] {
             assert_eq!(ShardKey::decode(&key.encode(JobId(7))), key);
         }
     }

@@ -100,7 +100,7 @@ pub fn complete(job: u64, epoch: Epoch, first_row: u64, rows: u64, output: Outpu
         errors: Vec::new(),
         output,
         made_by: None,
-        place: None,
+        spool: None,
     }))
 }
 
@@ -149,10 +149,10 @@ pub fn open(data_dir: &Path) -> Store {
     start(Opened::on_disk(data_dir).expect("opens"))
 }
 
-pub fn journal(folder: &Path) -> std::path::PathBuf {
-    let tables = Layout::new(folder).store().join("tables");
+pub fn journal(dir: &Path) -> std::path::PathBuf {
+    let tables = Layout::new(dir).store().join("tables");
     let files = fs::read_dir(tables).expect("tables").map(|file| file.expect("entry").path());
-    files.filter(|path| path.extension().is_some_and(|ending| ending == "jnl")).max().expect("a journal")
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "jnl")).max().expect("a journal")
 }
 
 /// Returns the written length of a journal, without its preallocated zeros.
@@ -165,8 +165,8 @@ pub fn written_len(bytes: &[u8]) -> usize {
 }
 
 /// Truncates the journal to the first half of its written bytes.
-pub fn cut_journal(folder: &Path) {
-    let path = journal(folder);
+pub fn cut_journal(dir: &Path) {
+    let path = journal(dir);
     let bytes = fs::read(&path).expect("read");
     fs::write(&path, &bytes[..written_len(&bytes) / 2]).expect("cut");
 }

@@ -167,7 +167,7 @@ fn count(
         })?;
     }
     let layout = Layout::new(data_dir);
-    let files = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let files = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
     let with_results: BTreeSet<JobId> = blobs::jobs(&layout.results()).collect();
     report.result_bytes = with_results.into_iter().map(|job| blobs::stored_bytes(&layout.results(), job)).sum();
     report.uploads = files(&layout.uploads()).filter(|file| upload_digest(&file.path()).is_some()).count() as u64;
@@ -219,11 +219,11 @@ fn check_job(
         shards.push((first_row, shard));
         true
     })?;
-    let pieces = shards
+    let chunks = shards
         .split_off(shards.partition_point(|(position, _)| matches!(ShardKey::at(*position), ShardKey::Shard { .. })));
     let wanted =
-        progress.runs.iter().flat_map(|runs| ShardKey::pieces(runs.present.pieces.start..runs.coming.pieces.end));
-    if !pieces.iter().map(|(position, _)| ShardKey::at(*position)).eq(wanted) {
+        progress.runs.iter().flat_map(|runs| ShardKey::chunks(runs.present.chunks.start..runs.coming.chunks.end));
+    if !chunks.iter().map(|(position, _)| ShardKey::at(*position)).eq(wanted) {
         report.problem(format!("job {job}: the chunks of its groups are not the expected ones"));
     }
     let results = Layout::new(data_dir).results();
@@ -233,7 +233,7 @@ fn check_job(
             report.problem(format!("job {job}: row {first_row} is recorded twice"));
         }
         end_row = first_row + shard.rows;
-        let Some(blob) = OutputBlob::of(job, *first_row, &shard.output) else { continue };
+        let Some(blob) = OutputBlob::from_record(job, *first_row, &shard.output) else { continue };
         match blobs::locate(opened, &results, &blob).map(|range| range.digest()) {
             Some(Ok(digest)) if digest == blob.digest => {}
             Some(Ok(_)) => report.problem(format!("job {job}: the results from row {first_row} on are damaged")),
@@ -256,8 +256,8 @@ fn check_job(
             None if record.state != JobState::Succeeded => {}
             None => report.problem(format!("job {job} has succeeded, and has no result")),
             Some(ResultHead::Document(_)) => {}
-            Some(ResultHead::Pieces(pieces)) => {
-                if !pieces.iter().map(|piece| &piece.output).eq(shards.iter().map(|(_, shard)| &shard.output)) {
+            Some(ResultHead::Chunks(chunks)) => {
+                if !chunks.iter().map(|chunk| &chunk.output).eq(shards.iter().map(|(_, shard)| &shard.output)) {
                     report.problem(format!("job {job}: the chunks of its result are not the expected ones"));
                 }
             }
@@ -278,7 +278,7 @@ fn check_tables(
     jobs: &BTreeMap<JobId, JobRecord>,
     report: &mut StoreReport,
 ) -> Result<(), StoreError> {
-    for table in [Table::Specs, Table::Progress, Table::Shards, Table::Results, Table::Notices, Table::Places] {
+    for table in [Table::Specs, Table::Progress, Table::Shards, Table::Results, Table::Notices, Table::SpoolOffsets] {
         let mut orphans = 0_u64;
         opened.kv().scan(table, &[], &[0xff; 17], &mut |key, _| {
             let job = JobId(last_number(&key[..key.len().min(8)]));

@@ -16,7 +16,7 @@ pub const FEATURE_LEVEL: u32 = 5;
 /// The first level that leaves large partials of groups to the dispatcher.
 pub(super) const RUNS_LEVEL: u32 = 3;
 /// The first level that stores long results of groups in chunks.
-pub(super) const PIECES_LEVEL: u32 = 4;
+pub(super) const CHUNKS_LEVEL: u32 = 4;
 /// The first level that plans jobs when they start.
 pub(super) const PLANNING_LEVEL: u32 = 5;
 
@@ -25,8 +25,8 @@ pub fn level_of(command: &Command) -> u32 {
     match command {
         Command::AddFunction(_) | Command::RemoveFunction { .. } | Command::RunAgain { .. } => 2,
         Command::Complete(done) if matches!(done.output, OutputRecord::Run(_)) => RUNS_LEVEL,
-        Command::AddPiece(_) => RUNS_LEVEL,
-        Command::Conclude(end) if matches!(end.result, Some(ResultHead::Pieces(_))) => PIECES_LEVEL,
+        Command::AddChunk(_) => RUNS_LEVEL,
+        Command::Conclude(end) if matches!(end.result, Some(ResultHead::Chunks(_))) => CHUNKS_LEVEL,
         Command::RecordMounts(_) | Command::SetOutput { .. } => 5,
         Command::Plan(_) => PLANNING_LEVEL,
         _ => 1,
@@ -34,7 +34,7 @@ pub fn level_of(command: &Command) -> u32 {
 }
 
 #[derive(Serialize, Deserialize)]
-struct EntryForm {
+struct EncodedEntry {
     level: u32,
     now_ms: u64,
     commands: Vec<Bytes>,
@@ -46,8 +46,8 @@ impl LogEntry {
         let bytes = |command| postcard::to_extend(command, Vec::<u8>::new()).unwrap_or_default().into();
         let commands = self.commands.iter().map(bytes).collect();
         let level = self.commands.iter().map(level_of).max().unwrap_or(1);
-        let form = EntryForm { level, now_ms: self.now_ms, commands };
-        postcard::to_extend(&form, vec![ENTRY_VERSION]).unwrap_or_default()
+        let encoded = EncodedEntry { level, now_ms: self.now_ms, commands };
+        postcard::to_extend(&encoded, vec![ENTRY_VERSION]).unwrap_or_default()
     }
 
     /// Decodes an entry. Fails with [`StoreError::Entry`] if it is damaged, or an incompatible version wrote it.
@@ -65,7 +65,7 @@ impl LogEntry {
                 "it needs feature level {level}, and this quipu has {FEATURE_LEVEL}"
             )));
         }
-        let EntryForm { now_ms, commands, .. } = postcard::from_bytes(rest).map_err(refuse)?;
+        let EncodedEntry { now_ms, commands, .. } = postcard::from_bytes(rest).map_err(refuse)?;
         let commands = commands.iter().map(|command| postcard::from_bytes(command));
         Ok(Self { now_ms, commands: commands.collect::<Result<_, _>>().map_err(refuse)? })
     }

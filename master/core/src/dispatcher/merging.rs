@@ -9,7 +9,7 @@ use quipu_api::service::ServiceError;
 use quipu_calc::reduce::CompactedRuns;
 use quipu_master_access::permits::NamespacePermits;
 use quipu_master_stages::partials::{job_error, merge_runs};
-use quipu_master_store::command::{CheckpointPiece, Command, CommandOutcome};
+use quipu_master_store::command::{CheckpointChunk, Command, CommandOutcome};
 use quipu_master_store::progress::Progress;
 use quipu_net::tasks;
 use quipu_scheduler::merging::{DiskSpace, MergeGoal, MergeState, RunStatus};
@@ -104,8 +104,8 @@ impl Merging {
                 let (ranges, is_last) = (ranges.clone(), partials.peek().is_none());
                 let fits = |partial: &Vec<u8>| partial.len() as u64 <= super::reducing::SHARED_RECORD_BYTES_MAX;
                 is_taken = partial.ok().filter(fits).is_some_and(|partial| {
-                    let piece = CheckpointPiece { job, epoch, ranges, number, is_last, partial: partial.into() };
-                    let decided = store.decide_blocking(vec![Command::AddPiece(Box::new(piece))]);
+                    let piece = CheckpointChunk { job, epoch, ranges, number, is_last, partial: partial.into() };
+                    let decided = store.decide_blocking(vec![Command::AddChunk(Box::new(piece))]);
                     decided.is_ok_and(|outcomes| outcomes == [CommandOutcome::Done])
                 });
                 number += 1;

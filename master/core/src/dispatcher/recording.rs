@@ -78,7 +78,7 @@ impl Recorder {
             errors: counts.errors,
             output: record,
             made_by,
-            place: stored.as_ref().and_then(StoredRows::place),
+            spool: stored.as_ref().and_then(StoredRows::place),
         };
         if let Some(in_memory) = stored.take_if(|stored| matches!(stored, StoredRows::Memory(_)))
             && let Some(entry) = ctx.args.jobs.get(lease.job)

@@ -189,7 +189,7 @@ impl ResultLimit {
         let namespace = &entry.admitted.spec.queue.namespace;
         let memory = ctx.args.opener.ledger.memory().budget(HeldKind::Jobs, Some(namespace)).max();
         let memory = (memory, "half of limits.job_memory_bytes_max");
-        let takes_pieces = ctx.store().takes_pieces();
+        let takes_pieces = ctx.store().takes_chunks();
         let (bytes_max, name) = if ctx.store().is_shared() && !takes_pieces {
             memory.min((SHARED_RECORD_BYTES_MAX, "a record that older masters share"))
         } else {

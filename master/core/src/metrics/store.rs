@@ -61,7 +61,7 @@ impl Collector for StoreCollector {
             name.as_ref().map_or(OF_ALL, Namespace::as_str)
         });
         gauges(encoder, "quipu_memory_bytes", "Bytes of memory that are charged to a namespace", held)?;
-        if let Some(room) = self.ledger.disk().room() {
+        if let Some(room) = self.ledger.disk().space() {
             gauge(
                 encoder,
                 "quipu_disk_free_bytes",

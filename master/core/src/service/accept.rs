@@ -9,7 +9,7 @@ use quipu_api::service::{Code, JobView, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_master_store::command::CommandOutcome;
 use quipu_master_store::index::Opener;
-use quipu_master_store::keys::{is_of_another_version, is_of_older_client};
+use quipu_master_store::keys::{is_from_another_version, is_from_older_client};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::tasks;
@@ -46,7 +46,7 @@ impl MasterService {
         origin: JobOrigin,
     ) -> Result<Vec<Result<(JobId, Arc<JobSpec>), ServiceError>>, ServiceError> {
         self.opener.ledger.disk().check()?;
-        self.store().check_room().map_err(store_error)?;
+        self.store().check_capacity().map_err(store_error)?;
         let fetch = self.opener.fetch_uploads(requests.iter().map(|request| &request.spec));
         if let Some(fetch) = fetch {
             fetch.await?;
@@ -144,8 +144,8 @@ impl MasterService {
         let CommandOutcome::KeyReused(id) = *outcome else { return };
         let Ok(Some(record)) = self.store().job(JobId(id)) else { return };
         let (bytes, read) = (record.fixed.spec_bytes, || self.store().spec(JobId(id)).ok().flatten());
-        if is_of_another_version(spec, bytes, read)
-            || (record.fixed.retry_of.is_none() && is_of_older_client(spec, bytes, read))
+        if is_from_another_version(spec, bytes, read)
+            || (record.fixed.retry_of.is_none() && is_from_older_client(spec, bytes, read))
         {
             *outcome = CommandOutcome::Known(id);
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError, no_backup};
 use quipu_master_store::backup::LiveBackup;
-use quipu_master_store::blobs::PIECE_BYTES;
+use quipu_master_store::blobs::CHUNK_BYTES;
 use quipu_net::tasks;
 use std::io::{self, BufWriter, Write};
 use tokio::sync::{Semaphore, mpsc};
@@ -44,7 +44,7 @@ impl MasterService {
         let (pieces, mut written) = mpsc::channel(PIECES_MAX);
         tasks::spawn_blocking(move || {
             let _turn = turn;
-            if let Err(error) = backup.write(BufWriter::with_capacity(PIECE_BYTES, PieceWriter(pieces.clone()))) {
+            if let Err(error) = backup.write(BufWriter::with_capacity(CHUNK_BYTES, PieceWriter(pieces.clone()))) {
                 // The send fails only if the client has disconnected.
                 let _ = pieces.blocking_send(Err(ServiceError::new(Code::Store, format!("write the backup: {error}"))));
             }

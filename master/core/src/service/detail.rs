@@ -122,7 +122,7 @@ impl MasterService {
     /// Returns the storage totals over all namespaces.
     fn storage(&self) -> StorageView {
         let ledger = &self.opener.ledger;
-        let room = ledger.disk().room();
+        let room = ledger.disk().space();
         let stored = ledger.stored();
         let sum = |kind: StoredKind| stored.iter().map(|(_, bytes)| bytes[kind as usize]).sum();
         StorageView {

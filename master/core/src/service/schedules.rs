@@ -13,7 +13,7 @@ use quipu_api::service::{
 use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::totals::bound_total;
 use quipu_master_store::command::{Command, CommandOutcome};
-use quipu_master_store::keys::{KeyOwner, is_of_another_version, scoped_key};
+use quipu_master_store::keys::{KeyOwner, is_from_another_version, scoped_key};
 use quipu_master_store::ledger::{StorageReservation, StoredKind};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{RunEnd, ScheduleRecord, Table};
@@ -108,7 +108,7 @@ async fn add(
     let outcome = store.decide(vec![command]).await.map_err(store_error)?;
     let is_the_same = |id| {
         let Ok(Some(record)) = store.schedule(ScheduleId(id)) else { return false };
-        is_of_another_version(&spec, record.spec.len() as u64, || Some(record.spec))
+        is_from_another_version(&spec, record.spec.len() as u64, || Some(record.spec))
     };
     let id = match outcome[..] {
         [CommandOutcome::Scheduled(id)] => {
@@ -259,7 +259,7 @@ fn bytes_room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Res
     if stored + bytes > limits.schedule_bytes_max {
         return Err(too_many(limits));
     }
-    ledger.room(namespace, StoredKind::Schedules, bytes)
+    ledger.reserve(namespace, StoredKind::Schedules, bytes)
 }
 
 /// Reads schedules on a blocking thread, skipping those that were removed.

@@ -23,7 +23,7 @@ use std::sync::{Arc, Weak};
 /// The key of [`Table::Member`] with [`AppliedRecord`].
 pub(super) const APPLIED_KEY: &[u8] = b"applied";
 /// Number of jobs per notification of observers after a snapshot is installed.
-const TOLD_AT_ONCE: usize = 1_000;
+const NOTIFY_BATCH_MAX: usize = 1_000;
 
 /// The last entry applied to the tables. It is not synced: after a power failure, a master applies the last entries of
 /// its log again.
@@ -86,9 +86,9 @@ impl Machine {
     /// Returns the members according to the last membership entry, applied or not, which is the one that counts in
     /// elections. The tables may lag behind it after any stop, since they are not synced.
     pub fn last_members(&self) -> Result<BTreeSet<MemberId>, StoreError> {
-        let of_entry =
+        let membership =
             |entry: Entry| if let Payload::Membership(members) = entry.payload { Some(members) } else { None };
-        let last = self.rest()?.into_iter().rev().find_map(of_entry);
+        let last = self.rest()?.into_iter().rev().find_map(membership);
         Ok(last.as_ref().unwrap_or(self.applied.members.membership()).nodes().map(|(member, _)| *member).collect())
     }
 
@@ -115,12 +115,12 @@ impl Machine {
             }
             SnapshotData::Received { state, jobs } => (state, jobs),
         };
-        let before = Known::of(&*self.kv)?;
+        let before = Known::read(&*self.kv)?;
         let mut writes = Writes::new();
         put(&mut writes, APPLIED_KEY, &applied);
         for job in before.jobs.difference(&jobs) {
-            self.kv.scan(Table::Places, &job_key(*job), &job_key(JobId(job.0 + 1)), &mut |key, _| {
-                writes.insert((Table::Places, key.to_vec()), None);
+            self.kv.scan(Table::SpoolOffsets, &job_key(*job), &job_key(JobId(job.0 + 1)), &mut |key, _| {
+                writes.insert((Table::SpoolOffsets, key.to_vec()), None);
                 Ok(true)
             })?;
         }
@@ -130,12 +130,12 @@ impl Machine {
             Some(bytes) => decode(Table::Meta, &bytes)?,
             None => Meta::default(),
         };
-        self.tell_all(before)
+        self.notify_all(before)
     }
 
     /// Notifies observers of an installed snapshot, as the changes from `before`.
-    fn tell_all(&self, before: Known) -> Result<(), StoreError> {
-        let after = Known::of(&*self.kv)?;
+    fn notify_all(&self, before: Known) -> Result<(), StoreError> {
+        let after = Known::read(&*self.kv)?;
         let mut changes = Changes { schedules: true, is_whole_state: true, ..Changes::default() };
         changes.jobs.extend(before.jobs.difference(&after.jobs).map(|job| (*job, None)));
         changes.tokens.extend(before.tokens.difference(&after.tokens).map(|token| (*token, None)));
@@ -157,7 +157,7 @@ impl Machine {
         })?;
         self.kv.scan(Table::Jobs, &[], &[0xff; 9], &mut |key, value| {
             changes.jobs.push((JobId(last_number(key)), Some(decode(Table::Jobs, value)?)));
-            if changes.jobs.len() >= TOLD_AT_ONCE {
+            if changes.jobs.len() >= NOTIFY_BATCH_MAX {
                 (self.observer)(&std::mem::take(&mut changes));
             }
             Ok(true)
@@ -181,7 +181,7 @@ struct Known {
 }
 
 impl Known {
-    fn of(kv: &dyn Kv) -> Result<Self, StoreError> {
+    fn read(kv: &dyn Kv) -> Result<Self, StoreError> {
         let numbers = |table| {
             let mut numbers = Vec::new();
             kv.scan(table, &[], &[0xff; 9], &mut |key, _| {

@@ -213,9 +213,9 @@ async fn renew_lease(raft: &Raft) {
 /// Sends entries until the store is closed.
 async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared: Arc<Shared>) {
     let (sent, answered) = mpsc::channel(ENTRIES_MAX);
-    let answers = tasks::spawn(tell(raft.clone(), answered, shared));
+    let answers = tasks::spawn(answer_proposers(raft.clone(), answered, shared));
     let mut next = queue.recv().await;
-    while let (Some(first), Ok(room)) = (next.take(), sent.reserve().await) {
+    while let (Some(first), Ok(slot)) = (next.take(), sent.reserve().await) {
         renew_lease(raft).await;
         let (mut commands, mut bytes, mut proposers) = (Vec::new(), 0, Vec::new());
         let mut add = |proposed: Proposed| {
@@ -239,7 +239,7 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared:
             // The responder was dropped, so the task that awaits the answer sees the failure.
             tracing::error!(error = %error, "the log has failed; nothing more is accepted");
         }
-        room.send(Sent { at: std::time::Instant::now(), proposers, answer });
+        slot.send(Sent { at: std::time::Instant::now(), proposers, answer });
         if next.is_none() {
             next = queue.recv().await;
         }
@@ -250,7 +250,7 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared:
 }
 
 /// Reports the outcomes of commands to their proposers, in the order of the entries.
-async fn tell(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared: Arc<Shared>) {
+async fn answer_proposers(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared: Arc<Shared>) {
     while let Some(Sent { at, proposers, answer }) = answered.recv().await {
         let outcomes = match answer.await {
             Ok(Ok(response)) => {

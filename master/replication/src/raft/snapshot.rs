@@ -14,7 +14,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 /// Size after which a chunk ends. Its last record may extend beyond it.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 pub enum SnapshotData {
     /// This master's state, to be sent by [`Outgoing`].
@@ -48,28 +48,28 @@ pub struct Outgoing {
     /// The key at which the scan of the next table resumes.
     from: Vec<u8>,
     hasher: blake3::Hasher,
-    piece: io::Cursor<Vec<u8>>,
+    chunk: io::Cursor<Vec<u8>>,
     is_ended: bool,
 }
 
 impl Outgoing {
     pub fn new(view: Arc<dyn View>) -> Self {
         let tables: Vec<Table> = Table::ALL.into_iter().filter(|table| !table.is_own()).collect();
-        let (tables, hasher, piece) = (tables.into_iter().peekable(), blake3::Hasher::new(), io::Cursor::default());
-        Self { view, tables, from: Vec::new(), hasher, piece, is_ended: false }
+        let (tables, hasher, chunk) = (tables.into_iter().peekable(), blake3::Hasher::new(), io::Cursor::default());
+        Self { view, tables, from: Vec::new(), hasher, chunk, is_ended: false }
     }
 
     /// Returns the next chunk, which is empty at the end.
-    fn next_piece(&mut self) -> Result<Vec<u8>, StoreError> {
-        let mut piece = vec![0; 4];
+    fn next_chunk(&mut self) -> Result<Vec<u8>, StoreError> {
+        let mut chunk = vec![0; 4];
         while let Some(table) = self.tables.peek().copied() {
             let mut next = None;
             self.view.scan(table, &self.from, &[0xff; 300], &mut |key, value| {
-                if piece.len() > PIECE_BYTES {
+                if chunk.len() > CHUNK_BYTES {
                     next = Some(key.to_vec());
                     return Ok(false);
                 }
-                write_frame(&mut piece, table, key, value)
+                write_frame(&mut chunk, table, key, value)
                     .map_err(|error| StoreError::io("write a snapshot", "", error))?;
                 Ok(true)
             })?;
@@ -84,24 +84,24 @@ impl Outgoing {
                 }
             }
         }
-        let len = (piece.len() - 4) as u32;
-        piece[..4].copy_from_slice(&len.to_le_bytes());
-        Ok(piece)
+        let len = (chunk.len() - 4) as u32;
+        chunk[..4].copy_from_slice(&len.to_le_bytes());
+        Ok(chunk)
     }
 }
 
 impl Read for Outgoing {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.piece.position() == self.piece.get_ref().len() as u64 && !self.is_ended {
-            let mut piece = self.next_piece().map_err(io::Error::other)?;
-            self.hasher.update(&piece[4..]);
-            if piece.len() == 4 {
+        if self.chunk.position() == self.chunk.get_ref().len() as u64 && !self.is_ended {
+            let mut chunk = self.next_chunk().map_err(io::Error::other)?;
+            self.hasher.update(&chunk[4..]);
+            if chunk.len() == 4 {
                 self.is_ended = true;
-                piece.extend_from_slice(self.hasher.finalize().as_bytes());
+                chunk.extend_from_slice(self.hasher.finalize().as_bytes());
             }
-            self.piece = io::Cursor::new(piece);
+            self.chunk = io::Cursor::new(chunk);
         }
-        self.piece.read(buffer)
+        self.chunk.read(buffer)
     }
 }
 
@@ -134,9 +134,9 @@ impl<R: Read> Read for Incoming<R> {
             }
         }
         let Some(left) = &mut self.left else { return Ok(0) };
-        let room = buffer.len().min(*left as usize);
-        let len = self.inner.read(&mut buffer[..room])?;
-        if len == 0 && room > 0 {
+        let wanted = buffer.len().min(*left as usize);
+        let len = self.inner.read(&mut buffer[..wanted])?;
+        if len == 0 && wanted > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.hasher.update(&buffer[..len]);

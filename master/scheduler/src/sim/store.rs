@@ -180,7 +180,7 @@ impl StateMachine {
                     .collect(),
                 output: OutputRecord::None,
                 made_by: None,
-                place: None,
+                spool: None,
             })),
             Record::Ended { job, outcome } => Command::Conclude(Box::new(Conclusion {
                 job: self.ids[job],

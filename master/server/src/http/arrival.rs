@@ -36,7 +36,7 @@ impl Arrival {
     }
 
     /// Returns the time of the next check.
-    pub(super) fn next_look(&self) -> Instant {
+    pub(super) fn next_check(&self) -> Instant {
         self.deadline.map_or(self.window_ends, |(deadline, _)| deadline.min(self.window_ends))
     }
 
@@ -46,7 +46,7 @@ impl Arrival {
     }
 
     /// Checks the body's progress, and refuses the body if it is too slow.
-    pub(super) fn look(&mut self, now: Instant) -> Result<(), Refusal> {
+    pub(super) fn check(&mut self, now: Instant) -> Result<(), Refusal> {
         if let Some((deadline, time_limit)) = self.deadline
             && now >= deadline
         {
@@ -70,17 +70,17 @@ impl Arrival {
     }
 
     /// Returns the next chunk of a body, or a refusal if the body is too slow.
-    pub(super) async fn next(&mut self, pieces: &mut BodyDataStream) -> Option<Result<Bytes, Refusal>> {
+    pub(super) async fn next(&mut self, chunks: &mut BodyDataStream) -> Option<Result<Bytes, Refusal>> {
         loop {
-            match timeout_at(self.next_look(), pieces.next()).await {
+            match timeout_at(self.next_check(), chunks.next()).await {
                 Ok(None) => return None,
                 Ok(Some(Err(error))) => return Some(Err(body_broken(&error))),
-                Ok(Some(Ok(piece))) => {
-                    self.note(piece.len());
-                    return Some(self.look(Instant::now()).map(|()| piece));
+                Ok(Some(Ok(chunk))) => {
+                    self.note(chunk.len());
+                    return Some(self.check(Instant::now()).map(|()| chunk));
                 }
                 Err(_) => {
-                    if let Err(refusal) = self.look(Instant::now()) {
+                    if let Err(refusal) = self.check(Instant::now()) {
                         return Some(Err(refusal));
                     }
                 }
@@ -101,17 +101,17 @@ mod tests {
         let mut upload = Arrival::new(&limits, None, begun);
         for window in 1..1_000 {
             upload.note(1_000);
-            assert!(upload.look(at(10 * window - 1)).is_ok() && upload.look(at(10 * window)).is_ok());
+            assert!(upload.check(at(10 * window - 1)).is_ok() && upload.check(at(10 * window)).is_ok());
         }
         upload.note(999);
-        assert!(upload.look(at(9_999)).is_ok(), "the window is not over");
-        assert!(upload.look(at(10_000)).is_err());
+        assert!(upload.check(at(9_999)).is_ok(), "the window is not over");
+        assert!(upload.check(at(10_000)).is_err());
         let mut whole = Arrival::new(&limits, Some(Duration::from_secs(15)), begun);
         whole.note(1 << 20);
-        assert_eq!(whole.next_look(), at(10));
-        assert!(whole.look(at(10)).is_ok());
+        assert_eq!(whole.next_check(), at(10));
+        assert!(whole.check(at(10)).is_ok());
         whole.note(1 << 20);
-        assert_eq!(whole.next_look(), at(15));
-        assert!(whole.look(at(15)).is_err(), "the deadline applies at any rate");
+        assert_eq!(whole.next_check(), at(15));
+        assert!(whole.check(at(15)).is_err(), "the deadline applies at any rate");
     }
 }

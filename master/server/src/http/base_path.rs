@@ -77,7 +77,7 @@ impl BasePath {
     }
 
     fn begins_path(&self, before: &str, path: &str, kind: Text) -> bool {
-        let is_place = match kind {
+        let is_link = match kind {
             Text::Markup => {
                 let name = before.strip_suffix("=\"").or_else(|| before.strip_suffix("=\\\""));
                 // The `value` and `title` attributes hold user input, which must not be rewritten.
@@ -85,7 +85,7 @@ impl BasePath {
             }
             Text::Script => before.ends_with(['\'', '`']) && !first_segment(path).is_empty(),
         };
-        is_place && self.segments.contains(first_segment(path))
+        is_link && self.segments.contains(first_segment(path))
     }
 
     fn moved_bytes(&self, text: &Bytes, kind: Text) -> Bytes {
@@ -122,8 +122,8 @@ impl BasePath {
         };
         response.headers_mut().remove(header::CONTENT_LENGTH);
         response.map(|body| {
-            let moved = move |piece: Bytes| self.moved_bytes(&piece, kind);
-            Body::from_stream(body.into_data_stream().map(move |piece| piece.map(&moved)))
+            let moved = move |chunk: Bytes| self.moved_bytes(&chunk, kind);
+            Body::from_stream(body.into_data_stream().map(move |chunk| chunk.map(&moved)))
         })
     }
 }

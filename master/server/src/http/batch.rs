@@ -99,7 +99,7 @@ fn parse(caller: &Caller, line: &[u8], number: usize) -> Result<SubmitRequest, S
     let on_line = |error: ServiceError| ServiceError { message: format!("line {number}: {}", error.message), ..error };
     let job: BatchJob = parse_json_line(line, number).map_err(Refusal::into_error)?;
     let mut request = job.lowered().map_err(on_line)?;
-    callers::place(caller, &mut request.spec.queue.namespace).map_err(Refusal::into_error)?;
+    callers::assign_namespace(caller, &mut request.spec.queue.namespace).map_err(Refusal::into_error)?;
     if let Some(key) = &request.idempotency_key {
         check_idempotency_key(key).map_err(on_line)?;
     }

@@ -90,17 +90,17 @@ pub(super) async fn read_within(
     if content_length(headers).is_some_and(|length| usize::try_from(length).map_or(true, |length| length > max)) {
         return Err(too_large());
     }
-    let mut pieces = body.into_data_stream();
+    let mut chunks = body.into_data_stream();
     let mut whole = BytesMut::new();
     let mut memory = budget.charge(0).map_err(no_memory)?;
     let mut arrival = Arrival::new(&api.limits, Some(time_limit), Instant::now());
-    while let Some(piece) = arrival.next(&mut pieces).await {
-        let piece = piece?;
-        if whole.len() + piece.len() > max {
+    while let Some(chunk) = arrival.next(&mut chunks).await {
+        let chunk = chunk?;
+        if whole.len() + chunk.len() > max {
             return Err(too_large());
         }
-        grow(&mut memory, parsed_bytes(&piece))?;
-        whole.extend_from_slice(&piece);
+        grow(&mut memory, parsed_bytes(&chunk))?;
+        whole.extend_from_slice(&chunk);
     }
     Ok((whole.freeze(), memory))
 }

@@ -103,7 +103,7 @@ fn too_fast(token: &Token, wait: Duration) -> Refusal {
 }
 
 /// Puts a new job or schedule into its caller's namespace.
-pub(super) fn place(caller: &Caller, namespace: &mut Namespace) -> Result<(), Refusal> {
+pub(super) fn assign_namespace(caller: &Caller, namespace: &mut Namespace) -> Result<(), Refusal> {
     match &caller.namespace {
         Some(own) if namespace.is_default() => *namespace = own.clone(),
         Some(own) if own != namespace => {
@@ -118,6 +118,6 @@ pub(super) fn place(caller: &Caller, namespace: &mut Namespace) -> Result<(), Re
 /// Returns the namespace that a request covers: the requested one, or else the caller's; `None` for all.
 pub(super) fn scope(caller: &Caller, asked: Option<Namespace>) -> Result<Option<Namespace>, Refusal> {
     let Some(mut asked) = asked else { return Ok(caller.namespace.clone()) };
-    place(caller, &mut asked)?;
+    assign_namespace(caller, &mut asked)?;
     Ok(Some(asked))
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// Whether a connection may stay open.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
-    Well,
+    Healthy,
     /// No request for `h2_idle_timeout`: the connection is shut down gracefully.
     Idle,
     /// The client keeps the connection open without making progress. It is closed immediately, for the given reason.
@@ -79,10 +79,10 @@ impl Clocks {
         u64::try_from(at.duration_since(self.begun).as_millis()).unwrap_or(u64::MAX).max(1)
     }
 
-    pub(super) fn look(&self, protocol: &ProtocolLimits, idle_timeout: Duration, now: Instant) -> Liveness {
+    pub(super) fn check(&self, protocol: &ProtocolLimits, idle_timeout: Duration, now: Instant) -> Liveness {
         let inner = self.inner.lock();
         if inner.is_http1 {
-            return Liveness::Well;
+            return Liveness::Healthy;
         }
         if inner.active == 0 {
             let idle = now.duration_since(inner.idle_since);
@@ -91,7 +91,7 @@ impl Clocks {
             } else if inner.asked && idle >= idle_timeout {
                 Liveness::Idle
             } else {
-                Liveness::Well
+                Liveness::Healthy
             };
         }
         let stall_ms = u64::try_from(protocol.write_stall_timeout.as_millis()).unwrap_or(u64::MAX);
@@ -103,7 +103,7 @@ impl Clocks {
         if inner.requests.iter().filter_map(Weak::upgrade).any(stalls) {
             return Liveness::Dead("the client does not read the response");
         }
-        Liveness::Well
+        Liveness::Healthy
     }
 }
 
@@ -159,9 +159,9 @@ mod tests {
     fn http1_connections_are_not_checked() {
         let (protocol, clocks) = (ProtocolLimits::default(), Clocks::new());
         let late = clocks.begun + Duration::from_secs(10_000);
-        assert_ne!(clocks.look(&protocol, protocol.h2_idle_timeout, late), Liveness::Well);
+        assert_ne!(clocks.check(&protocol, protocol.h2_idle_timeout, late), Liveness::Healthy);
         clocks.note_http1();
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, late), Liveness::Well);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, late), Liveness::Healthy);
     }
 
     #[test]
@@ -169,23 +169,23 @@ mod tests {
         let protocol = ProtocolLimits::default();
         let clocks = Arc::new(Clocks::new());
         let at = |seconds| clocks.begun + Duration::from_secs(seconds);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(29)), Liveness::Well);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(30)), Liveness::Dead("it sends no request"));
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(29)), Liveness::Healthy);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(30)), Liveness::Dead("it sends no request"));
         let clock = clocks.begin();
         assert_eq!(
-            clocks.look(&protocol, protocol.h2_idle_timeout, at(10_000)),
-            Liveness::Well,
+            clocks.check(&protocol, protocol.h2_idle_timeout, at(10_000)),
+            Liveness::Healthy,
             "a pending response has no timeout"
         );
         clock.waits_since_ms.store(1_000, Ordering::Relaxed);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(600)), Liveness::Well);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(600)), Liveness::Healthy);
         assert_eq!(
-            clocks.look(&protocol, protocol.h2_idle_timeout, at(601)),
+            clocks.check(&protocol, protocol.h2_idle_timeout, at(601)),
             Liveness::Dead("the client does not read the response")
         );
         drop(clock);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(299)), Liveness::Well);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(301)), Liveness::Idle);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(299)), Liveness::Healthy);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(301)), Liveness::Idle);
         for _ in 0..1000 {
             drop(clocks.begin());
         }

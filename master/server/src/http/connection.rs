@@ -194,9 +194,9 @@ async fn serve_http(stream: Box<dyn ByteStream>, info: Connection, context: &Con
     let idle_timeout = if is_overflow { Duration::ZERO } else { protocol.h2_idle_timeout };
     let shortest =
         protocol.head_timeout.min(protocol.h2_idle_timeout).min(protocol.write_stall_timeout).min(GOAWAY_TIMEOUT);
-    let mut look = interval((shortest / CHECKS_PER_TIMEOUT).max(Duration::from_millis(1)));
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told_to_end: Option<Instant> = None;
+    let mut ticks = interval((shortest / CHECKS_PER_TIMEOUT).max(Duration::from_millis(1)));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut shutdown_started: Option<Instant> = None;
     loop {
         let liveness = tokio::select! {
             ended = &mut connection => {
@@ -205,14 +205,14 @@ async fn serve_http(stream: Box<dyn ByteStream>, info: Connection, context: &Con
                 }
                 return;
             }
-            () = context.stop.cancelled(), if told_to_end.is_none() => Liveness::Idle,
-            _ = look.tick() => clocks.look(protocol, idle_timeout, Instant::now()),
+            () = context.stop.cancelled(), if shutdown_started.is_none() => Liveness::Idle,
+            _ = ticks.tick() => clocks.check(protocol, idle_timeout, Instant::now()),
         };
-        match (liveness, told_to_end) {
+        match (liveness, shutdown_started) {
             (Liveness::Dead(why), _) => return tracing::debug!(error = why, "connection cut"),
             (Liveness::Idle, None) => {
                 connection.as_mut().graceful_shutdown();
-                told_to_end = Some(Instant::now());
+                shutdown_started = Some(Instant::now());
             }
             (_, Some(since)) if since.elapsed() >= GOAWAY_TIMEOUT && clocks.is_idle() => {
                 return tracing::debug!("connection closed forcibly after its grace period");

@@ -106,16 +106,16 @@ mod tests {
 
     #[test]
     fn profile_parameters_are_bounded() {
-        let of = |text: &str| {
+        let length = |text: &str| {
             let pairs = text.split('&').filter(|pair| !pair.is_empty());
             let pairs: Vec<_> = pairs.map(|pair| pair.split_once('=').expect("a pair")).collect();
             parse_length(&pairs.into_iter().map(|(name, value)| (name.into(), value.into())).collect::<Vec<_>>())
         };
-        assert_eq!(of(""), Ok(Length { seconds: 10, frequency_hz: 99 }));
-        assert_eq!(of("seconds=1&frequency=1000"), Ok(Length { seconds: 1, frequency_hz: 1_000 }));
+        assert_eq!(length(""), Ok(Length { seconds: 10, frequency_hz: 99 }));
+        assert_eq!(length("seconds=1&frequency=1000"), Ok(Length { seconds: 1, frequency_hz: 1_000 }));
         for bad in ["seconds=0", "seconds=121", "seconds=-1", "seconds=1.5", "frequency=0", "frequency=1001", "depth=3"]
         {
-            assert!(of(bad).is_err(), "{bad}");
+            assert!(length(bad).is_err(), "{bad}");
         }
     }
 }

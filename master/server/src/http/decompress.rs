@@ -27,7 +27,7 @@ fn invalid(error: impl std::fmt::Display) -> Refusal {
 
 impl UploadDecoder {
     /// Creates a decoder, or returns `None` if the body is not encoded with zstd.
-    pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, Refusal> {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Option<Self>, Refusal> {
         if !headers.get(CONTENT_ENCODING).is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"zstd")) {
             return Ok(None);
         }
@@ -69,7 +69,8 @@ mod tests {
 
     fn decode(body: &[u8], chunk_bytes: usize) -> Option<Vec<u8>> {
         let mut decoder =
-            UploadDecoder::of(&HeaderMap::from_iter([(CONTENT_ENCODING, "zstd".parse().unwrap())])).ok()??;
+            UploadDecoder::from_headers(&HeaderMap::from_iter([(CONTENT_ENCODING, "zstd".parse().unwrap())]))
+                .ok()??;
         let mut all = Vec::new();
         for chunk in body.chunks(chunk_bytes) {
             decoder.push(Bytes::copy_from_slice(chunk));

@@ -60,7 +60,7 @@ async fn evaluate(
     Extension(caller): Extension<Caller>,
     JsonBody(mut request, ..): JsonBody<EvalRequest>,
 ) -> Result<Response, Refusal> {
-    callers::place(&caller, &mut request.namespace)?;
+    callers::assign_namespace(&caller, &mut request.namespace)?;
     let alone = match &request.subject {
         EvalSubject::One(formula) => Some(formula.clone()),
         EvalSubject::Rows(..) | EvalSubject::Many(_) => None,
@@ -116,6 +116,6 @@ async fn check(
     Extension(caller): Extension<Caller>,
     JsonBody(mut request, ..): JsonBody<CheckRequest>,
 ) -> Result<Json<CheckAnswer>, Refusal> {
-    callers::place(&caller, &mut request.namespace)?;
+    callers::assign_namespace(&caller, &mut request.namespace)?;
     Ok(Json(api.service.check(&caller, request).await?))
 }

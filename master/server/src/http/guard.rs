@@ -49,7 +49,7 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
     let mut caller = None;
     let admitted = match client.and_then(|()| admit(api, &request, &connection, access, &mut caller)) {
         Err(refusal) if matches!(found, Lookup::Endpoint(_)) && may_be_newer(api.relay.as_ref(), &refusal) => {
-            stranger(api, &connection)
+            anonymous_permit(api, &connection)
         }
         admitted => admitted,
     };
@@ -62,9 +62,9 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
                 }
                 let answer = AssertUnwindSafe(next.run(request)).catch_unwind();
                 let (answer, in_use) = match &permits {
-                    RequestPermits::Stranger(place) => tokio::select! {
+                    RequestPermits::Anonymous(permit) => tokio::select! {
                         answer = answer => (answer, None),
-                        () = place.usage().evicted().cancelled() => (Ok(crowded_out().into_response()), None),
+                        () = permit.usage().evicted().cancelled() => (Ok(crowded_out().into_response()), None),
                     },
                     RequestPermits::None => (answer.await, None),
                     // Only an authenticated request marks its connection as in use.
@@ -205,7 +205,7 @@ enum RequestPermits<'a> {
     /// A probe, which is answered immediately and needs no permit.
     None,
     /// A request without a token, which the next such request may evict.
-    Stranger(Permit<Option<IpAddr>, ()>),
+    Anonymous(Permit<Option<IpAddr>, ()>),
     /// An authenticated request, counted among those in flight.
     InFlight { _total: tokio::sync::SemaphorePermit<'a>, _client: Option<ClientPermit<'a>> },
 }
@@ -236,7 +236,7 @@ fn admit<'a>(
     match access {
         // A request without a body is answered immediately.
         Access::Probe if matches!(*request.method(), Method::GET | Method::HEAD) => Ok(RequestPermits::None),
-        Access::Probe | Access::Anonymous => stranger(api, connection),
+        Access::Probe | Access::Anonymous => anonymous_permit(api, connection),
         Access::Role(_) | Access::OperateNamespace => {
             let known = callers::authenticate(api, request.method(), request.headers())?;
             let caller = caller.insert(check_current(api.relay.as_ref(), known)?);
@@ -251,9 +251,9 @@ fn admit<'a>(
     }
 }
 
-fn stranger<'a>(api: &Api, connection: &Connection) -> Result<RequestPermits<'a>, Refusal> {
-    let place = api.strangers.acquire(&connection.peer.map(client_of), &(), Claim::Renewal);
-    place.map(RequestPermits::Stranger).ok_or_else(crowded_out)
+fn anonymous_permit<'a>(api: &Api, connection: &Connection) -> Result<RequestPermits<'a>, Refusal> {
+    let permit = api.anonymous_permits.acquire(&connection.peer.map(client_of), &(), Claim::Renewal);
+    permit.map(RequestPermits::Anonymous).ok_or_else(crowded_out)
 }
 
 /// Returns whether the caller is an operator of all namespaces.

@@ -34,7 +34,7 @@ pub(super) const JOB_PATH: &str = "/v1/jobs/{job}";
 /// Estimated memory of one job in a list, allowing for long labels and row errors.
 const VIEW_BYTES: u64 = 8 << 10;
 /// The methods that a single job allows, for the `Allow` header.
-pub(super) const OF_ONE: &str = "GET, HEAD, DELETE";
+pub(super) const JOB_METHODS: &str = "GET, HEAD, DELETE";
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let states = JobState::ALL.map(JobState::name);
@@ -93,11 +93,12 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .query("namespace", "Only jobs of this namespace.", Namespace::schema())
             .stale()
             .gives::<JobTally>(200, "The job counts."),
-        of_selected(JobChange::Cancel, "Cancel many jobs")
+        bulk_change_endpoint(JobChange::Cancel, "Cancel many jobs")
             .text("Responds once the cancellations are durable. Finished jobs are unchanged."),
-        of_selected(JobChange::Forget, "Forget many ended jobs and their results"),
-        of_selected(JobChange::Pause, "Pause many jobs").text("Running shards finish, and no new ones are leased."),
-        of_selected(JobChange::Resume, "Resume many jobs"),
+        bulk_change_endpoint(JobChange::Forget, "Forget many ended jobs and their results"),
+        bulk_change_endpoint(JobChange::Pause, "Pause many jobs")
+            .text("Running shards finish, and no new ones are leased."),
+        bulk_change_endpoint(JobChange::Resume, "Resume many jobs"),
         Endpoint::post("/v1/jobs:set", Access::SUBMIT, set_selected)
             .entry("set_jobs", tags::JOBS, "Set the priority of many jobs")
             .query("priority", PRIORITY, priority())
@@ -119,8 +120,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .number("job", tags::JOB_ID)
             .gives::<JobView>(202, "The updated job.")
             .refuses(&[404]),
-        of_one(JobChange::Pause, "Pause a job").text("Running shards finish, and no new ones are leased."),
-        of_one(JobChange::Resume, "Resume a job"),
+        change_endpoint(JobChange::Pause, "Pause a job").text("Running shards finish, and no new ones are leased."),
+        change_endpoint(JobChange::Resume, "Resume a job"),
         Endpoint::post("/v1/jobs/{job}:set", Access::SUBMIT, set)
             .entry("set_job", tags::JOBS, "Set a job's priority")
             .number("job", tags::JOB_ID)
@@ -163,7 +164,7 @@ async fn submit(
     JsonBody(mut spec, ..): JsonBody<JobSpec>,
 ) -> Result<Response, Refusal> {
     let traceparent = single(&headers, &HeaderName::from_static(TRACEPARENT_HEADER))?.filter(|t| is_traceparent(t));
-    callers::place(&caller, &mut spec.queue.namespace)?;
+    callers::assign_namespace(&caller, &mut spec.queue.namespace)?;
     let request =
         SubmitRequest { idempotency_key, traceparent: traceparent.map(Into::into), spec, token: caller.token };
     accepted(api.service.submit(request).await?)
@@ -298,7 +299,7 @@ async fn cancel(State(api): ApiState, VisibleJob(view): VisibleJob) -> Result<(S
 }
 
 /// Declares an endpoint that changes the selected jobs.
-fn of_selected(change: JobChange, summary: &str) -> Endpoint<HttpState> {
+fn bulk_change_endpoint(change: JobChange, summary: &str) -> Endpoint<HttpState> {
     let handler = move |api: ApiState, caller: Extension<Caller>, selection: JsonBody<JobSelection>| {
         change_selected(api, caller, selection, change)
     };
@@ -308,7 +309,7 @@ fn of_selected(change: JobChange, summary: &str) -> Endpoint<HttpState> {
 }
 
 /// Declares an endpoint that changes the job named in the path.
-fn of_one(change: JobChange, summary: &str) -> Endpoint<HttpState> {
+fn change_endpoint(change: JobChange, summary: &str) -> Endpoint<HttpState> {
     let handler = move |api: ApiState, job: VisibleJob| change_one(api, job, change);
     Endpoint::post(&format!("{JOB_PATH}:{}", change.name()), Access::SUBMIT, handler)
         .entry(&format!("{}_job", change.name()), tags::JOBS, summary)
@@ -420,7 +421,7 @@ async fn no_action(PathId(segment): PathId) -> Response {
         }
         None => {
             let message = format!("a job takes GET and DELETE; to cancel it, POST to {JOBS_PATH}/{segment}:cancel");
-            not_allowed(OF_ONE, message)
+            not_allowed(JOB_METHODS, message)
         }
     }
 }

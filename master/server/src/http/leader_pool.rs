@@ -52,8 +52,8 @@ impl LeaderPool {
         let mut connections = self.connections.lock().await;
         // Connections to earlier leaders close with their last stream.
         connections.open.retain(|open| open.address == leader && !open.requests.is_closed());
-        let has_room = |open: &&LeaderConnection| Arc::strong_count(&open.streams) <= STREAMS_MAX as usize;
-        if let Some(open) = connections.open.iter().find(has_room) {
+        let has_capacity = |open: &&LeaderConnection| Arc::strong_count(&open.streams) <= STREAMS_MAX as usize;
+        if let Some(open) = connections.open.iter().find(has_capacity) {
             return Ok((open.requests.clone(), Arc::clone(&open.streams)));
         }
         if let Some((address, at, problem)) = &connections.failed

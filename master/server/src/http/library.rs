@@ -83,7 +83,7 @@ async fn add(
     Extension(caller): Extension<Caller>,
     JsonBody(mut functions, ..): JsonBody<NewFunctions>,
 ) -> Result<Json<LibraryList>, Refusal> {
-    callers::place(&caller, &mut functions.namespace)?;
+    callers::assign_namespace(&caller, &mut functions.namespace)?;
     Ok(Json(LibraryList { functions: api.service.add_functions(&caller, functions).await? }))
 }
 

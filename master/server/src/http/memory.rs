@@ -20,7 +20,7 @@ const PARSED_FACTOR: u64 = 4;
 /// Additional memory of each element of a list.
 const ELEMENT_BYTES: u64 = 48;
 /// Stream chunks above this size are charged. Rows arrive in smaller chunks, but a document is one chunk.
-const LONG_PIECE_BYTES: u64 = 256 << 10;
+const LONG_CHUNK_BYTES: u64 = 256 << 10;
 
 /// Returns the budget of a request's caller. Anonymous callers share that of callers without a namespace.
 pub(super) fn budget(api: &Api, caller: Option<&Caller>) -> Arc<ByteBudget> {
@@ -68,11 +68,11 @@ pub(super) async fn charge_answer(api: &Api, request: Request, next: impl NextSt
 }
 
 /// Charges an unusually large chunk of a stream until it is sent.
-pub(super) fn charge_piece(budget: &Arc<ByteBudget>, piece: Bytes) -> Result<Bytes, ServiceError> {
-    match piece.len() as u64 {
-        0..=LONG_PIECE_BYTES => Ok(piece),
+pub(super) fn charge_chunk(budget: &Arc<ByteBudget>, chunk: Bytes) -> Result<Bytes, ServiceError> {
+    match chunk.len() as u64 {
+        0..=LONG_CHUNK_BYTES => Ok(chunk),
         bytes => match budget.charge(bytes) {
-            Ok(charge) => Ok(charged_bytes(piece, charge)),
+            Ok(charge) => Ok(charged_bytes(chunk, charge)),
             Err(over) => Err(no_memory(over).into_error()),
         },
     }

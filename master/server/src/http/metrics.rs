@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn accept_header_selects_exposition() {
-        let of = |accept: &[&'static str]| {
+        let negotiate = |accept: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for value in accept {
                 headers.append(header::ACCEPT, HeaderValue::from_static(value));
@@ -120,7 +120,7 @@ mod tests {
             (&["application/openmetrics-text; version=2.0.0"], Exposition::Prometheus),
             (&["application/openmetrics-text;q=0, text/plain"], Exposition::Prometheus),
         ] {
-            assert_eq!(of(accept), expected, "{accept:?}");
+            assert_eq!(negotiate(accept), expected, "{accept:?}");
         }
     }
 }

@@ -254,7 +254,7 @@ struct Api {
     operators_in_flight: Semaphore,
     clients: guard::Clients,
     /// Permits for requests without a token, by address.
-    strangers: Arc<PermitPool<Option<IpAddr>, ()>>,
+    anonymous_permits: Arc<PermitPool<Option<IpAddr>, ()>>,
     logins: Logins,
     streams: Arc<StreamLimiter>,
     feed: Arc<ClusterFeed>,
@@ -292,7 +292,7 @@ quipu_spec::impl_send_sync!(Api {
     memory,
     operators_in_flight,
     clients,
-    strangers,
+    anonymous_permits,
     logins,
     streams,
     feed,

@@ -25,7 +25,7 @@ const GRPC_INVALID_ARGUMENT: &str = "3";
 /// another. There are never more keys than tokens were made.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum RefusedCaller {
-    Nobody,
+    Anonymous,
     Cluster,
     Token(TokenId),
 }
@@ -44,7 +44,7 @@ impl Pacing {
             return Duration::ZERO;
         }
         let key = match caller.map(|caller| caller.token) {
-            None => RefusedCaller::Nobody,
+            None => RefusedCaller::Anonymous,
             Some(None) => RefusedCaller::Cluster,
             Some(Some(token)) => RefusedCaller::Token(token),
         };

@@ -88,7 +88,7 @@ pub(super) struct Relay {
     connections: LeaderPool,
     /// When the first and the latest request found no leader; `None` if a request has found one since.
     leaderless: Mutex<Option<(Instant, Instant)>>,
-    places: Arc<PermitPool<Option<IpAddr>, ()>>,
+    permits: Arc<PermitPool<Option<IpAddr>, ()>>,
     /// Whether this master serves clients over TLS, in which case the others do too.
     is_secure: bool,
 }
@@ -166,10 +166,10 @@ pub(super) async fn pass_on(State(api): ApiState, request: Request, next: Next) 
         Answerer::Anyone => next.run(request).await,
         Answerer::Us => relay.answer(lead, request, next).await,
         Answerer::Leader(leader) => {
-            let page = Page::of(&request, caller);
+            let page = Page::new(&request, caller);
             relay.ask(&lead, &leader, request).await.unwrap_or_else(|refusal| page.refuse(refusal))
         }
-        Answerer::NoLeader => Page::of(&request, caller).refuse(no_leader(NO_LEADER)),
+        Answerer::NoLeader => Page::new(&request, caller).refuse(no_leader(NO_LEADER)),
     }
 }
 
@@ -188,14 +188,14 @@ async fn is_current(store: Option<&Store>, endpoint: &Declared) -> bool {
 struct Page(Option<(Caller, HeaderMap)>);
 
 impl Page {
-    fn of(request: &Request, caller: Option<Caller>) -> Self {
+    fn new(request: &Request, caller: Option<Caller>) -> Self {
         let is_wanted = *request.method() == Method::GET && accepts_html(request.headers());
         Self(if is_wanted { caller.map(|caller| (caller, request.headers().clone())) } else { None })
     }
 
     fn refuse(self, refusal: Refusal) -> Response {
         let Some((caller, headers)) = self.0 else { return refusal.into_response() };
-        let mut response = ui::trouble(&caller, &headers, &refusal.into_error());
+        let mut response = ui::error_page(&caller, &headers, &refusal.into_error());
         // Make the browser retry automatically.
         response.headers_mut().insert(header::REFRESH, HeaderValue::from(BUSY_RETRY_AFTER_S));
         response
@@ -211,9 +211,9 @@ fn no_leader(why: &str) -> Refusal {
 
 impl Relay {
     pub(super) fn new(peers: MasterPeers, passed_on_max: usize, is_secure: bool) -> Self {
-        let places = PermitPool::new(passed_on_max);
+        let permits = PermitPool::new(passed_on_max);
         let connections = LeaderPool::new(peers.channel.clone());
-        Self { peers, connections, leaderless: Default::default(), places, is_secure }
+        Self { peers, connections, leaderless: Default::default(), permits, is_secure }
     }
 
     pub(super) fn lead(&self) -> Lead {
@@ -313,7 +313,7 @@ impl Relay {
             // Check here, because the leader sees HTTP/2 and not the client's version.
             streams::check_version(request.version())?;
         }
-        let Some(place) = self.places.acquire(&connection.peer.map(client_of), &(), Claim::Share) else {
+        let Some(permit) = self.permits.acquire(&connection.peer.map(client_of), &(), Claim::Share) else {
             let message = "too many requests are being forwarded to the leader (limits.passed_on_max)";
             return Err(Refusal::new(Code::TooManyRequests, message).retry_after_s(BUSY_RETRY_AFTER_S));
         };
@@ -340,8 +340,8 @@ impl Relay {
         if let Ok(url) = HeaderValue::try_from(format!("{scheme}://{}", leader.http)) {
             head.headers.insert(LEADER_HEADER, url);
         }
-        let (over, usage) = (self.over(lead.clone(), Some(place.usage())), Arc::clone(place.usage()));
-        let body = LedBody { body: Body::new(body), over: Some(over), usage: Some(usage), _held: (place, stream) };
+        let (over, usage) = (self.over(lead.clone(), Some(permit.usage())), Arc::clone(permit.usage()));
+        let body = LedBody { body: Body::new(body), over: Some(over), usage: Some(usage), _held: (permit, stream) };
         Ok(Response::from_parts(head, Body::new(body)))
     }
 
@@ -534,9 +534,9 @@ mod tests {
 
     #[test]
     fn forwarded_header_follows_rfc_7239() {
-        let of = |peer: &str| Connection { peer: Some(peer.parse().unwrap()), ..Connection::default() };
-        assert_eq!(forwarded(&of("::ffff:192.0.2.1"), false), "for=192.0.2.1;proto=http");
-        let behind = Connection { outer_host: Some("q.example:443".parse().unwrap()), ..of("2001:db8::1") };
+        let from_peer = |peer: &str| Connection { peer: Some(peer.parse().unwrap()), ..Connection::default() };
+        assert_eq!(forwarded(&from_peer("::ffff:192.0.2.1"), false), "for=192.0.2.1;proto=http");
+        let behind = Connection { outer_host: Some("q.example:443".parse().unwrap()), ..from_peer("2001:db8::1") };
         assert_eq!(forwarded(&behind, true), "for=\"[2001:db8::1]\";proto=https;host=\"q.example:443\"");
     }
 }

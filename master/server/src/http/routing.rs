@@ -56,10 +56,10 @@ impl Endpoints {
         // gRPC calls are declared with their full paths, but their router has a wildcard.
         let pattern = matched.and_then(|pattern| self.0.get(pattern)).or_else(|| self.0.get(path));
         let Some(pattern) = pattern else { return Lookup::Nothing };
-        let of = |list: &'_ [Declared]| list.iter().position(|endpoint| endpoint.takes(method));
+        let position_in = |list: &'_ [Declared]| list.iter().position(|endpoint| endpoint.takes(method));
         let action = action_of(path).and_then(|action| pattern.actions.get_key_value(action));
         let list = action.map_or(&pattern.own, |(_, list)| list);
-        if let Some(index) = of(list) {
+        if let Some(index) = position_in(list) {
             return Lookup::Endpoint(&list[index]);
         }
         let every = || pattern.own.iter().chain(pattern.actions.values().flatten());
@@ -69,7 +69,7 @@ impl Endpoints {
             allow = allowed(every());
         }
         let message = match action {
-            Some((action, _)) if of(&pattern.own).is_some() => format!("{action} is an action; it takes POST"),
+            Some((action, _)) if position_in(&pattern.own).is_some() => format!("{action} is an action; it takes POST"),
             _ => format!("{path:?} does not take {method}; the header Allow names what it takes"),
         };
         Lookup::OtherMethod { access, allow, message }

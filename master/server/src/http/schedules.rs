@@ -85,10 +85,10 @@ async fn add(
     body: JsonBody<ScheduleRequest>,
 ) -> Result<Response, Refusal> {
     let JsonBody(mut spec, _memory) = lowered(body).await?;
-    callers::place(&caller, &mut spec.job.queue.namespace)?;
+    callers::assign_namespace(&caller, &mut spec.job.queue.namespace)?;
     let view = api.service.add_schedule(spec, key).await?;
-    let place = [(header::LOCATION, location(SCHEDULES_PATH, view.id.0)?)];
-    Ok((StatusCode::CREATED, place, Json(view)).into_response())
+    let headers = [(header::LOCATION, location(SCHEDULES_PATH, view.id.0)?)];
+    Ok((StatusCode::CREATED, headers, Json(view)).into_response())
 }
 
 async fn lowered(JsonBody(request, memory): JsonBody<ScheduleRequest>) -> Result<JsonBody<ScheduleSpec>, Refusal> {
@@ -117,7 +117,7 @@ async fn edit(
 ) -> Changed {
     let JsonBody(mut spec, _memory) = lowered(body).await?;
     let schedule = find(&api, &caller, parse_schedule(&id)?).await?.id;
-    callers::place(&caller, &mut spec.job.queue.namespace)?;
+    callers::assign_namespace(&caller, &mut spec.job.queue.namespace)?;
     Ok(Json(api.service.edit_schedule(schedule, spec).await?))
 }
 

@@ -85,13 +85,13 @@ pub async fn serve(
         tls.alpn_protocols = ALPN.map(<[u8]>::to_vec).to_vec();
         TlsAcceptor::from(Arc::new(tls))
     });
-    let places = ConnectionLimiter::new(config.limits.connections_max);
+    let limiter = ConnectionLimiter::new(config.limits.connections_max);
     let refusals = LogRateLimiter::new(config.limits.stranger_logs_per_s_max);
     let (stop, protocol, metrics) = (CancellationToken::new(), config.protocol.clone(), Arc::clone(&config.metrics));
     let masters = config.peers.as_ref().map(|peers| peers.channel.clone());
     let router = CompressingRouter::new(router(state_of(config, service, acceptor.is_some(), stop.clone())?));
     let context = ConnectionContext { router, acceptor, masters, protocol, stop, metrics };
-    Ok((address, tasks::spawn(accept(listener, places, refusals, context, shutdown))))
+    Ok((address, tasks::spawn(accept(listener, limiter, refusals, context, shutdown))))
 }
 
 pub(super) fn state_of(
@@ -151,7 +151,7 @@ pub(super) fn state_of(
         store,
         relay: peers.map(|peers| Relay::new(peers, limits.passed_on_max, secure)),
         secure,
-        data_dir: data_dir.map(|folder| folder.display().to_string()),
+        data_dir: data_dir.map(|dir| dir.display().to_string()),
         audit,
         pacing: Pacing::new(limits.refusals_per_s_max),
         denials_audited: RateLimiter::direct(Quota::per_second(DENIALS_AUDITED_PER_S)),
@@ -166,7 +166,7 @@ pub(super) fn state_of(
         memory: memory.unwrap_or_else(|| Arc::new(MemoryLedger::new([limits.body_memory_bytes_max, 0, 0]))),
         clients: Clients::default(),
         operators_in_flight: Semaphore::new(limits.operator_requests_max),
-        strangers: PermitPool::new(limits.anonymous_requests_max),
+        anonymous_permits: PermitPool::new(limits.anonymous_requests_max),
         logins: Logins::new(limits.logins_per_minute_max),
         streams,
         feed,
@@ -191,7 +191,7 @@ fn listen(bind: SocketAddr) -> io::Result<TcpListener> {
 
 async fn accept(
     listener: TcpListener,
-    places: ConnectionLimiter,
+    limiter: ConnectionLimiter,
     refusals: LogRateLimiter,
     context: ConnectionContext,
     shutdown: impl Future<Output = ()>,
@@ -201,7 +201,7 @@ async fn accept(
     loop {
         let next = async {
             let (stream, peer) = listener.accept().await?;
-            Ok::<_, io::Error>((stream, peer.ip(), places.enter(peer.ip()).await))
+            Ok::<_, io::Error>((stream, peer.ip(), limiter.enter(peer.ip()).await))
         };
         let accepted = tokio::select! {
             () = &mut shutdown => break,
@@ -209,11 +209,11 @@ async fn accept(
         };
         while connections.try_join_next().is_some() {}
         match accepted {
-            Ok((stream, peer, (place, is_overflow))) => {
+            Ok((stream, peer, (permit, is_overflow))) => {
                 let (context, open) = (context.clone(), context.metrics.http.connection());
                 connections.spawn(async move {
-                    serve_connection(stream, peer, is_overflow, Arc::clone(place.usage()), context).await;
-                    drop((place, open));
+                    serve_connection(stream, peer, is_overflow, Arc::clone(permit.usage()), context).await;
+                    drop((permit, open));
                 });
             }
             Err(error) => {
@@ -250,9 +250,9 @@ impl ConnectionLimiter {
     async fn enter(&self, peer: IpAddr) -> (Permit<IpAddr, ()>, bool) {
         let client = client_of(peer);
         loop {
-            for (places, is_overflow) in [(&self.usual, false), (&self.overflow, true)] {
-                if let Some(place) = places.acquire(&client, &(), Claim::Renewal) {
-                    return (place, is_overflow);
+            for (pool, is_overflow) in [(&self.usual, false), (&self.overflow, true)] {
+                if let Some(permit) = pool.acquire(&client, &(), Claim::Renewal) {
+                    return (permit, is_overflow);
                 }
             }
             tokio::select! {

@@ -38,7 +38,7 @@ pub(super) const RESULTS_PATH: &str = "/v1/jobs/{job}/results";
 
 /// How long to wait for the first results of a finished job, so that a failure becomes an error response and not a
 /// broken stream.
-const FIRST_PIECE_TIMEOUT: Duration = Duration::from_millis(500);
+const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Bytes of results that are compressed before yielding to other tasks. They take a fraction of a millisecond.
 const TURN_BYTES: usize = 16 << 10;
@@ -52,7 +52,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
                    with `Last-Event-ID` gets the job's current state.";
     let read = "Streams results in row order as they become available, in the format of the job's spec. The stream is \
                 aborted if the job fails (the job then holds the error) or the master stops.";
-    let forms = [
+    let formats = [
         (ResultFormat::Csv, text()),
         (ResultFormat::Ndjson, text()),
         (ResultFormat::Plain, text()),
@@ -77,7 +77,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .gives_content(
                 200,
                 "The results, in the media type of the job's format.",
-                forms.map(|(format, content)| (essence(format), content)),
+                formats.map(|(format, content)| (essence(format), content)),
             )
             .refuses(&[404, 406, 409, 422, 505]),
         Endpoint::put(UPLOADS_PATH, Access::SUBMIT, upload)
@@ -206,11 +206,11 @@ async fn results(
     let warning = client_rows::read_warning(&*api.service, &view).await?;
     let (open, budget) = (api.metrics.http.result_stream(), memory::budget(&api, Some(&caller)));
     let rows = api.service.results_from(job, offset).await?;
-    let rows = rows.map(move |piece| piece.and_then(|piece| memory::charge_piece(&budget, piece))).boxed();
+    let rows = rows.map(move |chunk| chunk.and_then(|chunk| memory::charge_chunk(&budget, chunk))).boxed();
     let mut rows = permit.hold(rows, results_interrupted(&api, job), |error| error).fuse();
     // Wait briefly for the first chunk, so that a job that fails immediately gets a problem document and not a broken
     // stream.
-    let time_limit = if view.state.is_final() { FIRST_PIECE_TIMEOUT } else { api.protocol.small_job_timeout };
+    let time_limit = if view.state.is_final() { FIRST_CHUNK_TIMEOUT } else { api.protocol.small_job_timeout };
     // Timers have a resolution of a millisecond.
     let first = match time_limit {
         Duration::ZERO => rows.next().now_or_never(),
@@ -220,12 +220,12 @@ async fn results(
         Some(Some(Err(error))) => return Err(error.into()),
         first => first.flatten(),
     };
-    let rows = stream::iter(first).chain(rows).map(move |piece| {
+    let rows = stream::iter(first).chain(rows).map(move |chunk| {
         let _open = &open;
-        piece
+        chunk
     });
     let mut response = if headers.contains_key(header::ACCEPT_ENCODING) {
-        let rows = rows.flat_map(|piece| stream::iter(turns(piece))).then(|part| async move {
+        let rows = rows.flat_map(|chunk| stream::iter(turns(chunk))).then(|part| async move {
             if part.as_ref().is_ok_and(|part| part.len() == TURN_BYTES) {
                 tokio::task::yield_now().await;
             }
@@ -251,8 +251,8 @@ pub(super) fn check_version(version: Version) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn turns<E>(piece: Result<Bytes, E>) -> Vec<Result<Bytes, E>> {
-    match piece {
+fn turns<E>(chunk: Result<Bytes, E>) -> Vec<Result<Bytes, E>> {
+    match chunk {
         Ok(bytes) => {
             let parts = (0..bytes.len()).step_by(TURN_BYTES);
             parts.map(|start| Ok(bytes.slice(start..bytes.len().min(start + TURN_BYTES)))).collect()
@@ -294,30 +294,30 @@ async fn upload(
         }
     }
     let mut namespace: Namespace = namespace.unwrap_or_default();
-    callers::place(&caller, &mut namespace)?;
+    callers::assign_namespace(&caller, &mut namespace)?;
     if content_length(&headers).is_some_and(|length| length > api.limits.upload_bytes_max) {
         return Err(upload_too_large(&api));
     }
     let fault = UploadFault::default();
     let arrival = Arrival::new(&api.limits, None, Instant::now());
-    let decoder = UploadDecoder::of(&headers)?;
+    let decoder = UploadDecoder::from_headers(&headers)?;
     let incoming = Incoming {
         api: api.clone(),
-        pieces: body.into_data_stream(),
+        chunks: body.into_data_stream(),
         arrival,
         decoder,
         received: 0,
         taken: 0,
         fault: fault.clone(),
     };
-    let pieces = stream::unfold(Some(incoming), |incoming| async {
+    let chunks = stream::unfold(Some(incoming), |incoming| async {
         let mut incoming = incoming?;
         match incoming.next().await.transpose()? {
-            Ok(piece) => Some((Ok(piece), Some(incoming))),
+            Ok(chunk) => Some((Ok(chunk), Some(incoming))),
             Err(refusal) => Some((Err(incoming.fail(refusal)), None)),
         }
     });
-    match (api.service.upload_announced(&namespace, digest.as_deref(), pieces.boxed()).await, fault.take()) {
+    match (api.service.upload_announced(&namespace, digest.as_deref(), chunks.boxed()).await, fault.take()) {
         // The service only knows that its input ended early; the reason is known here.
         (_, Some(refusal)) => Err(refusal),
         (taken, None) => Ok(Json(taken?)),
@@ -348,7 +348,7 @@ impl UploadFault {
 
 struct Incoming {
     api: Arc<Api>,
-    pieces: axum::body::BodyDataStream,
+    chunks: axum::body::BodyDataStream,
     arrival: Arrival,
     decoder: Option<UploadDecoder>,
     /// Bytes before and after decoding. The limit applies to both.
@@ -363,7 +363,7 @@ impl Incoming {
             if let Some(decoded) = self.decoder.as_mut().map_or(Ok(None), UploadDecoder::step)? {
                 break decoded;
             }
-            let Some(chunk) = self.arrival.next(&mut self.pieces).await.transpose()? else {
+            let Some(chunk) = self.arrival.next(&mut self.chunks).await.transpose()? else {
                 return self.decoder.iter().try_for_each(UploadDecoder::finish).map(|()| None);
             };
             self.received = self.counted(self.received, &chunk)?;

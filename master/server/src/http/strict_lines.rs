@@ -42,7 +42,7 @@ impl HeadLines {
 
     /// Scans received bytes, and overwrites the first bare line feed in a head with NUL, so that the parser refuses the
     /// head.
-    fn look(&mut self, bytes: &mut [u8], is_idle: bool) {
+    fn check(&mut self, bytes: &mut [u8], is_idle: bool) {
         if self.phase == Phase::Rest && is_idle {
             *self = Self { phase: Phase::Head, ..Self::new() };
         }
@@ -103,7 +103,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for StrictLines<S> {
         let before = buf.filled().len();
         let read = Pin::new(&mut me.io).poll_read(cx, buf);
         if read.is_ready() && me.lines.phase != Phase::Http2 {
-            me.lines.look(&mut buf.filled_mut()[before..], me.under_way.load(Ordering::Relaxed) == 0);
+            me.lines.check(&mut buf.filled_mut()[before..], me.under_way.load(Ordering::Relaxed) == 0);
         }
         read
     }
@@ -143,7 +143,7 @@ mod tests {
     fn after(text: &[u8], size: usize) -> Vec<u8> {
         let mut lines = HeadLines::new();
         let mut bytes = text.to_vec();
-        bytes.chunks_mut(size).for_each(|piece| lines.look(piece, false));
+        bytes.chunks_mut(size).for_each(|chunk| lines.check(chunk, false));
         bytes
     }
 
@@ -165,12 +165,12 @@ mod tests {
     #[test]
     fn later_heads_are_checked_too() {
         let mut lines = HeadLines::new();
-        lines.look(&mut b"POST / HTTP/1.1\r\n\r\nbo".to_vec(), true);
+        lines.check(&mut b"POST / HTTP/1.1\r\n\r\nbo".to_vec(), true);
         let mut body = b"d\ny".to_vec();
-        lines.look(&mut body, false);
+        lines.check(&mut body, false);
         assert_eq!(body, b"d\ny");
         let mut next = b"GET / HTTP/1.1\nHost: a\r\n\r\n".to_vec();
-        lines.look(&mut next, true);
+        lines.check(&mut next, true);
         assert!(next.contains(&0));
     }
 }

@@ -59,7 +59,7 @@ async fn check(
     Extension(caller): Extension<Caller>,
     JsonBody(mut request, ..): JsonBody<WorkbookRequest>,
 ) -> Result<Json<BookPlan>, Refusal> {
-    callers::place(&caller, &mut request.namespace)?;
+    callers::assign_namespace(&caller, &mut request.namespace)?;
     Ok(Json(api.service.plan_workbook(&caller, request).await?.0))
 }
 
@@ -70,8 +70,8 @@ async fn follow(
     IdempotencyKey(key): IdempotencyKey,
     JsonBody(request, ..): JsonBody<WorkbookRequest>,
 ) -> Result<Response, Refusal> {
-    let place = api.streams.enter(StreamKind::Results, &caller, &connection)?;
-    let events = run(&api, caller, request, key, place).await?.enumerate();
+    let permit = api.streams.enter(StreamKind::Results, &caller, &connection)?;
+    let events = run(&api, caller, request, key, permit).await?.enumerate();
     let events = events.map(|(number, json)| Ok(feed::event(format_args!("{number}"), &json?)));
     Ok(event_stream(events, api.protocol.keep_alive_interval))
 }
@@ -82,9 +82,9 @@ pub(super) async fn run(
     caller: Caller,
     mut request: WorkbookRequest,
     key: Option<String>,
-    place: StreamPermit,
+    permit: StreamPermit,
 ) -> Result<BoxStream<'static, Result<String, ServiceError>>, Refusal> {
-    callers::place(&caller, &mut request.namespace)?;
+    callers::assign_namespace(&caller, &mut request.namespace)?;
     let namespace = request.namespace.clone();
     let (plan, tables) = api.service.plan_workbook(&caller, request).await?;
     let cell_bytes: usize = plan.cells.iter().map(|cell| CELL_BYTES + cell.formula.len()).sum();
@@ -108,7 +108,7 @@ pub(super) async fn run(
     let work = work.into_stream().filter_map(std::future::ready);
     let events = stream::select(stream::poll_fn(move |context| receiver.poll_recv(context)), work);
     let events = events.map(|event| Ok(json!(event).to_string()));
-    Ok(place.hold(events.boxed(), stopped(&api.stop), |error| error).boxed())
+    Ok(permit.hold(events.boxed(), stopped(&api.stop), |error| error).boxed())
 }
 
 /// Runs the passes of one request, and reports their jobs as events.

@@ -108,7 +108,8 @@ mod tests {
         let block = std::hint::black_box(vec![1_u8; BYTES]);
         let held = HeapReport::take();
         // Other tests allocate memory at the same time, but far less.
-        let grown = |of: fn(&HeapReport) -> Option<u64>| of(&held).expect("known") - of(&before).expect("known");
+        let grown =
+            |field: fn(&HeapReport) -> Option<u64>| field(&held).expect("known") - field(&before).expect("known");
         assert!(grown(|report| report.resident_bytes) > BYTES as u64 / 2);
         assert!(grown(|report| report.anonymous_bytes) > BYTES as u64 / 2);
         assert!(held.resident_peak_bytes >= held.resident_bytes.map(|bytes| bytes / 2));

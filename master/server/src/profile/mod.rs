@@ -126,7 +126,7 @@ mod tests {
         let profile = Profile::decode(&bytes[..]).expect("a profile");
         let text = |index: i64| profile.string_table[usize::try_from(index).expect("an index")].as_str();
         assert_eq!(text(0), "", "the format requires an empty first string");
-        let types: Vec<_> = profile.sample_type.iter().map(|of| (text(of.r#type), text(of.unit))).collect();
+        let types: Vec<_> = profile.sample_type.iter().map(|sample| (text(sample.r#type), text(sample.unit))).collect();
         assert_eq!(types, [("samples", "count"), ("cpu", "nanoseconds")]);
         assert_eq!(profile.period, 5_000_000);
         let names_of = |sample: &message::Sample| {

@@ -76,7 +76,7 @@ pub(super) async fn uploads(State(ui): UiState, Extension(caller): Who, headers:
 pub(super) async fn tokens(State(ui): UiState, Extension(caller): Who, headers: HeaderMap) -> Response {
     let tokens = match ui.service.tokens().await {
         Ok(tokens) => tokens,
-        Err(error) => return super::trouble(&caller, &headers, &error),
+        Err(error) => return super::error_page(&caller, &headers, &error),
     };
     let heads = ["Name", "Role", "Namespace", "Created", "Expires", "Action"];
     let content = html! {
@@ -121,7 +121,7 @@ pub(super) async fn audit(State(ui): UiState, Extension(caller): Who, headers: H
     let entries = match read {
         Ok(entries) => entries,
         Err(error) => {
-            return super::trouble(
+            return super::error_page(
                 &caller,
                 &headers,
                 &ServiceError::new(Code::List, format!("read the audit log: {error}")),

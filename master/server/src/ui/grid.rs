@@ -48,9 +48,9 @@ fn legend(counts: &ShardCounts, has_corners: bool) -> Markup {
 }
 
 fn label(view: &JobView, counts: &ShardCounts) -> String {
-    let of = view.rows_total.map_or_else(String::new, |total| format!(" of {total}"));
+    let total_suffix = view.rows_total.map_or_else(String::new, |total| format!(" of {total}"));
     format!(
-        "{}{of} rows done; {} shards leased, {} requeued, {} extra attempts",
+        "{}{total_suffix} rows done; {} shards leased, {} requeued, {} extra attempts",
         view.rows_done, counts.leased, counts.queued, counts.retried
     )
 }

@@ -132,7 +132,7 @@ pub(super) async fn index(ui: UiState, who: Who, headers: HeaderMap, RawQuery(qu
     let State(ui) = ui;
     match permit.run(move || beside_contents(ui.chapters(), "", &asked, &found(ui.chapters(), &asked))).await {
         Ok(content) => layout::page(&Frame::plain(&who, &headers, Section::Documents, "Search"), &content),
-        Err(error) => super::trouble(&who, &headers, &error),
+        Err(error) => super::error_page(&who, &headers, &error),
     }
 }
 
@@ -147,7 +147,7 @@ pub(super) async fn page(
     }
     let chapters = ui.chapters();
     let Some(chapter) = chapters.iter().find(|chapter| file.strip_suffix(".html") == Some(&chapter.name)) else {
-        return super::trouble(&caller, &headers, &nothing(Code::NoSuchRoute, "document", &file));
+        return super::error_page(&caller, &headers, &nothing(Code::NoSuchRoute, "document", &file));
     };
     let content = beside_contents(chapters, &chapter.name, "", &PreEscaped(chapter.html.clone()));
     layout::page(&Frame::plain(&caller, &headers, Section::Documents, &chapter.title), &content)

@@ -25,7 +25,7 @@ pub(super) async fn page(
         Frame { caller: &caller, headers: &headers, section: Section::Jobs, title: &title, live: None, script: None };
     match content(&ui, &caller, &id, &mut frame).await {
         Ok(content) => layout::page(&frame, &content),
-        Err(error) => layout::trouble(&frame, &error),
+        Err(error) => layout::error_page(&frame, &error),
     }
 }
 
@@ -172,11 +172,11 @@ fn progress(view: &JobView, rows_per_s: f64) -> Markup {
 
 fn errors(view: &JobView) -> Markup {
     // The banner already shows the row that failed the job.
-    let is_told = view.state == JobState::Failed
+    let is_shown = view.state == JobState::Failed
         && !view.has_results()
         && view.row_errors.len() == 1
         && view.error.as_ref().is_some_and(|error| error.message.contains(&view.row_errors[0].message));
-    if view.row_errors.is_empty() || is_told {
+    if view.row_errors.is_empty() || is_shown {
         return Markup::default();
     }
     let shown = view.row_errors.len() as u64;

@@ -166,7 +166,7 @@ pub(super) async fn page(
     let mut frame = Frame { script: Some("jobs.js"), ..Frame::plain(&caller, &headers, Section::Jobs, "Jobs") };
     let (jobs, next) = match asked.find(&ui, &caller).await {
         Ok(found) => found,
-        Err(error) => return layout::trouble(&frame, &error),
+        Err(error) => return layout::error_page(&frame, &error),
     };
     let ids: Vec<String> = jobs.iter().map(|job| job.id.to_string()).collect();
     let newest = if asked.before.is_empty() {

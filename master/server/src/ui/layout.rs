@@ -129,7 +129,7 @@ pub(super) fn respond(status: StatusCode, markup: &Markup, policy: &str) -> Resp
     response
 }
 
-pub(super) fn trouble(frame: &Frame<'_>, error: &ServiceError) -> Response {
+pub(super) fn error_page(frame: &Frame<'_>, error: &ServiceError) -> Response {
     let head = match error.kind {
         ErrorKind::NotFound => "Not found",
         ErrorKind::Busy => "Server busy",

@@ -30,7 +30,7 @@ const JOB_REFRESH: Duration = Duration::from_secs(2);
 /// Interval at which the explanation of a job's state is refreshed.
 const EXPLAIN_PERIOD: Duration = Duration::from_secs(5);
 /// Polling interval of a job list or a node.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 const LIST_JOBS_MAX: usize = 50;
 
 type Parts = Vec<(&'static str, Markup)>;
@@ -82,18 +82,18 @@ where
     }
 }
 
-fn respond(ui: &Ui, Watching(place): Watching, news: BoxStream<'static, Bytes>) -> Response {
-    event_stream(place.hold(news.map(Ok).boxed(), stopped(&ui.stop), |error| error), ui.keep_alive)
+fn respond(ui: &Ui, Watching(permit): Watching, news: BoxStream<'static, Bytes>) -> Response {
+    event_stream(permit.hold(news.map(Ok).boxed(), stopped(&ui.stop), |error| error), ui.keep_alive)
 }
 
 /// `GET /live/overview`: streams the overview. All callers with the same rights get the same bytes.
-pub(super) async fn overview(State(ui): UiState, Extension(caller): Who, place: Watching) -> Response {
+pub(super) async fn overview(State(ui): UiState, Extension(caller): Who, permit: Watching) -> Response {
     let written = |view: &quipu_api::detail::ClusterView| {
         let parts = overview::parts(view).into_iter().map(|(id, markup)| (id.to_owned(), markup.0.into()));
         serde_json::Value::Object(parts.collect()).to_string()
     };
     let news = snapshots(ui.feed.watch(caller.namespace)).map(move |snapshot| snapshot.page(written));
-    respond(&ui, place, news.boxed())
+    respond(&ui, permit, news.boxed())
 }
 
 /// `GET /live/jobs/{id}`: streams a job's page until the job has finished.
@@ -101,7 +101,7 @@ pub(super) async fn job(
     State(ui): UiState,
     Extension(caller): Who,
     Path(id): Path<String>,
-    place: Watching,
+    permit: Watching,
 ) -> Response {
     let watched = async {
         let view = ui.job(&caller, &id).await?;
@@ -119,7 +119,7 @@ pub(super) async fn job(
                 explained: None,
                 ended: false,
             };
-            respond(&ui, place, watching.into_stream().boxed())
+            respond(&ui, permit, watching.into_stream().boxed())
         }
         Err(error) => refused(&error),
     }
@@ -198,7 +198,7 @@ pub(super) async fn node(
     State(ui): UiState,
     Extension(caller): Who,
     Path(id): Path<String>,
-    place: Watching,
+    permit: Watching,
 ) -> Response {
     if let Err(error) = ui.node(&id).await {
         return refused(&error);
@@ -207,7 +207,7 @@ pub(super) async fn node(
     let news = stream::unfold(watching, |(ui, caller, id, mut sent)| async move {
         loop {
             if sent.number > 0 {
-                sleep(LOOK_PERIOD).await;
+                sleep(POLL_PERIOD).await;
             }
             let (_, parts) = node::parts(&ui, &caller, &id).await.ok()?;
             if let Some(news) = sent.news(parts) {
@@ -215,7 +215,7 @@ pub(super) async fn node(
             }
         }
     });
-    respond(&ui, place, news.boxed())
+    respond(&ui, permit, news.boxed())
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -230,7 +230,7 @@ pub(super) async fn jobs(
     State(ui): UiState,
     Extension(caller): Who,
     listed: Result<Query<Listed>, QueryRejection>,
-    place: Watching,
+    permit: Watching,
 ) -> Response {
     let listed = listed.map(|Query(listed)| listed).unwrap_or_default();
     let mut views = Vec::new();
@@ -243,7 +243,7 @@ pub(super) async fn jobs(
         let news = watching.next().await?;
         Some((news, watching))
     });
-    respond(&ui, place, news.boxed())
+    respond(&ui, permit, news.boxed())
 }
 
 struct ListWatch {
@@ -258,7 +258,7 @@ impl ListWatch {
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if self.sent.number > 0 {
-                sleep(LOOK_PERIOD).await;
+                sleep(POLL_PERIOD).await;
             }
             for view in self.views.iter_mut().filter(|view| !view.state.is_final()) {
                 if let Ok(now) = self.ui.service.job(view.id).await {

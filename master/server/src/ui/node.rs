@@ -33,7 +33,7 @@ pub(super) async fn page(
             let content = content(&node, parts);
             layout::page(&frame, &content)
         }
-        Err(error) => layout::trouble(&frame, &error),
+        Err(error) => layout::error_page(&frame, &error),
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) async fn page(State(ui): UiState, Extension(caller): Who, headers: He
     let seen = async { feed::seen(&*ui.service, &ui.service.cluster().await?, &caller.namespace).await };
     let view = match seen.await {
         Ok(view) => view,
-        Err(error) => return layout::trouble(&frame, &error),
+        Err(error) => return layout::error_page(&frame, &error),
     };
     let may_submit = caller.role >= AccessRole::Submit;
     layout::page(&frame, &content(&view, may_submit))
@@ -85,7 +85,7 @@ struct Totals {
 }
 
 impl Totals {
-    fn of(view: &ClusterView) -> Self {
+    fn new(view: &ClusterView) -> Self {
         let mut totals = Self::default();
         for node in view.nodes.iter().filter(|node| node.role == Role::Worker && node.state != NodeState::Left) {
             totals.workers += 1;
@@ -115,7 +115,7 @@ fn warnings(view: &ClusterView) -> Markup {
 
 /// Renders the summary that a screen reader announces at each change. It therefore omits constantly changing figures.
 fn summary(view: &ClusterView) -> Markup {
-    let totals = Totals::of(view);
+    let totals = Totals::new(view);
     let lost = view.nodes.iter().filter(|node| node.state == NodeState::Lost);
     let lost: Vec<&str> = lost.map(|node| node.id.as_str()).take(3).collect();
     html! {
@@ -127,7 +127,7 @@ fn summary(view: &ClusterView) -> Markup {
 }
 
 fn tiles(view: &ClusterView) -> Markup {
-    let totals = Totals::of(view);
+    let totals = Totals::new(view);
     // Not `sum`, which returns -0 for an empty iterator.
     let rate = view.jobs.iter().fold(0.0, |sum, job| sum + job.rows_per_s);
     let waiting = view.jobs_pending.saturating_sub(view.jobs_running);
@@ -271,16 +271,16 @@ fn card(node: &NodeView) -> Markup {
 pub(super) fn pips(node: &NodeView) -> Markup {
     let busy = node.leased.min(node.slots);
     let waiting = node.leased.saturating_sub(node.slots);
-    let away = node.state.is_gone();
+    let is_gone = node.state.is_gone();
     html! {
         div.slots {
-            @if node.slots <= SLOTS_DRAWN_MAX && !away {
+            @if node.slots <= SLOTS_DRAWN_MAX && !is_gone {
                 span.pips aria-hidden="true" {
                     @for slot in 0..node.slots { i.on[slot < busy] {} }
                 }
             }
             span.note {
-                @if away { (format::counted(node.slots.into(), "slot")) } @else {
+                @if is_gone { (format::counted(node.slots.into(), "slot")) } @else {
                     (busy) " of " (format::counted(node.slots.into(), "slot")) " busy"
                     @if waiting > 0 { ", " (waiting) " waiting" }
                 }

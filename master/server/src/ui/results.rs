@@ -43,7 +43,7 @@ struct PreviewPlan {
 }
 
 impl PreviewPlan {
-    fn of(view: &JobView, spec: &JobSpec) -> Self {
+    fn new(view: &JobView, spec: &JobSpec) -> Self {
         let is_grouped = !spec.by.is_empty();
         let is_sweep = view.kind == "sweep" && view.rows_total.is_some_and(|rows| (2..=PLOT_ROWS_MAX).contains(&rows));
         let keys = (is_sweep || is_grouped).then(|| ChartKeys::of(spec));
@@ -65,7 +65,7 @@ pub(super) async fn fragment(State(ui): UiState, Extension(caller): Who, Path(id
 }
 
 pub(super) fn file_name(view: &JobView) -> String {
-    let ending = match view.format {
+    let extension = match view.format {
         ResultFormat::Csv => "csv",
         ResultFormat::Ndjson => "ndjson",
         ResultFormat::Plain => "txt",
@@ -73,7 +73,7 @@ pub(super) fn file_name(view: &JobView) -> String {
         ResultFormat::Parquet => "parquet-parts",
         ResultFormat::Arrow => "arrows",
     };
-    format!("quipu-job-{}.{ending}", view.id)
+    format!("quipu-job-{}.{extension}", view.id)
 }
 
 pub(super) async fn preview(ui: &Ui, view: &JobView) -> Markup {
@@ -92,7 +92,7 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
     if let Some(warning) = detail.as_ref().and_then(|detail| quipu_api::client_rows::warning(view, &detail.spec)) {
         return html! { p.note { strong { "Warning: " } (warning) } };
     }
-    let plan = detail.map(|detail| PreviewPlan::of(view, &detail.spec)).unwrap_or_default();
+    let plan = detail.map(|detail| PreviewPlan::new(view, &detail.spec)).unwrap_or_default();
     let max = match view.format {
         ResultFormat::Parquet | ResultFormat::Arrow => {
             return html! { p.note { "Parquet and Arrow results have no preview. Download them instead." } };
@@ -185,12 +185,12 @@ fn with_commas(bytes: &[u8], delimiter: u8) -> Vec<u8> {
 /// Reads at most `max` bytes of the results. Returns them, and whether they are the whole result.
 async fn read(ui: &Ui, view: &JobView, max: usize) -> Option<(Vec<u8>, bool)> {
     let mut bytes = Vec::new();
-    let mut pieces = ui.service.results(view.id).await.ok()?;
-    while let Some(piece) = pieces.next().await {
-        let Ok(piece) = piece else { return Some((bytes, false)) };
-        let room = max - bytes.len();
-        bytes.extend_from_slice(&piece[..piece.len().min(room)]);
-        if piece.len() > room {
+    let mut chunks = ui.service.results(view.id).await.ok()?;
+    while let Some(chunk) = chunks.next().await {
+        let Ok(chunk) = chunk else { return Some((bytes, false)) };
+        let remaining = max - bytes.len();
+        bytes.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
+        if chunk.len() > remaining {
             return Some((bytes, false));
         }
     }
@@ -209,7 +209,7 @@ fn first_lines(text: &str, whole: bool, header: bool, estimates: &Estimates) -> 
     let more = !whole || lines.len() > max;
     html! {
         @if lines.is_empty() { p.note { "There are no rows." } } @else {
-            @if header { (super::rows::of_csv(&lines.join("\n"), ROWS_SHOWN_MAX, estimates)) } @else {
+            @if header { (super::rows::csv_table(&lines.join("\n"), ROWS_SHOWN_MAX, estimates)) } @else {
                 pre.listing tabindex="0" role="region" aria-label="First rows" {
                     code { (lines[..lines.len().min(max)].join("\n")) }
                 }

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 /// Renders the first rows of CSV with a header.
-pub(super) fn of_csv(text: &str, rows_max: usize, estimates: &Estimates) -> Markup {
+pub(super) fn csv_table(text: &str, rows_max: usize, estimates: &Estimates) -> Markup {
     let mut records =
         csv::ReaderBuilder::new().has_headers(false).from_reader(text.as_bytes()).into_records().flatten();
     let names = records.next().unwrap_or_default();
@@ -50,8 +50,8 @@ pub(super) fn table(names: &[impl AsRef<str>], rows: &[Vec<TypedCell>], estimate
             "mixed"
         }
     };
-    let of_column = |at: usize| rows.iter().filter_map(|row| row.get(at)?.1).reduce(both).unwrap_or("null");
-    let kinds: Vec<&str> = (0..names.len()).map(of_column).collect();
+    let column_kind = |at: usize| rows.iter().filter_map(|row| row.get(at)?.1).reduce(both).unwrap_or("null");
+    let kinds: Vec<&str> = (0..names.len()).map(column_kind).collect();
     html! {
         div.scroll tabindex="0" role="region" aria-label="First rows" {
             table.data {

@@ -17,7 +17,7 @@ pub(super) async fn page(State(ui): UiState, axum::Extension(caller): Who, heade
     let frame = Frame { caller, headers, section: Section::Schedules, title: "Schedules", live: None, script: None };
     let mut schedules = match ui.service.schedules(caller.namespace.as_ref()).await {
         Ok(schedules) => schedules,
-        Err(error) => return layout::trouble(&frame, &error),
+        Err(error) => return layout::error_page(&frame, &error),
     };
     schedules.sort_by_key(|schedule| (std::cmp::Reverse(schedule.failures_in_a_row), schedule.id));
     let content = html! {

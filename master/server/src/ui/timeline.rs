@@ -138,7 +138,7 @@ fn bars(attempts: &[&AttemptView], first: u64, span: u64, now_ms: u64) -> Markup
     // Scales a time to an x coordinate, which is at most the width.
     let at = |ms: u64| (u128::from(ms.saturating_sub(first)) * u128::from(WIDTH) / u128::from(span)) as u64;
     let mut tracks: Vec<u64> = Vec::new();
-    let mut placed = Vec::new();
+    let mut bars = Vec::new();
     for attempt in attempts {
         let end_ms = attempt.ended_at_ms.unwrap_or(now_ms).max(attempt.started_at_ms);
         let free = tracks.iter().position(|&until| until <= attempt.started_at_ms);
@@ -148,12 +148,12 @@ fn bars(attempts: &[&AttemptView], first: u64, span: u64, now_ms: u64) -> Markup
             None => tracks.push(end_ms),
         }
         let x = at(attempt.started_at_ms);
-        placed.push((x, (at(end_ms) - x).max(2), track * STEP, attempt.outcome));
+        bars.push((x, (at(end_ms) - x).max(2), track * STEP, attempt.outcome));
     }
     let height = tracks.len() * STEP;
     html! {
         svg.bars viewBox={ "0 0 " (WIDTH) " " (height) } preserveAspectRatio="none" width="100%" height=(height) aria-hidden="true" focusable="false" {
-            @for (x, width, y, outcome) in placed {
+            @for (x, width, y, outcome) in bars {
                 rect class=(bar_class(outcome)) x=(x) y=(y) width=(width) height=(BAR) {}
             }
         }

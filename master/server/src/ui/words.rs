@@ -33,8 +33,10 @@ pub(super) fn is_in_rows_stage(view: &JobView) -> bool {
 /// Formats an error's message as a sentence, without its advice for the command line.
 pub(super) fn sentence(message: &str) -> String {
     let is_for_terminal = |advice: &str| advice.contains("`quipu ") || advice.contains(" --");
-    let said =
-        message.rsplit_once("; ").filter(|(_, advice)| is_for_terminal(advice)).map_or(message, |(said, _)| said);
-    let mut letters = said.chars();
+    let statement = message
+        .rsplit_once("; ")
+        .filter(|(_, advice)| is_for_terminal(advice))
+        .map_or(message, |(statement, _)| statement);
+    let mut letters = statement.chars();
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }

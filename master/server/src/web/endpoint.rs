@@ -198,9 +198,9 @@ impl<S> Endpoint<S> {
         self.edit(|entry| entry.text = text.into())
     }
 
-    fn parameter(self, place: ParameterIn, name: &str, text: &str, schema: impl Into<RefOr<Schema>>) -> Self {
-        let required = if place == ParameterIn::Path { Required::True } else { Required::False };
-        let parameter = ParameterBuilder::new().name(name).parameter_in(place).required(required);
+    fn parameter(self, location: ParameterIn, name: &str, text: &str, schema: impl Into<RefOr<Schema>>) -> Self {
+        let required = if location == ParameterIn::Path { Required::True } else { Required::False };
+        let parameter = ParameterBuilder::new().name(name).parameter_in(location).required(required);
         let parameter = parameter.description(Some(text)).schema(Some(schema)).build();
         self.edit(|entry| entry.change(|builder| builder.parameter(parameter)))
     }

@@ -34,36 +34,36 @@ pub(crate) fn event_stream(
     events: impl Stream<Item = Result<Bytes, ServiceError>> + Send + 'static,
     keep_alive: Duration,
 ) -> Response {
-    let pieces = stream::unfold(events.boxed(), move |mut events| async move {
-        let piece = match timeout(keep_alive, events.next()).await {
-            Ok(piece) => piece?,
+    let chunks = stream::unfold(events.boxed(), move |mut events| async move {
+        let chunk = match timeout(keep_alive, events.next()).await {
+            Ok(chunk) => chunk?,
             Err(_) => Ok(Bytes::from_static(KEEP_ALIVE)),
         };
-        Some((piece, events))
+        Some((chunk, events))
     });
-    streamed("text/event-stream", pieces)
+    streamed("text/event-stream", chunks)
 }
 
 /// Builds a response whose chunks are sent as they are produced, even through a proxy. After an error, the connection
 /// is closed before the end of the chunked body, so that a truncated response never looks complete.
 pub(crate) fn streamed(
     media_type: &'static str,
-    pieces: impl Stream<Item = Result<Bytes, ServiceError>> + Send + 'static,
+    chunks: impl Stream<Item = Result<Bytes, ServiceError>> + Send + 'static,
 ) -> Response {
-    let pieces = pieces.then(|piece| async move {
-        if let Err(error) = &piece {
+    let chunks = chunks.then(|chunk| async move {
+        if let Err(error) = &chunk {
             tracing::debug!(code = error.code.as_str(), %error, "stream interrupted");
             // An error discards the connection's unsent bytes, so yield first to let it send them. With a compressor,
             // the first yield flushes the compressor's remaining bytes.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         }
-        piece
+        chunk
     });
     let headers = [
         (header::CONTENT_TYPE, media_type),
         (header::CACHE_CONTROL, STREAMED),
         (HeaderName::from_static(BUFFERING), "no"),
     ];
-    (headers, Body::from_stream(pieces)).into_response()
+    (headers, Body::from_stream(chunks)).into_response()
 }

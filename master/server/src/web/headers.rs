@@ -41,11 +41,11 @@ pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     let essence = |text: &str| text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let wanted = essence(media_type);
     let kind = wanted.split('/').next().unwrap_or_default();
-    let mut told = false;
+    let mut has_accept = false;
     // The most specific range counts: `text/csv;q=0, */*` accepts all types except CSV.
     let mut best: Option<(u8, bool)> = None;
     for range in ranges.by_ref().filter(|range| !range.trim().is_empty()) {
-        told = true;
+        has_accept = true;
         let name = essence(range);
         let rank = match name.as_str() {
             "*/*" => 0,
@@ -57,7 +57,7 @@ pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
             best = Some((rank, !is_refused(range)));
         }
     }
-    !told || best.is_some_and(|(_, taken)| taken)
+    !has_accept || best.is_some_and(|(_, taken)| taken)
 }
 
 /// Returns whether a range has the weight 0.

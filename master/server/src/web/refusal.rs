@@ -75,24 +75,24 @@ pub(crate) fn hide_paths(response: Response, data_dir: &str) -> Response {
     }
     let mut response = response;
     // gRPC responses carry the message in a header.
-    if let Some(told) = response.headers_mut().get_mut("grpc-message")
-        && let Ok(text) = told.to_str()
+    if let Some(message) = response.headers_mut().get_mut("grpc-message")
+        && let Ok(text) = message.to_str()
         && text.contains(data_dir)
         && let Ok(hidden) = HeaderValue::try_from(without(text, data_dir))
     {
-        *told = hidden;
+        *message = hidden;
     }
     response
 }
 
 /// Replaces each path within `data_dir` by "the data directory".
 fn without(text: &str, data_dir: &str) -> String {
-    let mut pieces = text.split(data_dir);
-    let mut hidden = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        let rest = piece.find(|c: char| c.is_whitespace() || "(),;:'\"".contains(c)).unwrap_or(piece.len());
+    let mut parts = text.split(data_dir);
+    let mut hidden = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.find(|c: char| c.is_whitespace() || "(),;:'\"".contains(c)).unwrap_or(part.len());
         hidden.push_str("the data directory");
-        hidden.push_str(&piece[rest..]);
+        hidden.push_str(&part[rest..]);
     }
     hidden
 }
@@ -129,10 +129,10 @@ mod tests {
 
     #[test]
     fn only_data_directory_paths_are_hidden() {
-        let told =
+        let message =
             "write the upload (/var/lib/quipu/uploads/.part-x): no space; the disk of /var/lib/quipu has 7 bytes";
         let hidden = "write the upload (the data directory): no space; the disk of the data directory has 7 bytes";
-        assert_eq!(without(told, "/var/lib/quipu"), hidden);
+        assert_eq!(without(message, "/var/lib/quipu"), hidden);
         assert_eq!(without("nothing", "/var/lib/quipu"), "nothing");
     }
 }

@@ -118,7 +118,7 @@ impl Notifier {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = tick.tick() => self.look(&mut notices),
+                _ = tick.tick() => self.poll(&mut notices),
                 Some(call) = calls.join_next() => match call {
                     Ok(call) => self.settle(&mut notices, call),
                     // The job's row stays in the store, so the call is repeated after the next start.
@@ -147,7 +147,7 @@ impl Notifier {
     }
 
     /// Loads the notices submitted since the last poll, and finds the jobs that have ended.
-    fn look(&self, notices: &mut Notices) {
+    fn poll(&self, notices: &mut Notices) {
         if let Err(error) = self.store.notices(notices.newest(), &mut |job| notices.add(job)) {
             tracing::error!(%error, "notifications can't be read");
         }
@@ -158,16 +158,16 @@ impl Notifier {
     }
 
     async fn call(&self, http: &reqwest::Client, job: JobId, term: Option<u64>) -> Called {
-        let trouble = |problem: String| Called::Failed { problem, ended_at_ms: unix_ms() };
+        let failed = |problem: String| Called::Failed { problem, ended_at_ms: unix_ms() };
         let view = match self.service.job(job).await {
             Ok(view) => view,
             Err(error) if error.kind == ErrorKind::NotFound => return Called::Gone,
-            Err(error) => return trouble(error.message),
+            Err(error) => return failed(error.message),
         };
         let url = match self.store.notice(job) {
             Ok(Some(url)) => url,
             Ok(None) => return Called::Gone,
-            Err(error) => return trouble(error.to_string()),
+            Err(error) => return failed(error.to_string()),
         };
         // Check again, because the allowlist may have changed since the job was submitted.
         let url = match self.hosts.check(&url) {
@@ -177,11 +177,11 @@ impl Notifier {
         let ended_at_ms = view.ended_at_ms.unwrap_or(view.submitted_at_ms);
         let body = match serde_json::to_vec(&JobEnded { event: "job_ended", job: &view, term }) {
             Ok(body) => body,
-            Err(error) => return trouble(error.to_string()),
+            Err(error) => return failed(error.to_string()),
         };
         // A leader that was suspended may not know yet that its successor makes this call.
         if let Err(error) = self.store.confirm_lead().await {
-            return trouble(error.to_string());
+            return failed(error.to_string());
         }
         let at_s = unix_ms() / 1_000;
         let signature = (self.key_of)(&view.namespace).sign(at_s, &body);
@@ -244,10 +244,15 @@ pub struct NoticeCollector(pub Arc<NoticeCounts>);
 impl Collector for NoticeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let NoticeCounts { waiting, delivered, failed, given_up } = &*self.0;
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        gauge(&mut encoder, "quipu_webhooks_waiting", "Jobs with a pending webhook notification", of(waiting) as i64)?;
+        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        gauge(
+            &mut encoder,
+            "quipu_webhooks_waiting",
+            "Jobs with a pending webhook notification",
+            load(waiting) as i64,
+        )?;
         let calls = [("delivered", delivered), ("failed", failed), ("given_up", given_up)];
-        let calls = calls.map(|(outcome, count)| ([("outcome", outcome)], of(count)));
+        let calls = calls.map(|(outcome, count)| ([("outcome", outcome)], load(count)));
         counters(&mut encoder, "quipu_webhook_calls", "Webhook calls, by outcome", calls)
     }
 }

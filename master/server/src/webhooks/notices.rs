@@ -7,7 +7,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 /// The maximum number of jobs checked per poll. With more jobs, a full pass takes several polls.
-const LOOKS_MAX: usize = 10_000;
+const SCANNED_MAX: usize = 10_000;
 /// The delay before a failed call is retried.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 
@@ -44,9 +44,9 @@ impl Notices {
     /// Checks the next waiting jobs, and makes the calls of ended ones due. Returns the jobs that were forgotten.
     pub(super) fn find_ended(&mut self, has_ended: impl Fn(JobId) -> Option<bool>, now_ms: u64) -> Vec<JobId> {
         let next: Vec<JobId> =
-            self.waiting.range((Excluded(self.cursor), Unbounded)).take(LOOKS_MAX).copied().collect();
+            self.waiting.range((Excluded(self.cursor), Unbounded)).take(SCANNED_MAX).copied().collect();
         // Wrap around after the last job.
-        self.cursor = if next.len() < LOOKS_MAX { JobId(0) } else { next[LOOKS_MAX - 1] };
+        self.cursor = if next.len() < SCANNED_MAX { JobId(0) } else { next[SCANNED_MAX - 1] };
         let mut gone = Vec::new();
         for job in next {
             match has_ended(job) {
@@ -103,8 +103,8 @@ mod tests {
     #[test]
     fn waiting_jobs_are_polled_in_batches() {
         let mut notices = Notices::new();
-        (1..=LOOKS_MAX as u64 + 5).for_each(|job| notices.add(JobId(job)));
-        let last = JobId(LOOKS_MAX as u64 + 5);
+        (1..=SCANNED_MAX as u64 + 5).for_each(|job| notices.add(JobId(job)));
+        let last = JobId(SCANNED_MAX as u64 + 5);
         for _ in 0..3 {
             notices.find_ended(|job| Some(job == last), 0);
         }

@@ -18,8 +18,8 @@ async fn answer(listener: &TcpListener, status: &str) -> String {
     let (mut text, mut whole) = (Vec::new(), None);
     while whole.is_none_or(|whole| text.len() < whole) {
         assert_ne!(socket.read_buf(&mut text).await.unwrap(), 0, "it is complete");
-        let said = String::from_utf8_lossy(&text);
-        whole = said.split_once("\r\n\r\n").map(|(head, _)| {
+        let received = String::from_utf8_lossy(&text);
+        whole = received.split_once("\r\n\r\n").map(|(head, _)| {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
             head.len() + 4 + length.parse::<usize>().unwrap()
         });
@@ -67,9 +67,9 @@ async fn webhook_is_retried_until_delivered() {
     let call = answer(&listener, "204 No Content").await;
     assert!(call.starts_with("POST /hook HTTP/1.1"), "{call}");
     let (head, body) = call.split_once("\r\n\r\n").unwrap();
-    let told: serde_json::Value = serde_json::from_str(body).unwrap();
+    let payload: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(
-        (&told["event"], &told["job"]["id"], &told["job"]["state"], &told["term"]),
+        (&payload["event"], &payload["job"]["id"], &payload["job"]["state"], &payload["term"]),
         (&"job_ended".into(), &1.into(), &"succeeded".into(), &7.into())
     );
     let signature = head.lines().find_map(|line| line.strip_prefix("quipu-signature: t=")).unwrap();

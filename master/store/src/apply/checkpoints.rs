@@ -2,7 +2,7 @@
 
 use super::Applier;
 use crate::StoreError;
-use crate::command::{CheckpointPiece, CommandOutcome};
+use crate::command::{CheckpointChunk, CommandOutcome};
 use crate::progress::{Checkpoint, StoredRuns};
 use crate::record::{OutputRecord, Progress, ShardRecord, Table, encode, job_key};
 use crate::shard_key::ShardKey;
@@ -11,8 +11,8 @@ use quipu_spec::ids::{JobId, ShardId};
 
 /// Records the next chunk of a checkpoint. Ignores a chunk that is out of order, or that covers no more rows than the
 /// current checkpoint.
-pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Result<CommandOutcome, StoreError> {
-    let CheckpointPiece { job, epoch, ranges, number, is_last, partial } = piece;
+pub(super) fn add_chunk(applier: &mut Applier<'_>, chunk: CheckpointChunk) -> Result<CommandOutcome, StoreError> {
+    let CheckpointChunk { job, epoch, ranges, number, is_last, partial } = chunk;
     if let Err(refused) = applier.open_job(job, epoch)? {
         return Ok(refused);
     }
@@ -26,16 +26,16 @@ pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Re
         return Ok(CommandOutcome::Ignored);
     };
     if number == 0 {
-        remove_pieces(applier, job, std::mem::replace(coming, Checkpoint::without_pieces(rows, present.pieces.end)));
-    } else if (rows, number) != (coming.rows, coming.piece_count()) {
+        remove_chunks(applier, job, std::mem::replace(coming, Checkpoint::without_chunks(rows, present.chunks.end)));
+    } else if (rows, number) != (coming.rows, coming.chunk_count()) {
         return Ok(CommandOutcome::Ignored);
     }
     let record = ShardRecord { shard: ShardId(0), rows: 0, output: OutputRecord::Run(partial), made_by: None };
-    applier.draft.put(Table::Shards, &ShardKey::Piece(coming.pieces.end).encode(job), encode(&record));
-    coming.pieces.end = coming.pieces.end.next();
+    applier.draft.put(Table::Shards, &ShardKey::Chunk(coming.chunks.end).encode(job), encode(&record));
+    coming.chunks.end = coming.chunks.end.next();
     if is_last {
-        let whole = std::mem::replace(coming, Checkpoint::without_pieces(0, coming.pieces.end));
-        remove_pieces(applier, job, std::mem::replace(present, whole));
+        let whole = std::mem::replace(coming, Checkpoint::without_chunks(0, coming.chunks.end));
+        remove_chunks(applier, job, std::mem::replace(present, whole));
         let (from, to) = ShardKey::shard_bounds(job);
         for shard in applier.draft.keys(Table::Shards, &from, &to)? {
             if let ShardKey::Shard { first_row } = ShardKey::decode(&shard)
@@ -52,8 +52,8 @@ pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Re
     Ok(CommandOutcome::Done)
 }
 
-fn remove_pieces(applier: &mut Applier<'_>, job: JobId, checkpoint: Checkpoint) {
-    for key in ShardKey::pieces(checkpoint.pieces) {
+fn remove_chunks(applier: &mut Applier<'_>, job: JobId, checkpoint: Checkpoint) {
+    for key in ShardKey::chunks(checkpoint.chunks) {
         applier.draft.remove(Table::Shards, &key.encode(job));
     }
 }

@@ -116,14 +116,14 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     };
     let key = job_key(end.job);
     let progress: Progress = applier.read(Table::Progress, &key)?.unwrap_or_default();
-    if progress.unmerged > 0 || progress.runs.is_some() || matches!(end.result, None | Some(ResultHead::Pieces(_))) {
+    if progress.unmerged > 0 || progress.runs.is_some() || matches!(end.result, None | Some(ResultHead::Chunks(_))) {
         // The result is in the conclusion, or there is none.
         shards::remove_shards(applier, end.job)?;
     }
-    if let Some(ResultHead::Pieces(pieces)) = &end.result {
-        for (piece, row) in pieces.iter().zip(0..) {
-            let record = ShardRecord { shard: ShardId(0), rows: 1, output: piece.output.clone(), made_by: None };
-            shards::put_output(applier, end.job, row, &record, piece.place);
+    if let Some(ResultHead::Chunks(chunks)) = &end.result {
+        for (chunk, row) in chunks.iter().zip(0..) {
+            let record = ShardRecord { shard: ShardId(0), rows: 1, output: chunk.output.clone(), made_by: None };
+            shards::put_output(applier, end.job, row, &record, chunk.spool);
         }
     }
     applier.draft.remove(Table::Progress, &key);

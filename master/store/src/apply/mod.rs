@@ -139,7 +139,7 @@ impl Applier<'_> {
             Command::AddFunction(record) => functions::add_function(self, *record),
             Command::RemoveFunction { namespace, name } => functions::remove_function(self, namespace, name),
             Command::RunAgain { job, epoch, shards } => shards::run_again(self, job, epoch, &shards),
-            Command::AddPiece(piece) => checkpoints::add_piece(self, *piece),
+            Command::AddChunk(chunk) => checkpoints::add_chunk(self, *chunk),
             Command::RecordMounts(mounts) => Ok(workers::record_mounts(self, &mounts)),
             Command::SetOutput { job, epoch, state } => jobs::set_output(self, job, epoch, state),
             Command::Plan(step) => planning::plan(self, *step),

@@ -4,7 +4,7 @@ use super::Applier;
 use crate::StoreError;
 use crate::command::{CommandOutcome, Completion};
 use crate::progress::merge_partial;
-use crate::record::{OutputBlob, OutputRecord, PlaceRecord, Progress, ShardRecord, Table, decode, encode, job_key};
+use crate::record::{OutputBlob, OutputRecord, Progress, ShardRecord, SpoolRecord, Table, decode, encode, job_key};
 use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{Epoch, JobId};
@@ -42,7 +42,7 @@ pub(super) fn complete(applier: &mut Applier<'_>, done: Completion) -> Result<Co
     };
     if !matches!(done.output, OutputRecord::None) {
         let record = ShardRecord { shard: done.shard, rows: done.rows, output: done.output, made_by: done.made_by };
-        put_output(applier, done.job, done.first_row, &record, done.place);
+        put_output(applier, done.job, done.first_row, &record, done.spool);
     }
     // Merge at the start of a pass too, because the merged partial records the pass number.
     if progress.runs.is_none() && (progress.unmerged >= UNMERGED_MAX || is_large || begins_pass) {
@@ -57,14 +57,16 @@ pub(super) fn put_output(
     job: JobId,
     first_row: u64,
     record: &ShardRecord,
-    place: Option<PlaceRecord>,
+    spool: Option<SpoolRecord>,
 ) {
-    applier.changes.outputs.extend(OutputBlob::of(job, first_row, &record.output));
+    applier.changes.outputs.extend(OutputBlob::from_record(job, first_row, &record.output));
     let shard = ShardKey::Shard { first_row }.encode(job);
-    match place {
-        Some(place) => applier.draft.put(Table::Places, &shard, encode(&place)),
+    match spool {
+        Some(spool) => applier.draft.put(Table::SpoolOffsets, &shard, encode(&spool)),
         // The output is a blob. Remove any stale offset of a lost shard that began at the same row.
-        None if matches!(record.output, OutputRecord::Filed { .. }) => applier.draft.remove(Table::Places, &shard),
+        None if matches!(record.output, OutputRecord::Filed { .. }) => {
+            applier.draft.remove(Table::SpoolOffsets, &shard)
+        }
         None => {}
     }
     applier.draft.put(Table::Shards, &shard, encode(record));
@@ -91,7 +93,7 @@ pub(super) fn run_again(
         let Some(record) = applier.read::<ShardRecord>(Table::Shards, &shard)? else { continue };
         progress.take_back(first_row, first_row.saturating_add(record.rows));
         applier.draft.remove(Table::Shards, &shard);
-        applier.draft.remove(Table::Places, &shard);
+        applier.draft.remove(Table::SpoolOffsets, &shard);
     }
     applier.draft.put(Table::Progress, &key, encode(&progress));
     Ok(CommandOutcome::Done)
@@ -134,7 +136,7 @@ fn shards(applier: &Applier<'_>, job: JobId) -> Result<Vec<(Vec<u8>, ShardRecord
 
 pub(super) fn remove_shards(applier: &mut Applier<'_>, job: JobId) -> Result<(), StoreError> {
     let (from, to) = ShardKey::bounds(job);
-    for table in [Table::Shards, Table::Places] {
+    for table in [Table::Shards, Table::SpoolOffsets] {
         for shard in applier.draft.keys(table, &from, &to)? {
             applier.draft.remove(table, &shard);
         }

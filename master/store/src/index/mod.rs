@@ -120,7 +120,7 @@ impl Opener {
         }
     }
 
-    fn of(number: u64) -> Self {
+    fn from_number(number: u64) -> Self {
         if number == 0 { Self::Cluster } else { Self::Token(TokenId(number)) }
     }
 }
@@ -131,7 +131,7 @@ struct NamespaceQueue {
     /// Queued jobs in the order in which they are served: highest priority, then oldest.
     queued: BTreeSet<(i16, JobId)>,
     /// Number of active jobs per priority key.
-    active_of: BTreeMap<i16, usize>,
+    active_by_priority: BTreeMap<i16, usize>,
     active: usize,
     /// Number of paused active jobs. They yield their turns to other jobs, but stay in memory.
     paused: usize,
@@ -150,7 +150,7 @@ impl NamespaceQueue {
             change(&mut self.paused);
         } else {
             change(&mut self.active);
-            change(self.active_of.entry(queue_key(job.priority)).or_default());
+            change(self.active_by_priority.entry(queue_key(job.priority)).or_default());
         }
         self.active_bytes = if is_there { self.active_bytes + bytes } else { self.active_bytes.saturating_sub(bytes) };
     }
@@ -160,7 +160,7 @@ impl NamespaceQueue {
     /// priorities cannot activate jobs without bound.
     fn rank(&self) -> Option<usize> {
         let &(key, _) = self.queued.first()?;
-        let as_important: usize = self.active_of.range(..=key).map(|(_, count)| count).sum();
+        let as_important: usize = self.active_by_priority.range(..=key).map(|(_, count)| count).sum();
         Some(as_important.max(self.active / ACTIVE_FACTOR))
     }
 }
@@ -248,11 +248,11 @@ impl Index {
             }
             if let (Some(upload), Some(old)) = (self.uploads.remove(&job), before) {
                 for digest in upload.split(' ') {
-                    let use_of = (Arc::from(digest), old.namespace);
-                    if let Some(uses) = self.upload_uses.get_mut(&use_of) {
+                    let upload_key = (Arc::from(digest), old.namespace);
+                    if let Some(uses) = self.upload_uses.get_mut(&upload_key) {
                         *uses -= 1;
                         if *uses == 0 {
-                            self.upload_uses.remove(&use_of);
+                            self.upload_uses.remove(&upload_key);
                         }
                     }
                 }
@@ -301,7 +301,7 @@ impl Index {
             is_stage: matches!(record.totals, Some(TotalsLink::ComputesFor(_))),
         };
         // After a restart, this reopens the namespaces that were open before.
-        let opener = if indexed.state.is_final() { None } else { record.opened_by.map(Opener::of) };
+        let opener = if indexed.state.is_final() { None } else { record.opened_by.map(Opener::from_number) };
         self.open_namespace(indexed.namespace, opener);
         let counts = &mut self.namespaces[indexed.namespace as usize].counts;
         counts.count(before.map(|indexed| indexed.state), indexed.state);
@@ -344,16 +344,16 @@ impl Index {
 
     /// Returns the number of a namespace, assigning one if necessary.
     fn namespace_number(&mut self, namespace: &Namespace) -> u32 {
-        if let Some(place) = self.namespace_numbers.get(namespace) {
-            return *place;
+        if let Some(number) = self.namespace_numbers.get(namespace) {
+            return *number;
         }
-        let place = self.free_numbers.pop().unwrap_or_else(|| {
+        let number = self.free_numbers.pop().unwrap_or_else(|| {
             self.namespaces.push(IndexedNamespace::default());
             self.namespaces.len() as u32 - 1
         });
-        self.namespaces[place as usize] = IndexedNamespace { name: namespace.clone(), ..Default::default() };
-        self.namespace_numbers.insert(namespace.clone(), place);
-        place
+        self.namespaces[number as usize] = IndexedNamespace { name: namespace.clone(), ..Default::default() };
+        self.namespace_numbers.insert(namespace.clone(), number);
+        number
     }
 
     /// Charges a namespace to `opener`, unless it is already open.
@@ -464,8 +464,8 @@ impl Index {
         let namespace = namespaces.find(|namespace| {
             let queue = &self.namespaces[*namespace as usize].queue;
             let bytes = queue.queued.first().map_or(0, |(_, job)| self.spec_bytes(*job));
-            let has_room = queue.active + queue.paused == 0 || queue.active_bytes + bytes <= bytes_max;
-            has_room
+            let has_capacity = queue.active + queue.paused == 0 || queue.active_bytes + bytes <= bytes_max;
+            has_capacity
                 && queue.paused < (active_max / sharing).max(ACTIVE_PAUSED_MIN)
                 && !self.paused_namespaces.contains(&self.namespaces[*namespace as usize].name)
         })?;
@@ -620,9 +620,9 @@ impl Index {
         backwards: bool,
         namespace: Option<&Namespace>,
     ) -> Box<dyn Iterator<Item = (JobId, JobState)> + 'a> {
-        let place = namespace.map(|namespace| self.namespace_numbers.get(namespace).copied());
+        let number = namespace.map(|namespace| self.namespace_numbers.get(namespace).copied());
         let item = move |(job, indexed): (&JobId, &IndexedJob)| {
-            let is_in_namespace = place.is_none_or(|place| place == Some(indexed.namespace));
+            let is_in_namespace = number.is_none_or(|number| number == Some(indexed.namespace));
             (is_in_namespace && !indexed.is_stage).then_some((*job, indexed.state))
         };
         match (after, backwards) {
@@ -677,8 +677,8 @@ impl Index {
     }
 
     pub fn usage(&self, namespace: &Namespace) -> Usage {
-        let place = self.namespace_numbers.get(namespace);
-        place.map_or_else(Usage::default, |place| self.namespaces[*place as usize].usage.clone())
+        let number = self.namespace_numbers.get(namespace);
+        number.map_or_else(Usage::default, |number| self.namespaces[*number as usize].usage.clone())
     }
 
     pub fn namespace_of(&self, job: JobId) -> Option<Namespace> {
@@ -690,7 +690,7 @@ impl Index {
     pub fn used_uploads(&self) -> Vec<(String, Namespace)> {
         self.upload_uses
             .keys()
-            .map(|(digest, place)| (digest.to_string(), self.namespaces[*place as usize].name.clone()))
+            .map(|(digest, number)| (digest.to_string(), self.namespaces[*number as usize].name.clone()))
             .collect()
     }
 
@@ -700,14 +700,14 @@ impl Index {
     }
 
     pub fn arriving_at(&self, namespace: &Namespace) -> usize {
-        let place = self.namespace_numbers.get(namespace);
-        place.map_or(0, |place| self.namespaces[*place as usize].arriving)
+        let number = self.namespace_numbers.get(namespace);
+        number.map_or(0, |number| self.namespaces[*number as usize].arriving)
     }
 
     /// Returns whether a namespace has jobs that have not ended, or that are being submitted.
     pub fn is_open(&self, namespace: &Namespace) -> bool {
-        let place = self.namespace_numbers.get(namespace);
-        place.is_some_and(|place| self.namespaces[*place as usize].is_open())
+        let number = self.namespace_numbers.get(namespace);
+        number.is_some_and(|number| self.namespaces[*number as usize].is_open())
     }
 
     /// Returns the number of open namespaces charged to `opener`, and the total for all openers.
@@ -775,7 +775,7 @@ impl Index {
     pub fn uses_upload(&self, digest: &str, namespace: Option<&Namespace>) -> bool {
         let digest: Arc<str> = digest.into();
         match namespace.map(|namespace| self.namespace_numbers.get(namespace)) {
-            Some(Some(place)) => self.upload_uses.contains_key(&(digest, *place)),
+            Some(Some(number)) => self.upload_uses.contains_key(&(digest, *number)),
             Some(None) => false,
             None => self.upload_uses.range((Arc::clone(&digest), 0)..=(digest, u32::MAX)).next().is_some(),
         }
@@ -1074,16 +1074,16 @@ mod tests {
     #[test]
     fn branching_retries_share_one_chain() {
         let mut index = index(&[(1, 0), (2, 0)]);
-        let retry = |index: &mut Index, job: u64, of: u64, after: &[u64]| {
+        let retry = |index: &mut Index, job: u64, original: u64, after: &[u64]| {
             let mut again = record(JobState::Queued, 0);
-            again.fixed.retry_of = Some(JobId(of));
+            again.fixed.retry_of = Some(JobId(original));
             again.fixed.after =
                 after.iter().map(|job| Dependency { job: JobId(*job), on: Default::default() }).collect();
             index.apply(JobId(job), Some(&again));
         };
         // 1 was tried again as 3 and as 5, and 3 as 6.
-        for (job, of) in [(3, 1), (5, 1), (6, 3)] {
-            retry(&mut index, job, of, &[]);
+        for (job, original) in [(3, 1), (5, 1), (6, 3)] {
+            retry(&mut index, job, original, &[]);
         }
         assert!([1, 3, 5, 6].iter().all(|job| index.first_try(JobId(*job)) == JobId(1)));
         let after = |index: &Index, jobs: &[u64]| {
@@ -1093,11 +1093,11 @@ mod tests {
         };
         assert_eq!(after(&index, &[1, 2, 99]), [6, 2], "a forgotten job counts as ended");
         retry(&mut index, 7, 2, &[3]);
-        for (job, of) in [(8, 6), (9, 7)] {
-            let recheck = Some(RecheckRecord { job: JobId(of), permille: None, key: 0 });
+        for (job, original) in [(8, 6), (9, 7)] {
+            let recheck = Some(RecheckRecord { job: JobId(original), permille: None, key: 0 });
             let mut verification = record(JobState::Failed, 0);
             verification.verified = Some(VerifiedRecord { recheck, ..VerifiedRecord::default() });
-            verification.fixed.retry_of = Some(JobId(of));
+            verification.fixed.retry_of = Some(JobId(original));
             index.apply(JobId(job), Some(&verification));
         }
         assert_eq!(after(&index, &[1]), [6], "a verification is not a retry");

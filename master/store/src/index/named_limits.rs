@@ -19,7 +19,7 @@ impl NamedLimit {
         self.jobs.last_key_value().map_or(u32::MAX, |(_, max)| *max)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.active < self.max()
     }
 }
@@ -31,14 +31,14 @@ type LimitKey = (u32, Arc<str>);
 pub struct NamedLimits {
     limits: BTreeMap<LimitKey, NamedLimit>,
     /// The limits of each job that has any and has not ended.
-    of_job: BTreeMap<JobId, Vec<LimitKey>>,
+    by_job: BTreeMap<JobId, Vec<LimitKey>>,
     /// Jobs that count against their limits although they are not active.
     reserved: BTreeSet<JobId>,
 }
 
 impl NamedLimits {
     pub fn insert(&mut self, job: JobId, namespace: u32, limits: &BTreeMap<String, u32>) {
-        if limits.is_empty() || self.of_job.contains_key(&job) {
+        if limits.is_empty() || self.by_job.contains_key(&job) {
             return;
         }
         let keys = limits.iter().map(|(name, max)| {
@@ -47,14 +47,14 @@ impl NamedLimits {
             key
         });
         let keys = keys.collect();
-        self.of_job.insert(job, keys);
+        self.by_job.insert(job, keys);
     }
 
     /// Removes an ended job, which must be neither active nor held. Returns the held jobs that may now be requeued.
     pub fn remove(&mut self, job: JobId) -> Vec<JobId> {
         self.reserve(job, false);
         let next = self.next_for(job);
-        for key in self.of_job.remove(&job).unwrap_or_default() {
+        for key in self.by_job.remove(&job).unwrap_or_default() {
             if let Some(limit) = self.limits.get_mut(&key) {
                 limit.jobs.remove(&job);
                 if limit.jobs.is_empty() {
@@ -67,7 +67,7 @@ impl NamedLimits {
 
     /// Counts a job against its limits, or stops counting it if `is_active` is false.
     pub fn count(&mut self, job: JobId, is_active: bool) {
-        for key in self.of_job.get(&job).into_iter().flatten() {
+        for key in self.by_job.get(&job).into_iter().flatten() {
             if let Some(limit) = self.limits.get_mut(key) {
                 limit.active = if is_active { limit.active + 1 } else { limit.active - 1 };
             }
@@ -88,15 +88,15 @@ impl NamedLimits {
         if self.reserved.contains(&job) {
             return false;
         }
-        let keys = self.of_job.get(&job).map_or(&[][..], Vec::as_slice);
-        let reached = keys.iter().find(|key| self.limits.get(key).is_some_and(|limit| !limit.has_room()));
+        let keys = self.by_job.get(&job).map_or(&[][..], Vec::as_slice);
+        let reached = keys.iter().find(|key| self.limits.get(key).is_some_and(|limit| !limit.has_capacity()));
         let Some(limit) = reached.and_then(|key| self.limits.get_mut(key)) else { return false };
         limit.held.insert((order, job))
     }
 
     /// Stops holding a job that leaves the queue or changes its position there.
     pub fn release(&mut self, job: JobId, order: i16) {
-        for key in self.of_job.get(&job).into_iter().flatten() {
+        for key in self.by_job.get(&job).into_iter().flatten() {
             if let Some(limit) = self.limits.get_mut(key) {
                 limit.held.remove(&(order, job));
             }
@@ -106,10 +106,10 @@ impl NamedLimits {
     /// Removes and returns the next held job of each of this job's limits that has capacity. One at a time is enough:
     /// when that job starts, ends or is held elsewhere, the next one follows.
     pub fn next_for(&mut self, job: JobId) -> Vec<JobId> {
-        let keys = self.of_job.get(&job).map_or(&[][..], Vec::as_slice);
+        let keys = self.by_job.get(&job).map_or(&[][..], Vec::as_slice);
         let mut next = Vec::new();
         for key in keys {
-            let limit = self.limits.get_mut(key).filter(|limit| limit.has_room());
+            let limit = self.limits.get_mut(key).filter(|limit| limit.has_capacity());
             next.extend(limit.and_then(|limit| limit.held.pop_first()).map(|(_, job)| job));
         }
         next
@@ -117,12 +117,12 @@ impl NamedLimits {
 
     #[cfg(test)]
     pub fn is_empty(&self) -> bool {
-        self.limits.is_empty() && self.of_job.is_empty()
+        self.limits.is_empty() && self.by_job.is_empty()
     }
 
     /// Returns the name and the maximum of the limit that holds a job.
     pub fn held_by(&self, job: JobId, order: i16) -> Option<(&str, u32)> {
-        let key = self.of_job.get(&job)?.iter().find(|key| self.limits[*key].held.contains(&(order, job)))?;
+        let key = self.by_job.get(&job)?.iter().find(|key| self.limits[*key].held.contains(&(order, job)))?;
         Some((&key.1, self.limits[key].max()))
     }
 }

@@ -1,8 +1,8 @@
 //! The stored records. Their format belongs to the store: types that clients also see have a separate stored
-//! representation in [`form`], so a change to such a type does not compile until that is updated. Ids are stored as
+//! representation in [`remote`], so a change to such a type does not compile until that is updated. Ids are stored as
 //! numbers and namespaces as names. Each record starts with its format version; `tests/golden.txt` pins the bytes.
 
-pub(super) mod form;
+pub(super) mod remote;
 mod tables;
 
 pub use tables::{META_KEY, Table, job_key, last_number};
@@ -27,21 +27,21 @@ pub(crate) const FORMAT_VERSION: u8 = 2;
 /// The stored representation of [`UsedMount`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MountRecord {
-    pub folder: String,
+    pub dir: String,
     pub point: String,
     pub source: String,
     pub is_network: bool,
 }
 
 impl From<UsedMount> for MountRecord {
-    fn from(UsedMount { folder, mount: Mount { point, source, is_network } }: UsedMount) -> Self {
-        Self { folder, point, source, is_network }
+    fn from(UsedMount { folder: dir, mount: Mount { point, source, is_network } }: UsedMount) -> Self {
+        Self { dir, point, source, is_network }
     }
 }
 
 impl From<MountRecord> for UsedMount {
-    fn from(MountRecord { folder, point, source, is_network }: MountRecord) -> Self {
-        Self { folder, mount: Mount { point, source, is_network } }
+    fn from(MountRecord { dir, point, source, is_network }: MountRecord) -> Self {
+        Self { folder: dir, mount: Mount { point, source, is_network } }
     }
 }
 
@@ -85,7 +85,7 @@ impl Meta {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobRecord {
     /// Never [`JobState::Running`], which is not a durable state.
-    #[serde(with = "form::StateForm")]
+    #[serde(with = "remote::StateDef")]
     pub state: JobState,
     pub fixed: JobFacts,
     /// Unix time before which the job does not run. Each retry moves it.
@@ -100,7 +100,7 @@ pub struct JobRecord {
     /// Completed rows. This count and the following ones are set when the job ends.
     pub rows_done: u64,
     pub rows_failed: u64,
-    #[serde(with = "form::row_errors")]
+    #[serde(with = "remote::row_errors")]
     pub row_errors: Vec<RowError>,
     pub shards_done: u64,
     /// A paused job gets no leases. Older records lack this field.
@@ -189,7 +189,7 @@ pub struct JobFacts {
     pub kind: String,
     pub name: Option<String>,
     pub namespace: Namespace,
-    #[serde(with = "form::FormatForm")]
+    #[serde(with = "remote::FormatDef")]
     pub format: ResultFormat,
     /// Unix time at which the job was accepted.
     pub submitted_at_ms: u64,
@@ -200,7 +200,7 @@ pub struct JobFacts {
     pub labels: BTreeMap<String, String>,
     /// Jobs of a higher priority are served first. It may be changed later.
     pub priority: i8,
-    #[serde(with = "form::dependencies")]
+    #[serde(with = "remote::dependencies")]
     pub after: Vec<Dependency>,
     /// Retries allowed.
     pub retries_max: u32,
@@ -254,7 +254,7 @@ pub enum OutputRecord {
         len: u64,
         digest: [u8; 32],
     },
-    /// Rendered rows in the job's result file, at the offset in [`Table::Places`].
+    /// Rendered rows in the job's result file, at the offset in [`Table::SpoolOffsets`].
     Filed {
         len: u64,
         digest: [u8; 32],
@@ -281,7 +281,7 @@ pub struct OutputBlob {
 
 impl OutputBlob {
     /// Returns `None` if the output is stored in the record itself.
-    pub fn of(job: JobId, first_row: u64, output: &OutputRecord) -> Option<Self> {
+    pub fn from_record(job: JobId, first_row: u64, output: &OutputRecord) -> Option<Self> {
         match *output {
             OutputRecord::Spooled { len, digest, .. } | OutputRecord::Filed { len, digest } => {
                 Some(Self { job, first_row: Some(first_row), len, digest })
@@ -293,7 +293,7 @@ impl OutputBlob {
 
 /// The location of an output on this master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlaceRecord {
+pub struct SpoolRecord {
     /// Byte offset in the job's result file.
     pub offset: u64,
 }
@@ -308,15 +308,15 @@ pub enum ResultHead {
     },
     Document(Bytes),
     /// A long document. Its chunks are stored like the outputs of shards, as rows 0, 1 and so on.
-    Pieces(Vec<ResultPiece>),
+    Chunks(Vec<ResultChunkRecord>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ResultPiece {
+pub struct ResultChunkRecord {
     pub output: OutputRecord,
-    /// As in [`Completion::place`](super::command::Completion::place).
+    /// As in [`Completion::spool`](super::command::Completion::spool).
     #[serde(skip)]
-    pub place: Option<PlaceRecord>,
+    pub spool: Option<SpoolRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -377,7 +377,7 @@ pub struct RunHistory {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunEnd {
     pub job: JobId,
-    #[serde(with = "form::StateForm")]
+    #[serde(with = "remote::StateDef")]
     pub state: JobState,
     pub at_ms: u64,
     pub error: Option<ErrorRecord>,
@@ -403,7 +403,7 @@ impl RunHistory {
 pub struct TokenRecord {
     /// Shown in lists and in the audit log.
     pub name: String,
-    #[serde(with = "form::RoleForm")]
+    #[serde(with = "remote::RoleDef")]
     pub role: AccessRole,
     pub namespace: Option<Namespace>,
     /// BLAKE3 of the token's text, which has 256 random bits: a salt or a slow hash would add no security.
@@ -457,7 +457,7 @@ impl SessionId {
         key
     }
 
-    pub fn of_key(key: [u8; 24]) -> Self {
+    pub fn from_key(key: [u8; 24]) -> Self {
         let (mut token, mut number) = ([0; 8], [0; 16]);
         token.copy_from_slice(&key[..8]);
         number.copy_from_slice(&key[8..]);
@@ -502,7 +502,7 @@ pub struct JoinedRecord {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ErrorRecord {
-    #[serde(with = "form::KindForm")]
+    #[serde(with = "remote::KindDef")]
     pub kind: ErrorKind,
     pub code: String,
     pub message: String,

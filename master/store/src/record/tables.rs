@@ -34,8 +34,8 @@ pub enum Table {
     Notices,
     /// [`LogoutRecord`](super::LogoutRecord) by [`SessionId::key`](super::SessionId::key).
     Logouts,
-    /// [`PlaceRecord`](super::PlaceRecord) by job and first row.
-    Places,
+    /// [`SpoolRecord`](super::PlaceRecord) by job and first row.
+    SpoolOffsets,
     /// [`FunctionRecord`](super::FunctionRecord) by [`FunctionRecord::key`](super::FunctionRecord::key).
     Functions,
     /// Entries of the replicated log, by index.
@@ -47,7 +47,7 @@ pub enum Table {
 impl Table {
     /// Returns true if the table is local to this master. All other tables are identical on every master.
     pub fn is_own(self) -> bool {
-        self == Self::Places || self.is_raft_log()
+        self == Self::SpoolOffsets || self.is_raft_log()
     }
 
     /// Returns true if the table belongs to the Raft log, and not to the state machine.
@@ -72,7 +72,7 @@ quipu_spec::named!(Table {
     Pauses = "pauses",
     Notices = "notices",
     Logouts = "logouts",
-    Places = "places",
+    SpoolOffsets = "places",
     Functions = "functions",
     Log = "log",
     Member = "member",

@@ -2,7 +2,7 @@
 
 use crate::progress::{Checkpoint, Progress, StoredRuns};
 use crate::record::{FORMAT_VERSION, Meta, OutputRecord, ShardRecord, Table, decode, encode};
-use crate::shard_key::PieceId;
+use crate::shard_key::ChunkId;
 use quipu_spec::ids::{NodeId, ShardId};
 
 /// Decodes a record of shard 1 with 2 rows and no output, followed by the bytes `made_by`.
@@ -52,7 +52,7 @@ fn progress_may_end_with_file_length() {
 
 #[test]
 fn damaged_runs_are_rejected() {
-    let checkpoint = Checkpoint::without_pieces(5, PieceId(9));
+    let checkpoint = Checkpoint::without_chunks(5, ChunkId(9));
     let runs = encode(&Some(StoredRuns { present: checkpoint.clone(), coming: checkpoint })).split_off(1);
     assert!(progress(&runs).expect("decodes").runs.is_some());
     for len in 1..runs.len() {

@@ -21,8 +21,8 @@ fn real_job(key: Option<&str>) -> NewJob {
 /// Returns a data directory with every kind of record. Job 1 has its rows in a file, job 2 in the store, job 3 is
 /// running with a partial and reads an upload, job 4 waits for it, and job 5 was cancelled. There is also a schedule.
 fn full() -> (tempfile::TempDir, PathBuf) {
-    let folder = tmpfs_dir();
-    let data_dir = folder.path().join("data");
+    let dir = tmpfs_dir();
+    let data_dir = dir.path().join("data");
     let store = open(&data_dir);
     let epoch = lead(&store);
     let layout = Layout::new(&data_dir);
@@ -57,7 +57,7 @@ fn full() -> (tempfile::TempDir, PathBuf) {
     decide(&store, vec![conclude(5, epoch, JobState::Cancelled)]);
     let spec = Bytes::from(format!(r#"{{"cron":"@daily","job":{SPEC}}}"#));
     decide(&store, vec![Command::AddSchedule { spec, key: Some(("daily".into(), [3; 32])) }]);
-    (folder, data_dir)
+    (dir, data_dir)
 }
 
 type Everything = BTreeMap<(&'static str, Vec<u8>), Vec<u8>>;
@@ -74,8 +74,8 @@ fn everything(data_dir: &Path) -> Everything {
         opened.kv().scan(table, &[], &[0xff; 300], each).expect("read");
     }
     let layout = Layout::new(data_dir);
-    for (name, folder) in [("results of", layout.results()), ("uploads of", layout.uploads())] {
-        for file in fs::read_dir(folder).expect("a directory") {
+    for (name, dir) in [("results of", layout.results()), ("uploads of", layout.uploads())] {
+        for file in fs::read_dir(dir).expect("a directory") {
             let path = file.expect("entry").path();
             let key = path.file_name().expect("a name").to_string_lossy().into_owned().into_bytes();
             all.insert((name, key), fs::read(path).expect("read"));
@@ -99,7 +99,7 @@ fn problems(data_dir: &Path) -> Vec<String> {
 
 #[test]
 fn intact_store_has_no_problems() {
-    let (_folder, data_dir) = full();
+    let (_dir, data_dir) = full();
     let report = verify(&data_dir, false).expect("read");
     assert_eq!(report.problems, [""; 0]);
     let jobs = [("cancelled", 1), ("queued", 1), ("succeeded", 2), ("waiting", 1)];
@@ -169,17 +169,17 @@ fn each_kind_of_damage_is_reported() {
             "idempotency key \"daily\" belongs to nothing",
         ),
     ];
-    for (damage, told) in damages {
-        let (_folder, data_dir) = full();
+    for (damage, expected) in damages {
+        let (_dir, data_dir) = full();
         damage(&data_dir);
         let problems = problems(&data_dir);
-        assert!(problems.iter().any(|problem| problem.contains(told)), "{told}: {problems:?}");
+        assert!(problems.iter().any(|problem| problem.contains(expected)), "{expected}: {problems:?}");
     }
 }
 
 #[test]
 fn compaction_preserves_contents() {
-    let (_folder, data_dir) = full();
+    let (_dir, data_dir) = full();
     let before = everything(&data_dir);
     let done = compact(&data_dir).expect("compacted");
     assert!(done.bytes_before > 0 && done.bytes_after > 0, "{done:?}");
@@ -189,8 +189,8 @@ fn compaction_preserves_contents() {
 
 #[test]
 fn restore_keeps_contents_under_new_id() {
-    let (folder, data_dir) = full();
-    let (file, restored) = (folder.path().join("backup.tar"), folder.path().join("restored"));
+    let (dir, data_dir) = full();
+    let (file, restored) = (dir.path().join("backup.tar"), dir.path().join("restored"));
     let exported = export(&data_dir, &file).expect("exported");
     assert_eq!(import(&file, &restored).expect("imported"), exported);
     assert_eq!((exported.files, everything(&restored)), (2, everything(&data_dir)));
@@ -199,21 +199,21 @@ fn restore_keeps_contents_under_new_id() {
     assert_eq!((new.problem_count, new.last_applied, new.acknowledged), (0, old.last_applied, old.last_applied));
     assert!(matches!(export(&data_dir, &file), Err(StoreError::Exists { .. })), "nothing is overwritten");
     let left: Vec<_> =
-        fs::read_dir(folder.path()).expect("a directory").map(|file| file.expect("entry").file_name()).collect();
+        fs::read_dir(dir.path()).expect("a directory").map(|file| file.expect("entry").file_name()).collect();
     assert_eq!(left.len(), 3, "no temporary file is left: {left:?}");
 }
 
 #[test]
 fn damaged_backup_imports_nothing() {
-    let (folder, data_dir) = full();
-    let file = folder.path().join("backup.tar");
+    let (dir, data_dir) = full();
+    let file = dir.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
     let (bytes, before) = (fs::read(&file).expect("read"), everything(&data_dir));
-    let (bad, target) = (folder.path().join("bad.tar"), folder.path().join("target"));
+    let (bad, target) = (dir.path().join("bad.tar"), dir.path().join("target"));
     let mut refused = 0;
     // Flip bits throughout the archive. A flip in padding may go undetected, but then nothing may be missing.
-    let places: Vec<usize> = (0..bytes.len()).step_by(bytes.len() / 11).collect();
-    for at in &places {
+    let offsets: Vec<usize> = (0..bytes.len()).step_by(bytes.len() / 11).collect();
+    for at in &offsets {
         let mut damaged = bytes.clone();
         damaged[*at] ^= 0x40;
         fs::write(&bad, damaged).expect("written");
@@ -229,7 +229,7 @@ fn damaged_backup_imports_nothing() {
             }
         }
     }
-    assert!(refused * 3 > places.len(), "{refused} of {}", places.len());
+    assert!(refused * 3 > offsets.len(), "{refused} of {}", offsets.len());
     for len in (0..bytes.len() - 2048).step_by(bytes.len() / 4) {
         fs::write(&bad, &bytes[..len]).expect("cut");
         let error = import(&bad, &target).expect_err("refused");
@@ -240,31 +240,29 @@ fn damaged_backup_imports_nothing() {
 
 #[test]
 fn import_refuses_used_directory() {
-    let (folder, data_dir) = full();
-    let file = folder.path().join("backup.tar");
+    let (dir, data_dir) = full();
+    let file = dir.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
     let before = everything(&data_dir);
     assert!(matches!(import(&file, &data_dir), Err(StoreError::Exists { .. })));
     {
         let _master = open(&data_dir);
         assert!(matches!(import(&file, &data_dir), Err(StoreError::Locked { .. })));
-        assert!(matches!(export(&data_dir, &folder.path().join("other.tar")), Err(StoreError::Locked { .. })));
+        assert!(matches!(export(&data_dir, &dir.path().join("other.tar")), Err(StoreError::Locked { .. })));
         assert!(matches!(verify(&data_dir, false), Err(StoreError::Locked { .. })));
     }
     assert_eq!(everything(&data_dir), before);
-    let results = folder.path().join("left").join("results");
+    let results = dir.path().join("left").join("results");
     fs::create_dir_all(&results).expect("a directory");
     fs::write(results.join("1"), b"of another store").expect("written");
-    assert!(
-        matches!(import(&file, &folder.path().join("left")), Err(StoreError::Exists { path, .. }) if path == results)
-    );
+    assert!(matches!(import(&file, &dir.path().join("left")), Err(StoreError::Exists { path, .. }) if path == results));
     assert_eq!(fs::read(results.join("1")).expect("exists"), b"of another store");
 }
 
 #[test]
 fn import_removes_leftovers_of_killed_import() {
-    let (folder, data_dir) = full();
-    let (file, target) = (folder.path().join("backup.tar"), folder.path().join("target"));
+    let (dir, data_dir) = full();
+    let (file, target) = (dir.path().join("backup.tar"), dir.path().join("target"));
     export(&data_dir, &file).expect("exported");
     fs::create_dir_all(target.join(".import-killed").join("store")).expect("left");
     assert!(matches!(verify(&target, false), Err(StoreError::Missing { .. })));
@@ -277,25 +275,25 @@ fn import_removes_leftovers_of_killed_import() {
 
 #[test]
 fn missing_store_is_not_created() {
-    let folder = tmpfs_dir();
-    let target = folder.path().join("backup.tar");
-    for missing in [folder.path().to_owned(), folder.path().join("missing")] {
+    let dir = tmpfs_dir();
+    let target = dir.path().join("backup.tar");
+    for missing in [dir.path().to_owned(), dir.path().join("missing")] {
         assert!(matches!(stats(&missing), Err(StoreError::Missing { .. })));
         assert!(matches!(verify(&missing, true), Err(StoreError::Missing { .. })));
         assert!(matches!(compact(&missing), Err(StoreError::Missing { .. })));
         assert!(matches!(export(&missing, &target), Err(StoreError::Missing { .. })));
     }
-    assert_eq!(fs::read_dir(folder.path()).expect("a directory").count(), 0);
+    assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 0);
 }
 
 #[test]
 fn accepted_loss_gives_store_new_id() {
-    let (folder, data_dir) = full();
+    let (dir, data_dir) = full();
     let id = stats(&data_dir).expect("read").store;
     cut_journal(&data_dir);
     let report = verify(&data_dir, false).expect("read");
     assert!(report.lost > 0 && report.problems[0].contains("--accept-loss"), "{report:?}");
-    assert!(matches!(export(&data_dir, &folder.path().join("backup.tar")), Err(StoreError::Truncated { .. })));
+    assert!(matches!(export(&data_dir, &dir.path().join("backup.tar")), Err(StoreError::Truncated { .. })));
     assert!(verify(&data_dir, false).expect("read").lost > 0, "verifying does not accept the loss");
     let accepted = verify(&data_dir, true).expect("read");
     assert_eq!((accepted.lost, accepted.acknowledged), (report.lost, report.last_applied));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::apply::apply;
-use crate::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, VerifiedCounts};
+use crate::command::{CheckpointChunk, JoinCommand, LeftOut, LogEntry, VerifiedCounts};
 use crate::keys::{KeyOwner, scoped_key};
 use crate::kv::{Draft, Kv, MemoryKv};
 use crate::reads::Reads;
@@ -50,12 +50,12 @@ fn idempotency_key_identifies_one_job() {
 #[test]
 fn webhook_stays_until_dropped_or_forgotten() {
     let (store, epoch) = memory();
-    let told = || {
+    let with_webhook = || {
         let mut job = new_job(None);
         job.notify = Some("https://a.example".into());
         submit(job)
     };
-    decide(&store, vec![told(), submit(new_job(None)), told(), told()]);
+    decide(&store, vec![with_webhook(), submit(new_job(None)), with_webhook(), with_webhook()]);
     decide(&store, vec![conclude(1, epoch, JobState::Succeeded), conclude(3, epoch, JobState::Failed)]);
     let wanted = |after: u64| {
         let mut jobs = Vec::new();
@@ -211,16 +211,16 @@ fn complete_checkpoint_replaces_its_partials() {
     use CommandOutcome::{Done, Ignored};
     let (store, epoch) = memory();
     let run = |row, text: &'static str| complete(1, epoch, row, 1, OutputRecord::Run(text.into()));
-    let piece = |rows, number, is_last, text: &'static str| {
+    let chunk = |rows, number, is_last, text: &'static str| {
         let (job, ranges, partial) = (JobId(1), vec![(0, rows)], text.into());
-        Command::AddPiece(Box::new(CheckpointPiece { job, epoch, ranges, number, is_last, partial }))
+        Command::AddChunk(Box::new(CheckpointChunk { job, epoch, ranges, number, is_last, partial }))
     };
     // Lists the stored partials. Those that do not count yet are in parentheses.
     let kept = || {
         let (progress, mut texts) = (store.progress(JobId(1)).expect("read"), Vec::new());
-        let mut each = |place, shard: crate::record::ShardRecord| {
+        let mut each = |key, shard: crate::record::ShardRecord| {
             let text = String::from_utf8_lossy(shard.output.partial().expect("a partial")).into_owned();
-            texts.push(if progress.counts(place) { text } else { format!("({text})") });
+            texts.push(if progress.counts(key) { text } else { format!("({text})") });
             true
         };
         store.shards(JobId(1), &mut each).expect("read");
@@ -228,16 +228,16 @@ fn complete_checkpoint_replaces_its_partials() {
     };
     decide(&store, vec![submit(new_job(None)), run(0, "a"), run(1, "b"), run(2, "c"), run(3, "d")]);
     for (command, outcome, texts, unmerged) in [
-        (piece(2, 1, true, "early"), Ignored, "a b c d", 4),
-        (piece(1, 0, false, "A1"), Done, "a b c d (A1)", 4),
-        (piece(1, 1, false, "A2"), Done, "a b c d (A1) (A2)", 4),
-        (piece(2, 0, false, "B1"), Done, "a b c d (B1)", 4),
-        (piece(1, 1, true, "of another"), Ignored, "a b c d (B1)", 4),
-        (piece(2, 1, true, "B2"), Done, "c d B1 B2", 2),
-        (piece(2, 0, true, "again"), Ignored, "c d B1 B2", 2),
-        (piece(4, 0, true, "D"), Done, "D", 0),
+        (chunk(2, 1, true, "early"), Ignored, "a b c d", 4),
+        (chunk(1, 0, false, "A1"), Done, "a b c d (A1)", 4),
+        (chunk(1, 1, false, "A2"), Done, "a b c d (A1) (A2)", 4),
+        (chunk(2, 0, false, "B1"), Done, "a b c d (B1)", 4),
+        (chunk(1, 1, true, "of another"), Ignored, "a b c d (B1)", 4),
+        (chunk(2, 1, true, "B2"), Done, "c d B1 B2", 2),
+        (chunk(2, 0, true, "again"), Ignored, "c d B1 B2", 2),
+        (chunk(4, 0, true, "D"), Done, "D", 0),
         (conclude(1, epoch, JobState::Succeeded), Done, "", 0),
-        (piece(5, 0, true, "late"), Ignored, "", 0),
+        (chunk(5, 0, true, "late"), Ignored, "", 0),
     ] {
         assert_eq!((decide(&store, vec![command]), kept()), (vec![outcome], (texts.to_owned(), unmerged)));
     }
@@ -340,7 +340,7 @@ fn scheduled_job_is_released_when_due() {
         kind: quipu_api::service::ErrorKind::Internal,
         code: "spool_write".into(),
         message: "m".into(),
-        place: None,
+        spool: None,
     };
     decide(&store, vec![complete(1, epoch, 0, 5, OutputRecord::None)]);
     decide(&store, vec![Command::Postpone { job: JobId(1), epoch, not_before_ms: 9_000, error }]);
@@ -519,8 +519,8 @@ fn state_ignores_batching_and_storage() {
         decide(&other, vec![command]);
     }
     assert_eq!(bytes(&one), bytes(&other), "batching does not affect the state");
-    let folder = tempfile::tempdir().expect("a directory");
-    let disk = start(Opened::on_disk(folder.path()).expect("opens").by_clock(|| 100));
+    let dir = tempfile::tempdir().expect("a directory");
+    let disk = start(Opened::on_disk(dir.path()).expect("opens").by_clock(|| 100));
     let epoch = lead(&disk);
     decide(&disk, commands(epoch));
     assert_eq!(bytes(&one), bytes(&disk), "disk and memory agree");
@@ -693,10 +693,10 @@ fn revoking_worker_revokes_its_token() {
 
 #[test]
 fn queue_changes_survive_restart() {
-    let folder = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let team: Namespace = "team".parse().expect("a name");
     {
-        let store = open(folder.path());
+        let store = open(dir.path());
         let (job, queue) = (JobId(1), |namespace, paused| Command::PauseQueue { namespace, paused });
         let outcomes = decide(
             &store,
@@ -713,7 +713,7 @@ fn queue_changes_survive_restart() {
         );
         assert_eq!(outcomes[1..4], [CommandOutcome::Done, CommandOutcome::Ignored, CommandOutcome::Unknown]);
     }
-    let store = open(folder.path());
+    let store = open(dir.path());
     let record = store.job(JobId(1)).expect("read").expect("exists");
     assert_eq!((record.paused, record.fixed.priority), (true, 9));
     assert_eq!(store.pauses().expect("read"), ([team].into(), true));
@@ -766,9 +766,9 @@ fn new_leader_settles_waiting_dependents() {
 fn lagging_clock_does_not_rewind_log_time() {
     const NOW_MS: u64 = 1_800_000_000_000;
     const MINUTE_MS: u64 = 60_000;
-    let folder = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let lead_by = |clock_ms| {
-        let store = start(Opened::on_disk(folder.path()).expect("opens").by_clock(move || clock_ms));
+        let store = start(Opened::on_disk(dir.path()).expect("opens").by_clock(move || clock_ms));
         let epoch = lead(&store);
         (store, epoch)
     };

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 /// `NAME:N`: die when NAME is reached for the Nth time.
 const POINT: &str = "QUIPU_TEST_FAILPOINT";
 /// The data directory of a child process.
-const FOLDER: &str = "QUIPU_TEST_FOLDER";
+const DIR: &str = "QUIPU_TEST_FOLDER";
 const POINTS: [&str; 4] = ["store::before_apply", "store::after_apply", "store::after_commit", "store::after_mark"];
 
 /// Aborts the process if this failpoint was requested and its count is reached.
@@ -34,8 +34,8 @@ pub fn reach(name: &str) {
 /// The child process: writes to a store and prints each acknowledged command, until it is aborted.
 #[test]
 fn child() {
-    let Ok(folder) = std::env::var(FOLDER) else { return };
-    let store = open(Path::new(&folder));
+    let Ok(dir) = std::env::var(DIR) else { return };
+    let store = open(Path::new(&dir));
     let epoch = lead(&store);
     let last = store.meta().expect("read").map_or(0, |meta| meta.last_job);
     for n in last..last + 40 {
@@ -65,35 +65,36 @@ fn say(line: &str) {
 }
 
 /// Runs a child process on a directory until it dies, and returns the lines that it printed.
-fn run_child(folder: &Path, point: &str) -> Vec<String> {
+fn run_child(dir: &Path, point: &str) -> Vec<String> {
     let mut child = Process::new(std::env::current_exe().expect("this test"))
         .args(["--exact", "tests::crash::child", "--nocapture"])
         .env(POINT, point)
-        .env(FOLDER, folder)
+        .env(DIR, dir)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
         .expect("child");
     let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-    let said = lines.map_while(Result::ok).filter_map(|line| Some(line.split_once("said ")?.1.to_owned())).collect();
+    let reported =
+        lines.map_while(Result::ok).filter_map(|line| Some(line.split_once("said ")?.1.to_owned())).collect();
     assert!(!child.wait().expect("ended").success(), "{point} was reached");
-    said
+    reported
 }
 
 #[test]
 fn acknowledged_commands_survive_crashes() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let mut said: Vec<String> = Vec::new();
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut reported: Vec<String> = Vec::new();
     for round in 1..=12_usize {
         let point = format!("{}:{}", POINTS[round % POINTS.len()], 1 + round * 7 % 40);
-        said.extend(run_child(folder.path(), &point));
-        check(folder.path(), &said, &point);
+        reported.extend(run_child(dir.path(), &point));
+        check(dir.path(), &reported, &point);
     }
-    assert!(said.iter().filter(|line| line.starts_with("ended")).count() >= 10, "{said:#?}");
+    assert!(reported.iter().filter(|line| line.starts_with("ended")).count() >= 10, "{reported:#?}");
 }
 
-fn check(folder: &Path, said: &[String], point: &str) {
-    let store = open(folder);
+fn check(dir: &Path, reported: &[String], point: &str) {
+    let store = open(dir);
     let mut jobs: BTreeMap<u64, JobRecord> = BTreeMap::new();
     store
         .jobs(&mut |job, record| {
@@ -101,7 +102,7 @@ fn check(folder: &Path, said: &[String], point: &str) {
             true
         })
         .expect("read");
-    for line in said {
+    for line in reported {
         let words: Vec<&str> = line.split(' ').collect();
         let job: u64 = words[1].parse().expect("a job");
         let record = jobs.get(&job).unwrap_or_else(|| panic!("after {point}: {line}, and the job is not there"));

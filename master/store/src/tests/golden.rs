@@ -3,14 +3,14 @@
 //! appends a field that older records may lack.
 
 use super::*;
-use crate::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, Logout, NewJob, PlanStep, VerifiedCounts};
+use crate::command::{CheckpointChunk, JoinCommand, LeftOut, LogEntry, Logout, NewJob, PlanStep, VerifiedCounts};
 use crate::progress::{Checkpoint, StoredRuns};
 use crate::record::{
     ErrorRecord, FORMAT_VERSION, FunctionRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, Meta,
-    NoticeRecord, OutputState, PlaceRecord, Progress, RecheckRecord, ResultPiece, RunEnd, RunHistory, ScheduleRecord,
-    SessionId, ShardRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
+    NoticeRecord, OutputState, Progress, RecheckRecord, ResultChunkRecord, RunEnd, RunHistory, ScheduleRecord,
+    SessionId, ShardRecord, SpoolRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
 };
-use crate::shard_key::PieceId;
+use crate::shard_key::ChunkId;
 use quipu_api::service::{Code, ErrorKind, ScheduleChange};
 use quipu_spec::access::AccessRole;
 use quipu_spec::block::RowError;
@@ -143,8 +143,8 @@ fn records_match_golden_bytes() {
         },
     );
     let (present, coming) = (
-        Checkpoint { rows: 300, pieces: PieceId(1)..PieceId(3) },
-        Checkpoint { rows: 301, pieces: PieceId(3)..PieceId(4) },
+        Checkpoint { rows: 300, chunks: ChunkId(1)..ChunkId(3) },
+        Checkpoint { rows: 301, chunks: ChunkId(3)..ChunkId(4) },
     );
     golden.check("progress-runs", Progress { runs: Some(StoredRuns { present, coming }), ..Progress::default() });
     let outputs = [
@@ -166,8 +166,8 @@ fn records_match_golden_bytes() {
     golden.check("job-opened-by", JobRecord { opened_by: Some(300), ..job_record(JobState::Queued) });
     golden.check("result-rows", ResultHead::Rows { header: Bytes::from_static(b"a,b"), rows: 300 });
     golden.check("result-document", ResultHead::Document(Bytes::from_static(b"{}")));
-    let piece = ResultPiece { output: OutputRecord::Filed { len: 300, digest: [7; 32] }, place: None };
-    golden.check("result-pieces", ResultHead::Pieces(vec![piece]));
+    let chunk = ResultChunkRecord { output: OutputRecord::Filed { len: 300, digest: [7; 32] }, spool: None };
+    golden.check("result-pieces", ResultHead::Chunks(vec![chunk]));
     golden.check(
         "schedule",
         ScheduleRecord {
@@ -220,7 +220,7 @@ fn records_match_golden_bytes() {
         JoinedRecord { number: 300, token: TokenId(4), zone: "rack".into(), request: [8; 32], expires_at_ms: 301 },
     );
     golden.check("notice", NoticeRecord { url: "https://a.example".into() });
-    golden.check("place", PlaceRecord { offset: 300 });
+    golden.check("place", SpoolRecord { offset: 300 });
     golden.check("logout", LogoutRecord { ends_at_ms: 300 });
     golden.check("function", function());
     assert!(golden.differences.is_empty(), "version {FORMAT_VERSION} has other bytes:\n{}", golden.differences);
@@ -281,7 +281,7 @@ fn commands() -> Vec<Command> {
             errors: vec![row_error()],
             output: OutputRecord::Inline(Bytes::from_static(b"rows")),
             made_by: Some(node()),
-            place: None,
+            spool: None,
         })),
         Command::Conclude(Box::new(Conclusion {
             job,
@@ -332,7 +332,7 @@ fn commands() -> Vec<Command> {
         Command::AddFunction(Box::new(function())),
         Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() },
         Command::RunAgain { job: JobId(1), epoch: Epoch(2), shards: vec![0, 300] },
-        Command::AddPiece(Box::new(CheckpointPiece {
+        Command::AddChunk(Box::new(CheckpointChunk {
             job: JobId(1),
             epoch: Epoch(2),
             ranges: vec![(0, 300)],
@@ -341,7 +341,7 @@ fn commands() -> Vec<Command> {
             partial: Bytes::from_static(b"p"),
         })),
         Command::RecordMounts(vec![crate::record::MountRecord {
-            folder: "f".into(),
+            dir: "f".into(),
             point: "p".into(),
             source: "s".into(),
             is_network: true,

@@ -6,23 +6,23 @@ use crate::{Layout, StoreError};
 use std::fs;
 
 fn filled(jobs: usize) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a directory");
-    let store = open(folder.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path());
     lead(&store);
     for _ in 0..jobs {
         decide(&store, vec![submit(new_job(None))]);
     }
-    folder
+    dir
 }
 
-fn refusal(folder: &Path) -> StoreError {
-    Opened::on_disk(folder).err().expect("refused")
+fn refusal(dir: &Path) -> StoreError {
+    Opened::on_disk(dir).err().expect("refused")
 }
 
 #[test]
 fn committed_commands_survive_restart() {
-    let folder = filled(3);
-    let store = open(folder.path());
+    let dir = filled(3);
+    let store = open(dir.path());
     let mut jobs = Vec::new();
     store
         .jobs(&mut |job, record| {
@@ -36,9 +36,9 @@ fn committed_commands_survive_restart() {
 
 #[test]
 fn data_directory_is_locked_by_one_master() {
-    let folder = filled(1);
-    let _first = open(folder.path());
-    let second = refusal(folder.path());
+    let dir = filled(1);
+    let _first = open(dir.path());
+    let second = refusal(dir.path());
     assert!(
         matches!(second, StoreError::Locked { .. }) && second.to_string().contains("in use by another master"),
         "{second}"
@@ -47,58 +47,58 @@ fn data_directory_is_locked_by_one_master() {
 
 #[test]
 fn store_of_other_version_is_refused() {
-    let folder = filled(1);
-    fs::write(Layout::new(folder.path()).store().join("format"), "quipu store 99\n").expect("written");
-    let refused = refusal(folder.path());
+    let dir = filled(1);
+    fs::write(Layout::new(dir.path()).store().join("format"), "quipu store 99\n").expect("written");
+    let refused = refusal(dir.path());
     assert!(
         refused.to_string().contains("has format 99") && refused.to_string().contains("quipu store export"),
         "{refused}"
     );
-    fs::remove_file(Layout::new(folder.path()).store().join("format")).expect("removed");
-    assert!(matches!(refusal(folder.path()), StoreError::Format { .. }));
+    fs::remove_file(Layout::new(dir.path()).store().join("format")).expect("removed");
+    assert!(matches!(refusal(dir.path()), StoreError::Format { .. }));
 }
 
 #[test]
 fn truncated_journal_is_detected() {
-    let folder = filled(20);
-    cut_journal(folder.path());
-    let refused = refusal(folder.path());
+    let dir = filled(20);
+    cut_journal(dir.path());
+    let refused = refusal(dir.path());
     let text = refused.to_string();
     assert!(matches!(refused, StoreError::Truncated { acknowledged: 21, .. }), "{refused:?}");
     assert!(text.contains("21 were acknowledged") && text.contains("--accept-loss"), "{text}");
-    assert!(matches!(refusal(folder.path()), StoreError::Truncated { .. }), "the refusal persists");
+    assert!(matches!(refusal(dir.path()), StoreError::Truncated { .. }), "the refusal persists");
 }
 
 #[test]
 fn unacknowledged_torn_tail_is_tolerated() {
-    let folder = filled(5);
-    let path = journal(folder.path());
+    let dir = filled(5);
+    let path = journal(dir.path());
     let mut bytes = fs::read(&path).expect("read");
     bytes.truncate(written_len(&bytes));
     bytes.extend_from_slice(&[1, 2, 3]);
     fs::write(&path, &bytes).expect("torn");
-    assert!(open(folder.path()).job(JobId(5)).expect("read").is_some());
+    assert!(open(dir.path()).job(JobId(5)).expect("read").is_some());
 }
 
 #[test]
 fn corrupt_journal_is_detected() {
-    let folder = filled(20);
-    let path = journal(folder.path());
+    let dir = filled(20);
+    let path = journal(dir.path());
     let mut bytes = fs::read(&path).expect("read");
     let middle = written_len(&bytes) / 2;
     for byte in &mut bytes[middle..middle + 40] {
         *byte ^= 0x5a;
     }
     fs::write(&path, &bytes).expect("damaged");
-    let refused = refusal(folder.path());
+    let refused = refusal(dir.path());
     assert!(matches!(refused, StoreError::Truncated { .. } | StoreError::Corrupt { .. }), "{refused:?}");
 }
 
 #[test]
 fn missing_files_are_detected() {
-    let folder = filled(5);
-    fs::remove_dir_all(Layout::new(folder.path()).store().join("tables")).expect("removed");
-    let refused = refusal(folder.path());
+    let dir = filled(5);
+    fs::remove_dir_all(Layout::new(dir.path()).store().join("tables")).expect("removed");
+    let refused = refusal(dir.path());
     assert!(
         matches!(refused, StoreError::Truncated { found: 0, acknowledged: 6, .. } | StoreError::Format { .. }),
         "{refused:?}"
@@ -107,8 +107,8 @@ fn missing_files_are_detected() {
 
 #[test]
 fn queued_proposals_are_answered_in_order() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let store = open(folder.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path());
     lead(&store);
     let (sender, receiver) = std::sync::mpsc::channel();
     for n in 0..2_000_u64 {
@@ -121,7 +121,7 @@ fn queued_proposals_are_answered_in_order() {
     let answers: Vec<(u64, Vec<CommandOutcome>)> = receiver.iter().collect();
     let expected: Vec<_> = (0..2_000).map(|n| (n, vec![CommandOutcome::Accepted(JobId(n + 1))])).collect();
     assert_eq!(answers, expected, "in their order");
-    assert_eq!(store.check_room().map_err(|error| error.to_string()), Ok(()));
+    assert_eq!(store.check_capacity().map_err(|error| error.to_string()), Ok(()));
 }
 
 #[test]
@@ -134,8 +134,8 @@ fn large_result_does_not_block_submissions() {
 
 #[test]
 fn many_small_grouped_partials_become_runs() {
-    let folder = filled(0);
-    let (store, of_groups, other) = (open(folder.path()), [0xf2; 100], [2; 100]);
-    assert!(!store.takes_as_run(&of_groups, 24 << 20) && store.takes_as_run(&of_groups, (24 << 20) + 1));
+    let dir = filled(0);
+    let (store, grouped, other) = (open(dir.path()), [0xf2; 100], [2; 100]);
+    assert!(!store.takes_as_run(&grouped, 24 << 20) && store.takes_as_run(&grouped, (24 << 20) + 1));
     assert!(!store.takes_as_run(&other, u64::MAX));
 }

@@ -38,7 +38,7 @@ impl DispatcherState {
         if self.ctx.attempts().delivering(&lease, busy_us, completed.output.failed) == Announced::Again {
             return;
         }
-        if self.ctx.attempts().is_recording(None) && self.ctx.store().check_room().is_err() {
+        if self.ctx.attempts().is_recording(None) && self.ctx.store().check_capacity().is_err() {
             return self.recorder.hold_back(completed);
         }
         self.deliver(completed);
@@ -207,7 +207,7 @@ impl DispatcherState {
         {
             self.end_job(job, outcome);
         }
-        while self.ctx.store().check_room().is_ok()
+        while self.ctx.store().check_capacity().is_ok()
             && let Some(held_back) = self.recorder.next_held_back()
         {
             if self.core.wants(&held_back.lease) {

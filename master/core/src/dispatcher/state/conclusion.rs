@@ -120,7 +120,7 @@ impl DispatcherState {
             }
             return self.fail_job(job, error);
         }
-        if let Some(ResultHead::Pieces(_)) = &ending.result {
+        if let Some(ResultHead::Chunks(_)) = &ending.result {
             // The chunks were charged as they were written, and the partials are about to be deleted.
             self.ctx.args.opener.ledger.document_removed(job);
         }

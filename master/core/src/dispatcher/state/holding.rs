@@ -39,7 +39,7 @@ impl DispatcherState {
     /// Resumes held jobs whose results fit again, and ends those that have waited too long.
     pub fn look_for_room(&mut self) {
         self.is_disk_check_armed = false;
-        self.ctx.store().free_room();
+        self.ctx.store().reclaim_space();
         // Keep the reservations until the loop ends, so that two jobs do not resume on the same free space.
         let mut rooms = Vec::new();
         let held: Vec<_> =

@@ -90,7 +90,7 @@ async fn large_group_result_is_stored_in_chunks() {
     assert_eq!(end_of(&bench, job).await, None);
     let (head, result) = (bench.opener.store.result(job).expect("reads"), results_of(&bench, job).await);
     assert!(
-        matches!(&head, Some(quipu_master_store::record::ResultHead::Pieces(pieces)) if pieces.len() == result.len().div_ceil(4 << 20)),
+        matches!(&head, Some(quipu_master_store::record::ResultHead::Chunks(pieces)) if pieces.len() == result.len().div_ceil(4 << 20)),
         "{head:?}"
     );
     let key = |line: &str| line.strip_prefix("{\"x\":")?.split_once(',')?.0.parse().ok();

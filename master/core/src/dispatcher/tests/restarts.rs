@@ -7,7 +7,7 @@ use quipu_api::service::{Code, DataService, JobState, NodeState, QueueService};
 use quipu_master_results::log::StoredRows;
 use quipu_master_store::Layout;
 use quipu_master_store::command::{Command, CommandOutcome, Completion};
-use quipu_master_store::record::{OutputRecord, PlaceRecord};
+use quipu_master_store::record::{OutputRecord, SpoolRecord};
 use quipu_net::wire::Payload;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
@@ -30,7 +30,7 @@ async fn recorded_output_survives_restart() {
     let room = results.room(output.len() as u64).expect("room");
     let (stored, record) = results.put(output.clone(), room).expect("stored");
     let StoredRows::Spooled { offset, .. } = stored else { panic!("{stored:?}") };
-    let (epoch, place) = (lease.epoch, Some(PlaceRecord { offset }));
+    let (epoch, spool) = (lease.epoch, Some(SpoolRecord { offset }));
     let completion = Completion {
         job,
         epoch,
@@ -41,7 +41,7 @@ async fn recorded_output_survives_restart() {
         errors: Vec::new(),
         output: record,
         made_by: None,
-        place,
+        spool,
     };
     let recorded = bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
     assert_eq!(recorded, [CommandOutcome::Done]);
@@ -75,7 +75,7 @@ async fn recorded_row_error_survives_restart() {
     let errors = vec![RowError { row: first_row, code: Code::DivisionByZero.into(), message: "1 / 0".into() }];
     let (epoch, shard, output) = (lease.epoch, lease.shard, OutputRecord::None);
     let completion =
-        Completion { job, epoch, shard, first_row, rows, failed: 1, errors, output, made_by: None, place: None };
+        Completion { job, epoch, shard, first_row, rows, failed: 1, errors, output, made_by: None, spool: None };
     bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
     bench.tree.dispatcher().borrow().as_ref().expect("a dispatcher").cell().kill();
     drop(held);
@@ -104,7 +104,7 @@ async fn unrecorded_rows_wait_for_reindex() {
         errors: Vec::new(),
         output: OutputRecord::Inline(Bytes::from_static(b"2\n")),
         made_by: None,
-        place: None,
+        spool: None,
     };
     let recorded = bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
     assert_eq!(recorded, [CommandOutcome::Done]);

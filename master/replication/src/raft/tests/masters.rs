@@ -42,7 +42,7 @@ impl Masters {
         Self { network: Network::new(&rafts, None), rafts }
     }
 
-    fn start(&self, folder: &Path) -> Result<Master, StoreError> {
+    fn start(&self, dir: &Path) -> Result<Master, StoreError> {
         let jobs: Arc<Mutex<BTreeMap<JobId, JobState>>> = Arc::default();
         let observed = Arc::clone(&jobs);
         let observer = move |changes: &quipu_master_store::apply::Changes| {
@@ -54,7 +54,7 @@ impl Masters {
                 };
             }
         };
-        let (store, member) = LogMember::start(folder, self.network.clone(), Arc::new(observer))?;
+        let (store, member) = LogMember::start(dir, self.network.clone(), Arc::new(observer))?;
         let kv: Arc<dyn LogKv> = store.disk().expect("an on-disk store");
         self.rafts.insert(member.id, member.raft.clone(), kv);
         Ok(Master { store, member, jobs })
@@ -107,13 +107,13 @@ fn records(store: &Store) -> Vec<(Table, BTreeMap<Vec<u8>, Bytes>)> {
     shared.map(|table| (table, draft.pairs(table, &[], &[0xff; 300]).expect("read"))).collect()
 }
 
-fn folders<const N: usize>() -> [TempDir; N] {
+fn dirs<const N: usize>() -> [TempDir; N] {
     std::array::from_fn(|_| tmpfs_dir())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_survive_loss_of_founding_master() {
-    let [one, two, three] = folders();
+    let [one, two, three] = dirs();
     {
         // Start from a standalone store, with a job that has an output in a file.
         let store = open(one.path());
@@ -122,7 +122,7 @@ async fn jobs_survive_loss_of_founding_master() {
         store.decide(vec![submit(new_job(Some("before"))), done]).await.expect("decided");
     }
     let masters = Masters::new();
-    let [first, second, third] = [&one, &two, &three].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second, third] = [&one, &two, &three].map(|dir| masters.start(dir.path()).expect("starts"));
     let refused = second.store.decide(vec![submit(new_job(None))]).await;
     assert!(matches!(refused, Err(StoreError::NotLeader { leader: None })), "{refused:?}");
     first.member.found("first").await.expect("it leads");
@@ -164,9 +164,9 @@ async fn jobs_survive_loss_of_founding_master() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_settles_dependent_jobs() {
-    let [folder] = folders();
+    let [dir] = dirs();
     let masters = Masters::new();
-    let master = masters.start(folder.path()).expect("starts");
+    let master = masters.start(dir.path()).expect("starts");
     master.member.found("alone").await.expect("it leads");
     let [CommandOutcome::Leading(epoch)] = decide(&master, vec![Command::BeginLeader]).await[..] else {
         panic!("leads")
@@ -184,20 +184,20 @@ async fn leader_settles_dependent_jobs() {
 /// A failed log must give a retryable error, or clients would give up although the other masters continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn ended_log_gives_retryable_error() {
-    let [folder] = folders();
-    let master = Masters::new().start(folder.path()).expect("starts");
+    let [dir] = dirs();
+    let master = Masters::new().start(dir.path()).expect("starts");
     master.member.found("alone").await.expect("it leads");
     master.member.raft.shutdown().await.expect("it ends");
     let refused = master.store.decide(vec![submit(new_job(None))]).await;
     assert!(matches!(refused, Err(StoreError::Undecided)), "{refused:?}");
-    master.store.check_room().expect("the next proposal is admitted too");
+    master.store.check_capacity().expect("the next proposal is admitted too");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn master_with_lost_promises_must_be_replaced() {
-    let [one, two, lost, new] = folders();
+    let [one, two, lost, new] = dirs();
     let masters = Masters::new();
-    let [first, second, third] = [&one, &two, &lost].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second, third] = [&one, &two, &lost].map(|dir| masters.start(dir.path()).expect("starts"));
     first.member.found("first").await.expect("it leads");
     masters.join(&first, &[&second, &third]).await;
     for _ in 0..20 {
@@ -225,9 +225,9 @@ async fn master_with_lost_promises_must_be_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovered_follower_keeps_received_state() {
-    let [one, two] = folders();
+    let [one, two] = dirs();
     let masters = Masters::new();
-    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second] = [&one, &two].map(|dir| masters.start(dir.path()).expect("starts"));
     first.member.found("first").await.expect("it leads");
     decide(&first, vec![submit(new_job(None))]).await;
     masters.join(&first, &[&second]).await;
@@ -252,9 +252,9 @@ async fn recovered_follower_keeps_received_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unapplied_removal_allows_running_alone() {
     use crate::raft::machine::APPLIED_KEY;
-    let [one, two] = folders();
+    let [one, two] = dirs();
     let masters = Masters::new();
-    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second] = [&one, &two].map(|dir| masters.start(dir.path()).expect("starts"));
     first.member.found("first").await.expect("it leads");
     masters.join(&first, &[&second]).await;
     let before = first.store.kv().get(Table::Member, APPLIED_KEY).expect("read");
@@ -270,9 +270,9 @@ async fn unapplied_removal_allows_running_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_purged_log_adds_master() {
-    let [one, two] = folders();
+    let [one, two] = dirs();
     let masters = Masters::new();
-    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second] = [&one, &two].map(|dir| masters.start(dir.path()).expect("starts"));
     first.member.found("first").await.expect("it leads");
     for _ in 0..5 {
         decide(&first, vec![submit(new_job(None))]).await;
@@ -294,7 +294,7 @@ async fn leader_with_purged_log_adds_master() {
 
 #[test]
 fn snapshot_omits_only_local_tables() {
-    let [from, to] = folders();
+    let [from, to] = dirs();
     let (sender, receiver) = (open(from.path()), open(to.path()));
     let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("an on-disk store") };
     for (store, text) in [(&sender, "theirs"), (&receiver, "ours")] {
@@ -314,7 +314,7 @@ fn snapshot_omits_only_local_tables() {
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_installs_atomically() {
     use std::io::Read;
-    let [from, to] = folders();
+    let [from, to] = dirs();
     let (sender, receiver) = (open(from.path()), open(to.path()));
     for store in [&sender, &receiver] {
         lead(store);
@@ -333,10 +333,10 @@ async fn snapshot_installs_atomically() {
     for cut in [0, 3, middle, end] {
         assert!(receive(disk(&receiver), &bytes[..cut]).is_err(), "cut at {cut}");
     }
-    for place in [20, middle, end] {
+    for offset in [20, middle, end] {
         let mut damaged = bytes.clone();
-        damaged[place] ^= 1;
-        assert!(receive(disk(&receiver), &damaged[..]).is_err(), "damaged at {place}");
+        damaged[offset] ^= 1;
+        assert!(receive(disk(&receiver), &damaged[..]).is_err(), "damaged at {offset}");
     }
     let Ok(SnapshotData::Received { state, jobs }) = receive(disk(&receiver), &bytes[..]) else {
         panic!("it is complete")

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 /// A seeded random number generator. Clones share one sequence.
 #[derive(Clone)]
-struct Chance(Arc<Mutex<u64>>);
+struct SharedRng(Arc<Mutex<u64>>);
 
-impl Chance {
+impl SharedRng {
     fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(seed)))
     }

@@ -1,7 +1,7 @@
 //! An in-process network between masters. A simulation delays and drops messages, and partitions one or both
 //! directions.
 
-use super::Chance;
+use super::SharedRng;
 use crate::raft::machine::Machine;
 use crate::raft::snapshot::{Outgoing, SnapshotData, receive};
 use crate::raft::wire::{AppendReply, VoteMessage};
@@ -79,7 +79,7 @@ pub struct Network<C: LogTypes> {
     /// Masters that refuse to vote.
     pub abstainers: Arc<Mutex<BTreeSet<MemberId>>>,
     /// The source of delays and losses, if messages have any.
-    chance: Option<Chance>,
+    rng: Option<SharedRng>,
     from: MemberId,
     /// The sender's death count when it started. Messages of an earlier process are dropped.
     deaths: u64,
@@ -97,19 +97,11 @@ fn received<C: LogTypes>(raft: &Raft<C>, request: VoteRequest<C>) -> VoteRequest
 }
 
 impl<C: LogTypes> Network<C> {
-    pub fn new(rafts: &Rafts<C>, chance: Option<Chance>) -> Self {
-        Self {
-            rafts: rafts.clone(),
-            cuts: Arc::default(),
-            abstainers: Arc::default(),
-            chance,
-            from: 0,
-            deaths: 0,
-            to: 0,
-        }
+    pub fn new(rafts: &Rafts<C>, rng: Option<SharedRng>) -> Self {
+        Self { rafts: rafts.clone(), cuts: Arc::default(), abstainers: Arc::default(), rng, from: 0, deaths: 0, to: 0 }
     }
 
-    pub fn of(&self, from: MemberId) -> Self {
+    pub fn for_member(&self, from: MemberId) -> Self {
         Self { from, deaths: self.rafts.deaths(from), ..self.clone() }
     }
 
@@ -129,10 +121,10 @@ impl<C: LogTypes> Network<C> {
     }
 
     async fn hop(&self, from: MemberId, to: MemberId) -> Result<(), Unreachable<C>> {
-        if let Some(chance) = &self.chance {
-            let late = if chance.one_in(50) { 60_000 } else { 1_500 };
-            C::sleep(chance.time(Duration::from_micros(late))).await;
-            if chance.one_in(60) {
+        if let Some(rng) = &self.rng {
+            let late = if rng.one_in(50) { 60_000 } else { 1_500 };
+            C::sleep(rng.time(Duration::from_micros(late))).await;
+            if rng.one_in(60) {
                 return Err(lost("a message is lost"));
             }
         }
@@ -233,9 +225,9 @@ impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
         let (raft, kv) = self.peer().await.map_err(StreamingError::Unreachable)?;
         let SnapshotData::Own(view) = snapshot.snapshot else { return Err(failed("it is another master's".into())) };
         let mut stream = Outgoing::new(view);
-        if let Some(chance) = self.chance.as_ref().filter(|chance| chance.one_in(4)) {
+        if let Some(rng) = self.rng.as_ref().filter(|rng| rng.one_in(4)) {
             // The connection breaks during the transfer.
-            let cut = stream.take(chance.below(2_000));
+            let cut = stream.take(rng.below(2_000));
             return Err(failed(receive(kv, cut).err().map_or("it is complete".into(), |error| error.to_string())));
         }
         let received = receive(kv, &mut stream).map_err(|error| failed(error.to_string()))?;

@@ -14,7 +14,7 @@ mod volumes;
 use super::super::log::LogStore;
 use super::super::machine::Machine;
 use super::super::{Answer, LogTypes, MemberId, Proposal, config, found};
-use super::Chance;
+use super::SharedRng;
 use super::network::{Network, Rafts};
 use clients::Clients;
 use disk::{Broken, Disk, Fault, Handle, SimSyncs, States};
@@ -63,12 +63,12 @@ fn seconds(seconds: u64) -> Duration {
 }
 
 /// Sleeps for a random duration of at most `up_to`.
-async fn pause(chance: &Chance, up_to: Duration) {
-    SimRuntime::sleep(chance.time(up_to)).await;
+async fn pause(rng: &SharedRng, up_to: Duration) {
+    SimRuntime::sleep(rng.time(up_to)).await;
 }
 
 struct World {
-    chance: Chance,
+    rng: SharedRng,
     rafts: Rafts<SimTypes>,
     network: Network<SimTypes>,
     disks: Vec<Arc<Mutex<Disk>>>,
@@ -80,12 +80,12 @@ struct World {
 
 impl World {
     fn new(seed: u64, fault: Option<Fault>) -> Self {
-        let (chance, rafts) = (Chance::new(seed), Rafts::new());
-        let network = Network::new(&rafts, Some(chance.clone()));
+        let (rng, rafts) = (SharedRng::new(seed), Rafts::new());
+        let network = Network::new(&rafts, Some(rng.clone()));
         let states = Arc::default();
         let disks = (0..MASTERS).map(|_| Arc::new(Mutex::new(Disk::new(&states)))).collect();
         let observed = (0..MASTERS).map(|_| Arc::default()).collect();
-        Self { chance, rafts, network, disks, observed, states, fault }
+        Self { rng, rafts, network, disks, observed, states, fault }
     }
 
     async fn start(&self, id: MemberId) {
@@ -111,10 +111,10 @@ impl World {
                 };
             }
         };
-        let syncs = SimSyncs { handle, chance: self.chance.clone() };
+        let syncs = SimSyncs { handle, rng: self.rng.clone() };
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs)).expect("a log");
         let machine = Machine::open(Arc::clone(&kv), head(&*kv), Arc::new(observer)).expect("a machine");
-        let network = self.network.of(id);
+        let network = self.network.for_member(id);
         let raft = Raft::new(id, Arc::new(config), network, log, machine).await.expect("a Raft node");
         self.rafts.insert(id, raft, kv);
     }
@@ -122,7 +122,7 @@ impl World {
     /// Kills a master immediately. It may lose its unsynced writes.
     fn crash(&self, id: MemberId) {
         let raft = self.rafts.remove(id);
-        self.disks[id as usize].lock().lose_power(&self.chance);
+        self.disks[id as usize].lock().lose_power(&self.rng);
         if let Some(raft) = raft {
             SimRuntime::spawn(async move { drop(raft.shutdown().await) });
         }
@@ -154,7 +154,7 @@ impl World {
     async fn change_members(&self) {
         let Some((_, leader)) = self.rafts.leader() else { return };
         let voters: BTreeSet<MemberId> = leader.voter_ids().collect();
-        let id = self.chance.below(MASTERS);
+        let id = self.rng.below(MASTERS);
         // Keep at least three voters, so that one may be down.
         let change = if voters.contains(&id) {
             if voters.len() <= 3 {
@@ -173,50 +173,50 @@ impl World {
     }
 
     async fn inject(&self) {
-        let chance = &self.chance;
-        match chance.below(8) {
+        let rng = &self.rng;
+        match rng.below(8) {
             0 => {
-                let id = chance.below(MASTERS);
+                let id = rng.below(MASTERS);
                 self.crash(id);
-                pause(chance, seconds(3)).await;
+                pause(rng, seconds(3)).await;
                 self.start(id).await;
             }
             1 => {
                 (0..MASTERS).for_each(|id| self.crash(id));
-                pause(chance, seconds(1)).await;
+                pause(rng, seconds(1)).await;
                 for id in 0..MASTERS {
                     self.start(id).await;
                 }
             }
             2 => {
-                let (lone, is_deaf) = (chance.below(MASTERS), chance.one_in(2));
+                let (lone, is_deaf) = (rng.below(MASTERS), rng.one_in(2));
                 self.network.cut(lone, &Vec::from_iter(0..MASTERS), is_deaf);
-                pause(chance, seconds(4)).await;
+                pause(rng, seconds(4)).await;
                 self.network.mend();
             }
             3 => {
                 if let Some((id, _)) = self.rafts.leader() {
                     self.crash(id);
-                    pause(chance, seconds(3)).await;
+                    pause(rng, seconds(3)).await;
                     self.start(id).await;
                 }
             }
             4 => {
-                let disk = &self.disks[chance.below(MASTERS) as usize];
+                let disk = &self.disks[rng.below(MASTERS) as usize];
                 disk.lock().is_slow = true;
-                pause(chance, seconds(4)).await;
+                pause(rng, seconds(4)).await;
                 disk.lock().is_slow = false;
             }
             5 => {
                 if let Some((_, leader)) = self.rafts.leader() {
-                    let _ = leader.trigger().transfer_leader(chance.below(MASTERS)).await;
+                    let _ = leader.trigger().transfer_leader(rng.below(MASTERS)).await;
                 }
             }
             6 => {
-                let id = chance.below(MASTERS);
-                let broken = if chance.one_in(2) { Broken::All } else { Broken::State };
+                let id = rng.below(MASTERS);
+                let broken = if rng.one_in(2) { Broken::All } else { Broken::State };
                 self.disks[id as usize].lock().broken = Some(broken);
-                pause(chance, seconds(3)).await;
+                pause(rng, seconds(3)).await;
                 self.crash(id);
                 self.disks[id as usize].lock().broken = None;
                 self.start(id).await;
@@ -236,8 +236,8 @@ fn states(kv: &dyn Kv) -> BTreeMap<JobId, JobState> {
     records(kv, |record| record.state)
 }
 
-/// Returns `of` applied to the record of each job.
-fn records<T>(kv: &dyn Kv, of: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
+/// Returns `project` applied to the record of each job.
+fn records<T>(kv: &dyn Kv, project: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
     use quipu_master_store::reads::Reads;
     struct Tables<'a>(&'a dyn Kv);
     impl Reads for Tables<'_> {
@@ -247,7 +247,7 @@ fn records<T>(kv: &dyn Kv, of: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
     }
     let mut found = BTreeMap::new();
     let read = Tables(kv).jobs(&mut |job, record| {
-        found.insert(job, of(&record));
+        found.insert(job, project(&record));
         true
     });
     read.expect("read");
@@ -265,9 +265,9 @@ async fn run(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
 
 async fn live(world: &World) -> Result<u64, String> {
     world.begin().await?;
-    let clients = Clients::start(&world.rafts, &world.chance);
+    let clients = Clients::start(&world.rafts, &world.rng);
     for _ in 0..FAULTS {
-        pause(&world.chance, seconds(1)).await;
+        pause(&world.rng, seconds(1)).await;
         world.inject().await;
     }
     settle(world, clients).await
@@ -275,7 +275,7 @@ async fn live(world: &World) -> Result<u64, String> {
 
 /// Stops the clients, and checks all masters against what was acknowledged.
 async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
-    let said = clients.stop().await?;
+    let outcomes = clients.stop().await?;
     // Wait for a stable leader, and then add the removed masters back as learners.
     SimRuntime::sleep(seconds(5)).await;
     let (_, leader) = world.rafts.leader().ok_or("no leader after the faults ended")?;
@@ -304,7 +304,7 @@ async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
             return Err(format!("the observer of master {id} knows other jobs than its tables"));
         }
     }
-    said.check(&*Handle::open(&world.disks[0], None, 0))
+    outcomes.check(&*Handle::open(&world.disks[0], None, 0))
 }
 
 fn outcome(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
@@ -379,7 +379,7 @@ async fn accepted(world: &World, number: u64) -> Result<MemberId, String> {
                     return id;
                 }
             }
-            pause(&world.chance, Duration::from_millis(100)).await;
+            pause(&world.rng, Duration::from_millis(100)).await;
         }
     };
     SimRuntime::timeout(seconds(30), ask).await.map_err(|_| "nothing is accepted".to_owned())

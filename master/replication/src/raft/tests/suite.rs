@@ -15,34 +15,34 @@ use quipu_master_store::testing::tmpfs_dir;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-struct Folders;
+struct TempStores;
 
-impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for Folders {
+impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for TempStores {
     async fn build(&self) -> Result<(TempDir, LogStore<Types>, Machine), StorageError<Types>> {
-        let folder = tmpfs_dir();
-        let opened = Opened::on_disk(folder.path()).expect("opens");
+        let dir = tmpfs_dir();
+        let opened = Opened::on_disk(dir.path()).expect("opens");
         let disk = opened.disk().expect("an on-disk store");
         let meta = opened.head();
         let kv: Arc<dyn LogKv> = disk;
-        let (mark, _) = HighWater::open(folder.path().join("promised")).expect("a mark");
+        let (mark, _) = HighWater::open(dir.path().join("promised")).expect("a mark");
         let vitals = Arc::new(crate::raft::vitals::Vitals::new(std::time::Duration::ZERO));
         let syncs = SyncThread::start(Arc::clone(&kv), mark, vitals).expect("a thread");
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs)).expect("a log");
         let machine = Machine::open(kv, meta, Arc::new(|_| {})).expect("a machine");
-        Ok((folder, log, machine))
+        Ok((dir, log, machine))
     }
 }
 
 /// The suite sleeps for a second after each purge. Purging is synchronous here, so the clock is paused.
 #[tokio::test(start_paused = true)]
 async fn storage_passes_openraft_suite() {
-    Suite::test_all(Folders).await.expect("all of it");
+    Suite::test_all(TempStores).await.expect("all of it");
 }
 
 /// Entries are purged after a snapshot, so a master that is receiving a large state would lack those that follow it.
 #[tokio::test]
 async fn no_snapshot_is_built_during_transfer() {
-    let (_folder, _log, mut machine) = Folders.build().await.expect("built");
+    let (_dir, _log, mut machine) = TempStores.build().await.expect("built");
     let entries = stream::iter([Ok((blank_ent::<Types>(1, 1, 0), None))]);
     RaftStateMachine::<Types>::apply(&mut machine, entries).await.expect("applied");
     let sent = RaftStateMachine::<Types>::get_current_snapshot(&mut machine).await.expect("read").expect("a state");

@@ -56,7 +56,7 @@ impl Health for Probes {
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let known = is_known(&request.get_ref().service);
         let permit = stream_permit(&self.api, StreamKind::Watch, request.extensions())?;
-        let watching = HealthWatch { api: Arc::clone(&self.api), known, told: None };
+        let watching = HealthWatch { api: Arc::clone(&self.api), known, last_sent: None };
         let states = stream::unfold(watching, |mut watching| async {
             let status = watching.next().await;
             Some((Ok(HealthCheckResponse { status: status.into() }), watching))
@@ -69,15 +69,15 @@ impl Health for Probes {
 struct HealthWatch {
     api: Arc<Api>,
     known: bool,
-    told: Option<ServingStatus>,
+    last_sent: Option<ServingStatus>,
 }
 
 impl HealthWatch {
     async fn next(&mut self) -> ServingStatus {
         loop {
             let status = if self.known { status(&self.api) } else { ServingStatus::ServiceUnknown };
-            if self.told != Some(status) {
-                self.told = Some(status);
+            if self.last_sent != Some(status) {
+                self.last_sent = Some(status);
                 return status;
             }
             tokio::time::sleep(WATCH_PERIOD).await;

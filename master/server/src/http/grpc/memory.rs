@@ -39,8 +39,8 @@ pub(super) async fn charge_call(State(api): ApiState, mut request: Request, next
     let memory = CallMemory(Arc::new(Mutex::new(call)));
     request.extensions_mut().insert(memory.clone());
     let charged = memory.clone();
-    let charge_pieces = |body: Body| body.into_data_stream().map(move |piece| charged.receive(piece?));
-    let response = next.run(request.map(|body| Body::from_stream(charge_pieces(body)))).await;
+    let charge_chunks = |body: Body| body.into_data_stream().map(move |chunk| charged.receive(chunk?));
+    let response = next.run(request.map(|body| Body::from_stream(charge_chunks(body)))).await;
     match memory.refused() {
         Some(error) => Refusal::from(error).into_response(),
         None => response.map(|body| HeldBody::around(body, memory)),
@@ -81,10 +81,10 @@ impl CallCharge {
 
 impl CallMemory {
     /// Charges a chunk of the request.
-    fn receive(&self, piece: Bytes) -> Result<Bytes, axum::Error> {
+    fn receive(&self, chunk: Bytes) -> Result<Bytes, axum::Error> {
         let mut call = self.0.lock();
-        match call.receive(&piece) {
-            Ok(()) => Ok(piece),
+        match call.receive(&chunk) {
+            Ok(()) => Ok(chunk),
             Err(refusal) => Err(axum::Error::new(call.refused.insert(refusal.into_error()).clone())),
         }
     }

@@ -192,17 +192,17 @@ impl HttpBody for Timely {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             if let Some(Ok(frame)) = &frame {
                 self.arrival.note(frame.data_ref().map_or(0, Bytes::len));
-                if let Err(refusal) = self.arrival.look(Instant::now()) {
+                if let Err(refusal) = self.arrival.check(Instant::now()) {
                     return late(refusal);
                 }
             }
             return Poll::Ready(frame);
         }
         loop {
-            let next_look = self.arrival.next_look();
-            let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep_until(next_look)));
+            let next_check = self.arrival.next_check();
+            let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep_until(next_check)));
             std::task::ready!(alarm.as_mut().poll(cx));
-            if let Err(refusal) = self.arrival.look(Instant::now()) {
+            if let Err(refusal) = self.arrival.check(Instant::now()) {
                 return late(refusal);
             }
             self.alarm = None;

@@ -118,9 +118,9 @@ impl Quipu for Calls {
         if let Some(warning) = warning {
             return Err(status_of(&service::ServiceError::new(service::Code::NotAcceptable, warning)));
         }
-        let pieces = self.api.service.results_from(JobId(id), offset).await.map_err(|error| status_of(&error))?;
-        let pieces = permit.hold(pieces, results_interrupted(&self.api, JobId(id)), |error| error);
-        let chunks = pieces.map(|piece| match piece {
+        let rows = self.api.service.results_from(JobId(id), offset).await.map_err(|error| status_of(&error))?;
+        let rows = permit.hold(rows, results_interrupted(&self.api, JobId(id)), |error| error);
+        let chunks = rows.map(|chunk| match chunk {
             Ok(data) => Ok(ResultChunk { data }),
             Err(error) => Err(status_of(&error)),
         });
@@ -131,7 +131,7 @@ impl Quipu for Calls {
         let caller = caller(request.extensions())?;
         let memory = memory(request.extensions())?;
         let mut request = eval_request(request.into_inner()).map_err(refused)?;
-        callers::place(&caller, &mut request.namespace).map_err(refused)?;
+        callers::assign_namespace(&caller, &mut request.namespace).map_err(refused)?;
         let has_many_formulas = matches!(request.subject, EvalSubject::Many(_));
         let done = self.api.service.evaluate_with_notes(&caller, request).await.map_err(|error| status_of(&error))?;
         let answer = eval_response(done, has_many_formulas);
@@ -142,7 +142,7 @@ impl Quipu for Calls {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
         let caller = caller(request.extensions())?;
         let mut request = check_request(request.into_inner()).map_err(refused)?;
-        callers::place(&caller, &mut request.namespace).map_err(refused)?;
+        callers::assign_namespace(&caller, &mut request.namespace).map_err(refused)?;
         let answer = self.api.service.check(&caller, request).await.map_err(|error| status_of(&error))?;
         Ok(Response::new(check_response(answer)))
     }
@@ -150,7 +150,7 @@ impl Quipu for Calls {
     async fn check_workbook(&self, request: Request<WorkbookCall>) -> Result<Response<WorkbookAnswer>, Status> {
         let (caller, memory) = (caller(request.extensions())?, memory(request.extensions())?);
         let mut request = workbook(request.into_inner().request_json).await?;
-        callers::place(&caller, &mut request.namespace).map_err(refused)?;
+        callers::assign_namespace(&caller, &mut request.namespace).map_err(refused)?;
         let (plan, _) = self.api.service.plan_workbook(&caller, request).await.map_err(|error| status_of(&error))?;
         let json = serde_json::json!(plan).to_string();
         memory.grow(json.len()).map_err(refused)?;
@@ -209,11 +209,11 @@ impl Quipu for Calls {
                     let mut charge = charge.map_err(refused)?;
                     charge.grow(answer_bytes(&request)).map_err(|over| refused(no_memory(over)))?;
                     let id = request.id;
-                    let placed = evaluation(request).and_then(|mut request| {
-                        callers::place(&caller, &mut request.namespace)?;
+                    let resolved = evaluation(request).and_then(|mut request| {
+                        callers::assign_namespace(&caller, &mut request.namespace)?;
                         Ok(request)
                     });
-                    Ok(match placed {
+                    Ok(match resolved {
                         Ok(request) => evaluated(id, api.service.evaluate_with_notes(&caller, request).await),
                         Err(refusal) => evaluated(id, Err(refusal.into_error())),
                     })
@@ -298,7 +298,7 @@ fn submission(
             return Err(Refusal::new(service::Code::NoJob, message));
         }
     };
-    callers::place(caller, &mut spec.queue.namespace)?;
+    callers::assign_namespace(caller, &mut spec.queue.namespace)?;
     let idempotency_key = Some(idempotency_key).filter(|key| !key.is_empty());
     if let Some(key) = &idempotency_key {
         check_idempotency_key(key)?;

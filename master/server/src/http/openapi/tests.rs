@@ -32,9 +32,9 @@ fn schemas_suit_client_generators() {
     walk(&document, &mut |value| {
         assert_ne!(value["items"], json!(false), "{value}");
         assert!(value.get("allOf").is_none(), "{value}");
-        let forms = value["oneOf"].as_array().into_iter().chain(value["anyOf"].as_array()).flatten();
-        for form in forms {
-            assert!(form["type"] != "object" && form.get("enum").is_none(), "{form} has no name");
+        let variants = value["oneOf"].as_array().into_iter().chain(value["anyOf"].as_array()).flatten();
+        for variant in variants {
+            assert!(variant["type"] != "object" && variant.get("enum").is_none(), "{variant} has no name");
         }
         if value["type"] == "integer" && value.get("format").is_some() {
             assert!(value["format"] == "int32" || value["format"] == "int64", "{value}");

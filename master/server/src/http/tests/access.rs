@@ -62,7 +62,7 @@ impl Server {
 
 /// Returns the access that an endpoint must declare, by an independent rule: reading needs `read`, writing `submit`,
 /// and cluster-wide operations `operate`.
-fn lawful(method: &Method, path: &str) -> Access {
+fn expected_access(method: &Method, path: &str) -> Access {
     let reads = *method == Method::GET;
     match path {
         "/healthz" | "/readyz" | "/grpc.health.v1.Health/Check" => Access::Probe,
@@ -93,7 +93,7 @@ fn endpoint_declarations_follow_access_rules() {
     assert!(endpoints.iter().count() > 50);
     for endpoint in endpoints.iter() {
         let (method, path) = (&endpoint.method, endpoint.path.as_str());
-        assert_eq!(endpoint.access, lawful(method, path), "{method} {path}");
+        assert_eq!(endpoint.access, expected_access(method, path), "{method} {path}");
         let changes_nothing = *method == Method::GET
             || path.starts_with("/grpc.")
             || endpoint.access == Access::READ && endpoint.handler.is_none()
@@ -235,7 +235,8 @@ async fn evaluation_uses_callers_namespace() {
             assert_eq!(server.with(token, "POST", path, body).await.status, status, "{path} {token} {body}");
         }
         let asked = server.master.spy.calls().evaluations.split_off(earlier);
-        let asked: Vec<_> = asked.iter().map(|(caller, of)| (caller.token.is_some(), of.as_str())).collect();
+        let asked: Vec<_> =
+            asked.iter().map(|(caller, namespace)| (caller.token.is_some(), namespace.as_str())).collect();
         assert_eq!(asked, [(true, "a"), (true, "a"), (false, "default"), (false, "b")], "{path}");
     }
 }
@@ -379,8 +380,8 @@ async fn anonymous_page_request_gets_login_form() {
 
 #[tokio::test]
 async fn audit_log_records_only_writes_or_denials() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("audit.ndjson");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.ndjson");
     let log = AuditLog::open(&path, 1 << 20).unwrap();
     let reader = TokenTable::new(vec![(TokenId(7), record("qp_reader", AccessRole::Read, None))], 100, 10_000);
     let server = start(|config| {
@@ -406,8 +407,9 @@ async fn audit_log_records_only_writes_or_denials() {
         assert!(Instant::now() < deadline, "{text}");
         tokio::task::yield_now().await;
     };
-    let told: Vec<_> = entries.iter().map(|e| (e["method"].as_str().unwrap(), e["status"].as_u64().unwrap())).collect();
-    assert_eq!(told, [("POST", 202), ("GET", 401), ("POST", 403), ("POST", 202), ("POST", 200)]);
+    let logged: Vec<_> =
+        entries.iter().map(|e| (e["method"].as_str().unwrap(), e["status"].as_u64().unwrap())).collect();
+    assert_eq!(logged, [("POST", 202), ("GET", 401), ("POST", 403), ("POST", 202), ("POST", 200)]);
     assert_eq!((&entries[4]["selection"], &entries[4]["changed"]), (&selection, &0.into()));
     assert_eq!((&entries[0]["caller"], &entries[0]["location"]), (&"cluster".into(), &"/v1/jobs/1".into()));
     assert_eq!((&entries[2]["caller"], &entries[2]["token"]), (&"reader".into(), &7.into()));
@@ -466,13 +468,13 @@ async fn only_operators_see_data_directory() {
         config.token_table = Arc::new(TokenTable::new(records, 100, 10_000));
     })
     .await;
-    let trouble = || ServiceError {
+    let failure = || ServiceError {
         message: "the disk of /var/lib/quipu is full".into(),
         ..quipu_test_master::error(ErrorKind::Busy, "disk_full")
     };
-    server.master.spy.set_error(Some(trouble()));
+    server.master.spy.set_error(Some(failure()));
     let tenant = server.with("qp_r", "GET", "/v1/cluster", "").await;
     assert!(tenant.status == 429 && !tenant.text().contains("/var/lib"), "{tenant:?}");
-    server.master.spy.set_error(Some(trouble()));
+    server.master.spy.set_error(Some(failure()));
     assert!(server.get("/v1/cluster").await.text().contains("/var/lib/quipu"));
 }

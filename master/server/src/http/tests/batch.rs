@@ -144,9 +144,9 @@ async fn gigabyte_line_is_refused_early() {
     let (mut read, mut write) = socket.into_split();
     write.write_all(request("POST", "/v1/jobs:batch", &headers, "").as_bytes()).await.unwrap();
     let sender = tokio::spawn(async move {
-        let piece = [b"10000\r\n".as_slice(), &[b'x'; 0x10000], b"\r\n"].concat();
+        let chunk = [b"10000\r\n".as_slice(), &[b'x'; 0x10000], b"\r\n"].concat();
         let mut sent = 0_usize;
-        while sent < 1 << 30 && write.write_all(&piece).await.is_ok() {
+        while sent < 1 << 30 && write.write_all(&chunk).await.is_ok() {
             sent += 0x10000;
         }
         sent

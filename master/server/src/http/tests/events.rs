@@ -27,8 +27,8 @@ async fn watchers_share_one_snapshot() {
         let text = read_until(socket, "\"jobs_running\":0").await;
         assert!(text.contains("text/event-stream") && text.contains("\ndata: {\"nodes\":["), "{text}");
     }
-    let looks = server.master.spy.calls().cluster_reads;
-    assert!(looks < WATCHERS / 2, "{looks} snapshots for {WATCHERS} watchers");
+    let polls = server.master.spy.calls().cluster_reads;
+    assert!(polls < WATCHERS / 2, "{polls} snapshots for {WATCHERS} watchers");
     // Nothing has changed, so only keep-alive comments arrive.
     let quiet = read_until(&mut sockets[0], ":\n\n").await;
     assert!(!quiet.contains("data:"), "{quiet}");

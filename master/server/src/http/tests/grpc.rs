@@ -365,19 +365,19 @@ async fn reflection_lists_services() {
 async fn health_service_follows_readiness() {
     let server = start(|_| {}).await;
     let mut health = HealthClient::new(channel(&server).await);
-    let of = |service: &str| HealthCheckRequest { service: service.into() };
+    let check_request = |service: &str| HealthCheckRequest { service: service.into() };
     for service in ["", "quipu.v1.Quipu"] {
-        let answer = health.check(of(service)).await.unwrap().into_inner();
+        let answer = health.check(check_request(service)).await.unwrap().into_inner();
         assert_eq!(answer.status(), ServingStatus::Serving, "{service:?}");
     }
-    assert_eq!(health.check(of("unknown")).await.unwrap_err().code(), Code::NotFound);
-    assert_eq!(health.watch(of("")).await.unwrap_err().code(), Code::Unauthenticated);
-    let mut watched = health.watch(ours(of(""))).await.unwrap().into_inner();
+    assert_eq!(health.check(check_request("unknown")).await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(health.watch(check_request("")).await.unwrap_err().code(), Code::Unauthenticated);
+    let mut watched = health.watch(ours(check_request(""))).await.unwrap().into_inner();
     assert_eq!(watched.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
     server.master.spy.set_unready(Some(error(ErrorKind::Busy, "starting")));
-    assert_eq!(health.check(of("")).await.unwrap().into_inner().status(), ServingStatus::NotServing);
-    let told = timeout(DEADLINE, watched.message()).await.unwrap().unwrap().unwrap();
-    assert_eq!(told.status(), ServingStatus::NotServing);
+    assert_eq!(health.check(check_request("")).await.unwrap().into_inner().status(), ServingStatus::NotServing);
+    let received = timeout(DEADLINE, watched.message()).await.unwrap().unwrap().unwrap();
+    assert_eq!(received.status(), ServingStatus::NotServing);
 }
 
 #[tokio::test]
@@ -407,12 +407,12 @@ fn only_math() -> Option<Symbols> {
 /// Evaluates `request`, and returns each outcome as an int or an error code.
 async fn eval(client: &mut QuipuClient<Channel>, request: EvalRequest) -> Vec<Result<i64, String>> {
     let outcomes = client.eval(ours(request)).await.unwrap().into_inner().outcomes;
-    let told = outcomes.into_iter().map(|outcome| match outcome.outcome {
+    let received = outcomes.into_iter().map(|outcome| match outcome.outcome {
         Some(eval_outcome::Outcome::Value(Value { kind: Some(value::Kind::Int(int)) })) => Ok(int),
         Some(eval_outcome::Outcome::Error(problem)) => Err(problem.code),
         other => panic!("{other:?}"),
     });
-    told.collect()
+    received.collect()
 }
 
 #[tokio::test]
@@ -516,14 +516,14 @@ async fn evaluate_stream_applies_symbol_policy() {
 async fn messages_count_against_body_memory() {
     let server = start(|config| config.limits.body_memory_bytes_max = 4_000).await;
     let mut client = client(&server).await;
-    let of_length = |length| {
+    let with_length = |length| {
         let job = Some(submit_request::Job::Formulas(Formulas { formulas: vec!["1".repeat(length)] }));
         ours(SubmitRequest { job, idempotency_key: String::new() })
     };
-    client.submit(of_length(100)).await.expect("it fits");
-    let refused = client.submit(of_length(2_000)).await.expect_err("parsed, it takes four times as much");
+    client.submit(with_length(100)).await.expect("it fits");
+    let refused = client.submit(with_length(2_000)).await.expect_err("parsed, it takes four times as much");
     assert_eq!((refused.code(), code(&refused)), (Code::ResourceExhausted, "request_too_large"));
-    client.submit(of_length(100)).await.expect("the memory is released");
+    client.submit(with_length(100)).await.expect("the memory is released");
 }
 
 #[tokio::test]

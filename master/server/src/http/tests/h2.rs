@@ -92,7 +92,7 @@ fn frame_kinds(mut rest: &[u8]) -> Vec<u8> {
 }
 
 /// Asserts that the server still answers other clients.
-async fn assert_well(server: &Server) {
+async fn assert_healthy(server: &Server) {
     let answer = timeout(DEADLINE, server.get("/v1/jobs")).await.expect("in time");
     assert_eq!(answer.status, 200);
 }
@@ -156,9 +156,9 @@ async fn silent_clients_are_cut_off() {
     let server = start(|config| config.protocol.head_timeout = SOON).await;
     let whole = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     // The client stops within the preface, before its settings, or before its first request.
-    for said in [&PREFACE[..7], PREFACE, &whole] {
+    for sent in [&PREFACE[..7], PREFACE, &whole] {
         let mut socket = TcpStream::connect(server.address).await.unwrap();
-        socket.write_all(said).await.unwrap();
+        socket.write_all(sent).await.unwrap();
         frames_until_closed(&mut socket).await;
     }
 }
@@ -205,7 +205,7 @@ async fn rapid_resets_close_only_their_connection() {
     let _ = socket.write_all(&flood).await;
     let kinds = frames_until_closed(&mut socket).await;
     assert!(kinds.contains(&GOAWAY) || kinds.len() < 10_000, "{} frames", kinds.len());
-    assert_well(&server).await;
+    assert_healthy(&server).await;
 }
 
 #[tokio::test]
@@ -224,7 +224,7 @@ async fn excess_http2_streams_are_refused() {
         head.extend(field("content-type", "application/json"));
         socket.write_all(&frame(HEADERS, END_HEADERS, stream, &head)).await.unwrap();
     }
-    assert_well(&server).await;
+    assert_healthy(&server).await;
     let kinds = frames_until_goaway(&mut socket).await;
     let count = |kind| kinds.iter().filter(|k| **k == kind).count();
     assert_eq!(count(HEADERS), 10, "the first ten are answered when they stall: {kinds:?}");
@@ -236,13 +236,13 @@ async fn endless_head_closes_connection() {
     let server = start(|_| {}).await;
     let mut socket = begun(&server).await;
     let mut sent = frame(HEADERS, END_STREAM, 1, &head("GET", "/healthz"));
-    let piece: Vec<u8> = (0..100).flat_map(|_| field("x-long", &"x".repeat(120))).collect();
+    let chunk: Vec<u8> = (0..100).flat_map(|_| field("x-long", &"x".repeat(120))).collect();
     for _ in 0..1_000 {
-        sent.extend(frame(CONTINUATION, 0, 1, &piece));
+        sent.extend(frame(CONTINUATION, 0, 1, &chunk));
     }
     let _ = socket.write_all(&sent).await;
     frames_until_closed(&mut socket).await;
-    assert_well(&server).await;
+    assert_healthy(&server).await;
 }
 
 #[tokio::test]
@@ -282,9 +282,9 @@ async fn unread_response_releases_its_permit() {
 
 /// Builds a health check whose body starts with `begin` and never ends.
 fn half_a_check(begin: &[u8]) -> Request<Body> {
-    let pieces = stream::iter([Ok::<_, std::io::Error>(Bytes::copy_from_slice(begin))]).chain(stream::pending());
+    let chunks = stream::iter([Ok::<_, std::io::Error>(Bytes::copy_from_slice(begin))]).chain(stream::pending());
     let request = Request::post("http://localhost/grpc.health.v1.Health/Check");
-    request.header("content-type", "application/grpc").header("te", "trailers").body(Body::from_stream(pieces)).unwrap()
+    request.header("content-type", "application/grpc").header("te", "trailers").body(Body::from_stream(chunks)).unwrap()
 }
 
 #[tokio::test]

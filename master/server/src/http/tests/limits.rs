@@ -26,11 +26,11 @@ async fn oversized_bodies_are_refused() {
     })
     .await;
     let chunked = [("Transfer-Encoding", "chunked"), ("Content-Type", "application/json")];
-    let told = [("Content-Type", "application/json")];
+    let sized = [("Content-Type", "application/json")];
     for (size, upload, submit) in [(1000, 200, 400), (1001, 413, 413), (300_000, 413, 413)] {
         let body = "x".repeat(size);
-        let pieces = format!("{size:x}\r\n{body}\r\n0\r\n\r\n");
-        for (headers, body) in [(&told[..], &body), (&chunked[..], &pieces)] {
+        let chunks = format!("{size:x}\r\n{body}\r\n0\r\n\r\n");
+        for (headers, body) in [(&sized[..], &body), (&chunked[..], &chunks)] {
             let answer = server.ask("PUT", "/v1/uploads", headers, body).await;
             assert_eq!(answer.status, upload, "{size} {headers:?}: {answer:?}");
             if upload == 413 {

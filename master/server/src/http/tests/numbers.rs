@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Starts a master with an on-disk store and no worker, behind HTTP.
-async fn start(folder: &std::path::Path) -> (SocketAddr, LocalMaster) {
+async fn start(dir: &std::path::Path) -> (SocketAddr, LocalMaster) {
     let limits =
         LimitsConfig { rows_max: u64::MAX, tokens_max: 10_000, jobs_pending_max: 100_000, ..Default::default() };
     let stores =
@@ -24,7 +24,7 @@ async fn start(folder: &std::path::Path) -> (SocketAddr, LocalMaster) {
     let mut admission = Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any);
     admission.stores = stores.into();
     admission.tokens = Arc::new(TokenTable::new(Vec::new(), 10_000, 10_000));
-    let args = LocalMasterArgs { store: Opened::on_disk(folder).unwrap(), ..LocalMasterArgs::in_memory(admission) };
+    let args = LocalMasterArgs { store: Opened::on_disk(dir).unwrap(), ..LocalMasterArgs::in_memory(admission) };
     let (master, mut service) = LocalMaster::start(args).await.unwrap();
     let joined = JoinedWorkers::new(
         Arc::clone(&service.opener.store),
@@ -62,7 +62,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
     let shared = json!({ "path": file, "version": { "bytes": 1, "modified_us": 1 } });
     let map = job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": { "shared": shared } } }));
-    let of_part = |place: Value| {
+    let with_part = |place: Value| {
         // This object is not allowed, but that refusal is unrelated to the numbers.
         let object = json!({ "object": { "url": "s3://lake/a", "bytes": 1, "etag": "1" } });
         let parts = json!([{ "name": "a", "place": place }, { "name": "b", "place": object }]);
@@ -103,8 +103,8 @@ fn bodies() -> Vec<(&'static str, Value)> {
         ),
         with(map.clone(), "lookups", json!({ "l": { "table": lookup, "join": {} } })),
         map,
-        of_part(json!({ "shared": shared })),
-        of_part(json!({ "uploaded": { "offset": 0, "bytes": 1 } })),
+        with_part(json!({ "shared": shared })),
+        with_part(json!({ "uploaded": { "offset": 0, "bytes": 1 } })),
     ];
     let mut bodies: Vec<(&str, Value)> = jobs.iter().map(|job| ("/v1/jobs", job.clone())).collect();
     bodies.extend(jobs.into_iter().map(|mut job| {
@@ -156,19 +156,21 @@ impl Document {
     }
 
     /// Returns the alternatives (`oneOf`, `anyOf`) of a schema.
-    fn forms<'a>(&'a self, schema: &'a Value, at: &str) -> Vec<(&'a Value, String)> {
-        let of = |member: &str| {
-            let forms = schema[member].as_array().into_iter().flatten().enumerate();
-            forms.map(|(index, form)| self.resolve(form, &format!("{at}/{member}/{index}"))).collect::<Vec<_>>()
+    fn variants<'a>(&'a self, schema: &'a Value, at: &str) -> Vec<(&'a Value, String)> {
+        let listed_in = |member: &str| {
+            let variants = schema[member].as_array().into_iter().flatten().enumerate();
+            variants
+                .map(|(index, variant)| self.resolve(variant, &format!("{at}/{member}/{index}")))
+                .collect::<Vec<_>>()
         };
-        [of("oneOf"), of("anyOf")].concat()
+        [listed_in("oneOf"), listed_in("anyOf")].concat()
     }
 
     /// Returns whether a value matches a schema, checked just far enough to distinguish alternatives.
     fn fits(&self, schema: &Value, value: &Value) -> bool {
-        let forms = self.forms(schema, "");
-        if !forms.is_empty() {
-            return forms.iter().any(|(form, _)| self.fits(form, value));
+        let variants = self.variants(schema, "");
+        if !variants.is_empty() {
+            return variants.iter().any(|(variant, _)| self.fits(variant, value));
         }
         let ty = |ty: &str| {
             schema["type"] == ty || schema["type"].as_array().is_some_and(|types| types.contains(&ty.into()))
@@ -200,8 +202,8 @@ impl Document {
 
     fn numbers<'a>(&'a self, schema: &'a Value, at: &str, value: &Value, pointer: &str, found: &mut Vec<Number<'a>>) {
         let (schema, at) = self.resolve(schema, at);
-        for (form, at) in self.forms(schema, &at).into_iter().filter(|(form, _)| self.fits(form, value)) {
-            self.numbers(form, &at, value, pointer, found);
+        for (variant, at) in self.variants(schema, &at).into_iter().filter(|(variant, _)| self.fits(variant, value)) {
+            self.numbers(variant, &at, value, pointer, found);
         }
         match value {
             Value::Number(number) if !number.is_f64() && is_integer(schema) => {
@@ -239,8 +241,8 @@ impl Document {
         if is_integer(schema) {
             integers.insert(at.clone());
         }
-        for (form, at) in self.forms(schema, &at) {
-            self.schemas(form, &at, seen, integers);
+        for (variant, at) in self.variants(schema, &at) {
+            self.schemas(variant, &at, seen, integers);
         }
         let parts = schema["properties"].as_object().into_iter().flatten();
         let parts = parts.map(|(name, part)| (format!("properties/{name}"), part));
@@ -272,8 +274,8 @@ fn body_with(body: &Value, pointer: &str, number: i128) -> String {
 
 #[tokio::test]
 async fn body_integers_match_documented_bounds() {
-    let folder = tempfile::tempdir().unwrap();
-    let (address, master) = start(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (address, master) = start(dir.path()).await;
     let begun = Instant::now();
     let document = exchange(address, &request("GET", "/openapi.json", &[], "")).await;
     let document = Document(document.json());

@@ -46,12 +46,12 @@ http {
 pub(super) struct Proxy {
     pub(super) address: SocketAddr,
     _process: Child,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
-fn write_config(folder: &Path, site: &str) {
-    let text = CONFIG.replace("DIR", folder.to_str().unwrap()).replace("SITE", site);
-    std::fs::write(folder.join("nginx.conf"), text).unwrap();
+fn write_config(dir: &Path, site: &str) {
+    let text = CONFIG.replace("DIR", dir.to_str().unwrap()).replace("SITE", site);
+    std::fs::write(dir.join("nginx.conf"), text).unwrap();
 }
 
 /// Starts nginx with this site, in which `LISTEN` stands for its address. Returns `None` if nginx is not installed.
@@ -62,18 +62,13 @@ pub(super) async fn proxy(site: &str) -> Option<Proxy> {
         eprintln!("skipped: there is no nginx here (apt-get install nginx-light)");
         return None;
     };
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // Another process may take the port in between.
     for _ in 0..10 {
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        write_config(folder.path(), &site.replace("LISTEN", &address.to_string()));
+        write_config(dir.path(), &site.replace("LISTEN", &address.to_string()));
         let mut process = Command::new(nginx)
-            .args([
-                "-p".as_ref(),
-                folder.path().as_os_str(),
-                "-c".as_ref(),
-                folder.path().join("nginx.conf").as_os_str(),
-            ])
+            .args(["-p".as_ref(), dir.path().as_os_str(), "-c".as_ref(), dir.path().join("nginx.conf").as_os_str()])
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .spawn()
@@ -81,7 +76,7 @@ pub(super) async fn proxy(site: &str) -> Option<Proxy> {
         let listens = wait_until("nginx listens", || net::TcpStream::connect(address).is_ok());
         tokio::select! {
             ended = process.wait() => eprintln!("nginx ended at once: {ended:?}"),
-            () = listens => return Some(Proxy { address, _process: process, _folder: folder }),
+            () = listens => return Some(Proxy { address, _process: process, _dir: dir }),
         }
     }
     panic!("nginx does not start");
@@ -116,8 +111,8 @@ async fn buffering_proxy_does_not_delay_streams() {
 
 /// Returns every path in an attribute, except in `value` attributes, which hold user input.
 fn links(markup: &str) -> Vec<&str> {
-    let places = markup.match_indices("=\"/").filter(|(at, _)| !markup[..*at].ends_with(" value"));
-    places.map(|(at, _)| markup[at + 2..].split('"').next().unwrap()).collect()
+    let matches = markup.match_indices("=\"/").filter(|(at, _)| !markup[..*at].ends_with(" value"));
+    matches.map(|(at, _)| markup[at + 2..].split('"').next().unwrap()).collect()
 }
 
 #[tokio::test]
@@ -191,8 +186,8 @@ async fn browser(proxy: &Proxy, authority: &rcgen::Certificate) -> TlsStream<Tcp
 async fn browser_works_through_documented_proxy() {
     // Another test of this process may have chosen the provider.
     let _ = tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let folder = tempfile::tempdir().unwrap();
-    let audit = folder.path().join("audit.ndjson");
+    let dir = tempfile::tempdir().unwrap();
+    let audit = dir.path().join("audit.ndjson");
     let log = AuditLog::open(&audit, 1 << 20).unwrap();
     let server = start(|config| {
         config.base_path = "/quipu".into();
@@ -202,15 +197,15 @@ async fn browser_works_through_documented_proxy() {
     })
     .await;
     let certified = rcgen::generate_simple_self_signed(["example.com".to_owned()]).unwrap();
-    let place = |name: &str| folder.path().join(name).display().to_string();
-    std::fs::write(place("cert.pem"), certified.cert.pem()).unwrap();
-    std::fs::write(place("key.pem"), certified.signing_key.serialize_pem()).unwrap();
+    let path_of = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(path_of("cert.pem"), certified.cert.pem()).unwrap();
+    std::fs::write(path_of("key.pem"), certified.signing_key.serialize_pem()).unwrap();
     let mut site = SITE.to_owned();
     for (theirs, ours) in [
         ("443", "LISTEN"),
         ("127.0.0.1:7402", &server.address.to_string()),
-        ("/etc/ssl/example.com.pem", &place("cert.pem")),
-        ("/etc/ssl/example.com.key", &place("key.pem")),
+        ("/etc/ssl/example.com.pem", &path_of("cert.pem")),
+        ("/etc/ssl/example.com.key", &path_of("key.pem")),
     ] {
         assert!(site.contains(theirs), "{theirs}");
         site = site.replace(theirs, ours);

@@ -134,8 +134,8 @@ async fn grpc_calls_are_relayed_with_trailers() {
     leader.server.master.emit(JobId(1), "ab").await;
     let mut results = client.results(ours(ResultsRequest { id: 1, ..Default::default() })).await.unwrap().into_inner();
     let mut all = Vec::new();
-    while let Some(piece) = results.message().await.unwrap() {
-        all.extend_from_slice(&piece.data);
+    while let Some(chunk) = results.message().await.unwrap() {
+        all.extend_from_slice(&chunk.data);
     }
     assert_eq!(all, b"ab");
     follower.lead.send_replace(Lead::Unknown);
@@ -189,8 +189,8 @@ async fn stale_read_reports_applied_index() {
 
 #[tokio::test]
 async fn leader_audits_real_client_address() {
-    let folder = tempfile::tempdir().unwrap();
-    let logs = ["leader", "follower"].map(|name| folder.path().join(name));
+    let dir = tempfile::tempdir().unwrap();
+    let logs = ["leader", "follower"].map(|name| dir.path().join(name));
     let [at_leader, at_follower] = logs.each_ref().map(|path| AuditLog::open(path, 1 << 20).unwrap());
     let (leader, follower) =
         pair(|config| config.audit = Some(at_leader), |config| config.audit = Some(at_follower)).await;

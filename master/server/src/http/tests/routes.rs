@@ -164,10 +164,10 @@ async fn every_kind_of_error_has_its_status() {
         (ErrorKind::Unreachable, 503),
         (ErrorKind::Internal, 500),
     ] {
-        let mut told = error(kind, "some_code");
-        told.place = Some(Place { formula: "1 +".into(), line: 1, column: 3 });
-        told.retry_after_s = (kind == ErrorKind::Busy).then_some(9);
-        server.master.spy.set_error(Some(told));
+        let mut injected = error(kind, "some_code");
+        injected.place = Some(Place { formula: "1 +".into(), line: 1, column: 3 });
+        injected.retry_after_s = (kind == ErrorKind::Busy).then_some(9);
+        server.master.spy.set_error(Some(injected));
         let answer = server.submit(EVAL).await;
         assert_eq!((answer.status, answer.problem().as_str()), (status, "some_code"));
         assert_eq!(answer.json()["kind"], serde_json::to_value(kind).unwrap());

@@ -23,13 +23,13 @@ async fn from_elsewhere(server: &Server) -> TcpStream {
     timeout(DEADLINE, socket.connect(server.address)).await.expect("it is accepted").unwrap()
 }
 
-fn of(token: &str, path: &str) -> String {
+fn request_text(token: &str, path: &str) -> String {
     request("GET", path, &[("Authorization", &format!("Bearer {token}"))], "")
 }
 
 /// Opens a stream and waits for its head.
 async fn open(mut socket: TcpStream, token: &str, path: &str) -> TcpStream {
-    socket.write_all(of(token, path).as_bytes()).await.unwrap();
+    socket.write_all(request_text(token, path).as_bytes()).await.unwrap();
     let mut status = [0; 12];
     timeout(DEADLINE, socket.read_exact(&mut status)).await.unwrap().unwrap();
     assert_eq!(&status, b"HTTP/1.1 200", "{path}");

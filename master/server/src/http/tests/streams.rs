@@ -155,8 +155,8 @@ async fn immediate_result_failure_returns_problem() {
         tokio::task::yield_now().await;
         failure()
     };
-    for pieces in [stream::iter([failure()]).boxed(), stream::once(soon).boxed()] {
-        server.master.spy.alter_results(|_| pieces);
+    for chunks in [stream::iter([failure()]).boxed(), stream::once(soon).boxed()] {
+        server.master.spy.alter_results(|_| chunks);
         let answer = server.get("/v1/jobs/1/results").await;
         assert_eq!((answer.status, answer.problem().as_str()), (422, "int_overflow"));
     }
@@ -173,24 +173,24 @@ async fn results_refuse_http_1_0() {
 
 #[tokio::test]
 async fn result_stream_applies_backpressure() {
-    const PIECE: usize = 64 << 10;
-    const PIECES: usize = 1000;
+    const CHUNK: usize = 64 << 10;
+    const CHUNKS: usize = 1000;
     let server = start(|config| config.protocol.write_stall_timeout = Duration::from_millis(300)).await;
     server.master.add_running(&eval_spec()).await;
     let taken = Arc::new(AtomicUsize::new(0));
     let counter = taken.clone();
-    let pieces = stream::repeat_with(move || {
+    let chunks = stream::repeat_with(move || {
         counter.fetch_add(1, Ordering::Relaxed);
-        Ok(Bytes::from(vec![b'x'; PIECE]))
+        Ok(Bytes::from(vec![b'x'; CHUNK]))
     });
-    server.master.spy.alter_results(|_| pieces.take(PIECES).boxed());
+    server.master.spy.alter_results(|_| chunks.take(CHUNKS).boxed());
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(request("GET", "/v1/jobs/1/results", &[], "").as_bytes()).await.unwrap();
     // Nothing is read until the server has given up, so only the bytes in the socket buffers arrive.
     wait_until("the stalled stream is dropped", || Arc::strong_count(&taken) == 1).await;
-    assert!(taken.load(Ordering::Relaxed) < PIECES, "all was taken though nothing was read");
+    assert!(taken.load(Ordering::Relaxed) < CHUNKS, "all was taken though nothing was read");
     let answer = read_answer(&mut socket).await;
-    assert!(!answer.complete && answer.body.len() < PIECE * PIECES);
+    assert!(!answer.complete && answer.body.len() < CHUNK * CHUNKS);
 }
 
 #[tokio::test]

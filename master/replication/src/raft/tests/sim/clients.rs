@@ -1,6 +1,6 @@
 //! The clients of the simulated masters, and the responses that they received.
 
-use super::super::Chance;
+use super::super::SharedRng;
 use super::super::network::Rafts;
 use super::runtime::SimRuntime;
 use super::{SimTypes, pause, records, seconds, states};
@@ -26,7 +26,7 @@ const SKEW_MAX_MS: u64 = 600_000;
 
 /// The responses that clients have received.
 #[derive(Default)]
-pub struct Said {
+pub struct Observations {
     submitted: BTreeMap<String, JobId>,
     ended: BTreeMap<JobId, JobState>,
     /// Jobs that are forgotten, or may be.
@@ -39,8 +39,8 @@ pub struct Said {
 #[derive(Clone)]
 struct Client {
     rafts: Rafts<SimTypes>,
-    chance: Chance,
-    said: Arc<Mutex<Said>>,
+    rng: SharedRng,
+    observed: Arc<Mutex<Observations>>,
     is_over: Arc<Mutex<bool>>,
     begun: Instant,
 }
@@ -51,11 +51,11 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn start(rafts: &Rafts<SimTypes>, chance: &Chance) -> Self {
+    pub fn start(rafts: &Rafts<SimTypes>, rng: &SharedRng) -> Self {
         let client = Client {
             rafts: rafts.clone(),
-            chance: chance.clone(),
-            said: Arc::default(),
+            rng: rng.clone(),
+            observed: Arc::default(),
             is_over: Arc::default(),
             begun: Instant::now(),
         };
@@ -66,16 +66,20 @@ impl Clients {
     }
 
     /// Lets the clients finish their requests without faults, and returns their responses.
-    pub async fn stop(self) -> Result<Said, String> {
+    pub async fn stop(self) -> Result<Observations, String> {
         SimRuntime::sleep(seconds(3)).await;
-        let before = self.client.said.lock().acknowledged;
+        let before = self.client.observed.lock().acknowledged;
         SimRuntime::sleep(seconds(5)).await;
         *self.client.is_over.lock() = true;
         for task in self.tasks {
             SimRuntime::timeout(seconds(30), task).await.map_err(|_| "a client hangs")?.map_err(|_| "a panic")?;
         }
-        let said = std::mem::take(&mut *self.client.said.lock());
-        if said.acknowledged == before { Err("no command is accepted after the faults ended".into()) } else { Ok(said) }
+        let observed = std::mem::take(&mut *self.client.observed.lock());
+        if observed.acknowledged == before {
+            Err("no command is accepted after the faults ended".into())
+        } else {
+            Ok(observed)
+        }
     }
 }
 
@@ -85,17 +89,17 @@ impl Client {
     }
 
     fn random_job(&self) -> Option<JobId> {
-        let said = self.said.lock();
-        if said.submitted.is_empty() {
+        let observed = self.observed.lock();
+        if observed.submitted.is_empty() {
             return None;
         }
-        said.submitted.values().nth(self.chance.below(said.submitted.len() as u64) as usize).copied()
+        observed.submitted.values().nth(self.rng.below(observed.submitted.len() as u64) as usize).copied()
     }
 
     /// Proposes a command once. Returns `None` if no leader accepted it, or its outcome is unknown.
     async fn try_ask(&self, command: Command) -> Option<CommandOutcome> {
         let Some((_, leader)) = self.rafts.leader() else {
-            pause(&self.chance, Duration::from_millis(40)).await;
+            pause(&self.rng, Duration::from_millis(40)).await;
             return None;
         };
         let now = self.begun.elapsed();
@@ -103,17 +107,17 @@ impl Client {
         let mut outcome = None;
         // The proposer of an entry also proposes the entries that settle its dependents.
         while !commands.is_empty() {
-            let now_ms = now.as_millis() as u64 + self.chance.below(SKEW_MAX_MS);
+            let now_ms = now.as_millis() as u64 + self.rng.below(SKEW_MAX_MS);
             let entry = LogEntry { now_ms, commands: std::mem::take(&mut commands) };
             let asked = leader.client_write(Proposal(entry.to_bytes().into()));
             let Ok(Ok(response)) = SimRuntime::timeout(seconds(2), asked).await else {
-                pause(&self.chance, Duration::from_millis(40)).await;
+                pause(&self.rng, Duration::from_millis(40)).await;
                 break;
             };
             outcome = outcome.or(response.data.outcomes.into_iter().next());
             commands = response.data.to_settle.into_iter().map(|job| Command::Settle { job }).collect();
         }
-        self.said.lock().acknowledged += u64::from(outcome.is_some());
+        self.observed.lock().acknowledged += u64::from(outcome.is_some());
         outcome
     }
 
@@ -133,7 +137,7 @@ impl Client {
             let key = format!("{number}-{job}");
             let mut new = new_job(Some(&key));
             if let Some(last) = last
-                && self.chance.one_in(4)
+                && self.rng.one_in(4)
             {
                 new.facts.after = waiting_job(&[(last.0, DependencyEnd::Success)]).facts.after;
             }
@@ -143,22 +147,22 @@ impl Client {
                 CommandOutcome::Known(job) => Some(JobId(job)),
                 // The job's dependency was forgotten.
                 CommandOutcome::Unknown => None,
-                other => return self.said.lock().problems.push(format!("{key}: {other:?}")),
+                other => return self.observed.lock().problems.push(format!("{key}: {other:?}")),
             };
             if let Some(job) = accepted {
-                self.said.lock().submitted.insert(key.clone(), job);
+                self.observed.lock().submitted.insert(key.clone(), job);
                 last = accepted;
             }
             if let Some(job) = accepted
-                && self.chance.one_in(8)
+                && self.rng.one_in(8)
             {
                 let Some(again) = self.ask(&submit(new_job(Some(&key)))).await else { return };
-                let mut said = self.said.lock();
-                if again != CommandOutcome::Known(job.0) && !said.forgotten.contains(&job) {
-                    said.problems.push(format!("{key} was job {job}, and then {again:?}"));
+                let mut observed = self.observed.lock();
+                if again != CommandOutcome::Known(job.0) && !observed.forgotten.contains(&job) {
+                    observed.problems.push(format!("{key} was job {job}, and then {again:?}"));
                 }
             }
-            pause(&self.chance, Duration::from_millis(60)).await;
+            pause(&self.rng, Duration::from_millis(60)).await;
         }
     }
 
@@ -166,45 +170,45 @@ impl Client {
     async fn lead(self) {
         let mut leading = None;
         while !self.is_over() {
-            pause(&self.chance, Duration::from_millis(40)).await;
+            pause(&self.rng, Duration::from_millis(40)).await;
             let Some((leader, _)) = self.rafts.leader() else { continue };
             let epoch = match leading {
-                Some((known, epoch)) if known == leader && !self.chance.one_in(50) => epoch,
+                Some((known, epoch)) if known == leader && !self.rng.one_in(50) => epoch,
                 _ => {
                     let Some(CommandOutcome::Leading(epoch)) = self.try_ask(Command::BeginLeader).await else {
                         continue;
                     };
-                    let mut said = self.said.lock();
-                    if let Some(last) = said.last_epoch.replace(epoch).filter(|last| *last >= epoch) {
-                        said.problems.push(format!("epoch {epoch} comes after {last}"));
+                    let mut observed = self.observed.lock();
+                    if let Some(last) = observed.last_epoch.replace(epoch).filter(|last| *last >= epoch) {
+                        observed.problems.push(format!("epoch {epoch} comes after {last}"));
                     }
-                    drop(said);
+                    drop(observed);
                     leading = Some((leader, epoch));
                     epoch
                 }
             };
             let Some(job) = self.random_job() else { continue };
-            let ended = self.said.lock().ended.get(&job).copied();
+            let ended = self.observed.lock().ended.get(&job).copied();
             if ended.is_some() {
-                if self.chance.one_in(8) {
-                    self.said.lock().forgotten.insert(job);
+                if self.rng.one_in(8) {
+                    self.observed.lock().forgotten.insert(job);
                     self.try_ask(Command::Forget { job }).await;
                 }
                 continue;
             }
             let output = OutputRecord::Inline(b"rows"[..].into());
-            self.try_ask(complete(job.0, epoch, self.chance.below(5), 2, output)).await;
-            if self.chance.one_in(3) {
-                let state = if self.chance.one_in(3) { JobState::Failed } else { JobState::Succeeded };
+            self.try_ask(complete(job.0, epoch, self.rng.below(5), 2, output)).await;
+            if self.rng.one_in(3) {
+                let state = if self.rng.one_in(3) { JobState::Failed } else { JobState::Succeeded };
                 if self.try_ask(conclude(job.0, epoch, state)).await == Some(CommandOutcome::Done) {
-                    self.said.lock().ended.insert(job, state);
+                    self.observed.lock().ended.insert(job, state);
                 }
             }
         }
     }
 }
 
-impl Said {
+impl Observations {
     /// Checks the responses against a master's tables. Returns the number of acknowledged commands.
     pub fn check(self, kv: &dyn Kv) -> Result<u64, String> {
         if let Some(problem) = self.problems.first() {

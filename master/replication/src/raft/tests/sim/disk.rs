@@ -1,6 +1,6 @@
 //! A simulated disk: tables over one journal. A power failure keeps what was synced, and some of the later writes.
 
-use super::super::Chance;
+use super::super::SharedRng;
 use super::runtime::SimRuntime;
 use super::{SimTypes, pause};
 use crate::raft::log::Syncs;
@@ -128,9 +128,9 @@ impl Disk {
         self.unsynced.drain(..synced);
     }
 
-    pub fn lose_power(&mut self, chance: &Chance) {
+    pub fn lose_power(&mut self, rng: &SharedRng) {
         self.process += 1;
-        let left = chance.below(self.unsynced.len() as u64 + 1) as usize;
+        let left = rng.below(self.unsynced.len() as u64 + 1) as usize;
         for (_, undo) in self.unsynced.drain(left..).rev() {
             self.now.write(undo);
         }
@@ -215,8 +215,8 @@ impl LogKv for Handle {
             *head = encode(&Meta { last_ms: meta.last_ms + self.id, ..meta }).into();
         }
         let mut disk = self.lock()?;
-        let is_of_state = writes.contains_key(&(Table::Member, APPLIED_KEY.to_vec()));
-        if disk.broken == Some(Broken::All) || disk.broken == Some(Broken::State) && is_of_state {
+        let is_state_write = writes.contains_key(&(Table::Member, APPLIED_KEY.to_vec()));
+        if disk.broken == Some(Broken::All) || disk.broken == Some(Broken::State) && is_state_write {
             return Err(StoreError::io("write to the store", "", "the disk is broken"));
         }
         let undo = disk.apply(writes, self.id)?;
@@ -279,7 +279,7 @@ impl Received for Aside {
 
 pub struct SimSyncs {
     pub handle: Arc<Handle>,
-    pub chance: Chance,
+    pub rng: SharedRng,
 }
 
 impl Syncs<SimTypes> for SimSyncs {
@@ -287,10 +287,10 @@ impl Syncs<SimTypes> for SimSyncs {
         if self.handle.fault == Some(Fault::AcknowledgedTooEarly) {
             return flushed.io_completed(Ok(()));
         }
-        let (handle, chance) = (Arc::clone(&self.handle), self.chance.clone());
+        let (handle, rng) = (Arc::clone(&self.handle), self.rng.clone());
         let Ok((written, is_slow)) = handle.lock().map(|disk| (disk.written, disk.is_slow)) else { return };
         SimRuntime::spawn(async move {
-            pause(&chance, Duration::from_millis(if is_slow { 400 } else { 3 })).await;
+            pause(&rng, Duration::from_millis(if is_slow { 400 } else { 3 })).await;
             while handle.lock().is_ok_and(|disk| disk.is_hung) {
                 SimRuntime::sleep(Duration::from_millis(100)).await;
             }

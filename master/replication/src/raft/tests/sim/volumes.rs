@@ -39,7 +39,7 @@ struct Orchestrated {
 
 impl Orchestrated {
     async fn start(&self, id: MemberId) {
-        let boot = Uuid::from_u128(self.world.chance.below(u64::MAX).into());
+        let boot = Uuid::from_u128(self.world.rng.below(u64::MAX).into());
         let promises_at_start = self.world.disks[id as usize].lock().promises();
         self.world.start(id).await;
         let process = SimProcess { boot, promises_at_start, ..SimProcess::default() };
@@ -105,7 +105,7 @@ impl Orchestrated {
         let (leader, followers) = self.leader_and_followers().await?;
         let (restored, disk) = (followers[0], &self.world.disks[followers[0] as usize]);
         let mut copy = disk.lock().clone();
-        copy.lose_power(&self.world.chance);
+        copy.lose_power(&self.world.rng);
         self.world.network.cut(followers[1], &[leader], true);
         SimRuntime::sleep(seconds(1)).await;
         self.crash(leader);
@@ -125,7 +125,7 @@ impl Orchestrated {
         SimRuntime::sleep(seconds(4)).await;
         // The leader stops sending once it notices the hung disk.
         self.world.network.cut(leader, &followers, false);
-        pause(&self.world.chance, seconds(4)).await;
+        pause(&self.world.rng, seconds(4)).await;
         disk.lock().is_hung = false;
         self.world.network.mend();
         Ok(())
@@ -158,7 +158,7 @@ fn outcome(seed: u64, obeys_fitness: bool) -> Result<u64, String> {
                 SimRuntime::sleep(POLL_PERIOD).await;
             }
         });
-        let clients = Clients::start(&cluster.world.rafts, &cluster.world.chance);
+        let clients = Clients::start(&cluster.world.rafts, &cluster.world.rng);
         cluster.restore_old_snapshot().await?;
         cluster.hang_disk().await?;
         cluster.lose_volume(3).await?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "JobState")]
-pub enum StateForm {
+pub enum StateDef {
     Scheduled,
     Waiting,
     Queued,
@@ -22,7 +22,7 @@ pub enum StateForm {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "ScheduleChange")]
-pub enum ScheduleChangeForm {
+pub enum ScheduleChangeDef {
     Pause,
     Resume,
     Remove,
@@ -30,7 +30,7 @@ pub enum ScheduleChangeForm {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "ResultFormat")]
-pub enum FormatForm {
+pub enum FormatDef {
     Csv,
     Ndjson,
     Plain,
@@ -41,7 +41,7 @@ pub enum FormatForm {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "AccessRole")]
-pub enum RoleForm {
+pub enum RoleDef {
     Read,
     Submit,
     Operate,
@@ -49,7 +49,7 @@ pub enum RoleForm {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "ErrorKind")]
-pub enum KindForm {
+pub enum KindDef {
     Usage,
     Invalid,
     NotFound,
@@ -67,22 +67,22 @@ pub enum KindForm {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "DependencyEnd")]
-enum DependencyEndForm {
+enum DependencyEndDef {
     Success,
     Any,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Dependency")]
-struct DependencyForm {
+struct DependencyDef {
     job: JobId,
-    #[serde(with = "DependencyEndForm")]
+    #[serde(with = "DependencyEndDef")]
     on: DependencyEnd,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "RowError")]
-struct RowErrorForm {
+struct RowErrorDef {
     row: u64,
     code: CodeText,
     message: String,
@@ -90,24 +90,24 @@ struct RowErrorForm {
 
 /// Declares a serde module for a list of items that have a stored representation here.
 macro_rules! list {
-    ($name:ident, $item:ident, $form:literal) => {
+    ($name:ident, $item:ident, $def:literal) => {
         pub mod $name {
             use super::*;
             use serde::{Deserializer, Serializer};
 
             pub fn serialize<S: Serializer>(items: &[$item], to: S) -> Result<S::Ok, S::Error> {
                 #[derive(Serialize)]
-                struct Written<'a>(#[serde(with = $form)] &'a $item);
+                struct Written<'a>(#[serde(with = $def)] &'a $item);
                 to.collect_seq(items.iter().map(Written))
             }
 
             pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<$item>, D::Error> {
                 #[derive(Deserialize)]
-                struct Read(#[serde(with = $form)] $item);
+                struct Read(#[serde(with = $def)] $item);
                 Ok(Vec::<Read>::deserialize(from)?.into_iter().map(|Read(item)| item).collect())
             }
         }
     };
 }
-list!(dependencies, Dependency, "DependencyForm");
-list!(row_errors, RowError, "RowErrorForm");
+list!(dependencies, Dependency, "DependencyDef");
+list!(row_errors, RowError, "RowErrorDef");
