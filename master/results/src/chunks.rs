@@ -2,7 +2,7 @@
 
 use crate::log::ResultLog;
 use quipu_api::service::ServiceError;
-use quipu_master_store::record::{ResultHead, ResultPiece};
+use quipu_master_store::record::{ResultChunkRecord, ResultHead};
 use std::io::{self, Write};
 
 /// The length in bytes of each chunk but the last.
@@ -11,7 +11,7 @@ pub const DOCUMENT_CHUNK_BYTES: usize = 4 << 20;
 /// A writer that stores a result in chunks. Its methods block, and fail as [`ResultLog::put_chunk`] does.
 pub struct ResultChunkWriter<'a> {
     results: &'a ResultLog,
-    chunks: Vec<ResultPiece>,
+    chunks: Vec<ResultChunkRecord>,
     last: Vec<u8>,
 }
 
@@ -40,7 +40,7 @@ impl<'a> ResultChunkWriter<'a> {
         if !self.last.is_empty() {
             self.chunks.push(self.results.put_chunk(self.last.into())?);
         }
-        Ok(ResultHead::Pieces(self.chunks))
+        Ok(ResultHead::Chunks(self.chunks))
     }
 }
 

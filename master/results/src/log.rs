@@ -19,7 +19,7 @@ use quipu_master_store::apply::UNMERGED_BYTES_MAX;
 use quipu_master_store::blobs::{Blob, OutputBlob};
 use quipu_master_store::ledger::{ByteLedger, StorageReservation, StoredKind};
 use quipu_master_store::reads::Reads;
-use quipu_master_store::record::{OutputRecord, PlaceRecord, ResultHead, ResultPiece};
+use quipu_master_store::record::{OutputRecord, ResultChunkRecord, ResultHead, SpoolRecord};
 use quipu_master_store::{Store, StoreError, blobs, files};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
@@ -135,7 +135,7 @@ impl ResultLog {
     pub fn find_recorded(&self) -> Result<(), StoreError> {
         let Storage::Disk(disk) = &self.storage else { return Ok(()) };
         let (mut segments, is_shared) = (BTreeMap::new(), disk.store.is_shared());
-        let locations = disk.store.places(disk.job)?;
+        let locations = disk.store.spool_offsets(disk.job)?;
         disk.store.shards(disk.job, &mut |first_row, shard| {
             let offset = match shard.output {
                 OutputRecord::Spooled { offset, .. } => Some(offset),
@@ -144,7 +144,7 @@ impl ResultLog {
                 }
                 OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Run(_) => return true,
             };
-            let stored = match (OutputBlob::of(disk.job, first_row, &shard.output), offset) {
+            let stored = match (OutputBlob::from_record(disk.job, first_row, &shard.output), offset) {
                 (None, _) => StoredRows::Record,
                 (Some(OutputBlob { len, digest, .. }), Some(offset)) if !is_shared => {
                     StoredRows::Spooled { offset, len, digest }
@@ -162,7 +162,7 @@ impl ResultLog {
     pub fn ended(disk: DiskResults, head: ResultHead) -> Result<Self, StoreError> {
         let log = match &head {
             ResultHead::Rows { header, .. } => Self::on_disk(header.clone(), disk)?,
-            ResultHead::Document(_) | ResultHead::Pieces(_) => Self::for_document(disk),
+            ResultHead::Document(_) | ResultHead::Chunks(_) => Self::for_document(disk),
         };
         log.finish_with(&head);
         Ok(log)
@@ -248,7 +248,7 @@ impl ResultLog {
             {
                 disk.ledger.disk().check().map(|()| StorageReservation::default())
             }
-            Storage::Disk(disk) => disk.ledger.room(&disk.namespace, StoredKind::Results, len),
+            Storage::Disk(disk) => disk.ledger.reserve(&disk.namespace, StoredKind::Results, len),
         }
     }
 
@@ -381,11 +381,11 @@ impl ResultLog {
     }
 
     /// Stores the next chunk of a large document. Blocks, and fails like [`Self::reserve`] and [`Self::put`].
-    pub(crate) fn put_chunk(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
+    pub(crate) fn put_chunk(&self, bytes: Bytes) -> Result<ResultChunkRecord, ServiceError> {
         let reservation = self.reserve(bytes.len() as u64)?;
         // Store the chunk as a blob if there are hidden outputs, because the job's file is removed with them.
         self.put_as(bytes, reservation, self.hides_outputs)
-            .map(|(stored, output)| ResultPiece { output, place: stored.location() })
+            .map(|(stored, output)| ResultChunkRecord { output, spool: stored.location() })
     }
 
     /// Drops the chunks of an unfinished document, and returns their size in bytes.
@@ -454,9 +454,9 @@ impl ResultLog {
         match head {
             ResultHead::Rows { rows, .. } => self.finish_rows(*rows),
             ResultHead::Document(document) => self.finish_document(document.clone()),
-            ResultHead::Pieces(chunks) => {
+            ResultHead::Chunks(chunks) => {
                 for (chunk, row) in chunks.iter().zip(0..) {
-                    let blob = self.disk().and_then(|disk| OutputBlob::of(disk.job, row, &chunk.output));
+                    let blob = self.disk().and_then(|disk| OutputBlob::from_record(disk.job, row, &chunk.output));
                     self.commit(row, 1, blob.map_or(StoredRows::Record, StoredRows::Blob));
                 }
                 self.finish_rows(chunks.len() as u64);
@@ -496,8 +496,8 @@ impl ResultLog {
 
 impl StoredRows {
     /// Returns the output's offset in its job's file, if it is stored there.
-    pub fn location(&self) -> Option<PlaceRecord> {
-        if let Self::Spooled { offset, .. } = *self { Some(PlaceRecord { offset }) } else { None }
+    pub fn location(&self) -> Option<SpoolRecord> {
+        if let Self::Spooled { offset, .. } = *self { Some(SpoolRecord { offset }) } else { None }
     }
 
     /// Returns the length of an output that is in a file.
@@ -546,7 +546,7 @@ impl DiskResults {
     fn open(&self) -> std::io::Result<File> {
         let file = File::options().create(true).truncate(false).read(true).write(true).open(&self.path)?;
         if let Some(dir) = self.path.parent() {
-            files::sync_folder(dir)?;
+            files::sync_dir(dir)?;
         }
         Ok(file)
     }

@@ -48,7 +48,7 @@ impl RunFile for SpilledRun {
     fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError> {
         let disk = &self.disk;
         let reservation =
-            disk.ledger.room(&disk.namespace, StoredKind::Results, bytes.len() as u64).map_err(storage_error)?;
+            disk.ledger.reserve(&disk.namespace, StoredKind::Results, bytes.len() as u64).map_err(storage_error)?;
         self.file.write_all(bytes).map_err(|error| storage_error(disk.write_error("write groups", &error)))?;
         match (&mut self.charge, reservation.written()) {
             (Some(all), Some(more)) => all.absorb(more),
@@ -88,7 +88,7 @@ impl SortSpace for SortSpill {
     }
 
     fn reserve(&mut self, bytes: u64) -> io::Result<()> {
-        let reservation = self.disk.ledger.room(&self.disk.namespace, StoredKind::Results, bytes);
+        let reservation = self.disk.ledger.reserve(&self.disk.namespace, StoredKind::Results, bytes);
         self.charges.extend(reservation.map_err(io::Error::other)?.written());
         Ok(())
     }

@@ -191,7 +191,7 @@ impl ResultLimit {
         let namespace = &entry.admitted.spec.queue.namespace;
         let memory = ctx.args.opener.ledger.memory().budget(HeldKind::Jobs, Some(namespace)).max();
         let memory = (memory, "half of limits.job_memory_bytes_max");
-        let is_chunked = ctx.store().takes_pieces();
+        let is_chunked = ctx.store().takes_chunks();
         let (bytes_max, name) = if ctx.store().is_shared() && !is_chunked {
             memory.min((SHARED_RECORD_BYTES_MAX, "a record that older masters share"))
         } else {

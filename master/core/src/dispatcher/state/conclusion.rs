@@ -121,7 +121,7 @@ impl DispatcherState {
             }
             return self.fail_job(job, error);
         }
-        if let Some(ResultHead::Pieces(_)) = &job_end.result {
+        if let Some(ResultHead::Chunks(_)) = &job_end.result {
             // The chunks were charged as they were written, and the partials are about to be deleted.
             self.ctx.args.opener.ledger.document_removed(job);
         }
