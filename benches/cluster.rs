@@ -70,7 +70,7 @@ fn overhead() {
 fn formulas() {
     const COUNT: u32 = 100_000;
     let cluster = Cluster::start(2);
-    let path = cluster.folder.path().join("formulas.txt");
+    let path = cluster.dir.path().join("formulas.txt");
     let mut text = String::new();
     for index in 0..COUNT {
         writeln!(text, "{index} * 3 + {} - math::sqrt({index}.5)", index % 977).expect("text");
@@ -84,7 +84,7 @@ fn formulas() {
         "eval/formulas/1e5: {seconds:.3} s from start to end of the client, {rate:.0}/s; in the cluster {elapsed_ms} ms"
     );
     let dask = "import time\nfrom dask.distributed import LocalCluster, Client\ndef f(i): return i * 3 + i % 977 - (i + .5) ** .5\nif __name__ == '__main__':\n    with LocalCluster(n_workers=2, threads_per_worker=1, host='127.0.0.1', dashboard_address=None) as c, Client(c) as cl:\n        cl.gather(cl.map(f, range(10), pure=False)); n = 5000; t = time.perf_counter(); cl.gather(cl.map(f, range(n), pure=False)); print(n / (time.perf_counter() - t))\n";
-    let script = cluster.folder.path().join("peer.py");
+    let script = cluster.dir.path().join("peer.py");
     fs::write(&script, dask).expect("script");
     match Command::new("python3").arg(&script).stderr(Stdio::null()).output() {
         Ok(output) if output.status.success() => {
@@ -198,8 +198,8 @@ fn peak_memory(mut command: Command) -> (f64, u64) {
 /// Maps a CSV of 1 GB embedded and on two workers, and compares time, memory and output.
 fn map() {
     let cluster = Cluster::start(2);
-    let folder = cluster.folder.path();
-    let (input, here, there) = (folder.join("in.csv"), folder.join("here.csv"), folder.join("there.csv"));
+    let dir = cluster.dir.path();
+    let (input, here, there) = (dir.join("in.csv"), dir.join("here.csv"), dir.join("there.csv"));
     let mut file = BufWriter::new(fs::File::create(&input).expect("file"));
     writeln!(file, "id,price,qty,discount,note").expect("written");
     let mut rows = 0_u64;

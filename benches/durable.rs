@@ -26,7 +26,7 @@ fn megabytes(bytes: u64) -> f64 {
 }
 
 fn queue(cluster: &Cluster, count: usize) -> f64 {
-    let path = cluster.folder.path().join("formulas.txt");
+    let path = cluster.dir.path().join("formulas.txt");
     let mut text = String::new();
     for index in 0..count {
         writeln!(text, "{index} + 1").expect("text");
@@ -147,7 +147,7 @@ fn resident(pid: nix::unistd::Pid) -> u64 {
 fn stopped() {
     let cluster = Cluster::start(2);
     let run = |args: &[&str]| cluster.client(args).stdout(Stdio::null()).status().expect("runs");
-    let table = cluster.folder.path().join("table.csv");
+    let table = cluster.dir.path().join("table.csv");
     let mut text = String::from("a,b\n");
     for row in 0..2_000_000_u32 {
         writeln!(text, "{row},{}.5", row % 977).expect("text");

@@ -198,9 +198,9 @@ fn on_threads(threads: usize, plan: &Arc<Plan>, blocks: &[Block], values: &mut [
 }
 
 fn peers(data: &[Column], threads: usize) -> BTreeMap<String, f64> {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for (name, column) in NAMES.iter().zip(data) {
-        let mut file = std::io::BufWriter::new(std::fs::File::create(folder.path().join(name)).expect("file"));
+        let mut file = std::io::BufWriter::new(std::fs::File::create(dir.path().join(name)).expect("file"));
         match column {
             Column::Float(values) => values.iter().for_each(|x| file.write_all(&x.to_le_bytes()).expect("written")),
             Column::Int(values) => values.iter().for_each(|x| file.write_all(&x.to_le_bytes()).expect("written")),
@@ -213,7 +213,7 @@ fn peers(data: &[Column], threads: usize) -> BTreeMap<String, f64> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/columns.py");
     let output = Command::new("python3")
         .arg(script)
-        .arg(folder.path())
+        .arg(dir.path())
         .args([ROWS.to_string(), threads.to_string()])
         .stderr(std::process::Stdio::inherit())
         .output();

@@ -59,9 +59,9 @@ fn awk(input: &Path, output: &Path) -> Option<f64> {
     status.success().then(|| start.elapsed().as_secs_f64())
 }
 
-fn compare(what: &str, rows: u64, input: &Path, folder: &Path, with_awk: bool) {
-    let ending = input.extension().and_then(|ending| ending.to_str()).unwrap_or_default();
-    let output = |name: &str| folder.join(format!("{name}.{ending}"));
+fn compare(what: &str, rows: u64, input: &Path, dir: &Path, with_awk: bool) {
+    let extension = input.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
+    let output = |name: &str| dir.join(format!("{name}.{extension}"));
     let mut times: Vec<(&str, Vec<f64>)> =
         ["quipu", "quipu, one thread", "DuckDB", "polars", "awk"].map(|name| (name, Vec::new())).into();
     for turn in 0..TURNS {
@@ -92,13 +92,13 @@ fn compare(what: &str, rows: u64, input: &Path, folder: &Path, with_awk: bool) {
 }
 
 /// Compares the same rows in 1,000 files and in one, both summed and mapped.
-fn many_files(folder: &Path) {
+fn many_files(dir: &Path) {
     let run = |words: &[&str]| {
         let mut command = Command::new(support::environment::binary());
-        seconds(command.args(words).args(["--slots", THREADS, "-q"]).current_dir(folder)).expect("quipu runs")
+        seconds(command.args(words).args(["--slots", THREADS, "-q"]).current_dir(dir)).expect("quipu runs")
     };
-    for form in ["csv", "parquet"] {
-        let (small, one) = (format!("small.{form}"), format!("one.{form}"));
+    for format in ["csv", "parquet"] {
+        let (small, one) = (format!("small.{format}"), format!("one.{format}"));
         run(&[
             "sample",
             "x * 2.0",
@@ -113,22 +113,22 @@ fn many_files(folder: &Path) {
             "-o",
             &small,
         ]);
-        std::fs::create_dir(folder.join(form)).expect("a directory");
+        std::fs::create_dir(dir.join(format)).expect("a directory");
         for number in 0..1000 {
-            std::fs::copy(folder.join(&small), folder.join(format!("{form}/{number}.{form}"))).expect("copied");
+            std::fs::copy(dir.join(&small), dir.join(format!("{format}/{number}.{format}"))).expect("copied");
         }
-        run(&["map", form, "--set", "z=1", "--select", "x,y", "-o", &one]);
-        for (what, options) in [("sum", &["--reduce", "sum"][..]), ("map", &["-O", form, "-o", "/dev/null"])] {
+        run(&["map", format, "--set", "z=1", "--select", "x,y", "-o", &one]);
+        for (what, options) in [("sum", &["--reduce", "sum"][..]), ("map", &["-O", format, "-o", "/dev/null"])] {
             let once = |input| run(&[&["map", "x * y", input], options].concat());
-            let [many, one] = [form, &one].map(|input| once(input).min(once(input)));
-            println!("{what}/{form}/25 Mrows: 1,000 files {many:.2} s, one file {one:.2} s, ratio {:.2}", many / one);
+            let [many, one] = [format, &one].map(|input| once(input).min(once(input)));
+            println!("{what}/{format}/25 Mrows: 1,000 files {many:.2} s, one file {one:.2} s, ratio {:.2}", many / one);
         }
     }
 }
 
 /// Measures sums over two float columns, for each kind of page and two sizes of row groups.
-fn sums(folder: &Path) {
-    let path = folder.join("sums.parquet");
+fn sums(dir: &Path) {
+    let path = dir.join("sums.parquet");
     println!("| sum over 20 million rows of Parquet | Quipu | DuckDB | polars |\n|---|---|---|---|");
     for pages in ["plain", "dictionary", "snappy"] {
         for group_rows in ["122880", "1048576"] {
@@ -188,27 +188,27 @@ fn main() {
     if chosen == ["many"] {
         return;
     }
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     if wants("sums") {
-        sums(folder.path());
+        sums(dir.path());
     }
     if chosen == ["sums"] {
         return;
     }
-    let csv: PathBuf = folder.path().join("orders.csv");
+    let csv: PathBuf = dir.path().join("orders.csv");
     let rows = write_csv(&csv);
     if wants("csv") {
-        compare("map/csv/1 GB", rows, &csv, folder.path(), true);
+        compare("map/csv/1 GB", rows, &csv, dir.path(), true);
     }
     if wants("gzip") {
         packed(&csv);
     }
     if wants("parquet") {
-        let parquet = folder.path().join("orders.parquet");
+        let parquet = dir.path().join("orders.parquet");
         let copy = format!("COPY (SELECT * FROM '{}') TO '{}' (FORMAT parquet)", csv.display(), parquet.display());
         let made = Command::new("python3").args(["-c", "import duckdb, sys; duckdb.sql(sys.argv[1])", &copy]).status();
         if made.is_ok_and(|status| status.success()) {
-            compare("map/parquet/1 GB of CSV", rows, &parquet, folder.path(), false);
+            compare("map/parquet/1 GB of CSV", rows, &parquet, dir.path(), false);
         } else {
             println!("map/parquet: DuckDB is not here to write the input (pip install duckdb), not measured");
         }

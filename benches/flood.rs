@@ -126,8 +126,8 @@ fn main() -> anyhow::Result<()> {
             let begun = Instant::now();
             flooded.push(throughput(&cluster, rows)?);
             drop(orders);
-            let told = String::from_utf8(attacker.wait_with_output()?.stdout)?;
-            answers += told.trim().parse::<f64>().context("the attacker's count")? / begun.elapsed().as_secs_f64();
+            let printed = String::from_utf8(attacker.wait_with_output()?.stdout)?;
+            answers += printed.trim().parse::<f64>().context("the attacker's count")? / begun.elapsed().as_secs_f64();
         }
         let (rate, flooded) = (answers / PAIRS as f64, median(flooded));
         let ratio = flooded / median(alone);

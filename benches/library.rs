@@ -48,7 +48,7 @@ fn floats() -> Vec<[f64; 4]> {
     (0..ROWS).map(|row| [row as f64 + 0.5, (row % 9) as f64 + 1.0, (row % 10) as f64 / 20.0, 4.25]).collect()
 }
 
-fn of_floats() {
+fn compare_floats() {
     let rows = floats();
     let compiler = ["price", "qty", "discount", "shipping"]
         .into_iter()
@@ -105,7 +105,7 @@ fn of_floats() {
     );
 }
 
-fn of_ints() {
+fn compare_ints() {
     let rows: Vec<[i64; 4]> = (0..ROWS as i64).map(|row| [row, row % 7, row % 13 - 6, 3 * row]).collect();
     let compiler =
         ["a", "b", "c", "d"].into_iter().fold(Compiler::new(), |compiler, name| compiler.column(name, ColumnType::Int));
@@ -129,7 +129,7 @@ fn of_ints() {
     );
 }
 
-fn of_text() {
+fn compare_text() {
     let countries = ["NL", "DE", "FR", "NL"];
     let rows: Vec<(&str, f64, bool)> =
         (0..ROWS).map(|row| (countries[row % 4], row as f64, row.is_multiple_of(3))).collect();
@@ -157,7 +157,7 @@ fn of_text() {
     );
 }
 
-fn of_slices() {
+fn compare_slices() {
     let rows = floats();
     let column = |at: usize| -> Vec<f64> { (0..SLICE_ROWS).map(|row| rows[row % ROWS][at]).collect() };
     let columns = [column(0), column(1), column(2), column(3)];
@@ -217,8 +217,8 @@ fn of_slices() {
 }
 
 fn main() {
-    of_floats();
-    of_ints();
-    of_text();
-    of_slices();
+    compare_floats();
+    compare_ints();
+    compare_text();
+    compare_slices();
 }

@@ -17,7 +17,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
-use support::environment::of_build;
+use support::environment::command_for_build;
 use support::http::Client;
 use support::masters::{Ensemble, MASTERS, Site};
 use support::{Node, START_TIMEOUT, free_ports, quipu, wait_for};
@@ -83,7 +83,7 @@ struct EtcdNodes {
     nodes: [Option<Node>; MASTERS],
     /// The client ports, followed by the peer ports.
     ports: [u16; 2 * MASTERS],
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl EtcdNodes {
@@ -95,7 +95,7 @@ impl EtcdNodes {
         let mut etcd = Self {
             nodes: Default::default(),
             ports: free_ports(),
-            folder: tempfile::tempdir().expect("a temporary directory"),
+            dir: tempfile::tempdir().expect("a temporary directory"),
         };
         etcd.heal();
         Some(etcd)
@@ -107,7 +107,7 @@ impl EtcdNodes {
         let all: Vec<String> = (0..MASTERS).map(|node| format!("{node}={}", urls[MASTERS + node])).collect();
         for (number, node) in self.nodes.iter_mut().enumerate().filter(|(_, node)| node.is_none()) {
             let (mut command, clients, peers) = (Command::new("etcd"), &urls[number], &urls[MASTERS + number]);
-            command.current_dir(self.folder.path()).args([
+            command.current_dir(self.dir.path()).args([
                 "--name",
                 &number.to_string(),
                 "--initial-cluster",
@@ -115,7 +115,7 @@ impl EtcdNodes {
             ]);
             command.args(["--listen-client-urls", clients, "--advertise-client-urls", clients]);
             command.args(["--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers]);
-            *node = Some(Node::launch(command, self.folder.path().join(format!("{number}.log"))));
+            *node = Some(Node::launch(command, self.dir.path().join(format!("{number}.log"))));
         }
         (0..MASTERS).for_each(|node| wait_for("etcd", START_TIMEOUT, || put(&mut self.client(node), 1).then_some(())));
     }
@@ -284,7 +284,7 @@ fn alone(time: Duration) {
         let (mut ensemble, (name, build)) = (Ensemble::new(Site::Loopback), &builds[turn]);
         for _ in 0..50 {
             let begun = Instant::now();
-            assert!(of_build(build).args(["eval", "1 + 2"]).output().expect("runs").status.success());
+            assert!(command_for_build(build).args(["eval", "1 + 2"]).output().expect("runs").status.success());
             starts[turn].push(begun.elapsed());
         }
         ensemble.builds.insert(0, build.clone());

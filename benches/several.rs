@@ -50,9 +50,9 @@ fn peer(name: &str, table: &Path, question: &str) -> Option<f64> {
 
 fn map(table: &Path, formulas: &[String], by: Option<&str>) -> Vec<String> {
     let mut arguments = vec!["map".to_owned(), table.display().to_string()];
-    let sums: Vec<String> = (0..formulas.len()).map(|place| format!("sum(f{place})")).collect();
-    for (place, formula) in formulas.iter().enumerate() {
-        arguments.extend(["--set".to_owned(), format!("f{place}={formula}")]);
+    let sums: Vec<String> = (0..formulas.len()).map(|index| format!("sum(f{index})")).collect();
+    for (index, formula) in formulas.iter().enumerate() {
+        arguments.extend(["--set".to_owned(), format!("f{index}={formula}")]);
     }
     let reduce = if by.is_some() { "sum(a),mean(a * b)".to_owned() } else { sums.join(",") };
     arguments.extend(["--reduce".to_owned(), reduce]);
@@ -75,21 +75,23 @@ fn compare(what: &str, table: &Path, arguments: &[String], question: &str, base:
 }
 
 fn main() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let only = std::env::args().skip(1).find(|word| !word.starts_with('-'));
-    for ending in ["parquet", "csv"].into_iter().filter(|ending| only.as_deref().is_none_or(|only| only == *ending)) {
-        let table = folder.path().join(format!("table.{ending}"));
+    for extension in
+        ["parquet", "csv"].into_iter().filter(|extension| only.as_deref().is_none_or(|only| only == *extension))
+    {
+        let table = dir.path().join(format!("table.{extension}"));
         let draws = ["a=uniform(0,1)", "b=uniform(1,2)", "k=integer(0,999999)"];
         let mut make: Vec<String> = ["sample", "-n", ROWS, "--set", "one=1"].map(str::to_owned).into();
         draws.iter().for_each(|draw| make.extend(["--draw".to_owned(), (*draw).to_owned()]));
         make.extend(["--select".to_owned(), "a,b,k".to_owned(), "-o".to_owned(), table.display().to_string()]);
         assert!(seconds(&make).is_some(), "the table is made");
-        let shared: Vec<String> = (0..10).map(|place| format!("{TERM} * {place}.5 + b")).collect();
+        let shared: Vec<String> = (0..10).map(|index| format!("{TERM} * {index}.5 + b")).collect();
         let apart = APART.map(str::to_owned);
-        let one = compare(&format!("{ending}, one formula"), &table, &map(&table, &shared[..1], None), "one", None);
-        compare(&format!("{ending}, ten that share"), &table, &map(&table, &shared, None), "shared", Some(one));
-        compare(&format!("{ending}, ten apart"), &table, &map(&table, &apart, None), "apart", Some(one));
-        if ending == "parquet" && only.is_none() {
+        let one = compare(&format!("{extension}, one formula"), &table, &map(&table, &shared[..1], None), "one", None);
+        compare(&format!("{extension}, ten that share"), &table, &map(&table, &shared, None), "shared", Some(one));
+        compare(&format!("{extension}, ten apart"), &table, &map(&table, &apart, None), "apart", Some(one));
+        if extension == "parquet" && only.is_none() {
             for groups in GROUPS {
                 let arguments = map(&table, &[], Some(&format!("k % {groups}")));
                 compare(&format!("{groups} groups"), &table, &arguments, groups, None);

@@ -229,20 +229,20 @@ fn peer(program: &str, package: &str, host: SocketAddr, args: &[String], log: &P
     Ok(Some(child))
 }
 
-fn redis(folder: &Path) -> anyhow::Result<Option<(Peer, SocketAddr)>> {
+fn redis(dir: &Path) -> anyhow::Result<Option<(Peer, SocketAddr)>> {
     let host = free_port()?;
-    let data = folder.join("redis");
+    let data = dir.join("redis");
     std::fs::create_dir_all(&data)?;
     let args = format!("--bind 127.0.0.1 --port {} --appendonly yes --appendfsync always --save", host.port());
     let mut args: Vec<String> = args.split(' ').map(ToOwned::to_owned).collect();
     args.extend(["".to_owned(), "--dir".to_owned(), data.display().to_string()]);
-    let peer = peer("redis-server", "redis-server", host, &args, &folder.join("redis.log"))?;
+    let peer = peer("redis-server", "redis-server", host, &args, &dir.join("redis.log"))?;
     Ok(peer.map(|peer| (peer, host)))
 }
 
-fn etcd(folder: &Path) -> anyhow::Result<Option<(Peer, SocketAddr)>> {
+fn etcd(dir: &Path) -> anyhow::Result<Option<(Peer, SocketAddr)>> {
     let (host, between) = (free_port()?, free_port()?);
-    let data = folder.join("etcd").display().to_string();
+    let data = dir.join("etcd").display().to_string();
     let args = [
         ("--data-dir", data),
         ("--listen-client-urls", format!("http://{host}")),
@@ -252,7 +252,7 @@ fn etcd(folder: &Path) -> anyhow::Result<Option<(Peer, SocketAddr)>> {
         ("--initial-cluster", format!("default=http://{between}")),
     ];
     let args: Vec<String> = args.into_iter().flat_map(|(name, value)| [name.to_owned(), value]).collect();
-    let peer = peer("etcd", "etcd-server", host, &args, &folder.join("etcd.log"))?;
+    let peer = peer("etcd", "etcd-server", host, &args, &dir.join("etcd.log"))?;
     if peer.is_some() {
         // etcd listens before it has elected a leader.
         let health = || Command::new("etcdctl").args(["--endpoints", &host.to_string(), "endpoint", "health"]).output();
@@ -263,12 +263,12 @@ fn etcd(folder: &Path) -> anyhow::Result<Option<(Peer, SocketAddr)>> {
     Ok(peer.map(|peer| (peer, host)))
 }
 
-fn machine(folder: &Path) -> anyhow::Result<()> {
+fn machine(dir: &Path) -> anyhow::Result<()> {
     let info = std::fs::read_to_string("/proc/cpuinfo")?;
     let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": ")).map_or("", |m| m.1);
     let cores = std::thread::available_parallelism()?;
-    let disk = Command::new("findmnt").args(["-no", "SOURCE,FSTYPE", "--target"]).arg(folder).output()?;
-    let mut file = File::create(folder.join("synced"))?;
+    let disk = Command::new("findmnt").args(["-no", "SOURCE,FSTYPE", "--target"]).arg(dir).output()?;
+    let mut file = File::create(dir.join("synced"))?;
     let mut times = Vec::new();
     for _ in 0..500 {
         file.write_all(&[1; 4096])?;
@@ -307,15 +307,15 @@ fn print(subject: &str, load: anyhow::Result<Load>, base: &mut Option<f64>) {
 
 async fn run(time: Duration) -> anyhow::Result<()> {
     let cluster = Cluster::master();
-    let folder = cluster.folder.path();
-    machine(folder)?;
+    let dir = cluster.dir.path();
+    machine(dir)?;
     println!("the last column is the rate over quipu's");
     let token =
         quipu().args(["secret", "token", "--cluster-id", "test", "--secret-file"]).arg(cluster.secret()).output()?;
     let token = String::from_utf8(token.stdout)?.trim().to_owned();
     let host: SocketAddr = cluster.master.address("http").trim_start_matches("http://").parse()?;
     let master = |batch| Quipu { host, token: token.clone(), batch };
-    let (redis, etcd) = (redis(folder)?, etcd(folder)?);
+    let (redis, etcd) = (redis(dir)?, etcd(dir)?);
     let next = std::cell::Cell::new(0);
     for in_flight in [1, 4] {
         let mut base = None;

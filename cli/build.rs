@@ -14,13 +14,15 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo::rerun-if-changed=../docs/SUMMARY.md");
         println!("cargo::rerun-if-changed=../docs/images");
         let mut names = Vec::new();
-        for folder in ["", "images/"] {
-            for entry in fs::read_dir(Path::new("../docs").join(folder))? {
-                names.push(format!("{folder}{}", entry?.file_name().to_string_lossy()));
+        for dir in ["", "images/"] {
+            for entry in fs::read_dir(Path::new("../docs").join(dir))? {
+                names.push(format!("{dir}{}", entry?.file_name().to_string_lossy()));
             }
         }
         names.sort();
-        for name in names.iter().filter(|name| [".md", ".png", ".svg"].iter().any(|ending| name.ends_with(ending))) {
+        for name in
+            names.iter().filter(|name| [".md", ".png", ".svg"].iter().any(|extension| name.ends_with(extension)))
+        {
             writeln!(
                 list,
                 r#"({name:?}, include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/", {name:?}))),"#

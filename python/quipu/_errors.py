@@ -79,7 +79,7 @@ _EXITS: dict[int, tuple[type[Error], str]] = {
 
 
 def from_failure(
-    text: str, exit_code: int, code: str | None, is_of_client: bool, position: tuple[int, int] | None
+    text: str, exit_code: int, code: str | None, is_from_client: bool, position: tuple[int, int] | None
 ) -> Error:
     """Returns the exception for a failure of the extension. The `code` of a client's own check is its kind.
 
@@ -96,7 +96,7 @@ def from_failure(
     if row and not position and (at := re.search(r"\(at (?:line (\d+), )?character (\d+)\)", message)):
         position = (int(at[1] or 1), int(at[2]))
     index = int(row[1]) - 1 if row else None
-    error = exception(in_python_terms(message), code if code and not is_of_client else kind, position, index)
+    error = exception(in_python_terms(message), code if code and not is_from_client else kind, position, index)
     error.specific_code = code or kind
     return error
 

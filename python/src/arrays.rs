@@ -40,7 +40,7 @@ pub(crate) struct PlainArray {
 }
 
 impl PlainArray {
-    pub(crate) fn of(value: &Bound<'_, PyAny>) -> Option<Self> {
+    pub(crate) fn from_python(value: &Bound<'_, PyAny>) -> Option<Self> {
         let buffer = is_ndarray(value).then(|| PyUntypedBuffer::get(value))?.ok()?;
         let ty = match buffer.format().to_bytes() {
             b"d" | b"f" => ColumnType::Float,

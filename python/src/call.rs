@@ -16,7 +16,7 @@ use quipu_spec::query::Query;
 use std::ffi::OsString;
 
 /// The keywords of `quipu submit` that describe a schedule.
-const OF_SCHEDULES: [&str; 5] = ["cron", "after_schedule", "missed", "missed_within", "overlap"];
+const SCHEDULE_KEYWORDS: [&str; 5] = ["cron", "after_schedule", "missed", "missed_within", "overlap"];
 
 /// Builds the command `name` and its client options. `first` is the positional argument: a formula, workbook or job id.
 pub(crate) fn command(
@@ -127,8 +127,8 @@ fn submit(query: Query, keywords: &mut Keywords) -> HostedCommand {
     keywords.exclude("after", &["at"]);
     keywords.require("on_end", "wait");
     keywords.require("compression", "output");
-    let of_schedules = OF_SCHEDULES.map(|keyword| keywords.values(keyword).len());
-    if keywords.flag("frozen") || of_schedules.iter().any(|count| *count > 0) {
+    let schedule_counts = SCHEDULE_KEYWORDS.map(|keyword| keywords.values(keyword).len());
+    if keywords.flag("frozen") || schedule_counts.iter().any(|count| *count > 0) {
         keywords.refuse("schedules are added with the command line".into());
     }
     // `format` is only validated: it selects what the command line prints, whereas a Python call returns the job.

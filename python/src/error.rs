@@ -12,7 +12,7 @@ pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {
     failure::print(&failure, &mut text, false);
     let position = failure.place.as_ref().map(|place| (place.line, place.column));
     let arguments =
-        (String::from_utf8_lossy(&text), failure.exit as u8, failure.code.as_deref(), failure.is_of_client, position);
+        (String::from_utf8_lossy(&text), failure.exit as u8, failure.code.as_deref(), failure.is_from_client, position);
     Python::attach(|py| {
         let error = py.import("quipu._errors").and_then(|errors| errors.call_method1("from_failure", arguments));
         error.map_or_else(|other| other, PyErr::from_value)
@@ -25,7 +25,7 @@ pub(crate) fn invalid(code: Code, message: impl ToString) -> PyErr {
 }
 
 /// Returns the exception for an error in compiling (`Exit::Data`) or evaluating (`Exit::Evaluation`) a formula.
-pub(crate) fn of_formula(text: &str, mut error: FormulaError, exit: Exit) -> PyErr {
+pub(crate) fn formula_error(text: &str, mut error: FormulaError, exit: Exit) -> PyErr {
     if exit == Exit::Data && error.line.is_none() {
         (error.line, error.column) = (Some(1), Some(1));
     }

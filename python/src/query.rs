@@ -242,7 +242,7 @@ fn read_symbols(query: &mut Query, keywords: &mut Keywords) {
     query.functions = keywords.one("functions", variant).unwrap_or_default();
     query.division = keywords.one("division", variant);
     query.define = keywords.all("define", parse::definition);
-    let mut of_files = keywords.all("functions_from", parse::definitions).concat();
-    of_files.retain(|definition| query.define.iter().all(|given| defined_name(given) != defined_name(definition)));
-    query.define.append(&mut of_files);
+    let mut from_files = keywords.all("functions_from", parse::definitions).concat();
+    from_files.retain(|definition| query.define.iter().all(|given| defined_name(given) != defined_name(definition)));
+    query.define.append(&mut from_files);
 }

@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 /// Starts three masters and two single-slot workers.
 fn start() -> Cluster {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut command = quipu();
     command.args(["up", "--masters", "3", "--workers", "2", "--slots-per-worker", "1", "--http", "127.0.0.1:0"]);
-    command.args(["--log-format", "json", "--data-dir"]).arg(folder.path().join("data"));
-    command.arg("--secret-file").arg(folder.path().join("secret"));
-    let up = Node::start(command, folder.path().join("up.log"));
+    command.args(["--log-format", "json", "--data-dir"]).arg(dir.path().join("data"));
+    command.arg("--secret-file").arg(dir.path().join("secret"));
+    let up = Node::start(command, dir.path().join("up.log"));
     let (urls, secret) = (up.address("http"), up.address("secret_file"));
     assert_eq!(urls.split(',').count(), 3, "{urls}");
-    let cluster = Cluster::around(up, folder, move |args| {
+    let cluster = Cluster::around(up, dir, move |args| {
         let mut command = quipu();
         command.args(args).args(["--cluster", &urls, "--secret-file", &secret]);
         command

@@ -52,7 +52,7 @@ fn partitioned_worker_rejoins() {
         let mut command = quipu();
         command.args(["worker", "--seed", &seed, "--slots", "1", "--cluster-id", "test", "--log-format", "json"]);
         command.args(["--gossip", &format!("{}:0", hosts.address(worker, 2)), "--secret-file"]).arg(cluster.secret());
-        let log = cluster.folder.path().join(format!("worker-{worker}.log"));
+        let log = cluster.dir.path().join(format!("worker-{worker}.log"));
         cluster.workers.push(Node::start(hosts.on(&hosts.worker(worker), &command), log));
     }
     serve_clients(&mut cluster, &hosts);
@@ -77,7 +77,7 @@ fn worker_needs_no_inbound_connections() {
     let mut command = quipu();
     command.args(["worker", "--master", &format!("{}:{link}", hosts.address(0, 1)), "--slots", "1"]);
     command.args(["--cluster-id", "test", "--log-format", "json", "--secret-file"]).arg(cluster.secret());
-    let log = cluster.folder.path().join("worker.log");
+    let log = cluster.dir.path().join("worker.log");
     cluster.workers.push(Node::start(hosts.on(&hosts.worker(0), &command), log));
     serve_clients(&mut cluster, &hosts);
     let count = |cluster: &Cluster, name: &str| {

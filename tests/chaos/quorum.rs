@@ -36,7 +36,7 @@ fn at(ensemble: &Ensemble, master: usize, args: &[&str]) -> Output {
         "--cluster",
         &format!("http://{}", ensemble.addresses(master)[0]),
     ]);
-    command.current_dir(ensemble.folder.path()).output().expect("runs")
+    command.current_dir(ensemble.dir.path()).output().expect("runs")
 }
 
 #[track_caller]
@@ -117,8 +117,8 @@ fn founder_waits_while_no_seed_resolves() {
     if !Command::new("unshare").args(["--net", "true"]).status().is_ok_and(|status| status.success()) {
         return eprintln!("skipped: network namespaces can't be made here");
     }
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (mut command, data) = (Command::new("unshare"), folder.path().join("data"));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (mut command, data) = (Command::new("unshare"), dir.path().join("data"));
     crate::support::environment::copy_environment(&quipu(), &mut command);
     command.arg("--net").arg(quipu().get_program()).args([
         "master",
@@ -128,7 +128,7 @@ fn founder_waits_while_no_seed_resolves() {
         "m.invalid:7400",
     ]);
     command.arg("--data-dir").arg(&data);
-    let node = Node::launch(command, folder.path().join("log"));
+    let node = Node::launch(command, dir.path().join("log"));
     wait_for("the warning", START_TIMEOUT, || node.logged().contains("no seed resolves").then_some(()));
     assert!(!data.join("store").exists());
 }
@@ -223,7 +223,7 @@ fn revocation_survives_crash_but_not_restore() {
     (0..MASTERS).for_each(|master| destroy(&mut ensemble, master));
     let mut import = quipu();
     import.args(["store", "import", "-", "--data-dir"]).arg(ensemble.data(1));
-    let imported = import.stdin(fs::File::open(ensemble.folder.path().join("backup.tar")).unwrap()).output().unwrap();
+    let imported = import.stdin(fs::File::open(ensemble.dir.path().join("backup.tar")).unwrap()).output().unwrap();
     assert!(String::from_utf8_lossy(&imported.stderr).contains("after the backup: 1 (leaver)"), "{imported:?}");
     ensemble.start_all(0);
     assert!(ensemble.output(&["token", "list"]).contains("leaver"));
@@ -236,15 +236,14 @@ fn workers_find_leader_through_follower() {
     let mut ensemble = ensemble(true);
     ensemble.start_all(0);
     let follower = (ensemble.leader() + 1) % MASTERS;
-    let (address, folder) = (ensemble.addresses(follower)[1].clone(), ensemble.folder.path().to_owned());
+    let (address, dir) = (ensemble.addresses(follower)[1].clone(), ensemble.dir.path().to_owned());
     let mut join = quipu();
-    join.args(["worker", "--master", &address, "--slots", "1", "--join", "-", "--data-dir", "guest"])
-        .current_dir(&folder);
-    fs::write(folder.join("join"), ensemble.output(&["token", "join"])).expect("written");
+    join.args(["worker", "--master", &address, "--slots", "1", "--join", "-", "--data-dir", "guest"]).current_dir(&dir);
+    fs::write(dir.join("join"), ensemble.output(&["token", "join"])).expect("written");
     let mut shell = Command::new("sh");
     crate::support::environment::copy_environment(&join, &mut shell);
-    shell.args(["-c", "exec \"$@\" < join", "sh"]).arg(join.get_program()).args(join.get_args()).current_dir(&folder);
-    let _guest = Node::start(shell, folder.join("guest.log"));
+    shell.args(["-c", "exec \"$@\" < join", "sh"]).arg(join.get_program()).args(join.get_args()).current_dir(&dir);
+    let _guest = Node::start(shell, dir.join("guest.log"));
     let _own = ensemble.launch(MASTERS, "own", &["worker", "--master", &address, "--slots", "1"]);
     for next in [ensemble.leader(), (follower + 1) % MASTERS, follower] {
         ensemble.output(&["master", "transfer", &name(next)]);

@@ -67,11 +67,11 @@ fn running_job_survives_lost_region() {
     };
     let local = quipu().args(JOB).args(["-O", "json"]).output().expect("runs");
     let expected = String::from_utf8(local.stdout).expect("UTF-8");
-    let (ensemble, _workers) = start(Hosts::of(&router, MASTERS));
+    let (ensemble, _workers) = start(Hosts::attach(&router, MASTERS));
     wait_for_preferred_leader(&ensemble);
     let near_s = timed(&ensemble, &expected);
 
-    let _delay = DelayedNetwork::start(&DELAYS_MS, ensemble.folder.path());
+    let _delay = DelayedNetwork::start(&DELAYS_MS, ensemble.dir.path());
     let (mut leader, spec) = (ensemble.client_of([2]), br#"{"kind":{"eval":{"formulas":["1"]}}}"#);
     let begun = Instant::now();
     assert_eq!(
@@ -87,7 +87,7 @@ fn running_job_survives_lost_region() {
     wait_for("progress", START_TIMEOUT, || {
         client.get(&format!("/v1/jobs/{}", job.trim())).ok()?.json()["rows_done"].as_u64().filter(|rows| *rows > 0)
     });
-    let hosts = Hosts::of(&router, MASTERS);
+    let hosts = Hosts::attach(&router, MASTERS);
     hosts.cable(2, "down");
     let cut = Instant::now();
     ensemble.output(&["submit", "eval", "1"]);

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 /// Returns a cluster whose timeouts are long enough that a busy node is not mistaken for a dead one.
-fn patient_ensemble() -> Ensemble {
+fn ensemble_with_long_timeouts() -> Ensemble {
     let mut ensemble = Ensemble::new(Site::Loopback);
     ensemble.settings = vec![("QUIPU_MASTER__ELECTION_MS", "2000"), ("QUIPU_GOSSIP__SUSPICION_MS", "6000")];
     ensemble
@@ -16,7 +16,7 @@ fn patient_ensemble() -> Ensemble {
 /// Runs a job over a new upload, and returns its result, which is too large to inline in the job log.
 fn map(ensemble: &Ensemble, first: u64) -> String {
     let rows: String = (first..first + 9_000).map(|x| format!("{x}\n")).collect();
-    fs::write(ensemble.folder.path().join("table.csv"), format!("x\n{rows}")).expect("a table");
+    fs::write(ensemble.dir.path().join("table.csv"), format!("x\n{rows}")).expect("a table");
     let result = ensemble.output(&["map", "x * 3", "table.csv", "-O", "csv"]);
     assert_eq!(result.lines().count(), 9_001);
     result
@@ -49,7 +49,7 @@ fn destroy(ensemble: &mut Ensemble, master: usize) {
 #[track_caller]
 fn store(ensemble: &Ensemble, master: usize, args: &[&str]) {
     let mut command = quipu();
-    command.arg("store").args(args).arg("--data-dir").arg(ensemble.data(master)).current_dir(ensemble.folder.path());
+    command.arg("store").args(args).arg("--data-dir").arg(ensemble.data(master)).current_dir(ensemble.dir.path());
     let output = command.output().expect("runs");
     assert!(output.status.success(), "{output:?}");
 }
@@ -74,7 +74,7 @@ fn go_on_alone(ensemble: &mut Ensemble, master: usize) {
 #[test]
 fn large_grouped_result_outlives_leader() {
     let _alone = alone();
-    let mut ensemble = patient_ensemble();
+    let mut ensemble = ensemble_with_long_timeouts();
     ensemble.start_all(1);
     let job = ["sweep", "--over", "i=0:250000:1", "--by", "i", "--reduce", "sum(i / 7.0),max(i / 3.0)", "-O", "csv"];
     let expected = ensemble.output(&job);
@@ -88,9 +88,9 @@ fn large_grouped_result_outlives_leader() {
 #[test]
 fn membership_changes_keep_all_data() {
     let _alone = alone();
-    let mut ensemble = patient_ensemble();
+    let mut ensemble = ensemble_with_long_timeouts();
     go_on_alone(&mut ensemble, 0);
-    let of_one = map(&ensemble, 0);
+    let first_result = map(&ensemble, 0);
     ensemble.stop(0);
     ensemble.start(0);
     ensemble.start(1);
@@ -99,7 +99,7 @@ fn membership_changes_keep_all_data() {
     assert!(!ensemble.wait_for_masters("a third master", |masters| masters.get(2).map(|third| third.votes)));
     ensemble.output(&["master", "add", "m2"]);
     assert!(!blobs(&ensemble, 2, 1).is_empty(), "every voter has the results");
-    let of_three = map(&ensemble, 1);
+    let second_result = map(&ensemble, 1);
 
     destroy(&mut ensemble, 0);
     status(&ensemble, 75, "--replace m0");
@@ -125,14 +125,14 @@ fn membership_changes_keep_all_data() {
     // Run as master 0, because only the first three masters are seeds.
     fs::rename(ensemble.data(3), ensemble.data(0)).expect("moved");
     go_on_alone(&mut ensemble, 0);
-    assert_kept(&ensemble, "1", &of_one);
-    assert_kept(&ensemble, "2", &of_three);
+    assert_kept(&ensemble, "1", &first_result);
+    assert_kept(&ensemble, "2", &second_result);
 }
 
 #[test]
 fn blob_replicas_converge_after_faults() {
     let _alone = alone();
-    let mut ensemble = patient_ensemble();
+    let mut ensemble = ensemble_with_long_timeouts();
     ensemble.settings.push(("QUIPU_MASTER__SCRUB_MS", "300"));
     ensemble.start_all(1);
     map(&ensemble, 0);
@@ -174,7 +174,7 @@ fn blob_replicas_converge_after_faults() {
 #[test]
 fn lost_quorum_is_recoverable() {
     let _alone = alone();
-    let mut ensemble = patient_ensemble();
+    let mut ensemble = ensemble_with_long_timeouts();
     ensemble.start_all(1);
     let result = map(&ensemble, 0);
     ensemble.output(&["master", "backup", "backup.tar"]);

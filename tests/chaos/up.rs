@@ -23,14 +23,14 @@ fn starts(up: &Node, name: &str) -> Vec<i32> {
 #[test]
 fn repeatedly_killed_worker_is_restarted() {
     let _alone = alone();
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut command = quipu();
     // With only one other worker, the job outlasts all the restarts.
     command.args(["up", "--workers", "2", "--slots-per-worker", "1", "--http", "127.0.0.1:0"]);
-    command.args(["--log-format", "json", "--secret-file"]).arg(folder.path().join("secret"));
-    let up = Node::start(command, folder.path().join("up.log"));
+    command.args(["--log-format", "json", "--secret-file"]).arg(dir.path().join("secret"));
+    let up = Node::start(command, dir.path().join("up.log"));
     let (url, secret) = (up.address("http"), up.address("secret_file"));
-    let cluster = Cluster::around(up, folder, move |args| {
+    let cluster = Cluster::around(up, dir, move |args| {
         let mut command = quipu();
         command.args(args).args(["--cluster", &url, "--secret-file", &secret]);
         command

@@ -16,7 +16,7 @@ const NOT_ALLOWED: Option<i32> = Some(77);
 fn token(cluster: &Cluster, args: &[&str]) -> PathBuf {
     let text = cluster.output(&[&["token", "new"], args].concat());
     assert!(text.starts_with("qp_") && text.trim_end().len() == 46, "{text:?}");
-    let path = cluster.folder.path().join(format!("{}.token", args[0]));
+    let path = cluster.dir.path().join(format!("{}.token", args[0]));
     fs::write(&path, text).expect("token file");
     path
 }
@@ -64,7 +64,7 @@ fn token_grants_its_role_until_revoked() {
 
     // The token's secret must not appear in the data directory, the log or the audit log.
     let text = fs::read_to_string(&submit).expect("token");
-    let data = cluster.folder.path().join("data");
+    let data = cluster.dir.path().join("data");
     let mut files = vec![cluster.master.log.clone()];
     files.extend(walk(&data));
     for file in files {
@@ -74,19 +74,22 @@ fn token_grants_its_role_until_revoked() {
     }
     let audit = data.join("audit.ndjson");
     assert_eq!(fs::metadata(&audit).expect("audit log").permissions().mode() & 0o777, 0o600);
-    let told = wait_for("the audit log", START_TIMEOUT, || {
+    let reported = wait_for("the audit log", START_TIMEOUT, || {
         let text = fs::read_to_string(&audit).ok()?;
         let entries: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         entries.iter().any(|entry| entry["path"] == "/v1/tokens/1").then_some(entries)
     });
-    let of = |method: &str, path: &str| told.iter().find(|e| e["method"] == method && e["path"] == path).expect(path);
-    assert_eq!(of("POST", "/v1/tokens")["caller"], "cluster");
-    assert!(told.iter().any(|entry| entry["caller"] == "ci" && entry["path"] == "/v1/jobs" && entry["status"] == 202));
-    assert!(told.iter().any(|entry| entry["status"] == 403 && entry["path"] == "/v1/jobs"));
+    let entry_for =
+        |method: &str, path: &str| reported.iter().find(|e| e["method"] == method && e["path"] == path).expect(path);
+    assert_eq!(entry_for("POST", "/v1/tokens")["caller"], "cluster");
+    assert!(
+        reported.iter().any(|entry| entry["caller"] == "ci" && entry["path"] == "/v1/jobs" && entry["status"] == 202)
+    );
+    assert!(reported.iter().any(|entry| entry["status"] == 403 && entry["path"] == "/v1/jobs"));
 }
 
-fn walk(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).expect("a directory").flatten();
+fn walk(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).expect("a directory").flatten();
     entries.flat_map(|entry| if entry.path().is_dir() { walk(&entry.path()) } else { vec![entry.path()] }).collect()
 }
 
@@ -136,7 +139,7 @@ fn namespaces_are_isolated() {
     };
     assert_eq!((offers_sqrt(&a), offers_sqrt(&b)), (true, false));
     // With `--namespace`, that namespace's rules also apply to synchronous evaluation.
-    let own = cluster.folder.path().join("own.token");
+    let own = cluster.dir.path().join("own.token");
     fs::write(&own, cluster.output(&["secret", "token"])).expect("token file");
     let listed = || cluster.output(&["job", "list", "--namespace", "b", "-O", "ndjson"]).lines().count();
     let before = listed();
@@ -215,9 +218,9 @@ fn namespace_hides_its_stored_resources() {
         assert_eq!((refused.status, refused.code().as_str()), (404, "unknown_upload"), "{path}");
         let body = body.replace(digest.as_str().expect("text"), missing.as_str().expect("text"));
         let unknown = b.ask("POST", path, &json, body.as_bytes()).expect("an answer");
-        let told =
+        let reported =
             |answer: &http::Answer| String::from_utf8_lossy(&answer.body).replace(|c: char| c.is_ascii_hexdigit(), "");
-        assert_eq!(told(&refused), told(&unknown), "the response is the same as for an unknown id");
+        assert_eq!(reported(&refused), reported(&unknown), "the response is the same as for an unknown id");
     }
     assert_eq!(a.ask("POST", "/v1/jobs", &json, map(&digest).as_bytes()).expect("an answer").status, 202);
     assert_eq!(b.ask("PUT", "/v1/uploads", &[], table).expect("an answer").json()["digest"], digest);
@@ -238,30 +241,27 @@ fn namespace_hides_its_stored_resources() {
 }
 
 /// Creates a CA, and a certificate for `names` and 127.0.0.1. Returns the PEM files of the certificate, key and CA.
-pub(super) fn own_certificate(folder: &Path, names: &[&str]) -> [PathBuf; 3] {
+pub(super) fn own_certificate(dir: &Path, names: &[&str]) -> [PathBuf; 3] {
     let run = |args: &[&str]| {
-        let output = Command::new("openssl").args(args).current_dir(folder).output().expect("openssl runs");
+        let output = Command::new("openssl").args(args).current_dir(dir).output().expect("openssl runs");
         assert!(output.status.success(), "{args:?}: {output:?}");
     };
     let alt = names.iter().map(|name| format!("DNS:{name}")).collect::<Vec<_>>().join(",");
-    fs::write(
-        folder.join("ext"),
-        format!("subjectAltName={alt},IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n"),
-    )
-    .expect("extensions");
+    fs::write(dir.join("ext"), format!("subjectAltName={alt},IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n"))
+        .expect("extensions");
     let curve = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
     let ca = ["req", "-x509", "-subj", "/CN=test authority", "-days", "2", "-keyout", "ca.key", "-out", "ca.pem"];
     run(&[&ca[..], &curve].concat());
     run(&[&["req", "-subj", "/CN=quipu", "-keyout", "key.pem", "-out", "request.pem"][..], &curve].concat());
     let sign = ["x509", "-req", "-in", "request.pem", "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial"];
     run(&[&sign[..], &["-days", "2", "-extfile", "ext", "-out", "cert.pem"]].concat());
-    ["cert.pem", "key.pem", "ca.pem"].map(|name| folder.join(name))
+    ["cert.pem", "key.pem", "ca.pem"].map(|name| dir.join(name))
 }
 
 #[test]
 fn http_serves_custom_certificate() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let [certificate, key, authority] = own_certificate(folder.path(), &["localhost"]);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [certificate, key, authority] = own_certificate(dir.path(), &["localhost"]);
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--http-cert").arg(&certificate).arg("--http-key").arg(&key);
         command
@@ -277,15 +277,15 @@ fn http_serves_custom_certificate() {
     assert!(good.status.success(), "{good:?}");
     let derived =
         quipu().args(["secret", "ca", "--cluster-id", "test", "--secret-file"]).arg(cluster.secret()).output();
-    let other = folder.path().join("derived.pem");
+    let other = dir.path().join("derived.pem");
     fs::write(&other, derived.expect("authority").stdout).expect("written");
     assert_eq!(trusting(&other).status.code(), Some(69), "the derived authority did not sign this one");
 }
 
 #[test]
 fn nodes_link_with_custom_certificates() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let [certificate, key, authority] = own_certificate(folder.path(), &["localhost", "m1.example", "w1.example"]);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [certificate, key, authority] = own_certificate(dir.path(), &["localhost", "m1.example", "w1.example"]);
     let with = |mut command: Command, id: &str| {
         command.arg("--tls-cert").arg(&certificate).arg("--tls-key").arg(&key).arg("--tls-ca").arg(&authority);
         command.args(["--node-id", id]);
@@ -293,7 +293,7 @@ fn nodes_link_with_custom_certificates() {
     };
     let mut cluster = Cluster::master_on("127.0.0.1:0", |command| with(command, "m1"));
     let worker = with(cluster.worker_command(&cluster.master.address("gossip")), "w1");
-    let log = cluster.folder.path().join("w1.log");
+    let log = cluster.dir.path().join("w1.log");
     cluster.workers.push(crate::support::Node::start(worker, log));
     cluster.wait_for_workers(1);
     assert_eq!(cluster.output(&["eval", "--name", "job", "6 * 7"]), "42\n");
@@ -322,11 +322,11 @@ fn streams_end_when_their_token_is_revoked() {
     for stream in &mut streams {
         let mut rest = Vec::new();
         // The result stream is aborted. An event stream ends cleanly, and its connection may stay open.
-        let mut piece = [0; 4096];
+        let mut chunk = [0; 4096];
         while !rest.ends_with(b"0\r\n\r\n") {
-            match stream.read(&mut piece) {
+            match stream.read(&mut chunk) {
                 Ok(0) => break,
-                Ok(read) => rest.extend(&piece[..read]),
+                Ok(read) => rest.extend(&chunk[..read]),
                 Err(error) => {
                     assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}");
                     break;
@@ -342,12 +342,12 @@ fn job_names_cannot_control_terminal() {
     let cluster = Cluster::master();
     cluster.output(&["submit", "eval", "1", "--label", "note=x", "--name", HOSTILE]);
     for args in [&["job", "show", "1"][..], &["job", "list"]] {
-        for form in ["json", "ndjson", "table", "csv", "plain"] {
-            let text = cluster.output(&[args, &["-O", form]].concat());
+        for format in ["json", "ndjson", "table", "csv", "plain"] {
+            let text = cluster.output(&[args, &["-O", format]].concat());
             let harmful =
                 |c: char| matches!(c, '\u{80}'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            assert!(!text.contains(harmful), "{args:?} -O {form}: {text:?}");
-            if form == "json" {
+            assert!(!text.contains(harmful), "{args:?} -O {format}: {text:?}");
+            if format == "json" {
                 let value: Value = serde_json::from_str(&text).expect("JSON");
                 let job = if value.is_array() { &value[0] } else { &value };
                 assert_eq!(job["name"], HOSTILE);

@@ -58,7 +58,7 @@ fn cases(directory: &Path) -> Vec<(Map, &'static str)> {
     ]
 }
 
-fn of_command(directory: &Path, arguments: &str) -> MapAnswer {
+fn command_answer(directory: &Path, arguments: &str) -> MapAnswer {
     let words = shlex::split(&format!("map {arguments} --format ndjson --log-format json")).expect("balanced quotes");
     let ran = run_in(directory, &Vec::from_iter(words.iter().map(String::as_str)));
     if ran.code == Some(0) {
@@ -71,7 +71,7 @@ fn of_command(directory: &Path, arguments: &str) -> MapAnswer {
     MapAnswer::Refused(event["code"].as_str().expect("a code").to_owned())
 }
 
-fn of_builder(outcome: Result<Output, Error>) -> MapAnswer {
+fn builder_answer(outcome: Result<Output, Error>) -> MapAnswer {
     match outcome {
         Ok(output) => MapAnswer::Rows(output.text().to_owned(), output.job().warnings.iter().cloned().collect()),
         Err(error) => MapAnswer::Refused(error.code().expect("a code").to_string()),
@@ -81,17 +81,17 @@ fn of_builder(outcome: Result<Output, Error>) -> MapAnswer {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn map_builder_agrees_with_the_command() {
     let nodes = Cluster::start(1);
-    let directory = nodes.folder.path();
+    let directory = nodes.dir.path();
     fs::write(directory.join("t.csv"), "k,x,y\nb,1,\na,2,5\nb,7,6\nc,1,\n").expect("a table");
     fs::write(directory.join("rates.csv"), "k,r\na,2\nb,30\n").expect("a lookup");
     let token = nodes.output(&["secret", "token"]).trim().to_owned();
     let remote = quipu::Cluster::connect(ClientConfig::new(nodes.master.address("http"), Some(token))).expect("a URL");
     let embedded = quipu::Cluster::embedded(1).await.expect("it starts");
     for (map, arguments) in cases(directory) {
-        let expected = of_command(directory, arguments);
-        assert_eq!(of_builder(map.clone().run(&embedded).await), expected, "embedded: {arguments}");
-        assert_eq!(of_builder(map.clone().run(&remote).await), expected, "remote: {arguments}");
+        let expected = command_answer(directory, arguments);
+        assert_eq!(builder_answer(map.clone().run(&embedded).await), expected, "embedded: {arguments}");
+        assert_eq!(builder_answer(map.clone().run(&remote).await), expected, "remote: {arguments}");
         let submitted = async { map.submit(&remote).await?.output().await };
-        assert_eq!(of_builder(submitted.await), expected, "submitted: {arguments}");
+        assert_eq!(builder_answer(submitted.await), expected, "submitted: {arguments}");
     }
 }

@@ -69,9 +69,9 @@ impl TraceService for Keeper {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let mut kept = self.0.lock();
-        for of_process in request.into_inner().resource_spans {
-            let resource = facts(of_process.resource.map(|resource| resource.attributes).unwrap_or_default());
-            for span in of_process.scope_spans.into_iter().flat_map(|scope| scope.spans) {
+        for process_spans in request.into_inner().resource_spans {
+            let resource = facts(process_spans.resource.map(|resource| resource.attributes).unwrap_or_default());
+            for span in process_spans.scope_spans.into_iter().flat_map(|scope| scope.spans) {
                 kept.push(Collected {
                     trace_id: hex(&span.trace_id),
                     id: hex(&span.span_id),

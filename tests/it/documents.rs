@@ -139,8 +139,8 @@ fn crates() -> BTreeMap<String, PathBuf> {
 }
 
 /// Returns whether a directory contains unsafe code or a build script.
-fn needs_trust(folder: &Path) -> bool {
-    std::fs::read_dir(folder).expect("sources").any(|entry| {
+fn needs_trust(dir: &Path) -> bool {
+    std::fs::read_dir(dir).expect("sources").any(|entry| {
         let path = entry.expect("an entry").path();
         let name = path.file_name().expect("a name").to_string_lossy();
         if path.is_dir() {
@@ -170,7 +170,7 @@ fn crates_that_need_trust_are_listed() {
     let gone: Vec<_> = trusted.iter().filter(|name| !crates.contains_key(**name)).collect();
     assert!(gone.is_empty(), "no part of the product any more: {gone:?}");
     let unlisted = crates.iter().filter(|(name, _)| !trusted.contains(name.as_str()));
-    let new: Vec<_> = unlisted.filter(|(_, folder)| needs_trust(folder)).map(|(name, _)| name).collect();
+    let new: Vec<_> = unlisted.filter(|(_, dir)| needs_trust(dir)).map(|(name, _)| name).collect();
     assert!(new.is_empty(), "look at them, and say in docs/DEPENDENCIES.md why they are trusted: {new:?}");
 }
 

@@ -53,9 +53,9 @@ async fn follow_a_job(mut client: QuipuClient<Channel>, token: &str) {
     }
     assert_eq!((last.state(), last.rows_done), (JobState::Succeeded, 2));
     let results = client.results(with(token, ResultsRequest { id: last.id, offset: 0 })).await.expect("are read");
-    let pieces: Vec<_> = results.into_inner().map(|piece| piece.expect("no error").data).collect().await;
+    let chunks: Vec<_> = results.into_inner().map(|chunk| chunk.expect("no error").data).collect().await;
     let expected = "{\"index\":0,\"type\":\"int\",\"value\":42}\n{\"index\":1,\"type\":\"float\",\"value\":2.5}\n";
-    assert_eq!(String::from_utf8(pieces.concat()).expect("UTF-8"), expected);
+    assert_eq!(String::from_utf8(chunks.concat()).expect("UTF-8"), expected);
 }
 
 #[test]

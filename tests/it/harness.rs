@@ -22,7 +22,7 @@ const SETTINGS: [&str; 14] = [
 ];
 
 /// Returns how `command` overrides the variable `name`: `Some(None)` if it removes it, and `None` if it inherits it.
-fn of<'a>(command: &'a Command, name: &str) -> Option<Option<&'a OsStr>> {
+fn override_of<'a>(command: &'a Command, name: &str) -> Option<Option<&'a OsStr>> {
     command.get_envs().find_map(|(known, value)| (known == name).then_some(value))
 }
 
@@ -31,10 +31,10 @@ fn caller_settings_are_removed() {
     let mut command = Command::new("quipu");
     clear_environment(&mut command, SETTINGS.iter().chain(&["PATH", "HOME"]).map(OsString::from));
     for name in SETTINGS {
-        assert_eq!(of(&command, name), Some(None), "{name}");
+        assert_eq!(override_of(&command, name), Some(None), "{name}");
     }
-    assert_eq!(of(&command, "PATH"), None, "ssh and ip are still found");
-    let home = of(&command, "HOME").flatten().expect("a home");
+    assert_eq!(override_of(&command, "PATH"), None, "ssh and ip are still found");
+    let home = override_of(&command, "HOME").flatten().expect("a home");
     assert_ne!(Some(home), std::env::var_os("HOME").as_deref(), "a home of the tests' own");
     let mut shell = Command::new("sh");
     copy_environment(&command, &mut shell);

@@ -44,9 +44,9 @@ fn short_help_covers_only_its_command() {
 
 #[test]
 fn nested_commands_have_manual_pages() {
-    let folder = tempfile::tempdir().unwrap();
-    ran(quipu(&["man"]).arg(folder.path().join("man1"))).ok();
-    let page = fs::read_to_string(folder.path().join("man1/quipu-token-revoke.1")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    ran(quipu(&["man"]).arg(dir.path().join("man1"))).ok();
+    let page = fs::read_to_string(dir.path().join("man1/quipu-token-revoke.1")).unwrap();
     assert!(page.contains(".SH EXAMPLES\n.nf\n  quipu token revoke 3\n"), "{page}");
 }
 

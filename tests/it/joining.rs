@@ -18,7 +18,7 @@ fn write_secret(path: &Path, text: &str) {
 fn join_token(cluster: &Cluster, args: &[&str]) -> PathBuf {
     let text = cluster.output(&[&["token", "join", "--role", "worker"], args].concat());
     assert!(text.starts_with("qpj."), "{text:?}");
-    let path = cluster.folder.path().join("join.token");
+    let path = cluster.dir.path().join("join.token");
     write_secret(&path, &text);
     path
 }
@@ -27,7 +27,7 @@ fn join_token(cluster: &Cluster, args: &[&str]) -> PathBuf {
 fn guest(cluster: &Cluster, id: &str, token: &Path) -> Command {
     let mut command = quipu();
     command.args(["worker", "--master", &cluster.master.address("rpc"), "--slots", "1", "--node-id", id]);
-    command.args(["--log-format", "json", "--join"]).arg(token).arg("--data-dir").arg(cluster.folder.path().join(id));
+    command.args(["--log-format", "json", "--join"]).arg(token).arg("--data-dir").arg(cluster.dir.path().join(id));
     command
 }
 
@@ -36,13 +36,13 @@ fn stderr(output: &Output) -> String {
 }
 
 fn start(cluster: &Cluster, command: Command, log: &str) -> Node {
-    Node::start(command, cluster.folder.path().join(log))
+    Node::start(command, cluster.dir.path().join(log))
 }
 
 #[test]
 fn joined_worker_survives_pod_restart() {
     let cluster = Cluster::master();
-    let (token, folder) = (join_token(&cluster, &["--uses", "2"]), cluster.folder.path().join("guest"));
+    let (token, dir) = (join_token(&cluster, &["--uses", "2"]), cluster.dir.path().join("guest"));
     let restart = |node: Node, change: &dyn Fn(), log: &str| {
         drop(node);
         wait_for("its loss", START_TIMEOUT, || cluster.node_state("guest").filter(|state| state != "up"));
@@ -50,11 +50,11 @@ fn joined_worker_survives_pod_restart() {
         start(&cluster, guest(&cluster, "guest", &token), log)
     };
     let node = start(&cluster, guest(&cluster, "guest", &token), "first.log");
-    let open = || fs::set_permissions(folder.join("worker.pem"), fs::Permissions::from_mode(0o660)).expect("opened");
+    let open = || fs::set_permissions(dir.join("worker.pem"), fs::Permissions::from_mode(0o660)).expect("opened");
     let node = restart(node, &open, "opened.log");
-    let _node = restart(node, &|| fs::remove_dir_all(&folder).expect("removed"), "emptied.log");
+    let _node = restart(node, &|| fs::remove_dir_all(&dir).expect("removed"), "emptied.log");
 
-    fs::remove_dir_all(&folder).expect("removed");
+    fs::remove_dir_all(&dir).expect("removed");
     let twin = guest(&cluster, "guest", &token).output().expect("ends");
     assert_eq!(twin.status.code(), NOT_ALLOWED, "{twin:?}");
     assert!(stderr(&twin).contains("also revokes the token"), "{twin:?}");
@@ -82,7 +82,7 @@ fn joined_worker_works_until_revoked() {
     // The worker rejoins with its stored certificate, and no longer needs the token.
     node.kill();
     fs::remove_file(&token).expect("the token");
-    let kept = cluster.folder.path().join("guest/worker.pem");
+    let kept = cluster.dir.path().join("guest/worker.pem");
     assert_eq!(fs::metadata(&kept).expect("its certificate").permissions().mode() & 0o777, 0o600);
     let certificate = fs::read_to_string(&kept).expect("its certificate");
     let mut node = start(&cluster, guest(&cluster, "guest", &token), "guest-again.log");
@@ -109,7 +109,7 @@ fn joined_worker_works_until_revoked() {
     cluster.restart_master();
     write_secret(&kept, &certificate);
     write_secret(&token, "qpj.1.");
-    let mut node = Node::launch(guest(&cluster, "guest", &token), cluster.folder.path().join("guest-revoked.log"));
+    let mut node = Node::launch(guest(&cluster, "guest", &token), cluster.dir.path().join("guest-revoked.log"));
     assert_eq!(node.wait(START_TIMEOUT).code(), NOT_ALLOWED, "{}", node.logged());
 
     // A worker that holds the cluster's secret cannot be revoked.
@@ -148,7 +148,7 @@ fn duplicate_node_id_does_not_evict_worker() {
     let twin = |cluster: &Cluster, log: &str| {
         let mut command = cluster.worker_command(&cluster.master.address("gossip"));
         command.args(["--node-id", "twin"]);
-        Node::launch(command, cluster.folder.path().join(log))
+        Node::launch(command, cluster.dir.path().join(log))
     };
     let mut first = twin(&cluster, "first.log");
     cluster.wait_for_workers(1);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Creates a token, and returns a function that runs client commands with it.
 fn client(cluster: &Cluster, name: &str, args: &[&str]) -> impl Fn(&[&str]) -> Output + use<> {
-    let path = cluster.folder.path().join(name);
+    let path = cluster.dir.path().join(name);
     fs::write(&path, cluster.output(&[&["token", "new", name], args].concat())).expect("a token file");
     let address = cluster.master.address("http");
     move |args| {
@@ -75,12 +75,14 @@ fn namespace_functions_are_versioned() {
     ran(lead(&["function", "remove", "twice", "g"]));
     assert_eq!(text(&user(&["eval", "twice(1)"])).0, Some(65));
 
-    let audit = cluster.folder.path().join("data/audit.ndjson");
+    let audit = cluster.dir.path().join("data/audit.ndjson");
     wait_for("the audit log", START_TIMEOUT, || {
         let text = fs::read_to_string(&audit).ok()?;
         let entries = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let of_lead = entries.filter(|entry| entry["caller"] == "lead" && entry["status"] == 200);
-        (of_lead.filter(|entry| entry["path"].as_str().is_some_and(|path| path.starts_with("/v1/library"))).count()
+        let lead_entries = entries.filter(|entry| entry["caller"] == "lead" && entry["status"] == 200);
+        (lead_entries
+            .filter(|entry| entry["path"].as_str().is_some_and(|path| path.starts_with("/v1/library")))
+            .count()
             == 4)
             .then_some(())
     });

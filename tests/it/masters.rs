@@ -24,11 +24,11 @@ fn second_master_refuses_to_start() {
 #[test]
 fn masters_that_meet_later_warn() {
     let mut cluster = Cluster::start(1);
-    let second = Node::start(second_master(&cluster), cluster.folder.path().join("second.log"));
+    let second = Node::start(second_master(&cluster), cluster.dir.path().join("second.log"));
     // This worker connects the two gossip groups, as the end of a network partition would.
     let mut bridge = cluster.worker_command(&cluster.master.address("gossip"));
     bridge.args(["--seed", &second.address("gossip")]);
-    let bridge = Node::start(bridge, cluster.folder.path().join("bridge.log"));
+    let bridge = Node::start(bridge, cluster.dir.path().join("bridge.log"));
     wait_for("the warning of both masters", START_TIMEOUT, || {
         let warned = cluster.output(&["status"]).contains(&format!("WARNING  master {}", second.id()));
         (warned && second.logged().contains("another master with a separate store")).then_some(())

@@ -35,13 +35,13 @@ const DICTIONARIES: usize = 8;
 
 /// Writes a Parquet file with one row group, and asserts that it is under 100 kB.
 fn write(
-    folder: &Path,
+    dir: &Path,
     name: &str,
     schema: &str,
     properties: WriterPropertiesBuilder,
     write: impl FnOnce(&mut SerializedRowGroupWriter<'_, File>),
 ) -> PathBuf {
-    let path = folder.join(name);
+    let path = dir.join(name);
     let schema = Arc::new(parse_message_type(schema).expect("a schema"));
     let properties = properties.set_compression(Compression::ZSTD(Default::default())).build();
     let file = File::create(&path).expect("a file");
@@ -56,8 +56,8 @@ fn write(
 }
 
 /// Writes a table in which every row has the same text of 30 kB.
-fn dictionary(folder: &Path, rows: usize) -> PathBuf {
-    write(folder, "dict.parquet", "message m { required binary a (UTF8); }", WriterProperties::builder(), |group| {
+fn dictionary(dir: &Path, rows: usize) -> PathBuf {
+    write(dir, "dict.parquet", "message m { required binary a (UTF8); }", WriterProperties::builder(), |group| {
         let mut column = group.next_column().expect("a column").expect("one column");
         let text = ByteArray::from("x".repeat(30_000).into_bytes());
         let texts = vec![text; 1_024];
@@ -70,9 +70,9 @@ fn dictionary(folder: &Path, rows: usize) -> PathBuf {
 }
 
 /// Writes a table in which every row is a list of `len` zeros.
-fn lists(folder: &Path, rows: usize, len: usize) -> PathBuf {
+fn lists(dir: &Path, rows: usize, len: usize) -> PathBuf {
     let schema = "message m { required group l (LIST) { repeated group list { required int64 element; } } }";
-    write(folder, "list.parquet", schema, WriterProperties::builder(), |group| {
+    write(dir, "list.parquet", schema, WriterProperties::builder(), |group| {
         let mut column = group.next_column().expect("a column").expect("one column");
         let mut repetition = vec![1; len];
         repetition[0] = 0;
@@ -86,14 +86,14 @@ fn lists(folder: &Path, rows: usize, len: usize) -> PathBuf {
 }
 
 /// Writes a table with the columns `a`, `b` and so on, each a single page of zeros.
-fn pages(folder: &Path, columns: u8, rows: usize) -> PathBuf {
+fn pages(dir: &Path, columns: u8, rows: usize) -> PathBuf {
     let names = (b'a'..b'a' + columns).map(char::from);
     let fields: String = names.map(|name| format!("required int64 {name}; ")).collect();
     let properties = WriterProperties::builder()
         .set_dictionary_enabled(false)
         .set_data_page_size_limit(usize::MAX)
         .set_data_page_row_count_limit(usize::MAX);
-    write(folder, "pages.parquet", &format!("message m {{ {fields}}}"), properties, |group| {
+    write(dir, "pages.parquet", &format!("message m {{ {fields}}}"), properties, |group| {
         let zeros = vec![0; rows];
         while let Some(mut column) = group.next_column().expect("a column") {
             column.typed::<Int64Type>().write_batch(&zeros, None, None).expect("written");
@@ -142,9 +142,9 @@ fn text(path: &Path) -> &str {
 
 #[test]
 fn dictionary_text_is_written_within_memory() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let rows = 50_000;
-    let path = dictionary(folder.path(), rows);
+    let path = dictionary(dir.path(), rows);
     for slots in ["1", "4"] {
         let (peak, ran, bytes) = embedded(slots, &["map", "1", text(&path), "-O", "csv"]);
         // Each row is the text, a comma, 1 and its line end; the header is `a,result`.
@@ -155,8 +155,8 @@ fn dictionary_text_is_written_within_memory() {
 
 #[test]
 fn dictionary_text_is_evaluated_once() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = dictionary(folder.path(), 50_000);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = dictionary(dir.path(), 50_000);
     let (peak, ran, _) = embedded("1", &["map", "len(a)", text(&path), "--reduce", "sum"]);
     assert!(ran.ok().contains(r#"{"sum":1500000000}"#));
     assert!(peak < EMBEDDED_BYTES_MAX, "{peak} bytes");
@@ -165,8 +165,8 @@ fn dictionary_text_is_evaluated_once() {
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
 fn long_lists_are_written_out_within_memory() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = lists(folder.path(), 4, 6_000_000);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = lists(dir.path(), 4, 6_000_000);
     let (peak, ran, bytes) = embedded("1", &["map", "1", text(&path), "-O", "csv"]);
     assert_eq!((ran.code, bytes), (Some(0), 4 * (2 * 6_000_000 + 1 + 5) + 9), "{}", ran.err);
     assert!(peak < EMBEDDED_BYTES_MAX, "{peak} bytes");
@@ -174,8 +174,8 @@ fn long_lists_are_written_out_within_memory() {
 
 #[test]
 fn huge_pages_respect_memory_limit() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = pages(folder.path(), 8, 14_000_000);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = pages(dir.path(), 8, 14_000_000);
     let (peak, ran, _) = embedded("1", &["map", "a+b+c+d+e+f+g+h", text(&path), "--reduce", "count"]);
     let said = ran.fails(65);
     assert!(said.contains("worker.memory_bytes_max"), "{said}");
@@ -189,7 +189,7 @@ fn huge_pages_respect_memory_limit() {
 #[ignore = "long: scripts/nightly runs it"]
 fn single_slot_worker_stays_under_512_mb() {
     let cluster = Cluster::start(1);
-    let folder = cluster.folder.path();
+    let dir = cluster.dir.path();
     let run = |args: &[&str]| {
         let child = cluster.client(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let (_, ran, bytes) = measured(child.expect("start quipu"));
@@ -198,13 +198,13 @@ fn single_slot_worker_stays_under_512_mb() {
         assert!(peak < WORKER_BYTES_MAX, "{args:?} took {peak} bytes");
         (ran, bytes)
     };
-    let path = dictionary(folder, 20_000);
+    let path = dictionary(dir, 20_000);
     let (ran, bytes) = run(&["map", "1", text(&path), "-O", "csv", "--quiet"]);
     assert_eq!((ran.code, bytes), (Some(0), 20_000 * 30_003 + 9), "{}", ran.err);
-    let path = lists(folder, 4, 6_000_000);
+    let path = lists(dir, 4, 6_000_000);
     let (ran, bytes) = run(&["map", "1", text(&path), "-O", "csv", "--quiet"]);
     assert_eq!((ran.code, bytes), (Some(0), 4 * (2 * 6_000_000 + 1 + 5) + 9), "{}", ran.err);
-    let path = pages(folder, 8, 14_000_000);
+    let path = pages(dir, 8, 14_000_000);
     let (ran, _) = run(&["map", "a+b+c+d+e+f+g+h", text(&path), "--reduce", "count", "--quiet"]);
     let said = ran.fails(65);
     assert!(said.contains("worker.memory_bytes_max"), "{said}");
@@ -265,11 +265,11 @@ impl<'a> Hostile<'a> {
 }
 
 /// Writes an Arrow file with a large dictionary and a single row.
-fn large_dictionary(folder: &Path) -> PathBuf {
+fn large_dictionary(dir: &Path) -> PathBuf {
     let texts = StringArray::from_iter_values((0..4_000).map(|text| format!("{text:030000}")));
     let column = DictionaryArray::<Int32Type>::new(Int32Array::from(vec![0]), Arc::new(texts));
     let batch = RecordBatch::try_from_iter([("a", Arc::new(column) as ArrayRef)]).expect("a batch");
-    let path = folder.join("dictionary.arrow");
+    let path = dir.join("dictionary.arrow");
     let mut writer = FileWriter::try_new(File::create(&path).expect("a file"), &batch.schema()).expect("a writer");
     writer.write(&batch).expect("written");
     writer.finish().expect("finished");
@@ -306,7 +306,7 @@ fn flooded_master_stays_under_1_gb() {
     ]);
     let job = cluster.jobs().last().expect("a job")["id"].clone();
     hostile.flood("unread results", &hostile.request(&format!("GET /v1/jobs/{job}/results"), ""), true);
-    let path = large_dictionary(cluster.folder.path());
+    let path = large_dictionary(cluster.dir.path());
     // Stop the worker, so that the jobs stay pending and the master keeps their state.
     cluster.workers[0].signal(Signal::SIGSTOP);
     for _ in 0..DICTIONARIES {

@@ -158,8 +158,11 @@ fn referenced_metrics_exist() {
     for panel in panels {
         assert!(ids.insert(panel["id"].as_u64().expect("an id")), "ids are unique: {panel}");
         assert!(!panel["title"].as_str().expect("a title").is_empty());
-        let place = &panel["gridPos"];
-        assert!(place["x"].as_u64().expect("x") + place["w"].as_u64().expect("w") <= 24, "{place} is on the grid");
+        let position = &panel["gridPos"];
+        assert!(
+            position["x"].as_u64().expect("x") + position["w"].as_u64().expect("w") <= 24,
+            "{position} is on the grid"
+        );
         for target in panel["targets"].as_array().into_iter().flatten() {
             asked += target["expr"].as_str().expect("an expression");
             asked.push('\n');
@@ -208,7 +211,7 @@ fn promtool_finds_nothing_wrong() {
     };
     check(&[]);
     let cluster = used();
-    let file = cluster.folder.path().join("metrics.txt");
+    let file = cluster.dir.path().join("metrics.txt");
     fs::write(&file, scrape(&cluster, "text/plain")).expect("written");
     check(&[Path::new("metrics"), &file]);
 }

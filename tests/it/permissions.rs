@@ -12,8 +12,8 @@ fn without_umask(command: Command) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", "umask 000; exec \"$0\" \"$@\""]).arg(command.get_program()).args(command.get_args());
     copy_environment(&command, &mut shell);
-    if let Some(folder) = command.get_current_dir() {
-        shell.current_dir(folder);
+    if let Some(dir) = command.get_current_dir() {
+        shell.current_dir(dir);
     }
     shell.stdin(Stdio::null());
     shell
@@ -23,16 +23,16 @@ fn mode(path: &Path) -> u32 {
     fs::symlink_metadata(path).expect("it is there").permissions().mode() & 0o777
 }
 
-/// Returns `folder` and all paths below it.
-fn all_of(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).expect("a directory").flatten().map(|entry| entry.path());
+/// Returns `dir` and all paths below it.
+fn all_of(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).expect("a directory").flatten().map(|entry| entry.path());
     let below = entries.flat_map(|path| if path.is_dir() { all_of(&path) } else { vec![path] });
-    std::iter::once(folder.to_owned()).chain(below).collect()
+    std::iter::once(dir.to_owned()).chain(below).collect()
 }
 
 #[track_caller]
-fn assert_private(folder: &Path) {
-    let paths = all_of(folder);
+fn assert_private(dir: &Path) {
+    let paths = all_of(dir);
     let open: Vec<_> = paths.iter().map(|path| (path, mode(path))).filter(|(_, mode)| mode & 0o077 != 0).collect();
     assert!(open.is_empty(), "other users can access {open:?}");
 }
@@ -42,11 +42,11 @@ fn master_data_is_private() {
     let mut cluster = Cluster::master_on("127.0.0.1:0", without_umask);
     cluster.add_worker();
     cluster.wait_for_workers(1);
-    let table = cluster.folder.path().join("table.csv");
+    let table = cluster.dir.path().join("table.csv");
     fs::write(&table, "a\n1\n2\n").expect("table");
     let table = table.to_str().expect("UTF-8");
     assert_eq!(cluster.output(&["map", "a * 2", table, "-O", "plain", "--name", "job"]).lines().count(), 2);
-    let data = cluster.folder.path().join("data");
+    let data = cluster.dir.path().join("data");
     for part in ["store", "results", "uploads", "audit.ndjson", "lock"] {
         assert!(data.join(part).exists(), "{part}");
     }
@@ -66,12 +66,12 @@ fn master_data_is_private() {
     );
 
     cluster.master.kill();
-    let backup = cluster.folder.path().join("backup.tar");
+    let backup = cluster.dir.path().join("backup.tar");
     let mut export = quipu();
     export.args(["store", "export"]).arg(&backup).arg("--data-dir").arg(&data);
     assert!(without_umask(export).status().expect("runs").success());
     assert_eq!(mode(&backup), 0o600);
-    let restored = cluster.folder.path().join("restored");
+    let restored = cluster.dir.path().join("restored");
     let mut import = quipu();
     import.args(["store", "import"]).arg(&backup).arg("--data-dir").arg(&restored);
     assert!(without_umask(import).status().expect("runs").success());
@@ -80,28 +80,28 @@ fn master_data_is_private() {
 
 #[test]
 fn files_written_by_up_are_private() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut up = quipu();
     up.args(["up", "--http", "127.0.0.1:0", "--workers", "1", "--slots-per-worker", "1"]);
-    up.args(["--secret-file", "state/secret", "--data-dir", "data", "--log-dir", "logs"]).current_dir(folder.path());
-    let mut up = Node::start(without_umask(up), folder.path().join("up.log"));
+    up.args(["--secret-file", "state/secret", "--data-dir", "data", "--log-dir", "logs"]).current_dir(dir.path());
+    let mut up = Node::start(without_umask(up), dir.path().join("up.log"));
     for part in ["state", "data", "logs"] {
-        assert_private(&folder.path().join(part));
+        assert_private(&dir.path().join(part));
     }
     up.kill();
 }
 
 #[test]
 fn private_key_that_others_can_read_is_refused() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let [certificate, key, _] = super::access::own_certificate(folder.path(), &["localhost"]);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [certificate, key, _] = super::access::own_certificate(dir.path(), &["localhost"]);
     fs::set_permissions(&key, Permissions::from_mode(0o644)).expect("its owner's");
     let mut master = quipu();
     master.args(["master", "--http", "127.0.0.1:0", "--rpc", "127.0.0.1:0", "--gossip", "127.0.0.1:0"]);
     master.arg("--http-cert").arg(&certificate).arg("--http-key").arg(&key);
-    master.arg("--data-dir").arg(folder.path().join("data"));
+    master.arg("--data-dir").arg(dir.path().join("data"));
     let refused = master.output().expect("runs");
-    let told = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(78), "{told}");
-    assert!(told.contains("key.pem has mode 0644") && told.contains("chmod 600"), "{told}");
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(78), "{message}");
+    assert!(message.contains("key.pem has mode 0644") && message.contains("chmod 600"), "{message}");
 }

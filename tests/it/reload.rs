@@ -12,8 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn only_valid_config_changes_are_applied() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("quipu.toml");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("quipu.toml");
     let write = |text: &str| fs::write(&file, text).expect("written");
     write("[limits]\nrows_max = 1000\n");
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
@@ -52,8 +52,8 @@ fn only_valid_config_changes_are_applied() {
 
 #[test]
 fn new_credentials_apply_without_restart() {
-    let [folder, next] = [(), ()].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    let [certificate, key, authority] = own_certificate(folder.path(), &["localhost"]);
+    let [dir, next] = [(), ()].map(|()| tempfile::tempdir().expect("a temporary directory"));
+    let [certificate, key, authority] = own_certificate(dir.path(), &["localhost"]);
     let [next_certificate, next_key, next_authority] = own_certificate(next.path(), &["localhost"]);
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--http-cert").arg(&certificate).arg("--http-key").arg(&key);
@@ -67,7 +67,7 @@ fn new_credentials_apply_without_restart() {
     };
     let token = |name: &str| {
         let printed = cluster.output(&["secret", "token"]);
-        let file = folder.path().join(name);
+        let file = dir.path().join(name);
         fs::write(&file, printed).expect("written");
         fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("permissions");
         file
@@ -92,8 +92,8 @@ fn new_credentials_apply_without_restart() {
 
 #[test]
 fn sighup_reopens_rotated_log_file() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (file, moved) = (folder.path().join("master.log"), folder.path().join("master.log-yesterday"));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (file, moved) = (dir.path().join("master.log"), dir.path().join("master.log-yesterday"));
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--log-file").arg(&file);
         command

@@ -102,7 +102,7 @@ fn running(client: &mut Client, job: u64, node: &str) -> Option<(ShardId, Attemp
 async fn rogue_worker_cannot_touch_foreign_leases() {
     let mut cluster = Cluster::start(1);
     let honest = cluster.workers[0].id();
-    let table = cluster.folder.path().join("salaries.csv");
+    let table = cluster.dir.path().join("salaries.csv");
     std::fs::write(&table, format!("x\n{}", "7\n".repeat(4_000))).expect("a table");
     // Each row takes milliseconds, so the attempt outlasts the test.
     let long = "s = \"Σ\"; ".to_owned() + &"s = s + s; ".repeat(14) + &"str::to_lowercase(s); ".repeat(50) + "x";

@@ -32,10 +32,10 @@ fn wrong_cluster_id_is_diagnosed() {
     let cluster = Cluster::master();
     let mut gossip = worker(&cluster, &["--seed", &cluster.master.address("gossip")]);
     gossip.args(["--cluster-id", "other"]);
-    let gossip = Node::launch(gossip, cluster.folder.path().join("gossip.log"));
+    let gossip = Node::launch(gossip, cluster.dir.path().join("gossip.log"));
     let mut dials = worker(&cluster, &["--master", &cluster.master.address("rpc")]);
     dials.args(["--cluster-id", "other"]);
-    let dials = Node::launch(dials, cluster.folder.path().join("dials.log"));
+    let dials = Node::launch(dials, cluster.dir.path().join("dials.log"));
     for (node, words) in [
         (&gossip, "\"cluster_id\":\"test\""),
         (&gossip, "this worker has no master"),

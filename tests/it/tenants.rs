@@ -21,7 +21,7 @@ const TIMES: [&str; 8] = [
 /// JSON members other than `id` that hold a job id.
 const JOB_IDS: [&str; 4] = ["job", "next", "last_job", "retry_of"];
 /// A job id that no test reaches.
-const NOBODYS: u64 = 999_999_999;
+const UNUSED_ID: u64 = 999_999_999;
 
 fn client(cluster: &Cluster, token: &str) -> Client {
     let address = cluster.master.address("http");
@@ -84,7 +84,7 @@ impl Action {
 
 /// Formulas to submit, including one that fails and one that does not parse.
 const FORMULAS: [&str; 5] = ["1 + 1", "math::sqrt(2.0)", "1 / 0", "2 +", "str::to_uppercase(\"a\")"];
-const OF_JOB: [(&str, &str); 9] = [
+const JOB_ROUTES: [(&str, &str); 9] = [
     ("GET", ""),
     ("GET", "/explain"),
     ("GET", "/results"),
@@ -102,13 +102,13 @@ struct Tenant {
     client: Client,
     jobs: Vec<u64>,
     schedules: Vec<u64>,
-    told: Vec<String>,
+    responses: Vec<String>,
 }
 
 impl Tenant {
     fn new(cluster: &Cluster, name: &str) -> Self {
         let client = client(cluster, &token(cluster, name));
-        Self { name: name.into(), client, jobs: Vec::new(), schedules: Vec::new(), told: Vec::new() }
+        Self { name: name.into(), client, jobs: Vec::new(), schedules: Vec::new(), responses: Vec::new() }
     }
 
     fn ask(&mut self, method: &str, path: &str, key: u64, body: &str) -> Answer {
@@ -166,7 +166,7 @@ impl Tenant {
             }
             Action::OfJob { job, what } => {
                 let Some(job) = self.jobs.get(job as usize % self.jobs.len().max(1)).copied() else { return };
-                let (method, rest) = OF_JOB[what as usize];
+                let (method, rest) = JOB_ROUTES[what as usize];
                 if matches!(rest, "/events" | "/results" | ":cancel") {
                     // Cancel first and wait for the end, because the streams of a scheduled job would never end.
                     self.ask("POST", &format!("/v1/jobs/{job}:cancel"), 0, "");
@@ -175,7 +175,7 @@ impl Tenant {
                 self.ask(method, &format!("/v1/jobs/{job}{rest}"), 0, "")
             }
             Action::OfAnother { what } => {
-                let (method, rest) = OF_JOB[what as usize];
+                let (method, rest) = JOB_ROUTES[what as usize];
                 self.ask(method, &format!("/v1/jobs/{others}{rest}"), 0, "")
             }
             Action::List { how } => {
@@ -196,8 +196,9 @@ impl Tenant {
             members.retain(|name, _| !PROGRESS.contains(&name.as_str()));
             text = Value::Object(members).to_string();
         }
-        let told = text.lines().map(|line| self.masked(line.trim_start_matches("data: "), others)).collect::<Vec<_>>();
-        self.told.push(format!("{action:?}: {} {} {}", answer.status, answer.media_type, told.join("\n")));
+        let responses =
+            text.lines().map(|line| self.masked(line.trim_start_matches("data: "), others)).collect::<Vec<_>>();
+        self.responses.push(format!("{action:?}: {} {} {}", answer.status, answer.media_type, responses.join("\n")));
     }
 
     /// Records the ids of the jobs and schedules that a response created.
@@ -304,19 +305,19 @@ fn tenant_responses_ignore_other_tenants() {
         });
         // These names occur in no response by chance, so they are safe to mask.
         let mut alone = Tenant::new(&cluster, &format!("tenant-x{seed}"));
-        actions.iter().for_each(|action| alone.act(*action, &tables, NOBODYS));
+        actions.iter().for_each(|action| alone.act(*action, &tables, UNUSED_ID));
         let mut beside = Tenant::new(&cluster, &format!("tenant-y{seed}"));
         let mut other = Tenant::new(&cluster, &format!("tenant-z{seed}"));
         for action in &actions {
             for _ in 0..dice.roll(4) {
-                other.act(Action::random(&mut dice), &tables, beside.jobs.last().copied().unwrap_or(NOBODYS));
+                other.act(Action::random(&mut dice), &tables, beside.jobs.last().copied().unwrap_or(UNUSED_ID));
             }
-            beside.act(*action, &tables, other.jobs.last().copied().unwrap_or(NOBODYS));
+            beside.act(*action, &tables, other.jobs.last().copied().unwrap_or(UNUSED_ID));
         }
-        for (number, (alone, beside)) in alone.told.iter().zip(&beside.told).enumerate() {
+        for (number, (alone, beside)) in alone.responses.iter().zip(&beside.responses).enumerate() {
             assert_eq!(alone, beside, "seed {seed}, action {number}");
         }
-        assert_eq!(alone.told.len(), beside.told.len());
+        assert_eq!(alone.responses.len(), beside.responses.len());
     }
 }
 

@@ -28,8 +28,8 @@ fn packages(manifest: &str) -> Vec<serde_json::Value> {
     std::mem::take(packages)
 }
 
-fn rust_files(folder: &Path, found: &mut BTreeSet<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("a directory") {
+fn rust_files(dir: &Path, found: &mut BTreeSet<PathBuf>) {
+    for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("a directory entry").path();
         let name = path.file_name().expect("a name").to_string_lossy();
         if path.is_dir() {
@@ -97,9 +97,9 @@ fn follow(path: &Path, is_root: bool, is_test: bool, found: &mut BTreeMap<PathBu
         return;
     }
     let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("read {}: {error}", path.display()));
-    let folder = path.parent().expect("a file is in a directory");
+    let dir = path.parent().expect("a file is in a directory");
     let stem = path.file_stem().expect("a name");
-    let children = if is_root || stem == "mod" { folder.to_owned() } else { folder.join(stem) };
+    let children = if is_root || stem == "mod" { dir.to_owned() } else { dir.join(stem) };
     let (mut for_test, mut elsewhere) = (false, None);
     let mut modules = Vec::new();
     for line in text.lines() {
@@ -112,7 +112,7 @@ fn follow(path: &Path, is_root: bool, is_test: bool, found: &mut BTreeMap<PathBu
         let Some(name) = declared(line) else { continue };
         let beside = children.join(format!("{name}.rs"));
         let module = match elsewhere {
-            Some(elsewhere) => folder.join(elsewhere).canonicalize().expect("the file that #[path] names"),
+            Some(elsewhere) => dir.join(elsewhere).canonicalize().expect("the file that #[path] names"),
             None if beside.exists() => beside,
             None => children.join(name).join("mod.rs"),
         };
@@ -208,19 +208,19 @@ fn defined(line: &str) -> Option<&str> {
 #[test]
 fn public_type_names_are_unique() {
     let sources = sources();
-    let mut places: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    let mut files: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for source in sources.values().filter(|source| !source.is_test) {
         for name in source.code().filter_map(|(_, line)| defined(line)) {
-            places.entry(name).or_default().insert(source.name());
+            files.entry(name).or_default().insert(source.name());
         }
     }
-    assert!(places.len() > 300, "types are found: {}", places.len());
-    let shared = places.iter().filter(|(_, places)| places.len() > 1);
-    let found: BTreeMap<&str, usize> = shared.clone().map(|(name, places)| (*name, places.len())).collect();
+    assert!(files.len() > 300, "types are found: {}", files.len());
+    let shared = files.iter().filter(|(_, files)| files.len() > 1);
+    let found: BTreeMap<&str, usize> = shared.clone().map(|(name, files)| (*name, files.len())).collect();
     let known: BTreeMap<&str, usize> = SHARED_NAMES.iter().map(|(name, count)| (*name, *count)).collect();
     let new: Vec<String> = shared
-        .filter(|(name, places)| known.get(*name).is_none_or(|count| places.len() > *count))
-        .map(|(name, places)| format!("{name}: {places:?}"))
+        .filter(|(name, files)| known.get(*name).is_none_or(|count| files.len() > *count))
+        .map(|(name, files)| format!("{name}: {files:?}"))
         .collect();
     assert_none("types that share a name", &new);
     let stale: Vec<String> = known
@@ -302,7 +302,7 @@ fn dependencies_run_one_way() {
         let name = layer_of(package["name"].as_str().expect("a name"));
         for dependency in package["dependencies"].as_array().expect("dependencies") {
             let Some(needed) = dependency["name"].as_str().expect("a name").strip_prefix("quipu-") else { continue };
-            let for_tests = TEST_LAYERS.iter().any(|(of, extra)| *of == name && reaches(extra, needed));
+            let for_tests = TEST_LAYERS.iter().any(|(layer, extra)| *layer == name && reaches(extra, needed));
             let is_allowed = reaches(name, needed) || (dependency["kind"] == "dev" && for_tests);
             assert!(is_allowed, "{name} must not depend on {needed}");
         }

@@ -247,16 +247,16 @@ fn signal_restores_terminal() {
 fn missing_terminal_or_cluster_is_explained() {
     let cluster = Cluster::master();
     let output = cluster.run(&["top"]);
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0), "{told}");
-    assert!(told.contains("needs a terminal") && told.contains("quipu status"), "{told}");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0), "{message}");
+    assert!(message.contains("needs a terminal") && message.contains("quipu status"), "{message}");
 
     // Use an empty home, so that no other test's `quipu up` context is found.
     let home = tempfile::tempdir().expect("a temporary directory");
     let output = quipu().arg("top").env("HOME", home.path()).output().expect("runs");
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{told}");
-    assert!(told.contains("--cluster"), "{told}");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{message}");
+    assert!(message.contains("--cluster"), "{message}");
 
     let mut top = Top::start({
         let mut command = quipu();

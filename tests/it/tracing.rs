@@ -24,7 +24,7 @@ fn traced_cluster(url: &str) -> Cluster {
     });
     let mut worker = cluster.worker_command(&cluster.master.address("gossip"));
     worker.env(ENDPOINT, url);
-    cluster.workers.push(Node::start(worker, cluster.folder.path().join("worker.log")));
+    cluster.workers.push(Node::start(worker, cluster.dir.path().join("worker.log")));
     cluster.wait_for_workers(1);
     cluster
 }

@@ -7,7 +7,7 @@ use std::fs;
 #[test]
 fn verification_statement_is_checked_offline() {
     let mut cluster = Cluster::start(2);
-    let result = cluster.folder.path().join("result.csv");
+    let result = cluster.dir.path().join("result.csv");
     let sweep = ["sweep", "x * 1.5", "--over", "x=0:300000:1", "-O", "csv", "--quiet", "-o"];
     cluster.output(&[&sweep[..], &[result.to_str().expect("UTF-8")]].concat());
     let text = cluster.output(&["job", "verify", "1", "-O", "json", "--quiet"]);
@@ -23,7 +23,7 @@ fn verification_statement_is_checked_offline() {
     let job: Value = serde_json::from_str(&cluster.output(&["job", "show", "1", "-O", "json"])).expect("JSON");
     assert_eq!(job["shards"]["verified"], verified["shards"]);
 
-    let ca = cluster.folder.path().join("ca.pem");
+    let ca = cluster.dir.path().join("ca.pem");
     let secret = cluster.secret();
     let pem = crate::support::quipu()
         .args(["secret", "ca", "--cluster-id", "test", "--secret-file"])
@@ -32,7 +32,7 @@ fn verification_statement_is_checked_offline() {
         .expect("runs");
     fs::write(&ca, pem.stdout).expect("written");
     cluster.master.kill();
-    let file = cluster.folder.path().join("statement");
+    let file = cluster.dir.path().join("statement");
     let check = |text: &str| {
         fs::write(&file, text).expect("written");
         let mut command = crate::support::quipu();

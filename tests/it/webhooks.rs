@@ -42,8 +42,8 @@ fn hmac(key: &str, text: &[u8]) -> String {
 #[test]
 fn finished_job_sends_notifications() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (config, told) = (folder.path().join("quipu.toml"), folder.path().join("ended"));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (config, notification) = (dir.path().join("quipu.toml"), dir.path().join("ended"));
     fs::write(&config, "[master]\nwebhook_hosts = ['127.0.0.1']\n").expect("written");
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--config").arg(&config);
@@ -55,16 +55,20 @@ fn finished_job_sends_notifications() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("master.webhook_hosts"), "{refused:?}");
 
     let url = format!("http://{}/hook", listener.local_addr().expect("an address"));
-    let command = format!("echo \"$JOB_ID $JOB_STATE\" >> '{}'", told.display());
+    let command = format!("echo \"$JOB_ID $JOB_STATE\" >> '{}'", notification.display());
     let submit = ["submit", "eval", "6 * 7", "--notify", &url, "--wait", "--on-end", &command];
     assert_eq!(cluster.output(&submit), "1\n");
     cluster.output(&["job", "wait", "1", "--on-end", &command]);
-    assert_eq!(fs::read_to_string(&told).expect("the command's output"), "1 succeeded\n1 succeeded\n");
+    assert_eq!(fs::read_to_string(&notification).expect("the command's output"), "1 succeeded\n1 succeeded\n");
 
     let (head, body) = call(&listener);
     assert_eq!(head[0], "POST /hook HTTP/1.1");
-    let told: Value = serde_json::from_slice(&body).expect("JSON");
-    assert_eq!((&told["event"], &told["job"]["state"]), (&"job_ended".into(), &"succeeded".into()), "{told}");
+    let notification: Value = serde_json::from_slice(&body).expect("JSON");
+    assert_eq!(
+        (&notification["event"], &notification["job"]["state"]),
+        (&"job_ended".into(), &"succeeded".into()),
+        "{notification}"
+    );
     let signature = header(&head, "quipu-signature");
     let (at, signature) = signature.strip_prefix("t=").and_then(|rest| rest.split_once(",v1=")).expect("a signature");
     let key = cluster.output(&["secret", "webhook"]);

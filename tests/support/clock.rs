@@ -18,9 +18,9 @@ const HOME_FILE: &str = ".faketimerc";
 const LIBRARIES: [&str; 2] = ["/usr/lib", "/usr/lib64"];
 
 fn library() -> Option<PathBuf> {
-    let of_platforms = LIBRARIES.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten();
-    let folders = of_platforms.filter_map(|entry| Some(entry.ok()?.path())).chain(LIBRARIES.map(PathBuf::from));
-    folders.map(|folder| folder.join("faketime/libfaketime.so.1")).find(|path| path.exists())
+    let platform_dirs = LIBRARIES.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten();
+    let dirs = platform_dirs.filter_map(|entry| Some(entry.ok()?.path())).chain(LIBRARIES.map(PathBuf::from));
+    dirs.map(|dir| dir.join("faketime/libfaketime.so.1")).find(|path| path.exists())
 }
 
 #[derive(Clone)]
@@ -49,16 +49,16 @@ impl Drop for Ahead {
 
 impl Clock {
     /// Returns a clock that currently shows `unix_s`.
-    pub fn at(unix_s: i64, folder: &Path) -> Self {
-        let clock = Self::true_one(folder);
+    pub fn at(unix_s: i64, dir: &Path) -> Self {
+        let clock = Self::true_one(dir);
         clock.jump(unix_s - clock.unix_s());
         clock
     }
 
     /// Returns a clock that shows the real time until it jumps.
-    pub fn true_one(folder: &Path) -> Self {
-        let clock = Self { library: library(), file: folder.join("clock"), ahead_s: Arc::default() };
-        symlink(&clock.file, folder.join(HOME_FILE)).expect("a second name of the clock's file");
+    pub fn true_one(dir: &Path) -> Self {
+        let clock = Self { library: library(), file: dir.join("clock"), ahead_s: Arc::default() };
+        symlink(&clock.file, dir.join(HOME_FILE)).expect("a second name of the clock's file");
         clock.jump(0);
         clock
     }

@@ -57,8 +57,8 @@ pub fn run(args: &[&str]) -> Ran {
     finish(quipu(args).spawn().expect("start quipu"), Vec::new())
 }
 
-pub fn run_in(folder: &Path, args: &[&str]) -> Ran {
-    finish(quipu(args).current_dir(folder).spawn().expect("start quipu"), Vec::new())
+pub fn run_in(dir: &Path, args: &[&str]) -> Ran {
+    finish(quipu(args).current_dir(dir).spawn().expect("start quipu"), Vec::new())
 }
 
 pub fn run_with(args: &[&str], input: impl Into<Vec<u8>>) -> Ran {
@@ -122,8 +122,8 @@ pub fn interrupt(child: &Child) {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).expect("interrupt quipu");
 }
 
-pub fn names(folder: &Path) -> Vec<String> {
-    let mut names: Vec<String> = std::fs::read_dir(folder)
+pub fn names(dir: &Path) -> Vec<String> {
+    let mut names: Vec<String> = std::fs::read_dir(dir)
         .expect("read the directory")
         .map(|entry| entry.expect("read the directory").file_name().to_string_lossy().into_owned())
         .collect();

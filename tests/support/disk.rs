@@ -11,9 +11,9 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts a tmpfs at `disk` in `folder`. Returns `None` if this user may not mount.
-    pub fn mount(folder: &Path, size: &str) -> Option<Self> {
-        let path = folder.join("disk");
+    /// Mounts a tmpfs at `disk` in `dir`. Returns `None` if this user may not mount.
+    pub fn mount(dir: &Path, size: &str) -> Option<Self> {
+        let path = dir.join("disk");
         fs::create_dir(&path).expect("a directory");
         let options = format!("size={size}");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(&path).status();

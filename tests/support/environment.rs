@@ -14,7 +14,7 @@ fn home() -> String {
 }
 
 pub fn quipu() -> Command {
-    of_build(&binary())
+    command_for_build(&binary())
 }
 
 pub fn binary() -> OsString {
@@ -24,7 +24,7 @@ pub fn binary() -> OsString {
 }
 
 /// Returns a command that runs `binary` without the caller's settings.
-pub fn of_build(binary: &OsStr) -> Command {
+pub fn command_for_build(binary: &OsStr) -> Command {
     let mut command = Command::new(binary);
     clear_environment(&mut command, std::env::vars_os().map(|(name, _)| name));
     command.stdin(Stdio::null());

@@ -201,7 +201,7 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     }
     let below = depth - 1;
     if choices.one_in(12) {
-        return of_any_type(choices, ty, below);
+        return untyped_expression(choices, ty, below);
     }
     let own = match ty {
         Type::Float => Some(("own_float", Type::Float)),
@@ -338,7 +338,7 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
 }
 
 /// Generates an expression that the engine computes by cases, by calls, or through evalexpr.
-fn of_any_type(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
+fn untyped_expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     let (a, b, int) =
         (expression(choices, ty, depth), expression(choices, ty, depth), expression(choices, Type::Int, depth));
     match (ty, choices.below(12)) {

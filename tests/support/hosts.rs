@@ -53,7 +53,7 @@ impl Hosts {
     pub const HOME: &str = "10.77.255.1";
 
     /// Refers to the hosts that another process created, given the name of the master's namespace.
-    pub fn of(master: &str, workers: usize) -> Self {
+    pub fn attach(master: &str, workers: usize) -> Self {
         let prefix = master.strip_suffix('m').expect("the name of a master's host").to_owned();
         Self { prefix, workers, owned: false }
     }

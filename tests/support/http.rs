@@ -84,11 +84,11 @@ impl Client {
 
     /// Returns a client whose token can be renewed.
     pub fn with(address: SocketAddr, token: Token) -> Self {
-        Self::of_several(vec![address], token, None)
+        Self::for_masters(vec![address], token, None)
     }
 
     /// Returns a client that tries the next master after a failure. It uses TLS if given a CA certificate in PEM.
-    pub fn of_several(addresses: Vec<SocketAddr>, token: Token, authority: Option<&str>) -> Self {
+    pub fn for_masters(addresses: Vec<SocketAddr>, token: Token, authority: Option<&str>) -> Self {
         let tls = authority.map(|pem| {
             quipu_net::trust::install_crypto_provider();
             let mut config = http_client_config(pem.as_bytes()).expect("an authority");

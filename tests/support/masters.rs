@@ -1,7 +1,7 @@
 //! A cluster of replicated masters and their workers, in which each process is started and stopped individually.
 
 use super::clock::Clock;
-use super::environment::{of_build, quipu};
+use super::environment::{command_for_build, quipu};
 use super::hosts::Hosts;
 use super::http::{Client, Token};
 use super::{Node, START_TIMEOUT, free_ports, wait_for};
@@ -46,7 +46,7 @@ pub struct Ensemble {
     starts: usize,
     token: Token,
     authority: Option<String>,
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
 }
 
 pub fn name(master: usize) -> String {
@@ -56,8 +56,8 @@ pub fn name(master: usize) -> String {
 impl Ensemble {
     /// Prepares the secret and the ports, but starts no node.
     pub fn new(site: Site) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let secret = folder.path().join("secret");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let secret = dir.path().join("secret");
         fs::write(&secret, quipu().args(["secret", "new"]).output().expect("secret").stdout).expect("secret file");
         fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).expect("permissions");
         let derived =
@@ -78,7 +78,7 @@ impl Ensemble {
             starts: 0,
             token,
             authority,
-            folder,
+            dir,
         }
     }
 
@@ -104,7 +104,7 @@ impl Ensemble {
 
     /// Returns the directory that holds all files of a master.
     pub fn home(&self, master: usize) -> PathBuf {
-        let home = self.folder.path().join(name(master));
+        let home = self.dir.path().join(name(master));
         fs::create_dir_all(&home).expect("a directory");
         home
     }
@@ -115,9 +115,9 @@ impl Ensemble {
     }
 
     pub fn launch(&mut self, host: usize, name: &str, args: &[&str]) -> Node {
-        let mut command = self.builds.get(&host).map_or_else(quipu, |build| of_build(build));
+        let mut command = self.builds.get(&host).map_or_else(quipu, |build| command_for_build(build));
         command.args(args).args(["--node-id", name, "--advertise", &self.ip(host), "--log-format", "json"]);
-        command.arg("--secret-file").arg(self.folder.path().join("secret")).envs(self.settings.iter().copied());
+        command.arg("--secret-file").arg(self.dir.path().join("secret")).envs(self.settings.iter().copied());
         for master in 0..MASTERS {
             command.args(["--seed", &self.addresses(master)[2]]);
         }
@@ -128,7 +128,7 @@ impl Ensemble {
             command = hosts.on(&hosts.worker(host), &command);
         }
         self.starts += 1;
-        Node::launch(command, self.folder.path().join(format!("{:04}-{name}.log", self.starts)))
+        Node::launch(command, self.dir.path().join(format!("{:04}-{name}.log", self.starts)))
     }
 
     /// Starts a master with the extra arguments `more`. Its log is not replicated unless they say so.
@@ -215,7 +215,7 @@ impl Ensemble {
     /// Returns a client of `masters`, which tries the next one after a failure.
     pub fn client_of(&self, masters: impl IntoIterator<Item = usize>) -> Client {
         let address = |master| self.addresses(master)[0].parse::<SocketAddr>().expect("an address");
-        Client::of_several(masters.into_iter().map(address).collect(), self.token.clone(), self.authority.as_deref())
+        Client::for_masters(masters.into_iter().map(address).collect(), self.token.clone(), self.authority.as_deref())
     }
 
     pub fn client(&self) -> Client {
@@ -228,10 +228,7 @@ impl Ensemble {
         let urls: Vec<String> =
             self.masters.keys().map(|master| format!("{scheme}://{}", self.addresses(*master)[0])).collect();
         let mut command = quipu();
-        command
-            .args(args)
-            .args(["--cluster", &urls.join(","), "--secret-file", "secret"])
-            .current_dir(self.folder.path());
+        command.args(args).args(["--cluster", &urls.join(","), "--secret-file", "secret"]).current_dir(self.dir.path());
         command
     }
 
@@ -297,15 +294,15 @@ impl Ensemble {
 
     /// Returns the log lines that satisfy `is_wanted`, each prefixed with its file's path.
     pub fn logged(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
-        super::logged_in(self.folder.path(), is_wanted)
+        super::logged_in(self.dir.path(), is_wanted)
     }
 }
 
 impl Drop for Ensemble {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.folder.disable_cleanup(true);
-            eprintln!("the logs are in {}", self.folder.path().display());
+            self.dir.disable_cleanup(true);
+            eprintln!("the logs are in {}", self.dir.path().display());
         }
     }
 }

@@ -151,7 +151,7 @@ pub struct Cluster {
     pub workers: Vec<Node>,
     pub master: Node,
     /// Directory of the secret, the logs and the master's data.
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
     /// Overrides the default client command, which uses the address in the master's `ready` line.
     client: Option<MakeClient>,
 }
@@ -168,23 +168,23 @@ impl Cluster {
             Some(host) => free_ports::<3>().map(|port| format!("{host}:{port}")),
             None => [bind; 3].map(str::to_owned),
         };
-        let folder = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let secret = quipu().args(["secret", "new"]).output().expect("secret");
         assert!(secret.status.success(), "{secret:?}");
-        let path = folder.path().join("secret");
+        let path = dir.path().join("secret");
         fs::write(&path, &secret.stdout).expect("secret file");
         fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("permissions");
-        let command = Self::master_command(folder.path(), addresses.each_ref().map(String::as_str));
-        let master = Node::start(adapt(command), folder.path().join("master.log"));
-        Self { workers: Vec::new(), master, folder, client: None }
+        let command = Self::master_command(dir.path(), addresses.each_ref().map(String::as_str));
+        let master = Node::start(adapt(command), dir.path().join("master.log"));
+        Self { workers: Vec::new(), master, dir, client: None }
     }
 
-    /// Returns the command of a master that keeps its data in `folder`, given its HTTP, link and gossip addresses.
-    fn master_command(folder: &Path, [http, rpc, gossip]: [&str; 3]) -> Command {
+    /// Returns the command of a master that keeps its data in `dir`, given its HTTP, link and gossip addresses.
+    fn master_command(dir: &Path, [http, rpc, gossip]: [&str; 3]) -> Command {
         let mut command = quipu();
         command.args(["master", "--http", http, "--rpc", rpc, "--gossip", gossip]);
-        command.args(["--cluster-id", "test", "--log-format", "json", "--secret-file"]).arg(folder.join("secret"));
-        command.arg("--data-dir").arg(folder.join("data"));
+        command.args(["--cluster-id", "test", "--log-format", "json", "--secret-file"]).arg(dir.join("secret"));
+        command.arg("--data-dir").arg(dir.join("data"));
         // Concurrent tests saturate the machine, and the scheduler would avoid whichever worker reports that first.
         command.env("QUIPU_SCHEDULER__CPU_PRESSURE_MAX", "100");
         command
@@ -201,12 +201,12 @@ impl Cluster {
         let [http, rpc, gossip] = addresses.each_ref().map(|address| address.rsplit('/').next().unwrap_or(address));
         let log = self.master.log.with_extension("again.log");
         self.master.kill();
-        self.master = Node::start(adapt(Self::master_command(self.folder.path(), [http, rpc, gossip])), log);
+        self.master = Node::start(adapt(Self::master_command(self.dir.path(), [http, rpc, gossip])), log);
     }
 
     /// Wraps a cluster that `quipu up` manages. The `up` process stands in for the master.
-    pub fn around(up: Node, folder: tempfile::TempDir, client: impl Fn(&[&str]) -> Command + Send + 'static) -> Self {
-        Self { workers: Vec::new(), master: up, folder, client: Some(Box::new(client)) }
+    pub fn around(up: Node, dir: tempfile::TempDir, client: impl Fn(&[&str]) -> Command + Send + 'static) -> Self {
+        Self { workers: Vec::new(), master: up, dir, client: Some(Box::new(client)) }
     }
 
     /// Replaces the command through which clients reach the master.
@@ -225,7 +225,7 @@ impl Cluster {
     }
 
     pub fn secret(&self) -> PathBuf {
-        self.folder.path().join("secret")
+        self.dir.path().join("secret")
     }
 
     /// Returns the command of a single-slot worker that joins through `seed`.
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     pub fn add_worker(&mut self) -> usize {
-        let log = self.folder.path().join(format!("worker-{}.log", self.workers.len()));
+        let log = self.dir.path().join(format!("worker-{}.log", self.workers.len()));
         let command = self.worker_command(&self.master.address("gossip"));
         self.workers.push(Node::start(command, log));
         self.workers.len() - 1
@@ -320,12 +320,12 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
     panic!("no block of ports is free");
 }
 
-/// Returns the lines of the logs in `folder` that satisfy `is_wanted`, each prefixed with its file's path.
-pub fn logged_in(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+/// Returns the lines of the logs in `dir` that satisfy `is_wanted`, each prefixed with its file's path.
+pub fn logged_in(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).expect("the directory") {
+    for entry in fs::read_dir(dir).expect("the directory") {
         let path = entry.expect("an entry").path();
-        if path.extension().is_some_and(|ending| ending == "log") {
+        if path.extension().is_some_and(|extension| extension == "log") {
             let log = fs::read_to_string(&path).unwrap_or_default();
             found.extend(log.lines().filter(|line| is_wanted(line)).map(|line| format!("{}: {line}", path.display())));
         }

@@ -28,7 +28,7 @@ impl ByteRanges for Held {
 }
 
 impl PartOpener for Held {
-    fn open(&self, part: &TablePart, _folder: Option<&str>) -> Result<PartBytes, TableError> {
+    fn open(&self, part: &TablePart, _dir: Option<&str>) -> Result<PartBytes, TableError> {
         let PartPlace::Uploaded { offset, bytes } = part.place else { panic!("{part:?}") };
         Ok(PartBytes::Ranges(Arc::new(Self(self.read(offset, bytes as usize)?))))
     }
@@ -71,13 +71,13 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     let index = DatasetIndex::new(parts.into(), schema.clone(), Arc::new(Held(bytes.to_vec())));
     index.build(|_, _| {})?;
     let rows = 0..index.rows_known().min(quipu_spec::BLOCK_ROWS);
-    let (pieces, memory) = (Arc::new(index.pieces(&rows)?), RunMemory::new(ByteBudget::new("memory", 64 << 20)));
-    pieces.places(&schema, &Vec::from_iter(rows.clone()))?;
-    let summary = TableSummary::of(pieces, &schema, rows.clone(), &memory)?;
-    if let Some(Some(of_path)) = summary.columns.last() {
+    let (chunks, memory) = (Arc::new(index.pieces(&rows)?), RunMemory::new(ByteBudget::new("memory", 64 << 20)));
+    chunks.places(&schema, &Vec::from_iter(rows.clone()))?;
+    let summary = TableSummary::of(chunks, &schema, rows.clone(), &memory)?;
+    if let Some(Some(path_column)) = summary.columns.last() {
         // A JSON object keeps its own member of that name if the path supplies no value.
         let may_keep = name != FOREIGN_NAME && schema.format == TableFormat::Ndjson;
-        let counted = of_path.nulls + summary.failed;
+        let counted = path_column.nulls + summary.failed;
         assert!(counted == rows.end || (may_keep && counted < rows.end), "{counted}: {}", bytes.escape_ascii());
     }
     Ok(())

@@ -52,7 +52,7 @@ impl ClientOptions {
     pub fn load(
         &self,
         contexts: ContextUse,
-        of_command: &dyn Fn(&mut Overrides),
+        command_overrides: &dyn Fn(&mut Overrides),
     ) -> Result<(Sources, Loaded), Failure> {
         let mut overrides = Overrides::new();
         overrides
@@ -69,8 +69,8 @@ impl ClientOptions {
             .profile(self.profile.clone())
             .context(contexts, self.context.clone())
             .file(self.config.clone());
-        of_command(&mut overrides);
-        let sources = Sources { surroundings: ConfigSources::of_process(), overrides };
+        command_overrides(&mut overrides);
+        let sources = Sources { config_sources: ConfigSources::of_process(), overrides };
         let loaded = sources.load().map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         Ok((sources, loaded))
     }
@@ -79,12 +79,12 @@ impl ClientOptions {
 /// The sources of a configuration, from which it can be loaded again.
 #[derive(Clone, Debug)]
 pub struct Sources {
-    pub surroundings: ConfigSources,
+    pub config_sources: ConfigSources,
     pub overrides: Overrides,
 }
 
 impl Sources {
     pub fn load(&self) -> Result<Loaded, ConfigError> {
-        Config::load(&self.surroundings, &self.overrides)
+        Config::load(&self.config_sources, &self.overrides)
     }
 }

@@ -22,9 +22,9 @@ pub async fn open(settings: &Config, ui: Terminal, trace: TraceParent) -> Result
             config.token = ui.host.as_ref().and_then(|host| host.options.token.clone()).or(config.token.take());
             config.trace = Some(trace);
             config.namespace.clone_from(&settings.client.namespace);
-            let (told, is_several) = (AtomicBool::new(ui.quiet), url.contains(','));
+            let (is_reported, is_several) = (AtomicBool::new(ui.quiet), url.contains(','));
             config.on_away = Some(Arc::new(move |job_goes_on| {
-                if !told.swap(true, Ordering::Relaxed) {
+                if !is_reported.swap(true, Ordering::Relaxed) {
                     let job = if job_goes_on { " (the job continues)" } else { "" };
                     let what = if is_several {
                         "no leader is reachable; waiting for one"
@@ -61,8 +61,8 @@ fn secret_file(settings: &Config) -> Option<PathBuf> {
 
 /// Returns Quipu's directory in the user's cache.
 fn user_cache() -> Option<PathBuf> {
-    let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")))?.join("quipu"))
+    let dir = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(dir("XDG_CACHE_HOME").or_else(|| Some(dir("HOME")?.join(".cache")))?.join("quipu"))
 }
 
 /// Returns a client for the masters at `urls`, with the token and the CA that derive from the secret file.

@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 
 /// Describes how a formula is evaluated.
 pub fn plain(program: &FormulaProgram) -> String {
-    let (form, tier) = (program.plan().form(), program.plan().long_run_tier());
-    let ty = form.result_type.map_or("depends on the row", ColumnType::name);
+    let (ir, tier) = (program.plan().form(), program.plan().long_run_tier());
+    let ty = ir.result_type.map_or("depends on the row", ColumnType::name);
     let mut out = String::new();
     let mut line = |name: &str, value: &str| {
         // Writing to a string can't fail.
@@ -20,17 +20,17 @@ pub fn plain(program: &FormulaProgram) -> String {
         EvalTier::Interpreter => line("tier", "interpreter"),
         EvalTier::Evalexpr => line("tier", "evalexpr, row by row"),
     }
-    if let Some(reason) = &form.because {
+    if let Some(reason) = &ir.because {
         line("because", reason);
     }
-    line("cost", &format!("about {:.1} ns per row on one core", form.cost_ns));
+    line("cost", &format!("about {:.1} ns per row on one core", ir.cost_ns));
     for (index, (name, ty)) in program.columns().iter().enumerate() {
         line("column", &format!("{index} is {name}: {}", ty.name()));
     }
     for note in program.notes() {
         line("note", note);
     }
-    if let Some(instructions) = &form.instructions {
+    if let Some(instructions) = &ir.instructions {
         let _ = write!(out, "\n{}\n", instructions.join("\n"));
     }
     out

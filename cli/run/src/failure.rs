@@ -2,7 +2,7 @@
 
 pub use quipu_dataset::encode::sanitise;
 
-use crate::output::harmless::is_harmful;
+use crate::output::safe_json::is_harmful;
 use quipu_api::service::{CodeText, ErrorKind, Place, ServiceError};
 use quipu_dataset::DatasetError;
 use quipu_plan::PlanError;
@@ -61,14 +61,14 @@ pub struct Failure {
     /// The error code, which is the same in every front end. Client-only errors may lack one.
     pub code: Option<CodeText>,
     /// Whether `code` comes from a client's own check of arguments or tables, and not from the compiler or the cluster.
-    pub is_of_client: bool,
+    pub is_from_client: bool,
     pub place: Option<Place>,
     pub hint: Option<String>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), code: None, is_of_client: false, place: None, hint: None }
+        Self { exit, message: message.into(), code: None, is_from_client: false, place: None, hint: None }
     }
 
     /// Returns a failure that prints no message.
@@ -87,7 +87,7 @@ impl Failure {
 
     /// Gives the failure of a client's own check the code that a master gives the same error.
     pub fn with_code(self, code: impl Into<CodeText>) -> Self {
-        Self { code: Some(code.into()), is_of_client: true, ..self }
+        Self { code: Some(code.into()), is_from_client: true, ..self }
     }
 
     /// Returns the failure for an error in writing the output. A broken pipe gets no message.
@@ -124,7 +124,7 @@ impl From<ServiceError> for Failure {
             exit: error.kind.into(),
             message: error.message,
             code: Some(error.code),
-            is_of_client: false,
+            is_from_client: false,
             place: error.place,
             hint,
         }
@@ -146,7 +146,7 @@ impl From<PlanError> for Failure {
         match error {
             PlanError::Service(error) => error.into(),
             PlanError::Input { error, hint } => {
-                Self { hint: hint.map(str::to_owned), is_of_client: true, place: None, ..Self::from(error) }
+                Self { hint: hint.map(str::to_owned), is_from_client: true, place: None, ..Self::from(error) }
             }
         }
     }
@@ -175,7 +175,7 @@ pub fn print(failure: &Failure, out: &mut dyn Write, colour: bool) {
     let (red, cyan, plain) = if colour { ("\x1b[1;31m", "\x1b[36m", "\x1b[0m") } else { ("", "", "") };
     let mut text = format!("{red}error:{plain} {}\n", sanitise(&failure.message));
     if let Some(place) = &failure.place
-        && let Some(excerpt) = Excerpt::of(place)
+        && let Some(excerpt) = Excerpt::around(place)
     {
         let at = format!("  {}:{} | ", place.line, place.column);
         let blank = format!("{:>1$}", "| ", at.len());
@@ -196,7 +196,7 @@ struct Excerpt {
 
 impl Excerpt {
     /// Returns the excerpt around `place`, or `None` if the position is outside the formula.
-    fn of(place: &Place) -> Option<Self> {
+    fn around(place: &Place) -> Option<Self> {
         let line = place.formula.split('\n').nth(place.line.checked_sub(1)? as usize)?;
         let characters: Vec<char> =
             line.chars().map(|c| if c.is_control() || is_harmful(c) { ' ' } else { c }).collect();
@@ -241,21 +241,21 @@ mod tests {
 
     #[test]
     fn caret_follows_unfinished_formula() {
-        assert_eq!(Excerpt::of(&place("1 +", 1, 4)), Some(Excerpt { line: "1 +".into(), caret: 3 }));
-        assert_eq!(Excerpt::of(&place("1 +", 1, 5)), None);
-        assert_eq!(Excerpt::of(&place("1 +", 2, 1)), None);
-        assert_eq!(Excerpt::of(&place("1 +", 0, 0)), None);
+        assert_eq!(Excerpt::around(&place("1 +", 1, 4)), Some(Excerpt { line: "1 +".into(), caret: 3 }));
+        assert_eq!(Excerpt::around(&place("1 +", 1, 5)), None);
+        assert_eq!(Excerpt::around(&place("1 +", 2, 1)), None);
+        assert_eq!(Excerpt::around(&place("1 +", 0, 0)), None);
     }
 
     #[test]
     fn wide_characters_shift_caret() {
-        assert_eq!(Excerpt::of(&place("\"数\" +", 1, 6)).map(|e| e.caret), Some(6));
+        assert_eq!(Excerpt::around(&place("\"数\" +", 1, 6)).map(|e| e.caret), Some(6));
     }
 
     #[test]
     fn long_formula_is_truncated_around_error() {
         let formula = format!("{}?{}", "1+".repeat(3000), "+1".repeat(3000));
-        let excerpt = Excerpt::of(&place(&formula, 1, 6001)).unwrap();
+        let excerpt = Excerpt::around(&place(&formula, 1, 6001)).unwrap();
         assert!(excerpt.line.chars().count() <= EXCERPT_WIDTH_MAX + 2);
         assert_eq!(excerpt.line.chars().nth(excerpt.caret), Some('?'));
     }
@@ -272,7 +272,7 @@ mod tests {
         let error = DatasetError::Read { path: "a.csv".into(), error: io::ErrorKind::NotFound.into() };
         let failure = Failure::from(error);
         assert_eq!((failure.exit, failure.code.as_deref()), (Exit::NoInput, Some("unreadable_table")));
-        assert!(failure.is_of_client);
+        assert!(failure.is_from_client);
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub enum HostedOutput {
 }
 
 impl HostedOutput {
-    pub(crate) fn of_results(spec: &JobSpec, bytes: Vec<u8>, layout: Option<RowLayout>) -> Result<Self, Failure> {
+    pub(crate) fn from_results(spec: &JobSpec, bytes: Vec<u8>, layout: Option<RowLayout>) -> Result<Self, Failure> {
         if spec.result_format() == ResultFormat::Json {
             return Ok(Self::Aggregates(bytes, reduction_columns(spec, &FormulaLimits::CEILING)));
         }
@@ -74,7 +74,7 @@ pub fn run(command: HostedCommand, options: &ClientOptions, host: &Arc<CommandHo
     outcome.and_then(|()| context.ui.check_strict())?;
     match capture.take() {
         CapturedOutput { bytes: Some(bytes), spec: Some(spec) } => {
-            HostedOutput::of_results(&spec, bytes, host.layout.get().cloned())
+            HostedOutput::from_results(&spec, bytes, host.layout.get().cloned())
         }
         CapturedOutput { bytes: Some(bytes), spec: None } => Ok(HostedOutput::Bytes(bytes)),
         _ => Ok(host.job.get().cloned().map(Box::new).map_or(HostedOutput::Written, HostedOutput::Job)),

@@ -58,10 +58,10 @@ pub(crate) async fn run(
 /// Attributes an unknown sort key to the client, which sorts the rows. `spec` is the job without its order. The keys of a
 /// host's own table are part of the job's columns, so their errors stay those of the compiler.
 fn attribute_sort_key(session: &Session, spec: &JobSpec, failure: Failure) -> Failure {
-    let is_of_sort_key = failure.code.as_deref() == Some("bad_name")
+    let is_sort_key_error = failure.code.as_deref() == Some("bad_name")
         && session.ui.host.as_ref().is_none_or(|host| host.layout.get().is_none())
         && JobProgram::compile(spec, &session.formula_limits, TierChoice::Auto).is_ok();
-    Failure { is_of_client: failure.is_of_client || is_of_sort_key, ..failure }
+    Failure { is_from_client: failure.is_from_client || is_sort_key_error, ..failure }
 }
 
 /// A temporary file whose reads and writes fail after Ctrl-C, which interrupts a long merge or copy.

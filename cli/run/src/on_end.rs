@@ -52,8 +52,8 @@ mod tests {
         let master = TestMaster::start().await;
         let (_interrupt, session) = session(&master.spy);
         let mut job = JobView { name: Some("$(x) 'y'".into()), state: JobState::Running, ..view(JobId(7)) };
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("ended");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("ended");
         let text = format!("echo \"$JOB_ID $JOB_STATE $JOB_NAME\" >> '{}'; exit 3", file.display());
         let on_end = EndCommand { on_end: Some(text) };
         on_end.run(&session, &job).await;

@@ -41,7 +41,7 @@ pub(crate) struct Results<'a> {
 /// Returns the codec that the extension of a text file names.
 fn codec_of_file(path: &Path) -> Option<Codec> {
     match path.extension()?.to_str()? {
-        _ if Format::of_file(&path.with_extension("")).is_ok_and(|format| format.rows().is_columnar()) => None,
+        _ if Format::from_extension(&path.with_extension("")).is_ok_and(|format| format.rows().is_columnar()) => None,
         "gz" => Some(Codec::Gzip),
         "zst" => Some(Codec::Zstd),
         _ => None,
@@ -74,8 +74,8 @@ impl OutputOptions {
         match (&self.format, self.file()) {
             (Some(format), _) => Ok(*format),
             (None, Some(path)) if quipu_dataset::is_folder(path) => Ok(Format::Parquet),
-            (None, Some(path)) if codec_of_file(path).is_some() => Format::of_file(&path.with_extension("")),
-            (None, Some(path)) if is_ordinary(path) => Format::of_file(path),
+            (None, Some(path)) if codec_of_file(path).is_some() => Format::from_extension(&path.with_extension("")),
+            (None, Some(path)) if is_ordinary(path) => Format::from_extension(path),
             (None, _) => Ok(rendered),
         }
     }
@@ -107,7 +107,7 @@ impl OutputOptions {
             (Format::Xlsx, false, Some(spec)) => {
                 encode::reductions_as_xlsx(spec, &session.formula_limits, self.warn(ui))
             }
-            (Format::Chart | Format::Svg, true, Some(spec)) => ChartEncoder::of(format, spec),
+            (Format::Chart | Format::Svg, true, Some(spec)) => ChartEncoder::for_rows(format, spec),
             (_, true, _) => for_rows(format),
             (_, false, _) => for_reductions(format),
         };
@@ -158,8 +158,8 @@ impl OutputOptions {
 
     fn formula_cells(&self) -> FormulaCells {
         let format_of = |path: &Path| match codec_of_file(path) {
-            Some(_) => Format::of_file(&path.with_extension("")).ok(),
-            None => Format::of_file(path).ok(),
+            Some(_) => Format::from_extension(&path.with_extension("")).ok(),
+            None => Format::from_extension(path).ok(),
         };
         match self.file().and_then(format_of) {
             _ if self.escape_formulas => FormulaCells::Escape,

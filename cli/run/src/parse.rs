@@ -248,12 +248,12 @@ pub fn unique_keys(keys: Vec<String>) -> Result<Option<Vec<String>>, Failure> {
 /// checked on its own, and may call functions that are defined elsewhere.
 pub fn definitions(path: &str) -> Result<Definitions, ValueError> {
     let text = std::fs::read_to_string(path).map_err(ValueError::refused)?;
-    let folder = Path::new(path).parent().unwrap_or(Path::new(""));
+    let dir = Path::new(path).parent().unwrap_or(Path::new(""));
     let read = |definition: String| {
         let begin = definition.lines().next().unwrap_or_default();
         let line = text.lines().position(|line| line.trim_start_matches('\u{feff}').trim_end() == begin);
         let wrong = |cause: ValueError| cause.at(format!("line {}", line.map_or(1, |line| line + 1)));
-        let definition = with_module(definition.clone(), folder).map_err(wrong)?;
+        let definition = with_module(definition.clone(), dir).map_err(wrong)?;
         match formula::Definitions::parse(std::slice::from_ref(&definition), &FormulaLimits::default(), &[]) {
             Err(error) if error.code != ErrorCode::UnknownFunction => Err(wrong(ValueError::refused(error))),
             _ => Ok(definition),
@@ -267,10 +267,10 @@ pub fn definition(text: &str) -> Result<String, ValueError> {
     with_module(text.to_owned(), Path::new(""))
 }
 
-/// Embeds the WebAssembly module in a definition that names a module file. The path is relative to `folder`.
-pub fn with_module(definition: String, folder: &Path) -> Result<String, ValueError> {
+/// Embeds the WebAssembly module in a definition that names a module file. The path is relative to `dir`.
+pub fn with_module(definition: String, dir: &Path) -> Result<String, ValueError> {
     let Some(file) = module_file(&definition) else { return Ok(definition) };
-    let path = folder.join(file);
+    let path = dir.join(file);
     let module = std::fs::read(&path).map_err(|error| ValueError::refused(error).at(path.display().to_string()))?;
     Ok(define_module(&definition, &module))
 }
@@ -438,14 +438,14 @@ pub fn count(text: &str) -> Result<u64, ValueError> {
 
 /// Parses a duration: `500ms`, `90s`, `5m`, `1h30m`, `2d`. A number without a unit is in seconds.
 pub fn duration(text: &str) -> Result<Duration, ValueError> {
-    const FORM: &str = "write it like 90s, 5m, 1h30m or 500ms";
+    const USAGE: &str = "write it like 90s, 5m, 1h30m or 500ms";
     let mut rest = text.trim();
     if let Ok(seconds) = rest.parse::<u64>() {
         return positive(Duration::from_secs(seconds));
     }
     let mut total = Duration::ZERO;
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or(FORM)?;
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or(USAGE)?;
         let (number, tail) = rest.split_at(digits);
         let unit_len = tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_len);
@@ -455,11 +455,11 @@ pub fn duration(text: &str) -> Result<Duration, ValueError> {
             "m" | "min" => 60.0,
             "h" => 3600.0,
             "d" => 86_400.0,
-            _ => return Err(FORM.into()),
+            _ => return Err(USAGE.into()),
         };
-        let number: f64 = number.parse().map_err(|_| FORM)?;
-        let part = Duration::try_from_secs_f64(number * unit_s).map_err(|_| FORM)?;
-        total = total.checked_add(part).ok_or(FORM)?;
+        let number: f64 = number.parse().map_err(|_| USAGE)?;
+        let part = Duration::try_from_secs_f64(number * unit_s).map_err(|_| USAGE)?;
+        total = total.checked_add(part).ok_or(USAGE)?;
         rest = tail;
     }
     positive(total)

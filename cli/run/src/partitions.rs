@@ -73,5 +73,5 @@ pub fn merge<'p>(partials: &[&'p [u8]]) -> Result<HostedOutput, Failure> {
         return Err(needs_whole_table("histogram(auto, ..), or an exact quantile of more than 65,536 values,"));
     }
     let bytes = program.result_shape().finish(merged, 0, 0, u64::MAX).map_err(reduce_failure)?;
-    HostedOutput::of_results(&spec, bytes, None)
+    HostedOutput::from_results(&spec, bytes, None)
 }

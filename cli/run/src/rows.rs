@@ -42,7 +42,7 @@ impl QueryRun {
         let Self { query, output, dataset, rejects, .. } = self;
         rejects.check(query.on_error)?;
         let file = output.file().map(Path::to_path_buf);
-        let plan = RowsPlan::of(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
+        let plan = RowsPlan::new(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
         let (format, is_direct) = (plan.staged(context, dataset.clone())?.rows(), dataset.direct);
         let direct = DirectOutput { output: file.clone(), compression: None, dataset };
         let output = if is_direct { direct.output(format, &context.config().limits)? } else { None };
@@ -59,7 +59,7 @@ impl QueryRun {
         let Self { query, job, output, dataset, rejects, is_pipelined, is_verbose } = self;
         rejects.check(query.on_error)?;
         let (limit, partition_by) = (query.limit, dataset.partition_by.clone());
-        let plan = RowsPlan::of(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
+        let plan = RowsPlan::new(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
         let plan = RowsPlan { limit, ..plan }.staged(context, dataset)?;
         let session = Session::open(context).await?;
         let start = if query.table.is_none() {
@@ -101,7 +101,7 @@ pub(crate) struct RowsPlan {
 }
 
 impl RowsPlan {
-    pub(crate) fn of(
+    pub(crate) fn new(
         context: &Context,
         is_reduced: bool,
         has_groups: bool,
@@ -129,7 +129,7 @@ impl RowsPlan {
     /// Stages the output if it is a directory or in object storage.
     pub(crate) fn staged(self, context: &Context, args: DatasetOptions) -> Result<Self, Failure> {
         let rows = self.has_rows.then_some(self.format);
-        Ok(Self { staged: StagedOutput::of(self.output.file(), args, rows, &context.config().limits)?, ..self })
+        Ok(Self { staged: StagedOutput::for_output(self.output.file(), args, rows, &context.config().limits)?, ..self })
     }
 
     /// Keeps only the first rows.
@@ -155,9 +155,9 @@ impl RowsPlan {
     fn encoder(&self, session: &Session, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
         // A spreadsheet and the values of a host program pass through Arrow, but are read without its metadata.
         let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
-        warnings::of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
+        warnings::warn_of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
         if self.staged.is_none() {
-            warnings::of_output_file(session, self.output.file());
+            warnings::warn_of_output_file(session, self.output.file());
         }
         let results = Results { has_rows: self.has_rows, delimiter: csv_delimiter(spec), spec: Some(spec) };
         self.output.encoder(session, self.format, results)
@@ -165,7 +165,7 @@ impl RowsPlan {
 
     /// Opens an output that is not staged, for a caller that commits it later.
     pub(crate) fn open(&self, session: &Session, spec: &JobSpec) -> Result<(Box<dyn Encoder>, Destination), Failure> {
-        warnings::of_columns(session, spec, self.keeps_types())?;
+        warnings::warn_of_columns(session, spec, self.keeps_types())?;
         let (encoder, out) = (self.encoder(session, spec)?, self.output.open(self.format)?);
         session.signals.leftover(out.temporary());
         Ok((encoder, out))
@@ -182,7 +182,7 @@ impl RowsPlan {
         mut spec: JobSpec,
         job: &JobOptions,
     ) -> Result<JobView, Failure> {
-        warnings::of_columns(session, &spec, self.keeps_types())?;
+        warnings::warn_of_columns(session, &spec, self.keeps_types())?;
         let mut window = take_row_window(&mut spec, self.limit);
         let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
         if let JobKind::Map { schema, .. } = &mut spec.kind

@@ -227,16 +227,16 @@ async fn copy(
     };
     let mut results = opened.map_err(|error| FollowError::Job(error.into()))?;
     loop {
-        let piece = tokio::select! {
+        let chunk = tokio::select! {
             biased;
             () = session.signals.first(), if !cancelled => {
                 interrupt(session, job, on_interrupt).await?;
                 cancelled = true;
                 continue;
             }
-            piece = results.next() => piece,
+            chunk = results.next() => chunk,
         };
-        match piece {
+        match chunk {
             // The job may have succeeded at the same moment, but the user asked to cancel it.
             None | Some(Err(_)) if cancelled => return Err(FollowError::Job(interrupted())),
             Some(Ok(_)) if cancelled => {}

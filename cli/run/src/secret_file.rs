@@ -11,11 +11,11 @@ pub const SECRET: &str = "secret";
 
 /// Returns the secret file that this user's nodes generated for lack of a configured one, if it exists.
 pub fn local_secret(config: &ClusterConfig) -> Option<PathBuf> {
-    Some(state_folder(config).ok()?.join(SECRET)).filter(|path| !config.strict && path.is_file())
+    Some(state_dir(config).ok()?.join(SECRET)).filter(|path| !config.strict && path.is_file())
 }
 
 /// Returns the directory for files that a node creates itself.
-pub fn state_folder(config: &ClusterConfig) -> Result<PathBuf, Failure> {
+pub fn state_dir(config: &ClusterConfig) -> Result<PathBuf, Failure> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     config
         .data_dir

@@ -119,32 +119,32 @@ async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Fail
 
 impl StagedOutput {
     /// Returns `None` for a local file or standard output. `rows` is the output format, if the output has rows.
-    pub fn of(
+    pub fn for_output(
         output: Option<&Path>,
         args: DatasetOptions,
         rows: Option<Format>,
         limits: &LimitsConfig,
     ) -> Result<Option<Self>, Failure> {
         let target = output.and_then(Path::to_str).unwrap_or_default();
-        let is_folder = is_folder(target.as_ref());
-        if !is_folder && args != DatasetOptions::default() {
+        let is_dir = is_folder(target.as_ref());
+        if !is_dir && args != DatasetOptions::default() {
             return Err(Failure::usage(
                 "--partition-by, --file-rows, --overwrite, --overwrite-partitions, --append, --direct and --unsafe-commit \
                  are for a directory",
             )
             .hint("end the path with a slash: -o DIR/"));
         }
-        if is_folder && rows.is_none() {
+        if is_dir && rows.is_none() {
             return Err(
                 Failure::usage("a directory takes rows, and --reduce without --by has one result").hint("name a file")
             );
         }
-        if is_folder && !matches!(rows, Some(Format::Parquet | Format::Csv | Format::Ndjson)) {
+        if is_dir && !matches!(rows, Some(Format::Parquet | Format::Csv | Format::Ndjson)) {
             return Err(
                 Failure::usage("a directory takes rows as parquet, csv or ndjson").hint("give -O, or name a file")
             );
         }
-        if !is_folder && !is_url(target) {
+        if !is_dir && !is_url(target) {
             return Ok(None);
         }
         Ok(Some(Self(args.target(target, limits)?)))

@@ -16,13 +16,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 pub struct SubmitRetry<'a> {
     session: &'a Session,
     no_wait: bool,
-    told: BTreeSet<CodeText>,
+    reported: BTreeSet<CodeText>,
 }
 
 impl<'a> SubmitRetry<'a> {
     /// Creates the retry state. With `no_wait`, a busy cluster is an immediate failure.
     pub fn new(session: &'a Session, no_wait: bool) -> Self {
-        Self { session, no_wait, told: BTreeSet::new() }
+        Self { session, no_wait, reported: BTreeSet::new() }
     }
 
     /// Waits for the retry delay of a `Busy` error. Any other error is returned as a failure.
@@ -31,7 +31,7 @@ impl<'a> SubmitRetry<'a> {
             return Err(error.into());
         }
         let seconds = error.retry_after_s.unwrap_or(PAUSE_S);
-        if self.told.insert(error.code.clone()) && !self.session.ui.quiet {
+        if self.reported.insert(error.code.clone()) && !self.session.ui.quiet {
             let message = &error.message;
             self.session.ui.say(format_args!("the cluster is busy ({message}); trying again in {seconds} s"));
         }

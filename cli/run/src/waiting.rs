@@ -8,11 +8,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 /// Delay before the first check. Most jobs have ended by then.
-const FIRST_LOOK: Duration = Duration::from_secs(1);
+const FIRST_CHECK: Duration = Duration::from_secs(1);
 /// Delay before the check that confirms a warning: workers need a moment to connect to a new leader.
-const SECOND_LOOK: Duration = Duration::from_secs(2);
+const SECOND_CHECK: Duration = Duration::from_secs(2);
 /// Maximum interval between checks while there are workers.
-const LOOK_EVERY_MAX: Duration = Duration::from_secs(60);
+const CHECK_EVERY_MAX: Duration = Duration::from_secs(60);
 /// Initial interval between warnings. It doubles after each one.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 /// Maximum interval between warnings.
@@ -25,12 +25,12 @@ pub async fn warn_without_workers(session: &Session, job: JobId) -> Infallible {
         // An embedded cluster always has its worker.
         std::future::pending::<()>().await;
     }
-    let mut looks = CheckSchedule::default();
+    let mut checks = CheckSchedule::default();
     loop {
-        tokio::time::sleep(looks.pause).await;
+        tokio::time::sleep(checks.pause).await;
         // Ignore errors: the code that follows the job reports an unreachable master.
         let Ok(lines) = session.service.explain(job).await else { continue };
-        if looks.take(lines.iter().any(|line| line == NO_WORKER)) {
+        if checks.take(lines.iter().any(|line| line == NO_WORKER)) {
             session.ui.alert(&format!(
                 "job {job} waits: {NO_WORKER} to the master (quipu node list names those that it knows; quipu worker starts \
                  one)"
@@ -50,7 +50,7 @@ struct CheckSchedule {
 
 impl Default for CheckSchedule {
     fn default() -> Self {
-        Self { pause: FIRST_LOOK, misses: 0, hits: 0 }
+        Self { pause: FIRST_CHECK, misses: 0, hits: 0 }
     }
 }
 
@@ -63,9 +63,9 @@ impl CheckSchedule {
         }
         self.hits = if misses == 0 && !is_without_workers { self.hits.saturating_add(1) } else { 0 };
         self.pause = match (misses, self.misses) {
-            (0, 0) => Backoff::new(FIRST_LOOK, LOOK_EVERY_MAX).delay(self.hits),
-            (_, 0) => FIRST_LOOK,
-            (_, 1) => SECOND_LOOK,
+            (0, 0) => Backoff::new(FIRST_CHECK, CHECK_EVERY_MAX).delay(self.hits),
+            (_, 0) => FIRST_CHECK,
+            (_, 1) => SECOND_CHECK,
             _ => Backoff::new(WARN_EVERY, WARN_EVERY_MAX).delay(self.misses - 2),
         };
         self.misses > 1
@@ -78,10 +78,10 @@ mod tests {
 
     #[test]
     fn warnings_back_off_after_second_miss() {
-        let mut looks = CheckSchedule::default();
+        let mut checks = CheckSchedule::default();
         let seen = [false, true, true, true, true, false, true].map(|is_without_workers| {
-            let warns = looks.take(is_without_workers);
-            (warns, looks.pause.as_millis())
+            let warns = checks.take(is_without_workers);
+            (warns, checks.pause.as_millis())
         });
         let expected = [
             (false, 2_000),
@@ -94,8 +94,8 @@ mod tests {
         ];
         assert_eq!(seen, expected);
         for _ in 0..20 {
-            looks.take(true);
+            checks.take(true);
         }
-        assert_eq!(looks.pause, WARN_EVERY_MAX);
+        assert_eq!(checks.pause, WARN_EVERY_MAX);
     }
 }

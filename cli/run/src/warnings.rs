@@ -93,14 +93,14 @@ pub fn review_submitted(session: &Session, spec: &mut JobSpec) -> Result<(), Fai
         return review(session, spec);
     }
     for job in checkable_jobs(spec, &session.formula_limits) {
-        of_lost_metadata(session, &job, job.format);
+        warn_of_lost_metadata(session, &job, job.format);
         warn_of_formulas(session, &job)?;
     }
     record(session, spec)
 }
 
 fn warn_of_formulas(session: &Session, spec: &JobSpec) -> Result<(), Failure> {
-    of_columns(session, spec, spec.format.is_columnar())?;
+    warn_of_columns(session, spec, spec.format.is_columnar())?;
     let warnings = formula_warnings(spec, &session.formula_limits, session.ui.is_strict());
     warnings.iter().for_each(|warning| session.ui.warn(warning));
     Ok(())
@@ -112,7 +112,7 @@ fn record(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
 }
 
 /// Reports the column caveats that apply to a job. `keeps_types` says whether the output has Arrow's types.
-pub(crate) fn of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
+pub(crate) fn warn_of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
     let known = session.ui.host.as_ref().map_or(&[][..], |host| &host.options.caveats);
     let warnings = column_warnings(spec, known, keeps_types, &session.formula_limits)?;
     warnings.iter().for_each(|warning| session.ui.warn(warning));
@@ -120,7 +120,7 @@ pub(crate) fn of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -
 }
 
 /// Warns if the output is a local file inside a dataset.
-pub(crate) fn of_output_file(session: &Session, file: Option<&Path>) {
+pub(crate) fn warn_of_output_file(session: &Session, file: Option<&Path>) {
     if let Some(warning) = file.and_then(Path::to_str).and_then(output_file_warning) {
         session.ui.warn(&warning);
     }
@@ -137,6 +137,6 @@ pub(crate) fn review_sort(session: &Session, spec: &JobSpec, keys: &[SortKey]) {
 }
 
 /// Warns about the logical types and metadata of the job's table that are lost when rows are written in `format`.
-pub(crate) fn of_lost_metadata(session: &Session, spec: &JobSpec, format: RowFormat) {
+pub(crate) fn warn_of_lost_metadata(session: &Session, spec: &JobSpec, format: RowFormat) {
     lost_metadata(spec, format, &session.formula_limits).iter().for_each(|warning| session.ui.warn(warning));
 }

@@ -67,11 +67,15 @@ fn offer(option: Arg, family: &str) -> Arg {
     let list: fn() -> Vec<String> = match (family, option.get_id().as_str(), value) {
         (_, _, "JOB") => || [words(["last", "all"]), ask(jobs)].concat(),
         (_, _, "SCHEDULE") => || ask(schedules),
-        (_, _, "NODE") => || ask(async |of| Ok(of.nodes().await?.iter().map(|node| node.id.to_string()).collect())),
-        (_, _, "TOKEN") => || ask(async |of| Ok(of.tokens().await?.iter().map(|one| one.id.to_string()).collect())),
-        ("function", "name", _) => {
-            || ask(async |of| Ok(of.functions(None).await?.into_iter().map(|function| function.name).collect()))
+        (_, _, "NODE") => {
+            || ask(async |service| Ok(service.nodes().await?.iter().map(|node| node.id.to_string()).collect()))
         }
+        (_, _, "TOKEN") => {
+            || ask(async |service| Ok(service.tokens().await?.iter().map(|one| one.id.to_string()).collect()))
+        }
+        ("function", "name", _) => || {
+            ask(async |service| Ok(service.functions(None).await?.into_iter().map(|function| function.name).collect()))
+        },
         ("functions", "name", _) => || {
             let windows = quipu_calc::formula::WINDOW_FUNCTIONS.iter().map(|function| function.name);
             words(FUNCTIONS.iter().map(|function| function.name).chain(windows))

@@ -4,7 +4,7 @@ use super::Context;
 use crate::cmd::flags::choice;
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
-use crate::output::harmless::write_json_line;
+use crate::output::safe_json::write_json_line;
 use clap::{Subcommand, ValueHint};
 use quipu_node::config::{Config, ConfigSources, Contexts, LOCAL_CONTEXT};
 use serde::Serialize;
@@ -65,7 +65,7 @@ struct Listed {
 impl ContextCommand {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let contexts = contexts()?;
-        let trouble = |error: io::Error| Failure::new(Exit::Internal, format!("write the contexts: {error}"));
+        let write_failure = |error: io::Error| Failure::new(Exit::Internal, format!("write the contexts: {error}"));
         let known = |name: &str| {
             if contexts.names().iter().any(|known| known == name) {
                 Ok(())
@@ -86,17 +86,17 @@ impl ContextCommand {
                 if config.client.cluster.is_none() {
                     return Err(Failure::usage("no cluster is given").hint("give --cluster URL"));
                 }
-                contexts.save(&name, &absolute(config)).map_err(trouble)?;
+                contexts.save(&name, &absolute(config)).map_err(write_failure)?;
                 context.ui.note(format_args!("`quipu context use {name}` makes it the default"));
                 Ok(())
             }
             Self::Use { name, none: _ } => {
                 name.as_deref().map_or(Ok(()), known)?;
-                contexts.choose(name.as_deref()).map_err(trouble)
+                contexts.choose(name.as_deref()).map_err(write_failure)
             }
             Self::Remove { name } => {
                 known(&name)?;
-                contexts.remove(&name).map_err(trouble)
+                contexts.remove(&name).map_err(write_failure)
             }
             Self::List { format } => {
                 let in_use = contexts.in_use();

@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 
 /// The embedded documents by name. Empty in a development build.
-static CARRIED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/documents.rs"));
+static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/documents.rs"));
 
 pub(super) fn file(name: &str) -> Option<Cow<'static, [u8]>> {
-    if CARRIED.is_empty() {
+    if EMBEDDED.is_empty() {
         return std::fs::read(format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR"))).ok().map(Cow::Owned);
     }
-    CARRIED.iter().find(|(known, _)| *known == name).map(|(_, bytes)| Cow::Borrowed(*bytes))
+    EMBEDDED.iter().find(|(known, _)| *known == name).map(|(_, bytes)| Cow::Borrowed(*bytes))
 }

@@ -6,7 +6,7 @@ use crate::cmd::parse::Definitions;
 use crate::cmd::{Context, Session, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
-use crate::output::harmless::write_pretty_json;
+use crate::output::safe_json::write_pretty_json;
 use clap::{Args, Subcommand};
 use quipu_api::calendar::rfc3339;
 use quipu_api::library::{FunctionView, NewFunctions};
@@ -115,8 +115,8 @@ impl FunctionCommand {
 impl AddFunctions {
     fn definitions(&self) -> Result<Vec<String>, Failure> {
         if self.signatures.is_empty() {
-            let of_files = self.from.iter().flat_map(|definitions| definitions.iter());
-            return Ok(self.definitions.iter().chain(of_files).cloned().collect());
+            let from_files = self.from.iter().flat_map(|definitions| definitions.iter());
+            return Ok(self.definitions.iter().chain(from_files).cloned().collect());
         }
         let [file] = &self.definitions[..] else {
             return Err(Failure::usage("--signature is for one module: quipu function add steps.wasm --signature .."));

@@ -127,20 +127,20 @@ Examples:
 pub(crate) struct ManArgs {
     /// The output directory, which is created if necessary
     #[arg(value_name = "DIR")]
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl ManArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut root = documented().disable_help_subcommand(true);
         root.build();
-        std::fs::create_dir_all(&self.folder)
-            .and_then(|()| write_pages(&root, &self.folder))
-            .map_err(|error| Failure::write(&error, &self.folder.display()))
+        std::fs::create_dir_all(&self.dir)
+            .and_then(|()| write_pages(&root, &self.dir))
+            .map_err(|error| Failure::write(&error, &self.dir.display()))
     }
 }
 
-fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
+fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
     let man = Man::new(command.clone()).source(concat!("Quipu ", env!("CARGO_PKG_VERSION")));
     let mut page = Vec::new();
     man.render_title(&mut page)?;
@@ -163,8 +163,8 @@ fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
         man.render_subcommands_section(&mut page)?;
     }
     man.render_options_section(&mut page)?;
-    std::fs::write(folder.join(man.get_filename()), page)?;
-    command.get_subcommands().try_for_each(|inner| write_pages(inner, folder))
+    std::fs::write(dir.join(man.get_filename()), page)?;
+    command.get_subcommands().try_for_each(|inner| write_pages(inner, dir))
 }
 
 #[cfg(test)]

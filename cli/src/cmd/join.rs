@@ -2,7 +2,7 @@
 
 use super::serve::{STDIN, stdin_until_blank_line};
 use crate::failure::{Exit, Failure};
-use quipu_cli_jobs::cmd::secret_file::state_folder;
+use quipu_cli_jobs::cmd::secret_file::state_dir;
 use quipu_net::link::{JoinError, join};
 use quipu_net::trust::{JoinToken, SecretError, WorkerCredentials, read_guarded};
 use quipu_node::config::Config;
@@ -19,10 +19,10 @@ const CREDENTIALS_FILE: &str = "worker.pem";
 pub(crate) struct Joining {
     /// The file that stores the certificate.
     file: PathBuf,
-    right: Right,
+    method: JoinMethod,
 }
 
-enum Right {
+enum JoinMethod {
     /// The credentials from an earlier join.
     Joined(Box<WorkerCredentials>),
     Token(JoinToken, NodeId),
@@ -35,32 +35,34 @@ impl Joining {
             let problem = "a worker that joins with a token uses neither the cluster's secret nor its own certificate";
             return Err(Failure::new(Exit::Config, problem).hint("leave out --secret-file and --tls-cert, or --join"));
         }
-        let folder = state_folder(&config.cluster)?;
-        let file = folder.join(CREDENTIALS_FILE);
+        let dir = state_dir(&config.cluster)?;
+        let file = dir.join(CREDENTIALS_FILE);
         if file.exists() {
             // Kubernetes gives the group access to a volume's files at each mount.
-            own_folder(&folder, |name| name == CREDENTIALS_FILE)
+            own_folder(&dir, |name| name == CREDENTIALS_FILE)
                 .map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         }
         let wanted = config.worker.node_id.as_ref();
         let is_good = |kept: &WorkerCredentials| {
             kept.expires_at() > SystemTime::now() && wanted.is_none_or(|node| *node == kept.worker().node_id)
         };
-        let right = match kept(&file)?.filter(is_good) {
+        let method = match kept(&file)?.filter(is_good) {
             Some(kept) => {
                 tracing::info!(node_id = %kept.worker().node_id, path = %file.display(), "already joined; the certificate is valid");
-                Right::Joined(Box::new(kept))
+                JoinMethod::Joined(Box::new(kept))
             }
-            None => Right::Token(token(token_file)?, wanted.cloned().unwrap_or_else(|| NodeId::random(Role::Worker))),
+            None => {
+                JoinMethod::Token(token(token_file)?, wanted.cloned().unwrap_or_else(|| NodeId::random(Role::Worker)))
+            }
         };
-        Ok(Self { file, right })
+        Ok(Self { file, method })
     }
 
     /// Returns the certificate and its file, joining first if necessary. Waits indefinitely for a master.
     pub(crate) async fn finish(self, masters: &[String]) -> Result<(WorkerCredentials, PathBuf), Failure> {
-        let credentials = match self.right {
-            Right::Joined(kept) => *kept,
-            Right::Token(token, node_id) => {
+        let credentials = match self.method {
+            JoinMethod::Joined(kept) => *kept,
+            JoinMethod::Token(token, node_id) => {
                 let joined = join(masters, &token, &node_id).await.map_err(|error| {
                     let exit = if matches!(error, JoinError::Refused(_)) { Exit::NotAllowed } else { Exit::Internal };
                     Failure::new(exit, error.to_string())

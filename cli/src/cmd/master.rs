@@ -1,7 +1,7 @@
 //! `quipu master`: runs a master node.
 
 use super::masters::MasterCommand;
-use super::reload::Follower;
+use super::reload::ConfigReloader;
 use super::serve::{
     Lifeline, NodeParts, certificate_files, check_reach, export_traces, print_ready, secret_file, shutdown,
     until_a_seed_resolves,
@@ -179,7 +179,7 @@ impl MasterArgs {
         let functions = split_definitions(&config.functions.define);
         Definitions::parse(&functions, &config.limits.formula, &[])
             .map_err(|error| Failure::new(Exit::Config, format!("functions.define is invalid: {error}")))?;
-        make_room_for_connections(config.limits.connections_max);
+        reserve_files_for_connections(config.limits.connections_max);
         let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Internal, error.to_string());
         let node_id = config.master.node_id.clone();
         let mut parts = NodeParts::new(config, Role::Master, node_id, config.master.gossip, 0).await?;
@@ -298,11 +298,12 @@ impl MasterArgs {
         .map_err(failure)?;
         health::follow(node.readiness());
         let tuner = node.tuner();
-        let follower = Follower::new(Role::Master, context.sources.clone(), context.loaded.clone()).showing(settings);
-        let mut follower = follower.watch(certificate_files(config), move || trust.renew());
+        let reloader =
+            ConfigReloader::new(Role::Master, context.sources.clone(), context.loaded.clone()).showing(settings);
+        let mut reloader = reloader.watch(certificate_files(config), move || trust.renew());
         if let Some(file) = secret_file(&config.cluster) {
             let cluster_id = config.cluster.id.clone();
-            follower = follower.watch(vec![file.clone()], move || match ClusterSecret::read(&file) {
+            reloader = reloader.watch(vec![file.clone()], move || match ClusterSecret::read(&file) {
                 Ok(new) if new != *secret.get() => {
                     tokens.set(new.http_tokens(&cluster_id));
                     session_keys.set(new.session_keys(&cluster_id));
@@ -316,7 +317,7 @@ impl MasterArgs {
             });
         }
         let apply = move |config: &Config| tuner.apply(&config.limits, &config.scheduler, &config.namespaces);
-        follower.spawn(apply).map_err(|error| failed(&error))?;
+        reloader.spawn(apply).map_err(|error| failed(&error))?;
         let url = format!("{}://{}", if secure { "https" } else { "http" }, node.http_addr());
         tokio::select! {
             has_joined = node.joined() => if has_joined {
@@ -335,7 +336,7 @@ impl MasterArgs {
 }
 
 /// File descriptors that a master needs in addition to its connections: for links, tables, results and the store.
-const FILES_BESIDE: u64 = 1_024;
+const EXTRA_FILES: u64 = 1_024;
 
 /// Raises this process's limit of open files as far as the system allows: many systems start services with 1,024.
 /// Returns the limit if it stays below `wanted`.
@@ -345,8 +346,8 @@ pub(super) fn raise_file_limit(wanted: u64) -> Option<u64> {
     Some(if raised { hard } else { soft }).filter(|limit| *limit < wanted)
 }
 
-fn make_room_for_connections(connections: usize) {
-    if let Some(files) = raise_file_limit(connections as u64 + FILES_BESIDE) {
+fn reserve_files_for_connections(connections: usize) {
+    if let Some(files) = raise_file_limit(connections as u64 + EXTRA_FILES) {
         tracing::warn!(
             files,
             connections,

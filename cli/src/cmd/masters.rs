@@ -98,9 +98,9 @@ fn print(format: Format, masters: &[MasterView]) -> Result<(), Failure> {
 
 /// Returns an error that describes the problems of `masters`, if there are any.
 fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
-    if let [MasterView { votes: false, trouble: Some(trouble), .. }] = masters {
+    if let [MasterView { votes: false, trouble: Some(problem), .. }] = masters {
         return Err(
-            ServiceError::new(Code::NoLeader, format!("this master has not joined the others yet: {trouble}")).into()
+            ServiceError::new(Code::NoLeader, format!("this master has not joined the others yet: {problem}")).into()
         );
     }
     if !masters.is_empty() && !masters.iter().any(|master| master.leader) {
@@ -132,9 +132,9 @@ async fn backup(session: &Session, file: &Path) -> Result<(), Failure> {
         // A backup contains the data of every namespace.
         fs::set_permissions(temporary, fs::Permissions::from_mode(0o600)).map_err(|error| out.failure(&error))?;
     }
-    let mut pieces = session.service.backup().await?;
-    while let Some(piece) = pieces.next().await {
-        out.write_all(&piece?).map_err(|error| out.failure(&error))?;
+    let mut chunks = session.service.backup().await?;
+    while let Some(chunk) = chunks.next().await {
+        out.write_all(&chunk?).map_err(|error| out.failure(&error))?;
     }
     out.commit()
 }

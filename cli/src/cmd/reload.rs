@@ -21,20 +21,20 @@ const PERIOD: Duration = Duration::from_secs(2);
 /// A file's modification time and size. Every editor changes at least one of them.
 type FileStamp = Option<(SystemTime, u64)>;
 
-fn look(file: &Path) -> FileStamp {
+fn stamp(file: &Path) -> FileStamp {
     let facts = std::fs::metadata(file).ok()?;
     Some((facts.modified().ok()?, facts.len()))
 }
 
-fn look_all(files: &[PathBuf]) -> Vec<FileStamp> {
-    files.iter().map(|file| look(file)).collect()
+fn stamp_all(files: &[PathBuf]) -> Vec<FileStamp> {
+    files.iter().map(|file| stamp(file)).collect()
 }
 
-pub(crate) struct Follower {
+pub(crate) struct ConfigReloader {
     role: Role,
     sources: Sources,
     current: Loaded,
-    looks: Vec<FileStamp>,
+    stamps: Vec<FileStamp>,
     watched: Vec<WatchedFiles>,
     in_force: Live<Vec<Shown>>,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Follower {
 /// Files that the configuration names, with the callback that reloads them.
 struct WatchedFiles {
     files: Vec<PathBuf>,
-    looks: Vec<FileStamp>,
+    stamps: Vec<FileStamp>,
     read: Box<dyn FnMut() + Send>,
 }
 
@@ -53,11 +53,11 @@ enum ReloadOutcome {
     Refused(ConfigError),
 }
 
-impl Follower {
+impl ConfigReloader {
     pub(crate) fn new(role: Role, sources: Sources, current: Loaded) -> Self {
         // Record the files' state now, so that the first poll sees every change since the start.
-        let looks = look_all(&current.files);
-        Self { role, sources, current, looks, watched: Vec::new(), in_force: Live::default() }
+        let stamps = stamp_all(&current.files);
+        Self { role, sources, current, stamps, watched: Vec::new(), in_force: Live::default() }
     }
 
     /// Keeps the reloadable keys in `in_force` up to date. The other keys keep their values from the node's start.
@@ -67,15 +67,15 @@ impl Follower {
 
     /// Calls `read` when one of these files has changed, and on SIGHUP.
     pub(crate) fn watch(mut self, files: Vec<PathBuf>, read: impl FnMut() + Send + 'static) -> Self {
-        let looks = look_all(&files);
-        self.watched.push(WatchedFiles { files, looks, read: Box::new(read) });
+        let stamps = stamp_all(&files);
+        self.watched.push(WatchedFiles { files, stamps, read: Box::new(read) });
         self
     }
 
     fn read_watched(&mut self, is_asked: bool) {
-        for WatchedFiles { files, looks, read } in &mut self.watched {
-            let before = std::mem::replace(looks, look_all(files));
-            if *looks != before || is_asked {
+        for WatchedFiles { files, stamps, read } in &mut self.watched {
+            let before = std::mem::replace(stamps, stamp_all(files));
+            if *stamps != before || is_asked {
                 read();
             }
         }
@@ -105,18 +105,18 @@ impl Follower {
         if is_asked && let Err(error) = telemetry::reopen_file() {
             tracing::error!(%error, "log file not reopened; still writing to the old one");
         }
-        let news = self.look(is_asked);
-        if is_asked && let ReloadOutcome::Changes(changes) = &news {
+        let outcome = self.reload(is_asked);
+        if is_asked && let ReloadOutcome::Changes(changes) = &outcome {
             tracing::info!(changes = changes.len(), "configuration reloaded on SIGHUP");
         }
-        self.tell(news, apply);
+        self.report(outcome, apply);
         self.read_watched(is_asked);
     }
 
     /// Reloads the configuration if a file has changed or `is_asked` is set.
-    fn look(&mut self, is_asked: bool) -> ReloadOutcome {
-        let looks = look_all(&self.current.files);
-        if std::mem::replace(&mut self.looks, looks) == self.looks && !is_asked {
+    fn reload(&mut self, is_asked: bool) -> ReloadOutcome {
+        let stamps = stamp_all(&self.current.files);
+        if std::mem::replace(&mut self.stamps, stamps) == self.stamps && !is_asked {
             return ReloadOutcome::Nothing;
         }
         match self.sources.load() {
@@ -129,8 +129,8 @@ impl Follower {
         }
     }
 
-    fn tell(&self, news: ReloadOutcome, apply: &impl Fn(&Config)) {
-        let changes = match news {
+    fn report(&self, outcome: ReloadOutcome, apply: &impl Fn(&Config)) {
+        let changes = match outcome {
             ReloadOutcome::Nothing => return,
             ReloadOutcome::Refused(error) => {
                 tracing::error!(%error, "configuration is invalid; keeping the previous one");
@@ -170,66 +170,66 @@ mod tests {
     use std::collections::BTreeMap;
     use std::fs;
 
-    fn follower(folder: &Path) -> Follower {
-        let surroundings = ConfigSources {
-            working_folder: folder.to_owned(),
+    fn reloader(dir: &Path) -> ConfigReloader {
+        let config_sources = ConfigSources {
+            working_folder: dir.to_owned(),
             environment: BTreeMap::new(),
-            system_folder: folder.join("system"),
+            system_folder: dir.join("system"),
         };
-        let sources = Sources { surroundings, overrides: Overrides::new() };
+        let sources = Sources { config_sources, overrides: Overrides::new() };
         let loaded = sources.load().expect("a valid configuration");
-        Follower::new(Role::Master, sources, loaded)
+        ConfigReloader::new(Role::Master, sources, loaded)
     }
 
     #[test]
     fn watched_files_reload_on_change_or_request() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let certificate = folder.path().join("cert.pem");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let certificate = dir.path().join("cert.pem");
         fs::write(&certificate, "one").expect("written");
         let (reads, count) = std::sync::mpsc::channel();
-        let files = vec![certificate.clone(), folder.path().join("key.pem")];
-        let mut follower = follower(folder.path()).watch(files, move || reads.send(()).expect("counted"));
+        let files = vec![certificate.clone(), dir.path().join("key.pem")];
+        let mut reloader = reloader(dir.path()).watch(files, move || reads.send(()).expect("counted"));
         let mut reads_after = |is_asked| {
-            follower.read_watched(is_asked);
+            reloader.read_watched(is_asked);
             count.try_iter().count()
         };
         assert_eq!((reads_after(false), reads_after(true), reads_after(false)), (0, 1, 0));
         fs::write(&certificate, "another").expect("written");
         assert_eq!((reads_after(false), reads_after(false)), (1, 0));
-        fs::write(folder.path().join("key.pem"), "a key").expect("written");
+        fs::write(dir.path().join("key.pem"), "a key").expect("written");
         assert_eq!(reads_after(false), 1);
     }
 
     #[test]
     fn changed_config_applies_only_live_keys() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let file = folder.path().join("quipu.toml");
-        let mut follower = follower(folder.path());
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = dir.path().join("quipu.toml");
+        let mut reloader = reloader(dir.path());
         let applied = RefCell::new(Vec::new());
-        let follow = |follower: &mut Follower, is_asked| {
-            let news = follower.look(is_asked);
-            let told = format!("{news:?}");
-            follower.tell(news, &|config: &Config| applied.borrow_mut().push(config.limits.rows_max));
-            told
+        let follow = |reloader: &mut ConfigReloader, is_asked| {
+            let outcome = reloader.reload(is_asked);
+            let described = format!("{outcome:?}");
+            reloader.report(outcome, &|config: &Config| applied.borrow_mut().push(config.limits.rows_max));
+            described
         };
-        assert_eq!(follow(&mut follower, false), "Nothing");
+        assert_eq!(follow(&mut reloader, false), "Nothing");
         // The file did not exist at the start.
         fs::write(&file, "[limits]\nrows_max = 1000\n").expect("written");
-        assert!(follow(&mut follower, false).contains("limits.rows_max"));
-        assert_eq!(follow(&mut follower, false), "Nothing");
+        assert!(follow(&mut reloader, false).contains("limits.rows_max"));
+        assert_eq!(follow(&mut reloader, false), "Nothing");
         // An invalid value is refused with its key, and the old value stays, also for the next comparison.
         fs::write(&file, "[limits]\nrows_max = 0 # wrong\n").expect("written");
-        assert!(follow(&mut follower, false).contains("limits.rows_max"));
-        assert_eq!(follower.current.config.limits.rows_max, 1_000);
+        assert!(follow(&mut reloader, false).contains("limits.rows_max"));
+        assert_eq!(reloader.current.config.limits.rows_max, 1_000);
         // A key that needs a restart is reported and not applied.
         fs::write(&file, "[limits]\nrows_max = 1000\ntokens_max = 5\n").expect("written");
-        let told = follow(&mut follower, false);
-        assert!(told.contains("tokens_max") && told.contains("is_live: false"), "{told}");
+        let described = follow(&mut reloader, false);
+        assert!(described.contains("tokens_max") && described.contains("is_live: false"), "{described}");
         assert_eq!(*applied.borrow(), [1_000]);
         // SIGHUP reloads even an unchanged file.
-        assert_eq!(follow(&mut follower, true), "Changes([])");
+        assert_eq!(follow(&mut reloader, true), "Changes([])");
         fs::remove_file(&file).expect("removed");
-        assert!(follow(&mut follower, false).contains("limits.rows_max"));
+        assert!(follow(&mut reloader, false).contains("limits.rows_max"));
         assert_eq!(applied.borrow().last(), Some(&Config::default().limits.rows_max));
     }
 }

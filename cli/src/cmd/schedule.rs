@@ -7,7 +7,7 @@ use crate::cmd::submit_retry::SubmitRetry;
 use crate::cmd::{Context, Session, job, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
-use crate::output::harmless::write_pretty_json;
+use crate::output::safe_json::write_pretty_json;
 use clap::{Args, Subcommand};
 use quipu_api::calendar::{CronPattern, rfc3339};
 use quipu_api::service::{ScheduleChange, ScheduleView};
@@ -360,8 +360,8 @@ mod tests {
         assert_eq!(edited(Changes { cron: Some("often".into()), ..Changes::default() }), Err(Exit::Usage));
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, serde_json::to_string(&hourly).unwrap()).unwrap();
-        let of_file = Changes { file: Some(file.path().into()), tz: Some("UTC".into()), ..Changes::default() };
-        assert_eq!(edited(of_file).unwrap(), ScheduleSpec { time_zone: "UTC".into(), ..hourly });
+        let from_file = Changes { file: Some(file.path().into()), tz: Some("UTC".into()), ..Changes::default() };
+        assert_eq!(edited(from_file).unwrap(), ScheduleSpec { time_zone: "UTC".into(), ..hourly });
     }
 
     #[test]

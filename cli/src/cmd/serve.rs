@@ -4,7 +4,7 @@ use super::service_manager;
 use super::signals::StopRequests;
 use crate::failure::{Exit, Failure};
 use futures_util::future::join_all;
-use quipu_cli_jobs::cmd::secret_file::{SECRET, state_folder};
+use quipu_cli_jobs::cmd::secret_file::{SECRET, state_dir};
 use quipu_net::membership::{GossipConfig, Identity};
 use quipu_net::tasks;
 use quipu_net::trust::{
@@ -89,9 +89,9 @@ async fn advertised(config: &Config, bind: SocketAddr) -> Result<Option<SocketAd
         targets.into_iter().filter(|target| target.is_ipv4() == bind.is_ipv4()).find_map(source_towards)
     };
     let mut found = None;
-    for place in config.gossip.seeds.iter().chain(&config.worker.masters) {
+    for host_port in config.gossip.seeds.iter().chain(&config.worker.masters) {
         // A name that does not resolve yet is harmless: the default route is the fallback.
-        found = resolved(place).await.and_then(source);
+        found = resolved(host_port).await.and_then(source);
         if found.is_some() {
             break;
         }
@@ -120,8 +120,8 @@ fn source_towards(target: SocketAddr) -> Option<IpAddr> {
 }
 
 /// Resolves `HOST:PORT`. Returns `None` if the lookup fails or times out.
-async fn resolved(place: &str) -> Option<Vec<SocketAddr>> {
-    timeout(RESOLVE_TIMEOUT, lookup_host(place)).await.ok()?.ok().map(Iterator::collect)
+async fn resolved(host_port: &str) -> Option<Vec<SocketAddr>> {
+    timeout(RESOLVE_TIMEOUT, lookup_host(host_port)).await.ok()?.ok().map(Iterator::collect)
 }
 
 /// Waits until the name of a seed resolves, if there are seeds. Before that, a master that would found a job log cannot
@@ -197,11 +197,11 @@ fn secret(config: &ClusterConfig) -> Result<ClusterSecret, Failure> {
                 .hint("set cluster.secret_file (--secret-file), or choose another profile"));
         }
         None => {
-            let folder = state_folder(config)?;
+            let dir = state_dir(config)?;
             // A master's other files in this directory are made private when its store opens.
-            own_folder(&folder, |name| name == SECRET)
+            own_folder(&dir, |name| name == SECRET)
                 .map_err(|error| Failure::new(Exit::Config, format!("make the state directory: {error}")))?;
-            let path = folder.join(SECRET);
+            let path = dir.join(SECRET);
             tracing::info!(path = %path.display(), "no cluster.secret_file is given; using the default file");
             ClusterSecret::load_or_create(&path)
         }
@@ -249,7 +249,7 @@ pub(crate) fn certificate_files(config: &Config) -> Vec<PathBuf> {
 pub(crate) fn secret_file(config: &ClusterConfig) -> Option<PathBuf> {
     match &config.secret_file {
         Some(path) => (path != Path::new(STDIN)).then(|| path.clone()),
-        None => state_folder(config).ok().map(|folder| folder.join(SECRET)),
+        None => state_dir(config).ok().map(|dir| dir.join(SECRET)),
     }
 }
 

@@ -17,7 +17,7 @@ fn notify(states: &[NotifyState<'_>]) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address).map(drop)
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn report(states: &[NotifyState<'_>]) {
     if let Err(error) = notify(states) {
         tracing::warn!(%error, "service manager not notified");
     }
@@ -25,17 +25,17 @@ fn tell(states: &[NotifyState<'_>]) {
 
 /// Reports the status of a node that does not serve yet.
 pub(crate) fn starting(status: &str) {
-    tell(&[NotifyState::Status(status)]);
+    report(&[NotifyState::Status(status)]);
 }
 
 /// Reports that the node serves, and starts the watchdog pings if the service manager wants them.
 pub(crate) fn ready(status: &str) {
     super::health::started();
-    tell(&[NotifyState::Ready, NotifyState::Status(status)]);
+    report(&[NotifyState::Ready, NotifyState::Status(status)]);
     if let Some(time_limit) = sd_notify::watchdog_enabled() {
         tasks::spawn(async move {
             loop {
-                tell(&[NotifyState::Watchdog]);
+                report(&[NotifyState::Watchdog]);
                 tokio::time::sleep(time_limit / 2).await;
             }
         });
@@ -44,15 +44,15 @@ pub(crate) fn ready(status: &str) {
 
 /// Reports that the node was asked to stop and is finishing its work.
 pub(crate) fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping: finishing work in progress first")]);
+    report(&[NotifyState::Stopping, NotifyState::Status("stopping: finishing work in progress first")]);
 }
 
 /// Runs `read`, and reports a reload for its duration.
 pub(crate) fn reload(read: impl FnOnce()) {
     match NotifyState::monotonic_usec_now() {
-        Ok(now) => tell(&[NotifyState::Reloading, now]),
-        Err(_) => tell(&[NotifyState::Reloading]),
+        Ok(now) => report(&[NotifyState::Reloading, now]),
+        Err(_) => report(&[NotifyState::Reloading]),
     }
     read();
-    tell(&[NotifyState::Ready]);
+    report(&[NotifyState::Ready]);
 }

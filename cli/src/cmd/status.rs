@@ -4,8 +4,8 @@ use crate::cmd::flags::choice;
 use crate::cmd::{Context, Session};
 use crate::failure::{Failure, sanitise};
 use crate::output::Format;
-use crate::output::harmless::write_json_line;
 use crate::output::progress::rate;
+use crate::output::safe_json::write_json_line;
 use clap::Args;
 use quipu_api::detail::{JobTally, PausedView, StateCounts, StorageFaultView};
 use quipu_api::service::{NodeState, NodeView};
@@ -203,13 +203,13 @@ mod tests {
 
     #[test]
     fn status_names_leader_of_several_masters() {
-        let told = |leader: Option<&str>| {
+        let printed = |leader: Option<&str>| {
             let nodes = ["m1", "m2", "m3"].map(|id| master(id, leader == Some(id)));
             let mut out = Vec::new();
             print(Format::Table, &count("c".into(), &nodes, JobTally::default()), &mut out).unwrap();
             String::from_utf8(out).unwrap()
         };
-        assert!(told(Some("m2")).contains("masters  3, m2 leads\n"));
-        assert!(told(None).contains("masters  3, and there is no leader\n"));
+        assert!(printed(Some("m2")).contains("masters  3, m2 leads\n"));
+        assert!(printed(None).contains("masters  3, and there is no leader\n"));
     }
 }

@@ -4,7 +4,7 @@ use crate::cmd::Context;
 use crate::cmd::flags::choice;
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
-use crate::output::harmless::write_pretty_json;
+use crate::output::safe_json::write_pretty_json;
 use clap::{Args, Subcommand};
 use quipu_master_replication::raft::recover;
 use quipu_master_store::backup::{Transferred, export, import};
@@ -46,9 +46,9 @@ pub(crate) enum StoreCommand {
     /// is changed without --accept-loss.
     Verify(VerifyArgs),
     /// Show statistics of the store
-    Stats(FolderArgs),
+    Stats(DataDirArgs),
     /// Compact the store to reclaim disk space
-    Compact(FolderArgs),
+    Compact(DataDirArgs),
     /// Write jobs, results, uploads and schedules to one file
     ///
     /// The file is a tar archive with a digest of each entry. Run `quipu store verify` first, because corrupt data is
@@ -66,11 +66,11 @@ pub(crate) enum StoreCommand {
     /// Use this when a majority of the masters is permanently lost. Data that only they had is lost, so choose the
     /// directory of the most up-to-date master. Never restart another master of the old cluster. New masters can join
     /// afterwards.
-    Recover(FolderArgs),
+    Recover(DataDirArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct FolderArgs {
+pub(crate) struct DataDirArgs {
     /// The master's data directory [env: QUIPU_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -83,7 +83,7 @@ pub(crate) struct FolderArgs {
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
-    folder: FolderArgs,
+    dir: DataDirArgs,
 
     /// Accept the loss of acknowledged writes, and continue with the remaining data
     ///
@@ -100,7 +100,7 @@ pub(crate) struct ExportArgs {
     file: PathBuf,
 
     #[command(flatten)]
-    folder: FolderArgs,
+    dir: DataDirArgs,
 }
 
 #[derive(Debug, Args)]
@@ -110,27 +110,27 @@ pub(crate) struct ImportArgs {
     file: PathBuf,
 
     #[command(flatten)]
-    folder: FolderArgs,
+    dir: DataDirArgs,
 }
 
 impl StoreCommand {
-    fn folder(&self) -> &FolderArgs {
+    fn dir(&self) -> &DataDirArgs {
         match self {
-            Self::Verify(VerifyArgs { folder, .. })
-            | Self::Stats(folder)
-            | Self::Compact(folder)
-            | Self::Recover(folder)
-            | Self::Export(ExportArgs { folder, .. })
-            | Self::Import(ImportArgs { folder, .. }) => folder,
+            Self::Verify(VerifyArgs { dir, .. })
+            | Self::Stats(dir)
+            | Self::Compact(dir)
+            | Self::Recover(dir)
+            | Self::Export(ExportArgs { dir, .. })
+            | Self::Import(ImportArgs { dir, .. }) => dir,
         }
     }
 
     pub(crate) fn override_config(&self, overrides: &mut Overrides) {
-        overrides.set("--data-dir", "cluster.data_dir", self.folder().data_dir.as_ref());
+        overrides.set("--data-dir", "cluster.data_dir", self.dir().data_dir.as_ref());
     }
 
     pub(crate) fn run(&self, context: &Context) -> Result<(), Failure> {
-        let format = self.folder().format;
+        let format = self.dir().format;
         if !matches!(format, Format::Table | Format::Json) {
             return Err(Failure::usage("a store is shown as table or json").hint("give -O json"));
         }
@@ -219,12 +219,13 @@ struct RestoredToken {
 impl Imported {
     fn read(transferred: Transferred, data_dir: &Path) -> Result<Self, StoreError> {
         let (store, now_ms) = (Opened::existing(data_dir)?, unix_ms());
-        let of_clients =
+        let client_tokens =
             store.tokens()?.into_iter().filter(|(_, token)| token.expires_at_ms.is_none_or(|at| at > now_ms));
-        let of_workers =
+        let worker_tokens =
             store.join_tokens()?.into_iter().filter(|(_, own)| own.uses_left > 0 && own.expires_at_ms > now_ms);
-        let named =
-            of_clients.map(|(id, token)| (id, token.name)).chain(of_workers.map(|(id, _)| (id, "join token".into())));
+        let named = client_tokens
+            .map(|(id, token)| (id, token.name))
+            .chain(worker_tokens.map(|(id, _)| (id, "join token".into())));
         let valid_tokens = named.map(|(id, name)| RestoredToken { id: id.0, name }).collect();
         Ok(Self { transferred, last_write_ms: store.head().last_ms, valid_tokens })
     }
@@ -275,9 +276,9 @@ fn lines(report: &StoreReport) -> Vec<(&'static str, String)> {
         ("uploads", report.uploads.to_string()),
     ];
     lines.extend(report.problems.iter().map(|problem| ("problem", problem.clone())));
-    let untold = report.problem_count - report.problems.len() as u64;
-    if untold > 0 {
-        lines.push(("problems", format!("{untold} more")));
+    let unlisted = report.problem_count - report.problems.len() as u64;
+    if unlisted > 0 {
+        lines.push(("problems", format!("{unlisted} more")));
     }
     lines
 }

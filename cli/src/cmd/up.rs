@@ -3,7 +3,7 @@
 use super::signals::StopRequests;
 use crate::cmd::{Context, parse, service_manager};
 use crate::failure::{Exit, Failure};
-use crate::up::fleet::{self, FleetEnd, FleetError, FleetPlan, LogTarget, Up, WorkerPlace, WorkerSpec};
+use crate::up::fleet::{self, FleetEnd, FleetError, FleetPlan, LogTarget, Up, WorkerLocation, WorkerSpec};
 use crate::up::hosts::{self, Host};
 use crate::up::launch::{Common, MasterPlan, PeersPlan, bind_for, node_id_of, split_ssh};
 use crate::up::policy::RestartPolicy;
@@ -216,10 +216,10 @@ impl UpArgs {
         }
         let log = match &self.log_dir {
             None => LogTarget::Stderr { json },
-            Some(folder) => {
-                std::fs::create_dir_all(folder)
-                    .map_err(|error| Failure::usage(format!("create log directory {}: {error}", folder.display())))?;
-                LogTarget::Folder(folder.clone())
+            Some(dir) => {
+                std::fs::create_dir_all(dir)
+                    .map_err(|error| Failure::usage(format!("create log directory {}: {error}", dir.display())))?;
+                LogTarget::Dir(dir.clone())
             }
         };
         let program = std::env::current_exe()
@@ -248,7 +248,7 @@ impl UpArgs {
         let near = if gossip.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { gossip };
         let worker = |number| WorkerSpec {
             node_id: format!("worker-{number}"),
-            place: WorkerPlace::Here,
+            location: WorkerLocation::Here,
             advertise: self.advertise.unwrap_or(near),
             slots: Some(slots),
             zone: None,
@@ -274,7 +274,7 @@ impl UpArgs {
                 advertise,
                 slots: host.slots,
                 zone: host.zone.clone(),
-                place: WorkerPlace::Host { host, ssh: ssh.clone(), remote_quipu: self.remote_quipu.clone() },
+                location: WorkerLocation::Host { host, ssh: ssh.clone(), remote_quipu: self.remote_quipu.clone() },
             });
         }
         Ok(workers)
@@ -287,7 +287,7 @@ fn several(first: MasterPlan, count: u16) -> io::Result<(Vec<MasterPlan>, Option
         Some(_) => None,
         None => Some(tempfile::Builder::new().prefix("quipu-").tempdir()?),
     };
-    let folder = first.data_dir.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned())).unwrap_or_default();
+    let dir = first.data_dir.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned())).unwrap_or_default();
     // Each master needs the others' ports before it starts. Keep the sockets bound until all ports are chosen, so that
     // they differ.
     let (mut taken_udp, mut taken_tcp) = (Vec::new(), Vec::new());
@@ -311,7 +311,7 @@ fn several(first: MasterPlan, count: u16) -> io::Result<(Vec<MasterPlan>, Option
             http: further(first.http),
             rpc: further(first.rpc),
             gossip,
-            data_dir: Some(if number == 0 { folder.clone() } else { folder.join(&name) }),
+            data_dir: Some(if number == 0 { dir.clone() } else { dir.join(&name) }),
             peers: Some(PeersPlan { bind, join: number > 0, seeds: Vec::new() }),
             node_id: name,
             ..first.clone()
@@ -345,11 +345,11 @@ fn check_ports(master: &MasterPlan) -> Result<(), Failure> {
 }
 
 fn read_hosts(path: &Path) -> Result<String, Failure> {
-    let trouble = |error: io::Error| Failure::read(&error, &path.display());
+    let read_failure = |error: io::Error| Failure::read(&error, &path.display());
     let mut text = String::new();
     std::fs::File::open(path)
         .and_then(|file| file.take(HOSTS_BYTES_MAX + 1).read_to_string(&mut text))
-        .map_err(trouble)?;
+        .map_err(read_failure)?;
     if text.len() as u64 > HOSTS_BYTES_MAX {
         let problem = format!("{} is larger than {HOSTS_BYTES_MAX} bytes: is it a hosts file?", path.display());
         return Err(Failure::new(Exit::Config, problem));
@@ -385,9 +385,9 @@ fn secret_file(context: &Context) -> Result<PathBuf, Failure> {
         }
         return Ok(path.clone());
     }
-    let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
-    folder("XDG_STATE_HOME")
-        .or_else(|| folder("HOME").map(|home| home.join(".local/state")))
+    let dir = |name| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
+    dir("XDG_STATE_HOME")
+        .or_else(|| dir("HOME").map(|home| home.join(".local/state")))
         .map(|state| state.join("quipu").join("secret"))
         .ok_or_else(|| {
             Failure::new(Exit::Config, "there is no directory for the secret: neither XDG_STATE_HOME nor HOME is set")

@@ -2,7 +2,7 @@
 
 use super::join::Joining;
 use super::parse::duration;
-use super::reload::Follower;
+use super::reload::ConfigReloader;
 use super::serve::{
     Lifeline, NodeParts, certificate_files, check_reach, export_traces, identity, print_ready, shutdown,
 };
@@ -219,10 +219,10 @@ impl WorkerArgs {
         })
         .await
         .map_err(failure)?;
-        let follower = Follower::new(Role::Worker, context.sources.clone(), context.loaded.clone());
-        let follower = follower.watch(certificate_files(config), move || trust.renew());
+        let reloader = ConfigReloader::new(Role::Worker, context.sources.clone(), context.loaded.clone());
+        let reloader = reloader.watch(certificate_files(config), move || trust.renew());
         // A running worker can only change its log level.
-        follower.spawn(|_| {}).map_err(|error| failed(&error))?;
+        reloader.spawn(|_| {}).map_err(|error| failed(&error))?;
         let seeds = if config.worker.masters.is_empty() { &config.gossip.seeds[..] } else { &[] };
         service_manager::starting("looking for a master");
         let (gossip, mut linked) = (node.gossip_addr(), node.linked());

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time without a snapshot after which the master counts as unreachable.
-const AWAY_AFTER: Duration = Duration::from_secs(3);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 const NOTICE_FOR: Duration = Duration::from_secs(6);
 const PAGE_ROWS: usize = 10;
 const FILTER_CHARS_MAX: usize = 64;
@@ -32,7 +32,7 @@ pub(super) enum Key {
 
 /// One snapshot of the cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct ClusterSnapshot {
     /// The nodes, sorted by ID.
     pub nodes: Vec<NodeView>,
     /// The jobs, newest first.
@@ -43,9 +43,9 @@ pub(super) struct Seen {
 #[derive(Debug)]
 pub(super) enum AppInput {
     Key(Key),
-    Seen(Box<Seen>),
+    ClusterSnapshot(Box<ClusterSnapshot>),
     /// The request for a snapshot failed.
-    Trouble(String),
+    Error(String),
     Notice(String),
     /// Why a job is in its present state.
     Explained(JobId, Vec<String>),
@@ -88,11 +88,11 @@ pub(super) struct App {
     /// The IDs of the selected node and job, so that the selection survives changes of the lists.
     node: Option<NodeId>,
     job: Option<JobId>,
-    seen: Seen,
+    snapshot: ClusterSnapshot,
     /// Arrival time of the last snapshot.
-    seen_at: Option<Duration>,
+    snapshot_at: Option<Duration>,
     now: Duration,
-    trouble: Option<String>,
+    error: Option<String>,
     notice: Option<(String, Duration)>,
     explained: BTreeMap<JobId, Vec<String>>,
 }
@@ -108,10 +108,10 @@ impl App {
             meter: RateMeter::default(),
             node: None,
             job: None,
-            seen: Seen::default(),
-            seen_at: None,
+            snapshot: ClusterSnapshot::default(),
+            snapshot_at: None,
             now: Duration::ZERO,
-            trouble: None,
+            error: None,
             notice: None,
             explained: BTreeMap::new(),
         }
@@ -123,18 +123,18 @@ impl App {
         self.notice.take_if(|(_, until)| *until <= self.now);
         match input {
             AppInput::Key(key) => return self.press(key),
-            AppInput::Seen(seen) => {
-                self.meter.look(self.now, &seen.jobs);
-                self.seen = *seen;
-                self.seen_at = Some(self.now);
-                self.trouble = None;
+            AppInput::ClusterSnapshot(snapshot) => {
+                self.meter.record(self.now, &snapshot.jobs);
+                self.snapshot = *snapshot;
+                self.snapshot_at = Some(self.now);
+                self.error = None;
                 self.settle();
                 // Refresh the explanation while the details are open.
                 if self.overlay == Overlay::Details {
                     return self.explain();
                 }
             }
-            AppInput::Trouble(trouble) => self.trouble = Some(trouble),
+            AppInput::Error(error) => self.error = Some(error),
             AppInput::Notice(text) => self.notice = Some((text, self.now + NOTICE_FOR)),
             AppInput::Explained(job, lines) => self.explained = BTreeMap::from([(job, lines)]),
             AppInput::Tick => {}
@@ -143,10 +143,10 @@ impl App {
     }
 
     /// Returns why the snapshot is stale, or `None` if it is current.
-    pub(super) fn away(&self) -> Option<&str> {
-        let is_old = self.seen_at.is_none_or(|at| self.now.saturating_sub(at) >= AWAY_AFTER);
-        match &self.trouble {
-            Some(trouble) => Some(trouble),
+    pub(super) fn stale_reason(&self) -> Option<&str> {
+        let is_old = self.snapshot_at.is_none_or(|at| self.now.saturating_sub(at) >= UNREACHABLE_AFTER);
+        match &self.error {
+            Some(error) => Some(error),
             None if is_old => Some("no updates from the master"),
             None => None,
         }
@@ -161,22 +161,22 @@ impl App {
     }
 
     pub(super) fn all_nodes(&self) -> &[NodeView] {
-        &self.seen.nodes
+        &self.snapshot.nodes
     }
 
     pub(super) fn all_jobs(&self) -> &[JobView] {
-        &self.seen.jobs
+        &self.snapshot.jobs
     }
 
     pub(super) fn nodes(&self) -> Vec<&NodeView> {
-        let mut nodes: Vec<&NodeView> = self.seen.nodes.iter().filter(|node| self.fits(&node_text(node))).collect();
+        let mut nodes: Vec<&NodeView> = self.snapshot.nodes.iter().filter(|node| self.fits(&node_text(node))).collect();
         nodes.sort_by_key(|node| (node.role != Role::Master, node.state.is_gone(), &node.id));
         nodes
     }
 
     /// Returns the jobs that match the filter: unfinished ones first, and each group newest first.
     pub(super) fn jobs(&self) -> Vec<&JobView> {
-        let mut jobs: Vec<&JobView> = self.seen.jobs.iter().filter(|job| self.fits(&job_text(job))).collect();
+        let mut jobs: Vec<&JobView> = self.snapshot.jobs.iter().filter(|job| self.fits(&job_text(job))).collect();
         jobs.sort_by_key(|job| (job.state.is_final(), std::cmp::Reverse(job.id)));
         jobs
     }
@@ -264,7 +264,7 @@ impl App {
             }
             Key::Tab => {
                 self.pane = if self.pane == Pane::Nodes { Pane::Jobs } else { Pane::Nodes };
-                return self.explain_if_looked_at();
+                return self.explain_if_shown();
             }
             Key::Esc => {
                 self.filter.clear();
@@ -285,10 +285,10 @@ impl App {
         let last = self.shown().checked_sub(1)?;
         let index = self.chosen_index(self.pane).unwrap_or(0).saturating_add_signed(rows).min(last);
         self.choose(self.pane, index);
-        self.explain_if_looked_at()
+        self.explain_if_shown()
     }
 
-    fn explain_if_looked_at(&self) -> Option<Request> {
+    fn explain_if_shown(&self) -> Option<Request> {
         if self.overlay == Overlay::Details { self.explain() } else { None }
     }
 

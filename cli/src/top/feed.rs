@@ -1,6 +1,6 @@
 //! Asks the cluster for a snapshot each second, and sends the user's requests.
 
-use super::app::{AppInput, Request, Seen};
+use super::app::{AppInput, ClusterSnapshot, Request};
 use quipu_api::service::{ErrorKind, JobQuery, JobService, JobState, JobView, ServiceError};
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
@@ -15,23 +15,23 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of newest jobs to fetch, and separately of unfinished jobs.
 const JOBS_MAX: usize = 200;
 
-pub(super) async fn look(service: &dyn JobService) -> Result<Seen, ServiceError> {
+pub(super) async fn fetch(service: &dyn JobService) -> Result<ClusterSnapshot, ServiceError> {
     let newest = JobQuery { limit: JOBS_MAX, newest_first: true, ..JobQuery::default() };
     let states = JobState::ALL.into_iter().filter(|state| !state.is_final()).collect();
     let pending = JobQuery { states, ..newest.clone() };
     let (nodes, newest, pending) = tokio::join!(service.nodes(), service.jobs(newest), service.jobs(pending));
     let jobs: BTreeMap<JobId, JobView> = newest?.into_iter().chain(pending?).map(|job| (job.id, job)).collect();
-    Ok(Seen { nodes: nodes?, jobs: jobs.into_values().rev().collect() })
+    Ok(ClusterSnapshot { nodes: nodes?, jobs: jobs.into_values().rev().collect() })
 }
 
 /// Asks for a snapshot each second until the receiver is gone.
 pub(super) async fn follow(service: Arc<dyn JobService>, inputs: mpsc::Sender<AppInput>) {
     loop {
         tokio::time::sleep(PERIOD).await;
-        let input = match tokio::time::timeout(TIMEOUT, look(&*service)).await {
-            Ok(Ok(seen)) => AppInput::Seen(Box::new(seen)),
-            Ok(Err(error)) => AppInput::Trouble(error.message),
-            Err(_) => AppInput::Trouble(format!("the master has not answered for {} s", TIMEOUT.as_secs())),
+        let input = match tokio::time::timeout(TIMEOUT, fetch(&*service)).await {
+            Ok(Ok(snapshot)) => AppInput::ClusterSnapshot(Box::new(snapshot)),
+            Ok(Err(error)) => AppInput::Error(error.message),
+            Err(_) => AppInput::Error(format!("the master has not answered for {} s", TIMEOUT.as_secs())),
         };
         if inputs.send(input).await.is_err() {
             return;
@@ -41,7 +41,7 @@ pub(super) async fn follow(service: Arc<dyn JobService>, inputs: mpsc::Sender<Ap
 
 /// Carries out a request of the user, and reports its outcome.
 pub(super) async fn carry_out(service: Arc<dyn JobService>, order: Request, inputs: mpsc::Sender<AppInput>) {
-    let told = match order {
+    let input = match order {
         Request::Cancel(job) => notice(service.cancel(job).await, format!("job {job} is being cancelled")),
         Request::Drain(node) => notice(service.drain(node.clone()).await, format!("{node} is draining")),
         Request::Explain(job) => match service.explain(job).await {
@@ -51,7 +51,7 @@ pub(super) async fn carry_out(service: Arc<dyn JobService>, order: Request, inpu
         Request::Quit => return,
     };
     // Without a receiver the outcome does not matter.
-    let _ = inputs.send(told).await;
+    let _ = inputs.send(input).await;
 }
 
 fn notice(done: Result<(), ServiceError>, text: String) -> AppInput {

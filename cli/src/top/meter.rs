@@ -19,7 +19,7 @@ pub(super) struct RateMeter {
 }
 
 impl RateMeter {
-    pub(super) fn look(&mut self, now: Duration, jobs: &[JobView]) {
+    pub(super) fn record(&mut self, now: Duration, jobs: &[JobView]) {
         let elapsed_s = self.at.map(|at| now.saturating_sub(at).as_secs_f64()).filter(|elapsed_s| *elapsed_s > 0.0);
         let rows: BTreeMap<JobId, u64> = jobs.iter().map(|job| (job.id, job.rows_done)).collect();
         if let Some(elapsed_s) = elapsed_s {

@@ -49,26 +49,26 @@ impl Drop for Screen {
 }
 
 pub(crate) async fn run(service: Arc<dyn JobService>, cluster: String, colour: bool) -> Result<(), Failure> {
-    let trouble =
+    let io_failure =
         |doing: &'static str| move |error: io::Error| Failure::new(Exit::Internal, format!("{doing}: {error}"));
     // Query before taking over the screen, so that a wrong address or token is reported as in any other command.
-    let first = feed::look(&*service).await?;
-    let listen = |kind| signal(kind).map_err(trouble("listen for signals"));
+    let first = feed::fetch(&*service).await?;
+    let listen = |kind| signal(kind).map_err(io_failure("listen for signals"));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let (mut hangup, mut quit) = (listen(SignalKind::hangup())?, listen(SignalKind::quit())?);
     let begun = Instant::now();
     let mut app = App::new(cluster, colour);
-    app.step(Duration::ZERO, AppInput::Seen(Box::new(first)));
+    app.step(Duration::ZERO, AppInput::ClusterSnapshot(Box::new(first)));
 
     let (inputs, mut received) = mpsc::channel(INPUTS_MAX);
     let feed = tasks::spawn(feed::follow(Arc::clone(&service), inputs.clone()));
-    let mut screen = Screen::take().map_err(trouble("set up the terminal"))?;
+    let mut screen = Screen::take().map_err(io_failure("set up the terminal"))?;
     keys::read(inputs.clone());
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let outcome = loop {
         if let Err(error) = screen.0.draw(|frame| view::draw(frame, &app)) {
-            break Err(trouble("draw on the terminal")(error));
+            break Err(io_failure("draw on the terminal")(error));
         }
         let input = tokio::select! {
             input = received.recv() => input.unwrap_or(AppInput::Tick),

@@ -1,6 +1,6 @@
 //! Feeds keys to the app, and checks its requests and screens, without a terminal, a cluster or a clock.
 
-use super::app::{App, AppInput, Key, Overlay, Pane, Request, Seen};
+use super::app::{App, AppInput, ClusterSnapshot, Key, Overlay, Pane, Request};
 use super::view;
 use quipu_api::service::{Code, JobState, JobView, NodeState, NodeView, ServiceError, ShardCounts};
 use quipu_spec::block::RowError;
@@ -65,12 +65,12 @@ fn job(id: u64, name: &str, state: JobState, done: u64, total: Option<u64>) -> J
     }
 }
 
-fn seen() -> Seen {
+fn snapshot() -> ClusterSnapshot {
     let mut failed = job(2, "risk", JobState::Failed, 10, Some(40));
     failed.rows_failed = 1;
     failed.row_errors = vec![RowError::new(9, Code::DivisionByZero, "1 / 0")];
     failed.error = Some(ServiceError::new(Code::DivisionByZero, "row 9: division by zero"));
-    Seen {
+    ClusterSnapshot {
         nodes: vec![
             node("master-1", Role::Master, NodeState::Up, 0, 0),
             node("worker-1", Role::Worker, NodeState::Up, 4, 2),
@@ -95,7 +95,7 @@ struct User {
 impl User {
     fn at(width: u16, height: u16) -> Self {
         let mut app = App::new("http://127.0.0.1:7402".into(), true);
-        app.step(Duration::ZERO, AppInput::Seen(Box::new(seen())));
+        app.step(Duration::ZERO, AppInput::ClusterSnapshot(Box::new(snapshot())));
         let terminal = Terminal::new(TestBackend::new(width, height)).expect("a terminal");
         Self { app, now: Duration::ZERO, terminal }
     }
@@ -133,9 +133,9 @@ impl User {
 #[test]
 fn full_layout_fits_80_by_24() {
     let mut user = User::at(80, 24);
-    let mut later = seen();
+    let mut later = snapshot();
     later.jobs[1].rows_done = 750_000;
-    user.later(AppInput::Seen(Box::new(later)));
+    user.later(AppInput::ClusterSnapshot(Box::new(later)));
     let expected = [
         "quipu top  http://127.0.0.1:7402  workers 1 up, 1 down  2/4 slots busy",
         "250.0 k rows/s  1 running  1 waiting  1 failed",
@@ -187,13 +187,13 @@ fn selection_survives_list_changes() {
     let mut user = User::at(80, 24);
     user.press(Key::Down);
     assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(3)));
-    let mut more = seen();
+    let mut more = snapshot();
     more.jobs.insert(0, job(9, "new", JobState::Running, 0, None));
-    user.later(AppInput::Seen(Box::new(more)));
+    user.later(AppInput::ClusterSnapshot(Box::new(more)));
     assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(3)));
-    let mut gone = seen();
+    let mut gone = snapshot();
     gone.jobs.retain(|job| job.id != JobId(3));
-    user.later(AppInput::Seen(Box::new(gone)));
+    user.later(AppInput::ClusterSnapshot(Box::new(gone)));
     assert_eq!(
         user.app.chosen_job().map(|job| job.id),
         Some(JobId(4)),
@@ -218,7 +218,7 @@ fn cancel_requires_confirmation() {
     user.later(AppInput::Notice("job 3 is being cancelled".into()));
     assert!(user.sees("job 3 is being cancelled"));
     for _ in 0..6 {
-        user.later(AppInput::Seen(Box::new(seen())));
+        user.later(AppInput::ClusterSnapshot(Box::new(snapshot())));
     }
     assert!(!user.sees("job 3 is being cancelled"), "a notice expires");
     user.press(Key::End);
@@ -275,7 +275,7 @@ fn details_describe_selected_item() {
         assert!(user.sees(text), "{text}: {}", user.screen().join("\n"));
     }
     assert_eq!(
-        user.later(AppInput::Seen(Box::new(seen()))),
+        user.later(AppInput::ClusterSnapshot(Box::new(snapshot()))),
         Some(Request::Explain(JobId(2))),
         "the explanation is refreshed while it is shown"
     );
@@ -293,10 +293,10 @@ fn details_describe_selected_item() {
 #[test]
 fn unreachable_master_shows_reconnecting() {
     let mut user = User::at(80, 24);
-    user.later(AppInput::Trouble("connection refused".into()));
+    user.later(AppInput::Error("connection refused".into()));
     assert!(user.sees("reconnecting to http://127.0.0.1:7402: connection refused"));
     assert!(user.sees("pricing"), "the last snapshot stays visible");
-    user.later(AppInput::Seen(Box::new(seen())));
+    user.later(AppInput::ClusterSnapshot(Box::new(snapshot())));
     assert!(!user.sees("reconnecting"));
     for _ in 0..3 {
         user.later(AppInput::Tick);
@@ -336,8 +336,8 @@ fn selection_is_visible_without_colour() {
 #[test]
 fn job_names_cannot_inject_escape_codes() {
     let mut user = User::at(80, 24);
-    let mut evil = seen();
+    let mut evil = snapshot();
     evil.jobs[0].name = Some("a\u{1b}[2Jb".into());
-    user.later(AppInput::Seen(Box::new(evil)));
+    user.later(AppInput::ClusterSnapshot(Box::new(evil)));
     assert!(user.screen().iter().all(|line| !line.contains('\u{1b}')));
 }

@@ -66,19 +66,19 @@ fn draw_head(frame: &mut Frame<'_>, app: &App, area: Rect) {
     let count = |is: &dyn Fn(&&NodeView) -> bool| app.all_nodes().iter().filter(is).count();
     let worker = |node: &&NodeView| node.role == Role::Worker;
     let up = count(&|node| worker(node) && node.state == NodeState::Up);
-    let away = count(&|node| worker(node) && matches!(node.state, NodeState::Lost | NodeState::Known));
+    let down = count(&|node| worker(node) && matches!(node.state, NodeState::Lost | NodeState::Known));
     let draining = count(&|node| worker(node) && node.state == NodeState::Draining);
     let usable = app.all_nodes().iter().filter(|node| worker(node) && node.state == NodeState::Up);
     let (slots, leased) = usable.fold((0, 0), |sum, node| (sum.0 + node.slots, sum.1 + node.leased.min(node.slots)));
     let mut workers = format!("workers {up} up");
-    for (count, what) in [(draining, "draining"), (away, "down")] {
+    for (count, what) in [(draining, "draining"), (down, "down")] {
         if count > 0 {
             workers.push_str(&format!(", {count} {what}"));
         }
     }
     let jobs = |state: JobState| app.all_jobs().iter().filter(|job| job.state == state).count();
     let queued = jobs(JobState::Queued) + jobs(JobState::Scheduled) + jobs(JobState::Waiting);
-    let first = match app.away() {
+    let first = match app.stale_reason() {
         Some(why) => Line::from(vec![
             Span::styled("reconnecting", strong(app, Color::Red)),
             Span::raw(format!(" to {}: {}", sanitise(&app.cluster), sanitise(why))),
@@ -364,8 +364,8 @@ fn draw_help(frame: &mut Frame<'_>, app: &App, area: Rect) {
     let lines = HELP.lines().count() as u16;
     let width = HELP.lines().map(str::len).max().unwrap_or_default() as u16;
     let (width, height) = ((width + 4).min(area.width), (lines + 2).min(area.height));
-    let place = Rect { x: (area.width - width) / 2, y: (area.height - height) / 2, width, height };
+    let popup = Rect { x: (area.width - width) / 2, y: (area.height - height) / 2, width, height };
     let title = Line::styled(" keys ", strong(app, Color::Cyan));
-    frame.render_widget(Clear, place);
-    frame.render_widget(Paragraph::new(HELP).block(Block::bordered().title(title)), place);
+    frame.render_widget(Clear, popup);
+    frame.render_widget(Paragraph::new(HELP).block(Block::bordered().title(title)), popup);
 }

@@ -2,7 +2,7 @@
 
 use crate::up::hosts::Host;
 use crate::up::launch::{Common, Invocation, MasterPlan, QuoteError, WorkerPlan, over_ssh};
-use crate::up::logs::{LogForm, NodeLog, SharedStderr};
+use crate::up::logs::{NodeLog, NodeLogFormat, SharedStderr};
 use crate::up::node::{Launch, NodeEvent, NodeOrder, SupervisedNode};
 use crate::up::policy::RestartPolicy;
 use crate::up::ready::Ready;
@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 /// Capacity of the event channel: a few events per node.
 const EVENTS_MAX: usize = 256;
 
-pub(crate) enum WorkerPlace {
+pub(crate) enum WorkerLocation {
     Here,
     Host {
         host: Host,
@@ -32,7 +32,7 @@ pub(crate) enum WorkerPlace {
 
 pub(crate) struct WorkerSpec {
     pub(crate) node_id: String,
-    pub(crate) place: WorkerPlace,
+    pub(crate) location: WorkerLocation,
     /// The address at which other nodes reach the worker.
     pub(crate) advertise: IpAddr,
     /// Number of slots. Defaults to one per core.
@@ -42,7 +42,7 @@ pub(crate) struct WorkerSpec {
 
 pub(crate) enum LogTarget {
     Stderr { json: bool },
-    Folder(PathBuf),
+    Dir(PathBuf),
 }
 
 pub(crate) struct FleetPlan {
@@ -162,12 +162,12 @@ impl Fleet {
         for name in names {
             let log = match &plan.log {
                 LogTarget::Stderr { json } => {
-                    let form = if *json { LogForm::Json } else { LogForm::Text { width } };
-                    NodeLog::to_stderr(name, stderr.clone(), form)
+                    let format = if *json { NodeLogFormat::Json } else { NodeLogFormat::Text { width } };
+                    NodeLog::to_stderr(name, stderr.clone(), format)
                 }
-                LogTarget::Folder(folder) => NodeLog::to_folder(name, folder)
-                    .await
-                    .map_err(|source| FleetError::Log { node: name.clone(), source })?,
+                LogTarget::Dir(dir) => {
+                    NodeLog::to_dir(name, dir).await.map_err(|source| FleetError::Log { node: name.clone(), source })?
+                }
             };
             nodes.push(FleetNode { name: name.clone(), log: Arc::new(log), ready: None, left: false, death: None });
         }
@@ -195,7 +195,7 @@ impl Fleet {
         for (number, master) in plan.masters.iter().enumerate() {
             let (program, common) = (plan.program.clone(), plan.common.clone());
             let node = self.node(plan, number, Launch::Master { program, plan: Box::new(master.clone()), common });
-            self.masters.spawn(node.tend(self.master_orders.subscribe(), self.sender.clone()));
+            self.masters.spawn(node.supervise(self.master_orders.subscribe(), self.sender.clone()));
         }
         let count = plan.masters.len();
         let Some(()) = self.until_ready(count, deadline, plan, interrupts).await? else {
@@ -208,7 +208,7 @@ impl Fleet {
         for (number, worker) in (count..).zip(&plan.workers) {
             let launch = launch(plan, worker, &seeds)?;
             let node = self.node(plan, number, launch);
-            self.workers.spawn(node.tend(self.worker_orders.subscribe(), self.sender.clone()));
+            self.workers.spawn(node.supervise(self.worker_orders.subscribe(), self.sender.clone()));
         }
         let Some(()) = self.until_ready(count + plan.workers.len(), deadline, plan, interrupts).await? else {
             return Ok(FleetEnd::BeforeUp);
@@ -233,14 +233,14 @@ impl Fleet {
     /// Starts the first `count` spare workers, and drains the others.
     fn run_spares(&mut self, plan: &FleetPlan, count: usize, seeds: &[SocketAddr]) -> Result<(), FleetError> {
         let first = plan.masters.len() + plan.workers.len();
-        for (place, worker) in plan.spare_workers.iter().enumerate() {
-            let orders = &self.spare_orders[place];
-            if place >= count {
+        for (index, worker) in plan.spare_workers.iter().enumerate() {
+            let orders = &self.spare_orders[index];
+            if index >= count {
                 orders.send_replace(NodeOrder::Drain);
-            } else if orders.is_closed() && !self.nodes[first + place].left {
+            } else if orders.is_closed() && !self.nodes[first + index].left {
                 orders.send_replace(NodeOrder::Run);
-                let node = self.node(plan, first + place, launch(plan, worker, seeds)?);
-                self.workers.spawn(node.tend(orders.subscribe(), self.sender.clone()));
+                let node = self.node(plan, first + index, launch(plan, worker, seeds)?);
+                self.workers.spawn(node.supervise(orders.subscribe(), self.sender.clone()));
             }
         }
         Ok(())
@@ -349,13 +349,13 @@ fn launch(plan: &FleetPlan, worker: &WorkerSpec, seeds: &[SocketAddr]) -> Result
         zone: worker.zone.clone(),
     }
     .args(&plan.common);
-    Ok(match &worker.place {
-        WorkerPlace::Here => {
+    Ok(match &worker.location {
+        WorkerLocation::Here => {
             let args = args.into_iter().map(OsString::from).chain(plan.common.args_here()).collect();
             let invocation = Invocation { program: plan.program.clone().into_os_string(), args };
             Launch::Worker { invocation, over_ssh: false }
         }
-        WorkerPlace::Host { host, ssh, remote_quipu } => {
+        WorkerLocation::Host { host, ssh, remote_quipu } => {
             Launch::Worker { invocation: over_ssh(ssh, host, remote_quipu, &args)?, over_ssh: true }
         }
     })

@@ -16,7 +16,7 @@ const LINE_BYTES_MAX: usize = 16 * 1024;
 const TAIL_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogForm {
+pub(crate) enum NodeLogFormat {
     /// `worker-1 | text`, padded to this width.
     Text { width: usize },
     /// One JSON object on each line, with the node's name as `node`.
@@ -24,10 +24,10 @@ pub(crate) enum LogForm {
 }
 
 /// Formats a node's log line for standard error, with its newline.
-pub(crate) fn decorate(form: LogForm, node: &str, line: &str) -> String {
-    match form {
-        LogForm::Text { width } => format!("{node:width$} | {}\n", sanitise(line)),
-        LogForm::Json => {
+pub(crate) fn decorate(format: NodeLogFormat, node: &str, line: &str) -> String {
+    match format {
+        NodeLogFormat::Text { width } => format!("{node:width$} | {}\n", sanitise(line)),
+        NodeLogFormat::Json => {
             let object = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(line);
             let mut named = serde_json::Map::new();
             named.insert("node".into(), node.into());
@@ -51,7 +51,7 @@ impl SharedStderr {
 }
 
 enum Target {
-    Stderr(SharedStderr, LogForm),
+    Stderr(SharedStderr, NodeLogFormat),
     File(tokio::sync::Mutex<File>),
 }
 
@@ -63,13 +63,13 @@ pub(crate) struct NodeLog {
 }
 
 impl NodeLog {
-    pub(crate) fn to_stderr(node: &str, stderr: SharedStderr, form: LogForm) -> Self {
-        Self { node: node.to_owned(), target: Target::Stderr(stderr, form), tail: Mutex::default() }
+    pub(crate) fn to_stderr(node: &str, stderr: SharedStderr, format: NodeLogFormat) -> Self {
+        Self { node: node.to_owned(), target: Target::Stderr(stderr, format), tail: Mutex::default() }
     }
 
-    /// Opens a log that appends to `NODE.log` in `folder`.
-    pub(crate) async fn to_folder(node: &str, folder: &Path) -> io::Result<Self> {
-        let path = folder.join(format!("{node}.log"));
+    /// Opens a log that appends to `NODE.log` in `dir`.
+    pub(crate) async fn to_dir(node: &str, dir: &Path) -> io::Result<Self> {
+        let path = dir.join(format!("{node}.log"));
         let file = OpenOptions::new().create(true).append(true).open(path).await?;
         Ok(Self { node: node.to_owned(), target: Target::File(tokio::sync::Mutex::new(file)), tail: Mutex::default() })
     }
@@ -77,8 +77,8 @@ impl NodeLog {
     /// Writes a line. An error is ignored: it can't be reported anywhere, and the node must continue.
     async fn line(&self, line: String) {
         match &self.target {
-            Target::Stderr(stderr, form) => {
-                let text = decorate(*form, &self.node, &line);
+            Target::Stderr(stderr, format) => {
+                let text = decorate(*format, &self.node, &line);
                 let mut stderr = stderr.0.lock().await;
                 let _ = stderr.write_all(text.as_bytes()).await;
                 let _ = stderr.flush().await;
@@ -120,10 +120,10 @@ async fn read_line(from: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -
         if buffer.is_empty() {
             return Ok(!line.is_empty());
         }
-        let room = &buffer[..buffer.len().min(LINE_BYTES_MAX - line.len())];
-        let end = room.iter().position(|byte| *byte == b'\n');
-        line.extend_from_slice(&room[..end.unwrap_or(room.len())]);
-        let used = end.map_or(room.len(), |at| at + 1);
+        let window = &buffer[..buffer.len().min(LINE_BYTES_MAX - line.len())];
+        let end = window.iter().position(|byte| *byte == b'\n');
+        line.extend_from_slice(&window[..end.unwrap_or(window.len())]);
+        let used = end.map_or(window.len(), |at| at + 1);
         from.consume(used);
         if end.is_some() || line.len() == LINE_BYTES_MAX {
             if end.is_some() && line.last() == Some(&b'\r') {
@@ -140,38 +140,38 @@ mod tests {
 
     #[test]
     fn text_lines_are_prefixed_after_escaping() {
-        let form = LogForm::Text { width: 8 };
-        assert_eq!(decorate(form, "master", "hello"), "master   | hello\n");
-        assert_eq!(decorate(form, "worker-12", "\x1b[2J"), "worker-12 | \\u{1b}[2J\n");
+        let format = NodeLogFormat::Text { width: 8 };
+        assert_eq!(decorate(format, "master", "hello"), "master   | hello\n");
+        assert_eq!(decorate(format, "worker-12", "\x1b[2J"), "worker-12 | \\u{1b}[2J\n");
     }
 
     #[test]
     fn json_lines_stay_json() {
-        assert_eq!(decorate(LogForm::Json, "m", r#"{"level":"INFO"}"#), "{\"node\":\"m\",\"level\":\"INFO\"}\n");
+        assert_eq!(decorate(NodeLogFormat::Json, "m", r#"{"level":"INFO"}"#), "{\"node\":\"m\",\"level\":\"INFO\"}\n");
         assert_eq!(
-            decorate(LogForm::Json, "m", "thread \"x\" panicked"),
+            decorate(NodeLogFormat::Json, "m", "thread \"x\" panicked"),
             "{\"node\":\"m\",\"message\":\"thread \\\"x\\\" panicked\"}\n"
         );
-        assert_eq!(decorate(LogForm::Json, "m", "[1]"), "{\"node\":\"m\",\"message\":\"[1]\"}\n");
+        assert_eq!(decorate(NodeLogFormat::Json, "m", "[1]"), "{\"node\":\"m\",\"message\":\"[1]\"}\n");
     }
 
     #[tokio::test]
     async fn overlong_lines_are_split() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = NodeLog::to_folder("w", folder.path()).await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let log = NodeLog::to_dir("w", dir.path()).await.unwrap();
         let mut said = vec![b'x'; 2 * LINE_BYTES_MAX];
         said.extend_from_slice(b"\r\nready\n\n\xff\nlast");
         log.follow(&said[..], |line| line == b"ready").await;
         let x = "x".repeat(LINE_BYTES_MAX);
         assert_eq!(log.tail(), [&x, &x, "", "", "\u{fffd}", "last"]);
-        let written = std::fs::read_to_string(folder.path().join("w.log")).unwrap();
+        let written = std::fs::read_to_string(dir.path().join("w.log")).unwrap();
         assert_eq!(written, format!("{x}\n{x}\n\n\n\u{fffd}\nlast\n"));
     }
 
     #[tokio::test]
     async fn tail_keeps_only_last_lines() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = NodeLog::to_folder("w", folder.path()).await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let log = NodeLog::to_dir("w", dir.path()).await.unwrap();
         let said: String = (0..50).map(|n| format!("{n}\n")).collect();
         log.follow(said.as_bytes(), |_| false).await;
         assert_eq!(log.tail().len(), TAIL_LINES);

@@ -26,7 +26,7 @@ use zeroize::Zeroizing;
 /// connection.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the last output of a dead process. Another process that it has started may keep its pipes open.
-const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(1);
+const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a process may take to die of SIGKILL; one that takes longer hangs in the kernel, and nothing more helps.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -98,7 +98,7 @@ enum ProcessEnd {
 
 impl SupervisedNode {
     /// Runs the node until the fleet stops it, it exits on request, or the restart policy gives up.
-    pub(crate) async fn tend(mut self, mut orders: watch::Receiver<NodeOrder>, events: mpsc::Sender<NodeEvent>) {
+    pub(crate) async fn supervise(mut self, mut orders: watch::Receiver<NodeOrder>, events: mpsc::Sender<NodeEvent>) {
         let mut restarts = Restarts::new(self.policy);
         let began = Instant::now();
         loop {
@@ -250,12 +250,12 @@ impl SupervisedNode {
                 }
                 () = at_least(orders, NodeOrder::Drain) => {
                     self.stop(&mut process, orders).await;
-                    process.hear_last_words().await;
+                    process.drain_output().await;
                     return ProcessEnd::Ordered;
                 }
             }
         };
-        process.hear_last_words().await;
+        process.drain_output().await;
         if listening && let Ok(ready) = process.ready.try_recv() {
             was_ready = true;
             self.became_ready(ready, events).await;
@@ -303,10 +303,10 @@ impl Process {
         let _ = timeout(KILL_TIMEOUT, self.child.wait()).await;
     }
 
-    async fn hear_last_words(&mut self) {
+    async fn drain_output(&mut self) {
         self.stdin = None;
         for follower in &mut self.followers {
-            if timeout(LAST_WORDS_TIMEOUT, &mut *follower).await.is_err() {
+            if timeout(LAST_OUTPUT_TIMEOUT, &mut *follower).await.is_err() {
                 follower.abort();
             }
         }

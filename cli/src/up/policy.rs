@@ -123,22 +123,24 @@ const NOT_FOUND: i32 = 127;
 /// A shell's exit code if it may not run a command.
 const NOT_EXECUTABLE: i32 = 126;
 
-pub(crate) fn classify_exit(death: &Death, of: ExitContext) -> ExitClass {
+pub(crate) fn classify_exit(death: &Death, context: ExitContext) -> ExitClass {
     let Death::Exited(code) = death else { return ExitClass::Transient(None) };
     match *code {
         // A cluster needs its master, so it is always restarted.
-        0 if of.was_ready && of.role == Role::Worker => ExitClass::Requested,
-        NOT_FOUND if of.over_ssh => ExitClass::Fatal("there is no such program on that host: give --remote-quipu PATH"),
-        NOT_EXECUTABLE if of.over_ssh => ExitClass::Fatal("that host can't run the program: check --remote-quipu"),
-        SSH_FAILED if of.over_ssh && of.was_ready => {
+        0 if context.was_ready && context.role == Role::Worker => ExitClass::Requested,
+        NOT_FOUND if context.over_ssh => {
+            ExitClass::Fatal("there is no such program on that host: give --remote-quipu PATH")
+        }
+        NOT_EXECUTABLE if context.over_ssh => ExitClass::Fatal("that host can't run the program: check --remote-quipu"),
+        SSH_FAILED if context.over_ssh && context.was_ready => {
             ExitClass::Transient(Some("the connection was lost, or a signal ended the remote process"))
         }
-        SSH_FAILED if of.over_ssh => {
+        SSH_FAILED if context.over_ssh => {
             ExitClass::Transient(Some("ssh could not connect or log in: try the same ssh command by hand, with -v"))
         }
         // Wrong options, a port in use or an unwritable directory should be reported now, not after ten restarts. Once
         // the node has run, the same exit code may be transient.
-        _ if !of.ever_ready => ExitClass::Fatal("it never became ready: see its output"),
+        _ if !context.ever_ready => ExitClass::Fatal("it never became ready: see its output"),
         _ => ExitClass::Transient(None),
     }
 }

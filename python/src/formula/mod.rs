@@ -6,7 +6,7 @@ mod variant;
 
 use crate::arrays::{self, PlainArray};
 use crate::arrow::ArrowStream;
-use crate::error::{invalid, of_formula, warn};
+use crate::error::{formula_error, invalid, warn};
 use crate::morsels::lock;
 use crate::scalar;
 use arrow_schema::DataType;
@@ -84,7 +84,9 @@ impl Variable {
             let missing = || invalid(Code::UnknownVariable, format!("no value is given for the variable {name}{hint}"));
             return is_built_in.then_some(Argument::BuiltIn).ok_or_else(missing);
         };
-        if let Some(array) = PlainArray::of(&value).filter(|array| self.declared.is_none_or(|ty| ty == array.ty)) {
+        if let Some(array) =
+            PlainArray::from_python(&value).filter(|array| self.declared.is_none_or(|ty| ty == array.ty))
+        {
             return Ok(Argument::Array(array));
         }
         let Some(mut value) = scalar::from_python(name, &value)? else { return Ok(Argument::OtherColumn) };
@@ -137,7 +139,7 @@ impl NativeFormula {
         let options = serde_json::from_str(options).and_then(serde_json::from_value);
         let (mut policy, limits, tolerates_errors): (SymbolPolicy, FormulaLimits, bool) = options
             .map_err(|error| invalid(Code::BadField, format!("an option of the formula is invalid: {error}")))?;
-        let refused = |error| of_formula(&text, error, Exit::Data);
+        let refused = |error| formula_error(&text, error, Exit::Data);
         let formula = Definitions::of_policy(&policy, &limits, &[])
             .and_then(|definitions| Formula::parse_with(&text, &limits, &definitions))
             .map_err(refused)?;
@@ -316,15 +318,15 @@ impl NativeFormula {
              aggregate as a variable"
         );
         let error = FormulaError { code: Code::BadReduction, message, line: None, column: None, range: None };
-        Err(of_formula(&self.text, error, Exit::Data))
+        Err(formula_error(&self.text, error, Exit::Data))
     }
 
     fn program(&self) -> PyResult<FormulaProgram> {
         let types: Vec<_> = self.variables.iter().filter_map(|own| Some((own.name.clone(), own.declared?))).collect();
-        let surroundings =
+        let context =
             FormulaContext { types: &types, keeps_unread: false, bindings: &[], symbols: &self.policy, must_be: None };
-        FormulaProgram::compile(&self.text, surroundings, &self.limits, TierChoice::Auto)
-            .map_err(|mut refused| of_formula(&self.text, refused.errors.swap_remove(0), Exit::Data))
+        FormulaProgram::compile(&self.text, context, &self.limits, TierChoice::Auto)
+            .map_err(|mut refused| formula_error(&self.text, refused.errors.swap_remove(0), Exit::Data))
     }
 
     /// Evaluates a call with built-in scalars by a cached variant for their types. Returns `None` for any other call,
@@ -375,7 +377,7 @@ impl NativeFormula {
         }
         let expression = compiler
             .compile(&self.text)
-            .map_err(|errors| of_formula(&self.text, errors.errors()[0].clone(), Exit::Data))?;
+            .map_err(|errors| formula_error(&self.text, errors.errors()[0].clone(), Exit::Data))?;
         let mut notes = expression.notes();
         if bindings.len() > self.variables.len() {
             // Unread variables affect only the warnings.
@@ -416,7 +418,7 @@ impl NativeFormula {
         variant.warn(py)?;
         let value = match variant.evaluate_row(&row) {
             Err(error) if self.tolerates_errors => warn(py, &error.to_string()).map(|()| Scalar::Empty)?,
-            value => value.map_err(|error| of_formula(&self.text, error, Exit::Evaluation))?,
+            value => value.map_err(|error| formula_error(&self.text, error, Exit::Evaluation))?,
         };
         scalar::to_python(py, &value).map(Some)
     }
@@ -453,7 +455,7 @@ impl NativeFormula {
         let Some(ty) = variant.expression.plan().slice_type() else { return Ok(None) };
         let shape = arrays[0].shape();
         let result = out.cloned().map_or_else(|| arrays::empty(py, shape, ty), Ok)?;
-        let mut target = PlainArray::of(&result);
+        let mut target = PlainArray::from_python(&result);
         let Some(bytes) = target.as_mut().and_then(|target| target.as_output(ty, &arrays)) else { return Ok(None) };
         if !variant.evaluate_slices(py, &columns, shape.iter().product(), bytes)? {
             return Ok(None);

@@ -25,7 +25,7 @@ const SLACK: usize = 5;
 
 /// A fault that the test has injected, and that may explain an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trouble {
+pub enum Fault {
     /// The master is killed or stopped.
     MasterAway,
     /// No worker is available.
@@ -35,7 +35,7 @@ pub enum Trouble {
     DiskFilled,
 }
 
-use Trouble::{DiskFilled, MasterAway, WorkerHarmed, WorkersAway};
+use Fault::{DiskFilled, MasterAway, WorkerHarmed, WorkersAway};
 
 const fn minutes(minutes: usize) -> usize {
     minutes * 60 / STEP_S as usize
@@ -43,7 +43,7 @@ const fn minutes(minutes: usize) -> usize {
 
 /// An alert's name; the faults that may raise it; the number of steps for which it may fire after such a fault; and the
 /// number of steps after which the first of those faults must raise it.
-type Rule = (&'static str, &'static [Trouble], usize, Option<usize>);
+type Rule = (&'static str, &'static [Fault], usize, Option<usize>);
 
 /// The alerts that a fault can explain. Any other alert is a false alarm.
 const RULES: [Rule; 8] = [
@@ -63,30 +63,30 @@ const RULES: [Rule; 8] = [
 /// The interval during which a fault was present.
 #[derive(Clone, Copy)]
 struct Span {
-    trouble: Trouble,
+    fault: Fault,
     from: Instant,
     to: Option<Instant>,
 }
 
 /// The shared record of injected faults.
 #[derive(Clone, Default)]
-pub struct Troubles(Arc<Mutex<Vec<Span>>>);
+pub struct FaultLog(Arc<Mutex<Vec<Span>>>);
 
-impl Troubles {
-    /// Records whether `trouble` is present from now on.
-    pub fn note(&self, trouble: Trouble, is_there: bool) {
+impl FaultLog {
+    /// Records whether `fault` is present from now on.
+    pub fn note(&self, fault: Fault, is_there: bool) {
         let mut spans = self.0.lock();
-        let open = spans.iter_mut().rev().find(|span| span.trouble == trouble).filter(|span| span.to.is_none());
+        let open = spans.iter_mut().rev().find(|span| span.fault == fault).filter(|span| span.to.is_none());
         match (open, is_there) {
             (Some(span), false) => span.to = Some(Instant::now()),
-            (None, true) => spans.push(Span { trouble, from: Instant::now(), to: None }),
+            (None, true) => spans.push(Span { fault, from: Instant::now(), to: None }),
             _ => {}
         }
     }
 
-    pub fn note_moment(&self, trouble: Trouble) {
-        self.note(trouble, true);
-        self.note(trouble, false);
+    pub fn note_moment(&self, fault: Fault) {
+        self.note(fault, true);
+        self.note(fault, false);
     }
 }
 
@@ -96,7 +96,7 @@ type Read = Option<Arc<BTreeMap<String, f64>>>;
 pub struct Alerts {
     begun: Instant,
     reads: Mutex<Vec<Read>>,
-    troubles: Troubles,
+    faults: FaultLog,
     /// Names of the metrics that the rules use.
     asked: BTreeSet<String>,
 }
@@ -116,13 +116,13 @@ fn rules(file: &str) -> PathBuf {
 }
 
 impl Alerts {
-    pub fn new(troubles: Troubles) -> Self {
+    pub fn new(faults: FaultLog) -> Self {
         let text = ["alerts.yml", "recording.yml"].map(|file| std::fs::read_to_string(rules(file)).expect("rules"));
         let text = text.concat();
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let asked = words.filter(|word| word.starts_with("quipu_") || word.starts_with("process_"));
         let asked = asked.map(str::to_owned).collect();
-        Self { begun: Instant::now(), reads: Mutex::default(), troubles, asked }
+        Self { begun: Instant::now(), reads: Mutex::default(), faults, asked }
     }
 
     /// Scrapes the metrics until the clients stop.
@@ -157,14 +157,14 @@ impl Alerts {
     }
 
     /// Runs promtool on the scrapes and checks the alerts that fire. Fails if promtool is unavailable.
-    pub fn judge(&self, folder: &Path) -> Result<Judgement, String> {
+    pub fn judge(&self, dir: &Path) -> Result<Judgement, String> {
         let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/promtool");
         let path = Command::new(tool).arg("path").output().map_err(|error| error.to_string())?;
         if !path.status.success() {
             return Err(String::from_utf8_lossy(&path.stderr).trim().to_owned());
         }
         let reads = self.reads.lock();
-        let file = folder.join("alerts.json");
+        let file = dir.join("alerts.json");
         std::fs::write(&file, test_file(&reads).to_string()).map_err(|error| error.to_string())?;
         let promtool = String::from_utf8_lossy(&path.stdout).trim().to_owned();
         let output = Command::new(promtool).args(["test", "rules"]).arg(&file).output();
@@ -180,23 +180,21 @@ impl Alerts {
     fn hold(&self, firing: &BTreeSet<(String, usize)>, reads: &[Read]) -> Judgement {
         let mut judgement = Judgement::default();
         // The first and the last step of each fault.
-        let spans: Vec<(Trouble, usize, usize)> = self
-            .troubles
+        let spans: Vec<(Fault, usize, usize)> = self
+            .faults
             .0
             .lock()
             .iter()
-            .map(|span| (span.trouble, self.step(span.from), span.to.map_or(reads.len(), |to| self.step(to))))
+            .map(|span| (span.fault, self.step(span.from), span.to.map_or(reads.len(), |to| self.step(to))))
             .collect();
-        let mut told = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         for (alert, step) in firing {
             *judgement.fired.entry(alert.clone()).or_default() += 1;
             let rule = RULES.iter().find(|(name, ..)| name == alert);
-            let has_reason = rule.is_some_and(|(_, troubles, linger, _)| {
-                spans
-                    .iter()
-                    .any(|(trouble, from, to)| troubles.contains(trouble) && (*from..=to + linger).contains(step))
+            let has_reason = rule.is_some_and(|(_, faults, linger, _)| {
+                spans.iter().any(|(fault, from, to)| faults.contains(fault) && (*from..=to + linger).contains(step))
             });
-            if !has_reason && told.insert(alert) {
+            if !has_reason && reported.insert(alert) {
                 judgement.wrong.push(format!("the alert {alert} had no reason at step {step}"));
             }
         }
@@ -206,13 +204,13 @@ impl Alerts {
                 read.get(r#"quipu_jobs_pending{job="quipu",instance="m"}"#).is_some_and(|n| *n > 0.0)
             })
         };
-        for (alert, troubles, _, after) in RULES {
+        for (alert, faults, _, after) in RULES {
             let Some(after) = after else { continue };
-            for &(_, from, to) in spans.iter().filter(|(trouble, ..)| *trouble == troubles[0]) {
+            for &(_, from, to) in spans.iter().filter(|(fault, ..)| *fault == faults[0]) {
                 // The number of workers is unknown while the master is down.
-                let is_told = |step| troubles[0] == MasterAway || reads.get(step).is_some_and(Option::is_some);
-                let matters = |step| troubles[0] != WorkersAway || pending(step);
-                let is_due = to > from + after + SLACK && (from..to).all(|step| is_told(step) && matters(step));
+                let is_known = |step| faults[0] == MasterAway || reads.get(step).is_some_and(Option::is_some);
+                let matters = |step| faults[0] != WorkersAway || pending(step);
+                let is_due = to > from + after + SLACK && (from..to).all(|step| is_known(step) && matters(step));
                 judgement.due += usize::from(is_due);
                 if is_due && !(from..=to).any(|step| firing.contains(&(alert.to_owned(), step))) {
                     judgement.wrong.push(format!("the alert {alert} was missed from step {from} to {to}"));

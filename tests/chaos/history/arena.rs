@@ -1,11 +1,11 @@
 //! The processes of a run, and the injection of faults into them.
 
-use super::alerts::{Trouble, Troubles};
+use super::alerts::{Fault, FaultLog};
 use super::events::{Event, Recorder};
-use super::plan::{Action, Mistake, Room, WORKERS};
+use super::plan::{Action, FreeSpace, Mistake, WORKERS};
 use crate::support::clock::Clock;
 use crate::support::disk::SmallDisk;
-use crate::support::environment::of_build;
+use crate::support::environment::command_for_build;
 use crate::support::hosts::Hosts;
 use crate::support::http::{Client, Token};
 use crate::support::{Node, START_TIMEOUT, free_ports, logged_in, quipu, wait_for};
@@ -27,7 +27,7 @@ const BEGINNING_S: i64 = 1_774_569_600;
 const DISK: &str = "size=16g";
 /// Free space that is half of the master's reserve, but enough for its job log.
 const LITTLE_BYTES: u64 = 100 << 20;
-const NO_ROOM_BYTES: u64 = 8 << 20;
+const NO_SPACE_BYTES: u64 = 8 << 20;
 /// Environment variable that names a second binary. Upgrades alternate between it and the binary under test.
 pub const OTHER_BUILD: &str = "QUIPU_CHAOS_OTHER_BIN";
 /// Configurations that upgrades cycle through.
@@ -88,10 +88,10 @@ pub struct Arena {
     token_id: Option<u64>,
     /// The disk with the master's data, if this user may mount one.
     disk: Option<SmallDisk>,
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
     pub token: Token,
     pub clock: Clock,
-    pub troubles: Troubles,
+    pub faults: FaultLog,
     begun: Instant,
     /// The current action, as `ROUND.ACTION`.
     pub step: String,
@@ -101,15 +101,15 @@ pub struct Arena {
 impl Arena {
     /// Starts the master and the workers. With `hosts`, each worker runs on its own host.
     pub fn start(hosts: Option<Hosts>, recorder: &Recorder) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let secret = folder.path().join("secret");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let secret = dir.path().join("secret");
         write_secrets(&secret, &new_secret());
         let mut token = quipu();
         token.args(["secret", "token", "--cluster-id", "test", "--secret-file"]).arg(&secret);
         let token = token.output().expect("token");
         assert!(token.status.success(), "{token:?}");
         let token = Token::new(String::from_utf8(token.stdout).expect("text").trim());
-        let clock = Clock::at(BEGINNING_S, folder.path());
+        let clock = Clock::at(BEGINNING_S, dir.path());
         let mut arena = Self {
             workers: (0..WORKERS).map(|_| None).collect(),
             names: Default::default(),
@@ -128,11 +128,11 @@ impl Arena {
             rotations: 0,
             late_minutes: 0,
             token_id: None,
-            disk: SmallDisk::mount(folder.path(), "16g"),
-            folder,
+            disk: SmallDisk::mount(dir.path(), "16g"),
+            dir,
             token,
             clock,
-            troubles: Troubles::default(),
+            faults: FaultLog::default(),
             begun: Instant::now(),
             step: String::new(),
             done: BTreeMap::new(),
@@ -146,7 +146,7 @@ impl Arena {
     /// Returns a command with the binary and the configuration that all nodes currently use.
     fn build(&self) -> Command {
         let mut command = match env::var_os(OTHER_BUILD) {
-            Some(other) if self.upgrades % 2 == 1 => of_build(&other),
+            Some(other) if self.upgrades % 2 == 1 => command_for_build(&other),
             _ => quipu(),
         };
         command.envs(CONFIGURATIONS[self.upgrades % CONFIGURATIONS.len()].iter().copied());
@@ -155,7 +155,7 @@ impl Arena {
     }
 
     fn data(&self) -> PathBuf {
-        self.disk.as_ref().map_or(self.folder.path(), |disk| &disk.path).join("data")
+        self.disk.as_ref().map_or(self.dir.path(), |disk| &disk.path).join("data")
     }
 
     pub fn http(&self) -> SocketAddr {
@@ -164,7 +164,7 @@ impl Arena {
 
     fn log(&mut self, name: &str) -> PathBuf {
         self.starts += 1;
-        self.folder.path().join(format!("{:04}-{name}.log", self.starts))
+        self.dir.path().join(format!("{:04}-{name}.log", self.starts))
     }
 
     fn start_master(&mut self) {
@@ -176,7 +176,7 @@ impl Arena {
         let mut command = self.build();
         command.args(["master", "--http", &format!("127.0.0.1:{http}"), "--rpc", &format!("{here}:{rpc}")]);
         command.args(["--gossip", &format!("{here}:{gossip}"), "--cluster-id", "test", "--log-format", "json"]);
-        command.arg("--secret-file").arg(self.folder.path().join("secret"));
+        command.arg("--secret-file").arg(self.dir.path().join("secret"));
         command.arg("--data-dir").arg(self.data());
         // Detect lost workers quickly, and never fail a shard because of injected faults.
         command.env("QUIPU_SCHEDULER__LEASE_TTL_MS", "3000").env("QUIPU_SCHEDULER__ATTEMPTS_MAX", "1000");
@@ -201,14 +201,14 @@ impl Arena {
         };
         command.args(["worker", "--seed", &format!("{seed}:{gossip}"), "--gossip", &format!("{here}:0")]);
         command.args(["--slots", "1", "--cluster-id", cluster_id, "--log-format", "json"]);
-        command.arg("--secret-file").arg(self.folder.path().join(secret));
+        command.arg("--secret-file").arg(self.dir.path().join(secret));
         command
     }
 
     fn note_who_is_there(&self) {
-        self.troubles.note(Trouble::MasterAway, self.master.is_none() || self.is_master_stopped);
+        self.faults.note(Fault::MasterAway, self.master.is_none() || self.is_master_stopped);
         let is_missing = |worker: usize| self.workers[worker].is_none() || self.is_away[worker];
-        self.troubles.note(Trouble::WorkersAway, (0..WORKERS).all(is_missing));
+        self.faults.note(Fault::WorkersAway, (0..WORKERS).all(is_missing));
     }
 
     /// Wraps `command` to run on the worker's host, if it has one.
@@ -270,7 +270,7 @@ impl Arena {
                 self.wrong.push(format!("a node that was to stop ended with {status}: {}", node.log.display()));
             }
         } else {
-            self.troubles.note_moment(Trouble::WorkerHarmed);
+            self.faults.note_moment(Fault::WorkerHarmed);
         }
     }
 
@@ -296,7 +296,7 @@ impl Arena {
 
     /// Takes the next step of a rotation: add a new secret, make it the signing secret, or remove the old one.
     fn rotate_secret(&mut self, recorder: &Recorder) {
-        let path = self.folder.path().join("secret");
+        let path = self.dir.path().join("secret");
         let secrets = fs::read_to_string(&path).expect("the secrets");
         let (first, rest) = secrets.split_once('\n').expect("a line");
         let next = match self.rotations % 3 {
@@ -309,14 +309,14 @@ impl Arena {
         self.start_again(recorder);
     }
 
-    fn leave_on_disk(&mut self, room: Option<Room>) -> bool {
-        self.is_disk_full = matches!(room, Some(Room::None)) && self.disk.is_some();
-        self.troubles.note(Trouble::DiskFilled, room.is_some() && self.disk.is_some());
-        match (&self.disk, room) {
+    fn leave_on_disk(&mut self, space: Option<FreeSpace>) -> bool {
+        self.is_disk_full = matches!(space, Some(FreeSpace::None)) && self.disk.is_some();
+        self.faults.note(Fault::DiskFilled, space.is_some() && self.disk.is_some());
+        match (&self.disk, space) {
             (None, _) => return false,
             (Some(disk), None) => disk.remount(DISK),
-            (Some(disk), Some(Room::Little)) => disk.leave(LITTLE_BYTES),
-            (Some(disk), Some(Room::None)) => disk.leave(NO_ROOM_BYTES),
+            (Some(disk), Some(FreeSpace::Little)) => disk.leave(LITTLE_BYTES),
+            (Some(disk), Some(FreeSpace::None)) => disk.leave(NO_SPACE_BYTES),
         }
         true
     }
@@ -334,9 +334,9 @@ impl Arena {
                 Some("secret rotated")
             }
             Action::RenewToken => self.renew_token().then_some("token renewed"),
-            Action::FillDisk(room) => {
+            Action::FillDisk(space) => {
                 self.reasons.insert("the job log waits for space".into());
-                self.leave_on_disk(Some(room)).then_some("disk filled")
+                self.leave_on_disk(Some(space)).then_some("disk filled")
             }
             Action::Jump(minutes) => {
                 self.clock.jump(minutes * 60);
@@ -392,7 +392,7 @@ impl Arena {
                 self.at_worker(worker, command)
             }
             Mistake::OtherSecret => {
-                write_secrets(&self.folder.path().join("other-secret"), &new_secret());
+                write_secrets(&self.dir.path().join("other-secret"), &new_secret());
                 self.at_worker(0, self.worker_command(0, "test", "other-secret"))
             }
             Mistake::OtherCluster => self.at_worker(0, self.worker_command(0, "other", "secret")),
@@ -403,12 +403,12 @@ impl Arena {
                 let mut command = self.build();
                 command.args(["master", "--http", "127.0.0.1:0", "--rpc", "127.0.0.1:0", "--gossip", "127.0.0.1:0"]);
                 command.args(["--seed", &format!("127.0.0.1:{}", self.ports[2]), "--cluster-id", "test"]);
-                command.arg("--secret-file").arg(self.folder.path().join("secret"));
+                command.arg("--secret-file").arg(self.dir.path().join("secret"));
                 command
             }
         };
         self.starts += 1;
-        let said = self.folder.path().join(format!("{:04}-guest.ready", self.starts));
+        let said = self.dir.path().join(format!("{:04}-guest.ready", self.starts));
         let log = fs::File::create(said.with_extension("stderr")).expect("log file");
         let stdout = fs::File::create(&said).expect("a file");
         let child = command.stdin(Stdio::null()).stdout(stdout).stderr(log).spawn().expect("a node starts");
@@ -442,7 +442,7 @@ impl Arena {
     /// Injects or heals a fault. Killing a dead node or starting a running one does nothing.
     pub fn act(&mut self, action: Action, recorder: &Recorder) {
         if matches!(action, Action::KillWorker(_) | Action::StopWorker(_) | Action::Cut(_)) {
-            self.troubles.note_moment(Trouble::WorkerHarmed);
+            self.faults.note_moment(Fault::WorkerHarmed);
         }
         self.carry_out(action, recorder);
         self.note_who_is_there();
@@ -580,7 +580,7 @@ impl Arena {
     /// Returns the log lines that indicate a bug: panics, and errors that no injected fault explains.
     pub fn defects(&self) -> Vec<String> {
         let has_reason = |line: &str| self.reasons.iter().any(|reason| line.contains(reason));
-        logged_in(self.folder.path(), |line| {
+        logged_in(self.dir.path(), |line| {
             line.contains("panicked") || line.contains("\"level\":\"ERROR\"") && !has_reason(line)
         })
     }

@@ -51,9 +51,9 @@ impl Catalogue {
         }
     }
 
-    pub fn make(folder: &Path) -> Self {
+    pub fn make(dir: &Path) -> Self {
         let table = table();
-        let path = folder.join("table.csv");
+        let path = dir.join("table.csv");
         fs::write(&path, &table).expect("table");
         let input = TableInput::Shared { path: path.to_str().expect("a path").to_owned(), version: None };
         let mut schema = infer(&table[..], InferOptions::default()).expect("a table").schema;
@@ -97,10 +97,10 @@ async fn end_of(cluster: &Cluster, spec: JobSpec) -> End {
     let view = running.view().await.expect("the job");
     match (output, view.state) {
         (Ok(output), JobState::Succeeded) => {
-            End::Succeeded { result: output.text().as_bytes().into(), failed: FailedRows::of(&view) }
+            End::Succeeded { result: output.text().as_bytes().into(), failed: FailedRows::from_view(&view) }
         }
         (Err(_), JobState::Failed) => {
-            let failed = FailedRows::of(&view);
+            let failed = FailedRows::from_view(&view);
             let code = view.error.expect("a reason").code;
             assert!(failed.count == 1 && failed.first.is_some(), "a failing job reports its lowest failed row: {code}");
             End::Failed { code: code.into(), failed: Some(failed) }

@@ -260,8 +260,9 @@ fn check_end(
             }
         }
         End::Failed { code, failed } => {
-            let told = last.code.as_ref() == Some(code) && failed.as_ref().is_none_or(|failed| last.failed == *failed);
-            if last.state != JobState::Failed || !told {
+            let has_expected_error =
+                last.code.as_ref() == Some(code) && failed.as_ref().is_none_or(|failed| last.failed == *failed);
+            if last.state != JobState::Failed || !has_expected_error {
                 wrong.push(format!("job {id} ({key}) should have failed with {code} and {failed:?}: {last:?}"));
             }
         }

@@ -3,7 +3,7 @@
 
 use super::catalogue::Catalogue;
 use super::events::{Event, FailedRows, JobObservation, Moment, Recorder};
-use super::plan::{Chore, JobPlan, Submission};
+use super::plan::{JobOperation, JobPlan, Submission};
 use crate::support::clock::Clock;
 use crate::support::http::{Answer, Client};
 use crate::support::wait_for;
@@ -272,20 +272,20 @@ impl<'a> Clients<'a> {
             key: key_of(view),
             state: view.state,
             code: view.error.as_ref().map(|error| error.code.to_string()),
-            failed: FailedRows::of(view),
+            failed: FailedRows::from_view(view),
         };
         self.recorder.record(Event::Seen { asked, id: view.id.0, sight });
     }
 
     /// Performs a round's operator actions on jobs at their planned times.
-    pub fn do_chores(&self, begun: Instant, chores: &[(Duration, Chore)]) {
+    pub fn run_operations(&self, begun: Instant, operations: &[(Duration, JobOperation)]) {
         let mut client = self.client();
-        for (at, chore) in chores {
+        for (at, operation) in operations {
             wait_until(begun + *at);
-            match *chore {
-                Chore::Retry(pick) => self.retry(&mut client, pick),
-                Chore::Forget => self.forget(&mut client),
-                Chore::Pause(pick, milliseconds) => self.pause(&mut client, pick, milliseconds),
+            match *operation {
+                JobOperation::Retry(pick) => self.retry(&mut client, pick),
+                JobOperation::Forget => self.forget(&mut client),
+                JobOperation::Pause(pick, milliseconds) => self.pause(&mut client, pick, milliseconds),
             }
         }
     }

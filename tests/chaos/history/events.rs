@@ -28,7 +28,7 @@ pub struct FailedRows {
 }
 
 impl FailedRows {
-    pub fn of(view: &JobView) -> Self {
+    pub fn from_view(view: &JobView) -> Self {
         let mut hasher = DefaultHasher::new();
         for error in &view.row_errors {
             (error.row, &error.code, &error.message).hash(&mut hasher);

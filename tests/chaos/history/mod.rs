@@ -78,7 +78,7 @@ fn on_hosts(test: &str, count: usize, rounds: u64, run: fn(&Part, Option<Hosts>)
         without: env::var("QUIPU_CHAOS_WITHOUT").iter().flat_map(|steps| steps.split(',')).map(str::to_owned).collect(),
     };
     if let Ok(host) = env::var(INSIDE) {
-        return run(&part, Some(Hosts::of(&host, count)));
+        return run(&part, Some(Hosts::attach(&host, count)));
     }
     let hosts = match Hosts::new(count) {
         Ok(hosts) => hosts,

@@ -121,7 +121,7 @@ pub enum Action {
     /// Clients get a new token, and the old one is revoked.
     RenewToken,
     /// Limits the free space on the master's disk until `FreeDisk` or the end of the round.
-    FillDisk(Room),
+    FillDisk(FreeSpace),
     FreeDisk,
     /// Moves all clocks forward by this number of minutes.
     Jump(i64),
@@ -132,7 +132,7 @@ pub enum Action {
 
 /// The free space that remains on a filled disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum FreeSpace {
     /// Enough space to finish the accepted jobs.
     Little,
     /// Too little space even for the job log.
@@ -141,7 +141,7 @@ pub enum Room {
 
 /// An operator's action on jobs, independent of the faults of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Chore {
+pub enum JobOperation {
     /// Retries a failed or cancelled job, which the number selects.
     Retry(u64),
     /// Forgets half of the finished jobs of earlier rounds.
@@ -167,7 +167,7 @@ pub enum Mistake {
 pub struct Round {
     pub lanes: Vec<Vec<Submission>>,
     pub actions: Vec<(Duration, Action)>,
-    pub chores: Vec<(Duration, Chore)>,
+    pub operations: Vec<(Duration, JobOperation)>,
 }
 
 impl Round {
@@ -187,7 +187,7 @@ pub fn round(seed: u64, number: u64) -> Round {
     actions.extend(operators(&mut Dice::new(seed, number, 101)));
     actions.extend(upkeep(&mut Dice::new(seed, number, 102)));
     actions.sort_by_key(|(at, _)| *at);
-    Round { lanes, actions, chores: chores(&mut Dice::new(seed, number, 103)) }
+    Round { lanes, actions, operations: operations(&mut Dice::new(seed, number, 103)) }
 }
 
 fn submissions(seed: u64, round: u64, lane: u64) -> Vec<Submission> {
@@ -279,13 +279,13 @@ fn upkeep(dice: &mut Dice) -> Vec<(Duration, Action)> {
             let minutes = 1 + dice.below(90).cast_signed();
             actions.extend([(second, Action::SetBack(minutes)), (soon, Action::SetRight)]);
         }
-        3..=4 => actions.extend([(second, Action::FillDisk(Room::Little)), (soon, Action::FreeDisk)]),
-        5..=6 => actions.extend([(second, Action::FillDisk(Room::None)), (soon, Action::FreeDisk)]),
+        3..=4 => actions.extend([(second, Action::FillDisk(FreeSpace::Little)), (soon, Action::FreeDisk)]),
+        5..=6 => actions.extend([(second, Action::FillDisk(FreeSpace::None)), (soon, Action::FreeDisk)]),
         7..=8 => actions.push((second, Action::Upgrade)),
         9..=10 => actions.push((second, Action::RotateSecret)),
         11 => actions.push((second, Action::RenewToken)),
         // These two faults last long enough to require an alert.
-        12 => actions.extend([(first, Action::FillDisk(Room::Little)), (first + LONG, Action::FreeDisk)]),
+        12 => actions.extend([(first, Action::FillDisk(FreeSpace::Little)), (first + LONG, Action::FreeDisk)]),
         13 => {
             for worker in 0..WORKERS {
                 actions.extend([(first, Action::KillWorker(worker)), (first + LONG / 2, Action::StartWorker(worker))]);
@@ -296,18 +296,18 @@ fn upkeep(dice: &mut Dice) -> Vec<(Duration, Action)> {
     actions
 }
 
-fn chores(dice: &mut Dice) -> Vec<(Duration, Chore)> {
-    let mut chores = Vec::new();
+fn operations(dice: &mut Dice) -> Vec<(Duration, JobOperation)> {
+    let mut operations = Vec::new();
     for _ in 0..dice.below(3) {
-        let chore = match dice.below(5) {
-            0..=1 => Chore::Retry(dice.below(1 << 32)),
-            2 => Chore::Forget,
-            _ => Chore::Pause(dice.below(1 << 32), dice.below(1_000)),
+        let operation = match dice.below(5) {
+            0..=1 => JobOperation::Retry(dice.below(1 << 32)),
+            2 => JobOperation::Forget,
+            _ => JobOperation::Pause(dice.below(1 << 32), dice.below(1_000)),
         };
-        chores.push((Duration::from_millis(dice.below(ROUND_MS)), chore));
+        operations.push((Duration::from_millis(dice.below(ROUND_MS)), operation));
     }
-    chores.sort_by_key(|(at, _)| *at);
-    chores
+    operations.sort_by_key(|(at, _)| *at);
+    operations
 }
 
 fn faults(dice: &mut Dice) -> Vec<(Duration, Action)> {

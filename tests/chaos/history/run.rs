@@ -59,13 +59,13 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
     let begun = Instant::now();
     let recorder = Recorder::default();
     let mut arena = Arena::start(hosts, &recorder);
-    let mut catalogue = Catalogue::make(arena.folder.path());
+    let mut catalogue = Catalogue::make(arena.dir.path());
     let digest = Clients::upload(arena.client(), &catalogue.table);
     catalogue.use_upload(&digest);
     let mut expected = BTreeMap::new();
     let mut recurring = Recurring::start(arena.client(), arena.clock.unix_s());
     let clients = Clients::new(arena.client(), arena.clock.clone(), &catalogue, &recorder);
-    let alerts = Alerts::new(arena.troubles.clone());
+    let alerts = Alerts::new(arena.faults.clone());
     let mut wrong = Vec::new();
     let result = thread::scope(|scope| {
         let stop = Stop(&clients);
@@ -106,7 +106,7 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
     wrong.extend(result.err());
     wrong.extend(judge(&clients, expected));
     wrong.extend(arena.defects());
-    match alerts.judge(arena.folder.path()) {
+    match alerts.judge(arena.dir.path()) {
         Ok(judgement) => {
             let (due, wrong_ones) = (judgement.due, judgement.wrong.len());
             eprintln!("alerts: {due} were due, {wrong_ones} false or missed; steps of 15 s: {:?}", judgement.fired);
@@ -128,13 +128,13 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
         arena.verify_store();
         return;
     }
-    arena.folder.disable_cleanup(true);
+    arena.dir.disable_cleanup(true);
     let shown: Vec<String> = wrong.iter().take(SHOWN_MAX).cloned().collect();
     panic!(
         "seed {}: {} things are wrong (logs are in {}):\n{}\nto play the same again: {}",
         part.seed,
         wrong.len(),
-        arena.folder.path().display(),
+        arena.dir.path().display(),
         shown.join("\n"),
         part.command()
     );
@@ -189,7 +189,7 @@ pub fn while_submitting(round: &Round, clients: &Clients<'_>, meanwhile: impl Fn
         for lane in &round.lanes {
             scope.spawn(move || clients.submit_all(begun, lane));
         }
-        scope.spawn(move || clients.do_chores(begun, &round.chores));
+        scope.spawn(move || clients.run_operations(begun, &round.operations));
         meanwhile(begun);
     });
 }

@@ -263,11 +263,11 @@ impl FaultCluster {
     /// Plays the rounds, calling `meanwhile` in each, and checks the history.
     fn play(mut self, part: &Part, adapt: impl Fn(Round) -> Round, mut meanwhile: impl FnMut(&mut Self, u64)) {
         let (begun, recorder, mut expected) = (Instant::now(), Recorder::default(), BTreeMap::new());
-        let mut catalogue = Catalogue::make(self.ensemble.folder.path());
+        let mut catalogue = Catalogue::make(self.ensemble.dir.path());
         self.ensemble.start_all(WORKERS);
         catalogue.use_upload(&Clients::upload(self.ensemble.client(), &catalogue.table));
         let clients =
-            &Clients::new(self.ensemble.client(), Clock::true_one(self.ensemble.folder.path()), &catalogue, &recorder);
+            &Clients::new(self.ensemble.client(), Clock::true_one(self.ensemble.dir.path()), &catalogue, &recorder);
         let settled = thread::scope(|scope| {
             let _stop = Stop(clients);
             for master in 0..MASTERS {

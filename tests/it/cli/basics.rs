@@ -51,21 +51,21 @@ fn invalid_command_lines_exit_with_2() {
 
 #[test]
 fn secret_derives_client_credentials() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("cluster.secret");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("cluster.secret");
     let secret = run(&["secret", "new"]).ok();
     assert_eq!(secret.trim_end().len(), 43, "{secret}");
     assert_ne!(secret, run(&["secret", "new"]).ok());
     std::fs::write(&path, &secret).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-    let wide = run_in(folder.path(), &["secret", "token", "--secret-file", "cluster.secret"]).fails(78);
+    let wide = run_in(dir.path(), &["secret", "token", "--secret-file", "cluster.secret"]).fails(78);
     assert!(wide.contains("chmod 600"), "{wide}");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
-    let token = run_in(folder.path(), &["secret", "token", "--secret-file", "cluster.secret"]).ok();
+    let token = run_in(dir.path(), &["secret", "token", "--secret-file", "cluster.secret"]).ok();
     assert!(!token.contains(secret.trim_end()) && token.trim_end().len() >= 32, "{token}");
-    let again = run_in(folder.path(), &["secret", "token", "--secret-file", "cluster.secret"]).ok();
+    let again = run_in(dir.path(), &["secret", "token", "--secret-file", "cluster.secret"]).ok();
     assert_eq!(token, again);
-    let ca = run_in(folder.path(), &["secret", "ca", "--secret-file", "cluster.secret"]).ok();
+    let ca = run_in(dir.path(), &["secret", "ca", "--secret-file", "cluster.secret"]).ok();
     assert!(ca.starts_with("-----BEGIN CERTIFICATE-----") && ca.ends_with("-----END CERTIFICATE-----\n"), "{ca}");
-    run_in(folder.path(), &["secret", "ca", "--secret-file", "missing"]).fails(66);
+    run_in(dir.path(), &["secret", "ca", "--secret-file", "missing"]).fails(66);
 }

@@ -30,10 +30,10 @@ fn heat_map_has_round_tick_labels() {
 
 #[test]
 fn reductions_draw_bars() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let groups = ["plot", "sweep", "-x", "--over", "x=0:9:1", "--reduce", "sum,count", "--by", "x % 2", "-o", "a.svg"];
-    run_in(folder.path(), &groups).ok();
-    let bars = std::fs::read_to_string(folder.path().join("a.svg")).unwrap();
+    run_in(dir.path(), &groups).ok();
+    let bars = std::fs::read_to_string(dir.path().join("a.svg")).unwrap();
     assert!(bars.contains("<title>0: -20<") && bars.contains("<title>1: 4<"), "{bars}");
     let bins = svg(&["--over", "x=0:9:1", "--reduce", "histogram(x,auto,2),median(x),median(x * 2)"]);
     assert!(bins.contains("<title>4 to 8: 5<") && bins.contains("median(x): 4<") && !bins.contains("x * 2"), "{bins}");

@@ -5,75 +5,75 @@ use std::fmt::Write;
 use std::fs;
 use tempfile::TempDir;
 
-fn folder(rows: usize) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+fn dir(rows: usize) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
     let mut table = String::from("id,x,name,flag\n");
     for row in 0..rows {
         let name = if row % 7 == 3 { String::new() } else { format!("name {}", row % 100) };
         let x = if row % 5 == 1 { String::new() } else { format!("{}.5", row % 1000) };
         let _ = writeln!(table, "{row},{x},{name},{}", row % 2 == 0);
     }
-    fs::write(folder.path().join("in.csv"), table).unwrap();
-    folder
+    fs::write(dir.path().join("in.csv"), table).unwrap();
+    dir
 }
 
-const FORMS: [&str; 2] = ["parquet", "arrow"];
+const FORMATS: [&str; 2] = ["parquet", "arrow"];
 
 #[test]
 fn columnar_files_round_trip() {
-    let folder = folder(10_000);
-    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let dir = dir(10_000);
+    let run = |args: &[&str]| run_in(dir.path(), args).ok();
     let expected = run(&["map", "x * 2.0 + id", "in.csv", "-O", "csv"]);
     let expected = expected.lines().map(|line| format!("{line},true\n")).collect::<String>();
     let expected = expected.replacen("result,true", "result,again", 1);
-    for form in FORMS {
-        let file = format!("out.{form}");
+    for format in FORMATS {
+        let file = format!("out.{format}");
         run(&["map", "x * 2.0 + id", "in.csv", "-o", &file]);
-        assert!(run(&["map", "true", &file, "--as", "again", "-O", "csv"]) == expected, "{form}");
+        assert!(run(&["map", "true", &file, "--as", "again", "-O", "csv"]) == expected, "{format}");
         // Convert to the same columnar format, and to the other one.
-        for other in FORMS {
+        for other in FORMATS {
             let copy = format!("copy.{other}");
             run(&["map", "true", &file, "--as", "again", "-o", &copy]);
             let one = ["map", "1", &copy, "--as", "one", "-O", "csv"];
-            assert!(run(&one) == run(&[&one[..], &["--slots", "3"]].concat()), "{form} {other}");
+            assert!(run(&one) == run(&[&one[..], &["--slots", "3"]].concat()), "{format} {other}");
             let both = run(&["map", "result == x * 2.0 + id", &copy, "--as", "same", "--reduce", "all,count"]);
             assert!(both.contains(r#""all":true"#) && both.contains(r#""count":8000"#), "{both}");
         }
     }
-    assert_eq!(names(folder.path()), ["copy.arrow", "copy.parquet", "in.csv", "out.arrow", "out.parquet"]);
+    assert_eq!(names(dir.path()), ["copy.arrow", "copy.parquet", "in.csv", "out.arrow", "out.parquet"]);
 }
 
 #[test]
 fn columnar_output_ignores_slot_count() {
-    let folder = folder(300_000);
+    let dir = dir(300_000);
     let sweep = ["sweep", "math::sin(x) * y", "--over", "y=1,2", "--over", "x=0.0:1.0/200001"];
     let sample = ["sample", "u > 0.5", "-n", "150000", "--seed", "3", "--draw", "u=uniform(0,1)"];
     let map = ["map", "x / 3.0", "in.csv", "--where", "id % 3 != 1", "--as", "third"];
-    for form in FORMS {
+    for format in FORMATS {
         for (name, job) in [("sweep", &sweep[..]), ("sample", &sample[..]), ("map", &map[..])] {
             let bytes = ["1", "2", "5"].map(|slots| {
-                let file = format!("{name}.{form}");
-                run_in(folder.path(), &[job, &["-o", &file, "--slots", slots]].concat()).ok();
-                fs::read(folder.path().join(file)).unwrap()
+                let file = format!("{name}.{format}");
+                run_in(dir.path(), &[job, &["-o", &file, "--slots", slots]].concat()).ok();
+                fs::read(dir.path().join(file)).unwrap()
             });
-            assert!(bytes[0].len() > 10_000 && bytes[0] == bytes[1] && bytes[0] == bytes[2], "{name}.{form}");
+            assert!(bytes[0].len() > 10_000 && bytes[0] == bytes[1] && bytes[0] == bytes[2], "{name}.{format}");
         }
-        let mapped = format!("map.{form}");
+        let mapped = format!("map.{format}");
         let again = ["1", "4"].map(|slots| {
-            let file = format!("again.{form}");
-            run_in(folder.path(), &["map", "third + 1.0", &mapped, "-o", &file, "--slots", slots]).ok();
-            fs::read(folder.path().join(file)).unwrap()
+            let file = format!("again.{format}");
+            run_in(dir.path(), &["map", "third + 1.0", &mapped, "-o", &file, "--slots", slots]).ok();
+            fs::read(dir.path().join(file)).unwrap()
         });
-        assert!(again[0] == again[1], "{form}");
-        let counted = run_in(folder.path(), &["map", "id", &mapped, "--reduce", "count,sum"]).ok();
+        assert!(again[0] == again[1], "{format}");
+        let counted = run_in(dir.path(), &["map", "id", &mapped, "--reduce", "count,sum"]).ok();
         assert!(counted.contains(r#""count":200000"#), "{counted}");
     }
 }
 
 #[test]
 fn computed_columns_keep_formula_types() {
-    let folder = folder(10);
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = dir(10);
+    let run = |args: &[&str]| run_in(dir.path(), args);
     let written_type = || {
         let (_, err) = run(&["map", "1", "t.parquet", "--as", "one", "-O", "plain", "--verbose"]).ends(0);
         let line = err.lines().next().unwrap_or_default().to_owned();
@@ -107,10 +107,10 @@ fn computed_columns_keep_formula_types() {
 
 #[test]
 fn empty_or_partial_results_are_valid_files() {
-    let folder = folder(20);
-    let run = |args: &[&str]| run_in(folder.path(), args);
-    for form in FORMS {
-        let file = format!("e.{form}");
+    let dir = dir(20);
+    let run = |args: &[&str]| run_in(dir.path(), args);
+    for format in FORMATS {
+        let file = format!("e.{format}");
         run(&["map", "id", "in.csv", "--where", "id < 0", "-o", &file]).ok();
         assert_eq!(run(&["map", "id", &file, "--as", "r", "-O", "csv"]).ok(), "id,x,name,flag,result,r\n");
         let (_, skip) = run(&["map", "12 / (id - 3)", "in.csv", "--on-error", "skip", "-o", &file]).ends(0);
@@ -118,49 +118,49 @@ fn empty_or_partial_results_are_valid_files() {
         assert!(run(&["map", "id", &file, "--as", "r", "--reduce", "count"]).ok().contains(r#""count":19"#));
         run(&["map", "12 / (id - 3)", "in.csv", "-o", "new.parquet"]).fails(1);
     }
-    assert_eq!(names(folder.path()), ["e.arrow", "e.parquet", "in.csv"]);
+    assert_eq!(names(dir.path()), ["e.arrow", "e.parquet", "in.csv"]);
 }
 
 #[test]
 fn invalid_columnar_jobs_are_refused() {
-    let folder = folder(20);
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = dir(20);
+    let run = |args: &[&str]| run_in(dir.path(), args);
     run(&["map", "id", "in.csv", "--reduce", "sum", "-o", "r.parquet"]).fails(2);
     run(&["eval", "1", "-o", "r.parquet"]).fails(2);
-    for form in FORMS {
-        let file = format!("t.{form}");
+    for format in FORMATS {
+        let file = format!("t.{format}");
         run(&["map", "id", "in.csv", "-o", &file]).ok();
         assert!(run(&["map", "id", &file, "--as", "r", "--types", "name=int"]).fails(2).contains("name"));
         assert!(run(&["map", "id", &file]).fails(2).contains("--as"));
-        let bytes = fs::read(folder.path().join(&file)).unwrap();
-        fs::write(folder.path().join(&file), &bytes[..bytes.len() - 20]).unwrap();
+        let bytes = fs::read(dir.path().join(&file)).unwrap();
+        fs::write(dir.path().join(&file), &bytes[..bytes.len() - 20]).unwrap();
         assert!(run(&["map", "id", &file, "--as", "r"]).fails(65).contains("cut off"));
         // The format is detected from the content, whatever the file's name.
-        fs::write(folder.path().join("noname"), &bytes).unwrap();
+        fs::write(dir.path().join("noname"), &bytes).unwrap();
         assert!(run(&["map", "id", "noname", "--as", "r", "-O", "plain"]).ok().starts_with("0\n1\n2\n"));
     }
 }
 
 #[test]
 fn corrupt_pages_fail_job() {
-    let folder = folder(20);
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = dir(20);
+    let run = |args: &[&str]| run_in(dir.path(), args);
     run(&["map", "id", "in.csv", "-o", "t.parquet"]).ok();
-    let mut bytes = fs::read(folder.path().join("t.parquet")).unwrap();
+    let mut bytes = fs::read(dir.path().join("t.parquet")).unwrap();
     // Corrupt the pages, but leave the footer intact.
     bytes[8..200].fill(0xa5);
-    fs::write(folder.path().join("t.parquet"), &bytes).unwrap();
+    fs::write(dir.path().join("t.parquet"), &bytes).unwrap();
     let (out, err) = run(&["map", "id + 1", "t.parquet", "--as", "r"]).ends(65);
     assert!(out.is_empty() && err.contains("t.parquet: the table is not valid Parquet"), "{err}");
 }
 
 #[test]
 fn every_output_codec_round_trips() {
-    let folder = folder(5_000);
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = dir(5_000);
+    let run = |args: &[&str]| run_in(dir.path(), args);
     let write = |file: &str, more: &[&str]| {
         run(&[&["map", "x * 2.0", "in.csv", "-o", file], more].concat()).ok();
-        (fs::metadata(folder.path().join(file)).unwrap().len(), run(&["map", "id", file, "--as", "again"]).ok())
+        (fs::metadata(dir.path().join(file)).unwrap().len(), run(&["map", "id", file, "--as", "again"]).ok())
     };
     for (file, codecs) in
         [("o.parquet", "snappy gzip brotli lz4 zstd"), ("o.arrow", "lz4 zstd"), ("o.csv", "gzip zstd")]
@@ -174,7 +174,7 @@ fn every_output_codec_round_trips() {
     for (target, more) in [("all/", &[][..]), ("parts/", &["--partition-by", "flag"][..])] {
         let bytes = |codec: &str| {
             run(&[&["map", "x", "in.csv", "-o", target, "--overwrite", "--compression", codec], more].concat()).ok();
-            let files = walkdir::WalkDir::new(folder.path().join(target)).into_iter();
+            let files = walkdir::WalkDir::new(dir.path().join(target)).into_iter();
             files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>()
         };
         assert!(bytes("zstd") + 10_000 < bytes("none"), "{target}");
@@ -198,9 +198,9 @@ fn nested_values_have_dotted_names() {
     let batch = RecordBatch::try_from_iter([("geo", geo), ("tags", tags)]).unwrap();
     let mut stream = arrow_ipc::writer::StreamWriter::try_new(Vec::new(), &batch.schema()).unwrap();
     stream.write(&batch).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("stream"), stream.into_inner().unwrap()).unwrap();
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("stream"), stream.into_inner().unwrap()).unwrap();
+    let run = |args: &[&str]| run_in(dir.path(), args);
     run(&["map", "tags.0", "stream", "--as", "first", "-o", "in.parquet"]).ok();
     assert!(run(&["map", "geo.lat", "in.parquet"]).ok().starts_with("geo,tags,first,result\n"));
     for file in ["stream", "in.parquet"] {

@@ -11,10 +11,10 @@ use std::sync::Arc;
 pub struct Files(pub tempfile::TempDir);
 
 impl Files {
-    pub fn of(files: &[(&str, &str)]) -> Self {
-        let folder = Self(tempfile::tempdir().unwrap());
-        files.iter().for_each(|(name, text)| folder.write(name, text));
-        folder
+    pub fn new(files: &[(&str, &str)]) -> Self {
+        let dir = Self(tempfile::tempdir().unwrap());
+        files.iter().for_each(|(name, text)| dir.write(name, text));
+        dir
     }
 
     pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
@@ -70,14 +70,14 @@ fn gzip(text: &str) -> Vec<u8> {
 
 #[test]
 fn split_table_matches_single_file() {
-    let files = Files::of(&[("all.csv", &rows(0..21_000))]);
+    let files = Files::new(&[("all.csv", &rows(0..21_000))]);
     // Files end inside a block, at its boundary, and one row past it.
     for (number, ends) in [0, 1, 4096, 4097, 4097, 17_000, 21_000].windows(2).enumerate() {
         files.write(&format!("csv/{number}.csv"), rows(ends[0]..ends[1]).trim_end());
-        for form in ["ndjson", "parquet", "arrow"] {
-            files.write(&format!("{form}/_SUCCESS"), "no table");
+        for format in ["ndjson", "parquet", "arrow"] {
+            files.write(&format!("{format}/_SUCCESS"), "no table");
             let types = "--types id=int,x=float --select id,x,name";
-            files.run(&format!("map csv/{number}.csv --set y=1 {types} -o {form}/{number}.{form}")).ok();
+            files.run(&format!("map csv/{number}.csv --set y=1 {types} -o {format}/{number}.{format}")).ok();
         }
     }
     let cluster = Cluster::start(2);
@@ -103,7 +103,7 @@ fn split_table_matches_single_file() {
 
 #[test]
 fn pruned_partitions_are_not_opened() {
-    let files = Files::of(&[
+    let files = Files::new(&[
         ("s/month=03/city=New%20York/a.csv", "x\n1\n2\n"),
         ("s/month=11/city=__HIVE_DEFAULT_PARTITION__/a.csv", "month,x\n11,3\n"),
         ("s/month=12/city=Oslo/a.csv", "%PDF-"),
@@ -125,7 +125,7 @@ fn pruned_partitions_are_not_opened() {
 
 #[test]
 fn partition_columns_lose_no_values() {
-    let files = Files::of(&[("in.csv", "k,x\n03,1\n3,2\n"), ("a/k=03/a.csv", "x\n1\n"), ("a/k=3/a.csv", "x\n2\n")]);
+    let files = Files::new(&[("in.csv", "k,x\n03,1\n3,2\n"), ("a/k=03/a.csv", "x\n1\n"), ("a/k=3/a.csv", "x\n2\n")]);
     assert_eq!(files.run("map k a -O plain").ok(), "03\n3\n");
     files.run("map x in.csv --where 'x == 1' -o out/ -O parquet --partition-by k").ok();
     assert_eq!(files.run("map k out --as again -O plain").ok(), "03\n");
@@ -144,7 +144,7 @@ fn partition_columns_lose_no_values() {
 
 #[test]
 fn lossy_inference_warns_without_terminal() {
-    let files = Files::of(&[("t.csv", "at,id,x\n2024-02-29T10:00:00,9007199254740993,1\n,0.5,2\n")]);
+    let files = Files::new(&[("t.csv", "at,id,x\n2024-02-29T10:00:00,9007199254740993,1\n,0.5,2\n")]);
     files.write("latin.csv", b"name,x\nG\xf6del,1\n");
     says(files.run("map 'hour(at)' t.csv").ends(0).1, &["taken as UTC"]);
     says(files.run("map id t.csv").ends(0).1, &["rounds whole numbers"]);
@@ -163,7 +163,7 @@ fn lossy_inference_warns_without_terminal() {
 
 #[test]
 fn parquet_range_ends_may_all_be_null() {
-    let files = Files::of(&[("t.csv", "x\n1\n5\n")]);
+    let files = Files::new(&[("t.csv", "x\n1\n5\n")]);
     let int = |value| -> ArrayRef { Arc::new(Int64Array::from(vec![value])) };
     files.write_parquet("l.parquet", vec![("lo", int(3)), ("hi", Arc::new(NullArray::new(1))), ("v", int(7))]);
     assert_eq!(files.run("map l t.csv --lookup l=l.parquet:lo..hi=x").ok(), "x,result\n1,\n5,7\n");
@@ -171,7 +171,7 @@ fn parquet_range_ends_may_all_be_null() {
 
 #[test]
 fn late_range_end_without_offset_is_reported() {
-    let files = Files::of(&[("t.csv", "x\n2024-02-01T00:00:00Z\n")]);
+    let files = Files::new(&[("t.csv", "x\n2024-02-01T00:00:00Z\n")]);
     let open: String = (0..10_100).map(|key| format!("{key},2024-01-01T00:00:00+01:00,,7\n")).collect();
     files.write("l.csv", format!("k,lo,hi,v\n{open}-1,2024-01-01T00:00:00+01:00,2025-01-01T00:00:00,8\n"));
     says(files.run("map l t.csv --let k=0 --lookup l=l.csv:k,lo..hi=x --strict").fails(65), &["without an offset"]);
@@ -179,7 +179,7 @@ fn late_range_end_without_offset_is_reported() {
 
 #[test]
 fn null_markers_apply_to_csv_lookups() {
-    let files = Files::of(&[("t.csv", "k,x\n1,NA\n2,5\n"), ("l.csv", "k,v\n1,2001\n2,NA\n")]);
+    let files = Files::new(&[("t.csv", "k,x\n1,NA\n2,5\n"), ("l.csv", "k,v\n1,2001\n2,NA\n")]);
     files.write("l.json", "{\"k\":1,\"v\":\"NA\"}\n");
     assert_eq!(files.run("map 'l + 1' t.csv --null NA --lookup l=l.csv:k").ok(), "k,x,result\n1,,2002\n2,5,\n");
     assert_eq!(files.run("map l t.csv --null NA --lookup l=l.json:k").ok(), "k,x,result\n1,,NA\n2,5,\n");
@@ -187,7 +187,7 @@ fn null_markers_apply_to_csv_lookups() {
 
 #[test]
 fn estimated_quantile_warns() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     let line =
         |rest: &str| format!("sample z --draw 'z=normal(1000,0.01)' --seed 1 --reduce 'median(estimate)' {rest}");
     says(files.run(&line("-n 70000")).ends(0).1, &["is an estimate", "--exact"]);
@@ -198,8 +198,12 @@ fn estimated_quantile_warns() {
 
 #[test]
 fn schemas_are_merged_by_column_name() {
-    let files =
-        Files::of(&[("t/a.csv", "\u{feff}x,y\r\n1,a\r\n"), ("t/c.csv", ""), ("u.csv", "x\nno\n"), ("a.csv", "x\n\"1")]);
+    let files = Files::new(&[
+        ("t/a.csv", "\u{feff}x,y\r\n1,a\r\n"),
+        ("t/c.csv", ""),
+        ("u.csv", "x\nno\n"),
+        ("a.csv", "x\n\"1"),
+    ]);
     files.write("t/b.csv.gz", gzip("z,x\ntrue,2.5\nfalse\n"));
     let (out, err) = files.run("map x t --on-error skip").ends(0);
     assert_eq!(out, "x,y,z,result\n1,a,,1.0\n2.5,,true,2.5\n");
@@ -224,12 +228,12 @@ fn schemas_are_merged_by_column_name() {
 
 #[test]
 fn rejects_file_lists_every_failed_row() {
-    let files = Files::of(&[("a.csv", "x,y\n1,\"two\nlines\"\n\n0,b\n2\n"), ("long.csv", &rows(0..20_000))]);
+    let files = Files::new(&[("a.csv", "x,y\n1,\"two\nlines\"\n\n0,b\n2\n"), ("long.csv", &rows(0..20_000))]);
     let (out, _) = files.run("map '6 / x' a.csv --on-error skip --rejects r.csv --strict-exit -O plain").ends(1);
     assert_eq!(out, "6\n");
     let rejects = || csv::Reader::from_reader(&files.read("r.csv")[..]).records().flatten().collect::<Vec<_>>();
-    let told: Vec<_> = rejects().iter().map(|row| [0, 1, 2, 3, 5].map(|field| &row[field]).join(" ")).collect();
-    assert_eq!(told, ["a.csv 5 2 division_by_zero 0,b", "a.csv 6 3 missing_cell 2"]);
+    let rejected: Vec<_> = rejects().iter().map(|row| [0, 1, 2, 3, 5].map(|field| &row[field]).join(" ")).collect();
+    assert_eq!(rejected, ["a.csv 5 2 division_by_zero 0,b", "a.csv 6 3 missing_cell 2"]);
     files.run("map '6 / x' a.csv --sort x --on-error skip --rejects sorted.csv").ends(0);
     assert_eq!(files.read("sorted.csv"), files.read("r.csv"));
     files.run("map '1 / (id % 2)' long.csv --reduce sum --on-error null --rejects r.csv").ends(0);
@@ -242,7 +246,7 @@ fn rejects_file_lists_every_failed_row() {
 #[test]
 fn describe_suggests_reading_options() {
     let files =
-        Files::of(&[("a.csv", "n;day;ok\n10;2024-02-29;yes\n9;;0\nNA;2023-01-01;\n"), ("long.csv", &rows(0..40_000))]);
+        Files::new(&[("a.csv", "n;day;ok\n10;2024-02-29;yes\n9;;0\nNA;2023-01-01;\n"), ("long.csv", &rows(0..40_000))]);
     let describe =
         |line: &str| serde_json::from_str::<Value>(&files.run(&format!("describe {line} -O json")).ok()).unwrap();
     let facts =
@@ -267,7 +271,7 @@ fn describe_suggests_reading_options() {
 #[test]
 fn nested_json_values_have_dotted_names() {
     let first = r#"{"geo":{"lat":1.5},"tags":["a",{"n":2}]"#;
-    let files = Files::of(&[("a.json", &format!("\u{feff}[{first}}},\n{{\"geo\":null,\"tags\":[]}}]"))]);
+    let files = Files::new(&[("a.json", &format!("\u{feff}[{first}}},\n{{\"geo\":null,\"tags\":[]}}]"))]);
     let out = files.run("map a.json --set 'y=geo.lat * tags.1.n' --select tags.0,y").ok();
     assert_eq!(out, "tags.0,y\na,3.0\n\"\",\n");
     assert!(files.run("map geo.lat a.json -O ndjson").ok().starts_with(&format!("{first},\"result\":1.5}}\n")));
@@ -276,7 +280,7 @@ fn nested_json_values_have_dotted_names() {
 
 #[test]
 fn spreadsheets_are_read_within_limits() {
-    let files = Files::of(&[("page.csv", "<!DOCTYPE html>\n<p>404")]);
+    let files = Files::new(&[("page.csv", "<!DOCTYPE html>\n<p>404")]);
     for name in ["book.xlsx", "book.ods", "repeats.ods"] {
         files.write(name, fs::read(format!("{}/fuzz/seeds/sheet/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap());
     }
@@ -296,10 +300,11 @@ fn spreadsheets_are_read_within_limits() {
 
 #[test]
 fn dataset_holds_only_committed_rows() {
-    let files = Files::of(&[("a.csv", "id,city\n1,a/b\n2,\n3,a/b\n"), ("long.csv", &rows(0..9_000))]);
-    for form in ["parquet", "csv", "ndjson"] {
-        let write = |more: &str| files.run(&format!("map id a.csv -o {form}/ -O {form} --partition-by city {more}"));
-        let read = || files.run(&format!("map {form} --reduce 's=sum(result)' --by city"));
+    let files = Files::new(&[("a.csv", "id,city\n1,a/b\n2,\n3,a/b\n"), ("long.csv", &rows(0..9_000))]);
+    for format in ["parquet", "csv", "ndjson"] {
+        let write =
+            |more: &str| files.run(&format!("map id a.csv -o {format}/ -O {format} --partition-by city {more}"));
+        let read = || files.run(&format!("map {format} --reduce 's=sum(result)' --by city"));
         write("").ok();
         assert_eq!(read().ok(), "city,s\na/b,4\n,2\n");
         says(write("").fails(65), &["--overwrite"]);
@@ -307,11 +312,11 @@ fn dataset_holds_only_committed_rows() {
         assert_eq!(read().ok(), "city,s\na/b,8\n,4\n");
         write("--overwrite --where 'id == 1'").ok();
         says(write("--overwrite --partition-by nothing").fails(65), &["no column nothing"]);
-        let left = format!("{form}/city=x/quipu-{:032}-0.{form}", 7);
+        let left = format!("{format}/city=x/quipu-{:032}-0.{format}", 7);
         files.write(&left, "half a file");
         assert_eq!(read().ok(), "city,s\na/b,1\n");
-        assert_eq!(files.run(&format!("dataset clean {form}")).ok(), "", "a recent file is kept");
-        assert_eq!(files.run(&format!("dataset clean {form} --older-than 1ms")).ok().trim(), left);
+        assert_eq!(files.run(&format!("dataset clean {format}")).ok(), "", "a recent file is kept");
+        assert_eq!(files.run(&format!("dataset clean {format} --older-than 1ms")).ok().trim(), left);
         assert_eq!(read().ok(), "city,s\na/b,1\n");
     }
     files.run("map '1 / (8999 - id)' long.csv -o out/ -O csv --file-rows 2000").fails(1);
@@ -331,7 +336,7 @@ fn dataset_holds_only_committed_rows() {
 
 #[test]
 fn rows_of_other_types_are_not_appended() {
-    let files = Files::of(&[("a.csv", "x,day\n1,2024-02-29\n"), ("b.csv", "x,day\n2,\n")]);
+    let files = Files::new(&[("a.csv", "x,day\n1,2024-02-29\n"), ("b.csv", "x,day\n2,\n")]);
     files.run("map x a.csv -o out/").ok();
     says(files.run("map x b.csv -o out/ --append").fails(65), &["\"day\" is Date32", "--types"]);
     says(files.run("map 'x * 1.5' a.csv -o out/ --append").fails(65), &["\"result\" is Int64"]);
@@ -343,13 +348,13 @@ fn rows_of_other_types_are_not_appended() {
 #[ignore = "long: scripts/nightly runs it"]
 fn damaged_parts_never_panic() {
     use crate::support::tables::read_dataset;
-    for form in ["csv", "json", "parquet", "arrow", "codecs", "stream"] {
-        let seed = fs::read(format!("{}/fuzz/seeds/dataset/{form}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    for format in ["csv", "json", "parquet", "arrow", "codecs", "stream"] {
+        let seed = fs::read(format!("{}/fuzz/seeds/dataset/{format}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         read_dataset(&seed).unwrap();
         let others: &[u8] = if seed.is_ascii() { b"\",\n\r{}k \xef" } else { b"\x01\xff" };
-        for (place, other) in (0..seed.len()).flat_map(|place| others.iter().map(move |other| (place, other))) {
+        for (offset, other) in (0..seed.len()).flat_map(|offset| others.iter().map(move |other| (offset, other))) {
             let mut damaged = seed.clone();
-            damaged[place] = *other;
+            damaged[offset] = *other;
             let _ = read_dataset(&damaged);
         }
     }
@@ -357,19 +362,19 @@ fn damaged_parts_never_panic() {
 
 #[test]
 fn total_of_column_e_reads_every_partition() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (year, rows) in [(1, "e\n0\n0\n"), (2, "e\n4\n8\n")] {
-        let partition = folder.path().join(format!("t/year={year}"));
+        let partition = dir.path().join(format!("t/year={year}"));
         std::fs::create_dir_all(&partition).unwrap();
         std::fs::write(partition.join("a.csv"), rows).unwrap();
     }
     let job = ["map", "t", "--where", "year == 2 && e > mean(e)", "--select", "e"];
-    assert_eq!(crate::support::command::run_in(folder.path(), &job).ok(), "e\n4\n8\n");
+    assert_eq!(crate::support::command::run_in(dir.path(), &job).ok(), "e\n4\n8\n");
 }
 
 #[test]
 fn rows_survive_read_buffer_boundaries() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     let text = |i: usize| format!("\"{}\r\n,\"\"\n.\"", "x".repeat(if i == 20_000 { 600_000 } else { i % 23 }));
     let rows = |rows: std::ops::Range<usize>, row: &dyn Fn(usize) -> String| Vec::from_iter(rows.map(row)).join("\r\n");
     let (plain, swapped) = (|i| format!("{i},{}", text(i)), |i| format!("{},{i}", text(i)));
@@ -379,12 +384,12 @@ fn rows_survive_read_buffer_boundaries() {
         files.write(&format!("{b}.csv"), format!("t,i\n{}\n\n", rows(30_000..60_000, &swapped)));
         files.write(&format!("{c}.csv"), format!("i,t\n{}", rows(60_000..90_000, &plain)));
     }
-    for folder in ["flat", "keyed"] {
+    for dir in ["flat", "keyed"] {
         for job in ["'len(t) * 0.1 * i' --reduce sum,count --on-error null", "--select i,t -O ndjson"] {
-            let [many, one] = [folder, "one.csv"].map(|table| files.run(&format!("map {job} {table}")));
-            assert!(many.code == Some(0) && many.out == one.out, "{folder} {job}: {}", many.err);
+            let [many, one] = [dir, "one.csv"].map(|table| files.run(&format!("map {job} {table}")));
+            assert!(many.code == Some(0) && many.out == one.out, "{dir} {job}: {}", many.err);
         }
-        let failed = files.run(&format!("map '1 % (i - 59000)' {folder} --reduce sum"));
+        let failed = files.run(&format!("map '1 % (i - 59000)' {dir} --reduce sum"));
         assert!(failed.err.contains("b.csv:87002: "), "{}", failed.err);
     }
 }

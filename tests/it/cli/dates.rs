@@ -7,18 +7,18 @@ use tempfile::TempDir;
 
 const TABLE: &str = "day,at\n2024-02-28,2024-02-28T23:30:00Z\n\"\",\n9999-12-30,0001-01-01T00:00:00.000001Z\n";
 
-fn folder() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("in.csv"), TABLE).unwrap();
-    folder
+fn dir() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("in.csv"), TABLE).unwrap();
+    dir
 }
 
 const TYPES: [&str; 2] = ["--types", "day=date,at=timestamp"];
 
 #[test]
 fn dates_round_trip_in_every_format() {
-    let folder = folder();
-    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let dir = dir();
+    let run = |args: &[&str]| run_in(dir.path(), args).ok();
     let map = |formula: &str, table: &str, more: &[&str]| run(&[&["map", formula, table, "--as", "r"], more].concat());
     assert_eq!(map("day + 1", "in.csv", &[&TYPES[..], &["-O", "plain"]].concat()), "2024-02-29\n\n9999-12-31\n");
     for file in ["t.parquet", "t.arrow", "t.ndjson", "t.csv"] {
@@ -54,7 +54,7 @@ fn date_inference_needs_all_cells_to_match() {
         ("20240229T100000Z", "string", ""),
     ] {
         let rows: String = cells.lines().map(|cell| format!("{cell},1\n")).collect();
-        let files = Files::of(&[("a.csv", &format!("d,n\n{rows}"))]);
+        let files = Files::new(&[("a.csv", &format!("d,n\n{rows}"))]);
         let (out, err) = files.run("map n a.csv --select d,result --verbose").ends(0);
         says(err, &[&format!("columns: d {ty},"), note]);
         assert_eq!(out, format!("d,result\n{rows}"));
@@ -63,7 +63,7 @@ fn date_inference_needs_all_cells_to_match() {
 
 #[test]
 fn date_types_are_unified_across_files() {
-    let files = Files::of(&[
+    let files = Files::new(&[
         ("t/on=2024-02-29/a.csv", "d,e,f\n2024-01-01,2024-01-01,2024-01-01T10:00\n"),
         ("t/on=2024-03-01/a.csv", "d,e,f\n2024-01-01T10:00,soon,2024-01-01T10:00+02:00\n"),
     ]);
@@ -74,7 +74,7 @@ fn date_types_are_unified_across_files() {
 
 #[test]
 fn text_formulas_accept_date_columns() {
-    let files = Files::of(&[("a.csv", TABLE)]);
+    let files = Files::new(&[("a.csv", TABLE)]);
     assert_eq!(files.run("map 'date(day) - date(timestamp(at))' a.csv -O plain").ok().lines().next(), Some("0"));
     assert_eq!(files.run("map 'str::left(day, 4)' a.csv -O plain").ok(), "2024\n\n9999\n");
     files.run("map 'coalesce(day, \"never\")' a.csv -o a.parquet").warns("result is output as text");
@@ -83,8 +83,8 @@ fn text_formulas_accept_date_columns() {
 
 #[test]
 fn date_errors_suggest_fixes() {
-    let folder = folder();
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = dir();
+    let run = |args: &[&str]| run_in(dir.path(), args);
     let map = |formula: &str| run(&[&["map", formula, "in.csv"], &TYPES[..]].concat());
     assert!(map("day * 2").fails(65).contains("date_add"));
     assert!(map("day > \"soon\"").fails(65).contains("2024-02-29"));
@@ -98,8 +98,8 @@ fn date_errors_suggest_fixes() {
 
 #[test]
 fn variables_can_be_dates() {
-    let folder = folder();
-    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let dir = dir();
+    let run = |args: &[&str]| run_in(dir.path(), args).ok();
     let since = ["-v", "since=\"2024-03-01\"", "-O", "plain"];
     assert_eq!(run(&[&["map", "day >= since", "in.csv"], &TYPES[..], &since].concat()), "false\n\ntrue\n");
     assert_eq!(run(&["eval", "d + 1", "-v", "d=\"2024-02-28\"", "--vars-only", "d:date"]), "2024-02-29\n");
@@ -111,7 +111,7 @@ fn variables_can_be_dates() {
 #[test]
 fn late_timestamp_without_offset_fails_row() {
     let text = format!("at\n{}2024-02-29T10:00:00\n", "2024-02-29T10:00:00+01:00\n".repeat(10_001));
-    let files = Files::of(&[("t/a.csv", &text), ("t/b.csv", "at\n2024-02-29T09:00:00Z\n")]);
+    let files = Files::new(&[("t/a.csv", &text), ("t/b.csv", "at\n2024-02-29T09:00:00Z\n")]);
     for table in ["t/a.csv", "t"] {
         let latest = |options: &str| files.run(&format!("map 'hour(at)' {table} --reduce max -O plain {options}"));
         says(latest("").fails(1), &["without the offset", "--types at=timestamp"]);
@@ -121,7 +121,7 @@ fn late_timestamp_without_offset_fails_row() {
 
 #[test]
 fn nullif_coerces_text_to_date() {
-    let files = Files::of(&[("t.csv", "day,other\n2024-02-29,x\n2024-03-01,2024-03-01\n")]);
+    let files = Files::new(&[("t.csv", "day,other\n2024-02-29,x\n2024-03-01,2024-03-01\n")]);
     for tier in ["evalexpr", "interpreter", "jit"] {
         let line = format!(r#"QUIPU_WORKER__TIER={tier} map 'nullif(day, "2024-02-29")' t.csv -O plain"#);
         assert_eq!(files.run(&line).ok(), "\n2024-03-01\n", "{tier}");

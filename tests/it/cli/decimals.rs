@@ -7,16 +7,16 @@ use tempfile::TempDir;
 const TABLE: &str = "price,qty\n0.10,3\n,1\n12345678901234567890.05,2\n-1.5,1\n";
 const TYPES: [&str; 2] = ["--types", "price=decimal(2)"];
 
-fn folder() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("in.csv"), TABLE).unwrap();
-    folder
+fn dir() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("in.csv"), TABLE).unwrap();
+    dir
 }
 
 #[test]
 fn decimals_round_trip_in_every_format() {
-    let folder = folder();
-    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let dir = dir();
+    let run = |args: &[&str]| run_in(dir.path(), args).ok();
     let map = |formula: &str, table: &str, more: &[&str]| run(&[&["map", formula, table, "--as", "r"], more].concat());
     let total = "0.30\n\n24691357802469135780.10\n-1.50\n";
     assert_eq!(map("price * qty", "in.csv", &[&TYPES[..], &["-O", "plain"]].concat()), total);
@@ -39,8 +39,8 @@ fn decimals_round_trip_in_every_format() {
 
 #[test]
 fn decimal_sums_are_exact() {
-    let folder = folder();
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = dir();
+    let run = |args: &[&str]| run_in(dir.path(), args);
     let reduce = |formula: &str, reductions: &str| {
         run(&[&["map", formula, "in.csv", "--reduce", reductions], &TYPES[..]].concat())
     };
@@ -78,8 +78,8 @@ fn sums_of_ints_among_decimals_are_exact() {
 
 #[test]
 fn decimal_errors_suggest_fixes() {
-    let folder = folder();
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = dir();
+    let run = |args: &[&str]| run_in(dir.path(), args);
     let typed = |types: &str, formula: &str| run(&["map", formula, "in.csv", "--types", types]);
     assert!(typed("price=decimal(2)", "price / qty").fails(65).contains("divide(a, b, 2)"));
     assert!(typed("price=decimal(1)", "price").fails(1).contains("--types price=decimal reads it"));

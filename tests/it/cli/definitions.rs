@@ -14,21 +14,21 @@ fn formula_commands_accept_definitions() {
     let sampled = with(&["sample", "bmi(x, 2)", "-n", "2", "--draw", "x=choice(8)", "-O", "plain"]);
     assert_eq!(sampled, "2\n2\n");
     let written = run(&["explain", "kg / (m * m)", "-O", "json"]).ok();
-    let form = |text: &str| text.split("\"typed_form\"").nth(1).map(str::to_owned);
-    assert_eq!(form(&with(&["explain", "bmi(kg, m)", "-O", "json"])), form(&written));
+    let ir = |text: &str| text.split("\"typed_form\"").nth(1).map(str::to_owned);
+    assert_eq!(ir(&with(&["explain", "bmi(kg, m)", "-O", "json"])), ir(&written));
 }
 
 #[test]
 fn definitions_follow_source_precedence() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("written");
     write(
         "quipu.toml",
         "[functions]\ndefine = '''\na(x) = 1\nb(x) = 1\nc(x) = 1 + d(x)\nd(x) = 4\nbroken(x) = y\n'''\n",
     );
     write("own.txt", "// ours\nb(x) =\n  2\nc2(x) = 20\n");
     write("table.csv", "x\n1\n2\n");
-    let ran = |args: &[&str]| run_in(folder.path(), args);
+    let ran = |args: &[&str]| run_in(dir.path(), args);
     let own = ["--functions-from", "own.txt", "--define", "c2(x) = 3"];
     assert_eq!(ran(&[&["eval", "a(0) + 10 * b(0) + 100 * c2(0) + 1000 * c(0)"], &own[..]].concat()).ok(), "5321\n");
     assert_eq!(ran(&["map", "a(x) + x", "table.csv", "--where", "d(x) > x + 2", "-O", "plain"]).ok(), "2\n");

@@ -87,7 +87,7 @@ fn batch_formulas_share_no_variables() {
 
 #[test]
 fn every_format_includes_failed_formulas() {
-    let args = |form| ["eval", "1 + 1", "\"x,\\\"y\\\"\"", "1 +", "-O", form];
+    let args = |format| ["eval", "1 + 1", "\"x,\\\"y\\\"\"", "1 +", "-O", format];
     let (json, _) = run(&args("json")).ends(1);
     let rows: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(rows.as_array().map(Vec::len), Some(3));
@@ -104,12 +104,12 @@ fn every_format_includes_failed_formulas() {
 
 #[test]
 fn unreadable_lines_fail_alone() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut text = b"\xef\xbb\xbf1\n\xff\xfe\n2\n".to_vec();
     text.extend(std::iter::repeat_n(b'1', 2 << 20));
     text.extend_from_slice(b"\n3");
-    std::fs::write(folder.path().join("formulas.txt"), text).unwrap();
-    let (out, _) = run_in(folder.path(), &["eval", "-f", "formulas.txt", "-O", "ndjson"]).ends(1);
+    std::fs::write(dir.path().join("formulas.txt"), text).unwrap();
+    let (out, _) = run_in(dir.path(), &["eval", "-f", "formulas.txt", "-O", "ndjson"]).ends(1);
     let rows = lines(&out);
     let seen: Vec<_> =
         rows.iter().map(|r| if r["value"].is_null() { &r["error"]["code"] } else { &r["value"] }).collect();
@@ -138,11 +138,11 @@ fn empty_batch_succeeds() {
 
 #[test]
 fn file_output_leaves_no_temporary_file() {
-    let folder = tempfile::tempdir().unwrap();
-    assert_eq!(run_in(folder.path(), &["eval", "1 + 1", "2.5", "-o", "out.ndjson"]).ok(), "");
-    let text = std::fs::read_to_string(folder.path().join("out.ndjson")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(run_in(dir.path(), &["eval", "1 + 1", "2.5", "-o", "out.ndjson"]).ok(), "");
+    let text = std::fs::read_to_string(dir.path().join("out.ndjson")).unwrap();
     assert_eq!(lines(&text).len(), 2);
-    assert_eq!(crate::support::command::names(folder.path()), ["out.ndjson"]);
+    assert_eq!(crate::support::command::names(dir.path()), ["out.ndjson"]);
 }
 
 #[test]

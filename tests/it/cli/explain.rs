@@ -15,8 +15,8 @@ fn explain_shows_plan_of_typed_formula() {
     assert_ne!(shown["tier"], "evalexpr");
     assert_eq!(shown["because"], Value::Null);
     assert!(shown["cost_ns_per_row"].as_f64().is_some_and(|cost| cost > 0.0 && cost < 10.0), "{shown}");
-    let form = shown["typed_form"].to_string();
-    assert!(form.contains("IntToFloat") && form.contains("MulFloat") && form.contains("2.5: float"), "{form}");
+    let ir = shown["typed_form"].to_string();
+    assert!(ir.contains("IntToFloat") && ir.contains("MulFloat") && ir.contains("2.5: float"), "{ir}");
 }
 
 #[test]

@@ -11,9 +11,9 @@ fn map(options: &[&str]) -> Ran {
 
 /// Runs `map` with the positional arguments `positions`: an optional formula, then the table.
 fn map_of(positions: &[&str], options: &[&str]) -> Ran {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("sales.csv"), SALES).unwrap();
-    run_in(folder.path(), &[&["map"], positions, options].concat())
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("sales.csv"), SALES).unwrap();
+    run_in(dir.path(), &[&["map"], positions, options].concat())
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn groups_are_sorted_by_key() {
 
 #[test]
 fn grouped_results_are_reproducible() {
-    let folder = tempfile::tempdir().unwrap();
-    let run_here = |args: &[&str]| run_in(folder.path(), args);
+    let dir = tempfile::tempdir().unwrap();
+    let run_here = |args: &[&str]| run_in(dir.path(), args);
     let sweep = ["sweep", "x / 3.0", "--over", "i=0:40:1", "--over", "x=0.0:1.0/5001", "--reduce", "sum,stddev,max"];
     let by = [&sweep[..], &["--by", "i % 7,x > 0.5"]].concat();
     let one = run_here(&[&by[..], &["--slots", "1"]].concat()).ok();
@@ -69,7 +69,7 @@ fn grouped_results_are_reproducible() {
         run_here(&["map", "groups.parquet", "--set", "odd=is_null(sum)", "--select", "sum,odd", "-O", "csv"]).ok();
     let sum = one.lines().nth(1).unwrap().split(',').nth(2).unwrap().to_owned();
     assert_eq!(first.lines().nth(1), Some(format!("{sum},false").as_str()));
-    fs::write(folder.path().join("few.toml"), "limits.formula.groups_max = 1000").unwrap();
+    fs::write(dir.path().join("few.toml"), "limits.formula.groups_max = 1000").unwrap();
     let many =
         run_here(&["sweep", "x", "--over", "x=0:1001:1", "--reduce", "count", "--by", "x", "--config", "few.toml"])
             .fails(65);
@@ -97,14 +97,14 @@ fn top_rows_include_selected_columns() {
 #[test]
 fn reductions_match_duckdb() {
     use serde_json::Value;
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/cli/groups");
-    let cases = fs::read_to_string(folder.join("duckdb.ndjson")).unwrap();
+    let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/cli/groups");
+    let cases = fs::read_to_string(dir.join("duckdb.ndjson")).unwrap();
     assert!(cases.lines().count() >= 20);
     for line in cases.lines() {
         let (options, expected): (Vec<String>, Vec<Vec<Value>>) = serde_json::from_str(line).unwrap();
         let args: Vec<&str> =
             ["map", "table.parquet", "-O", "ndjson"].into_iter().chain(options.iter().map(String::as_str)).collect();
-        let out = run_in(&folder, &args).ok();
+        let out = run_in(&dir, &args).ok();
         assert_eq!(out.lines().count(), expected.len(), "{options:?}");
         for (line, expected) in out.lines().zip(expected) {
             let row: Value = serde_json::from_str(line).unwrap();
@@ -129,7 +129,7 @@ fn reductions_match_duckdb() {
 
 #[test]
 fn ints_among_floats_are_reduced_as_floats() {
-    let files = super::datasets::Files::of(&[("t.csv", "k,f\na,1.5\na,\nb,\n")]);
+    let files = super::datasets::Files::new(&[("t.csv", "k,f\na,1.5\na,\nb,\n")]);
     for tier in ["evalexpr", "interpreter"] {
         let line = format!("QUIPU_WORKER__TIER={tier} map t.csv --by k --reduce 's=sum(coalesce(f, 1))' -O csv");
         assert_eq!(files.run(&line).ok(), "k,s\na,2.5\nb,1.0\n", "{tier}");

@@ -19,14 +19,14 @@ const FILES: [(&str, &str); 8] = [
     ("pairs.csv", "a,b,v\nx,yz,1\nxy,z,2\n"),
 ];
 
-fn folder() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    FILES.iter().for_each(|(name, text)| fs::write(folder.path().join(name), text).unwrap());
-    folder
+fn dir() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    FILES.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
+    dir
 }
 
 fn map(options: &str) -> Ran {
-    run_in(folder().path(), &format!("map sales.csv -O ndjson --select v {options}").split(' ').collect::<Vec<_>>())
+    run_in(dir().path(), &format!("map sales.csv -O ndjson --select v {options}").split(' ').collect::<Vec<_>>())
 }
 
 fn values(out: &str) -> String {
@@ -81,9 +81,9 @@ fn lookup_errors_name_their_cause() {
 
 #[test]
 fn empty_columns_take_type_from_formula() {
-    let folder = folder();
-    fs::write(folder.path().join("none.csv"), "currency,since,rate\n").unwrap();
-    fs::write(folder.path().join("blank.csv"), "currency,rate\nEUR,\n").unwrap();
+    let dir = dir();
+    fs::write(dir.path().join("none.csv"), "currency,since,rate\n").unwrap();
+    fs::write(dir.path().join("blank.csv"), "currency,rate\nEUR,\n").unwrap();
     for (formula, lookup) in [
         ("v=price*r.rate", "r=none.csv:currency"),
         ("v=price*r.rate", "r=none.csv:currency,since<=day"),
@@ -91,16 +91,16 @@ fn empty_columns_take_type_from_formula() {
         ("v=price*r", "r=blank.csv:currency"),
     ] {
         let args = ["map", "sales.csv", "-O", "ndjson", "--select", "v", "-q", "--set", formula, "--lookup", lookup];
-        assert_eq!(values(&run_in(folder.path(), &args).ok()), "null null null null null", "{lookup}");
+        assert_eq!(values(&run_in(dir.path(), &args).ok()), "null null null null null", "{lookup}");
     }
     let sweep = ["sweep", "r.rate * 2", "--over", "k=1:3", "--lookup", "r=none.csv:currency=k", "--strict"];
-    assert!(run_in(folder.path(), &sweep).fails(65).contains("has no rows"));
+    assert!(run_in(dir.path(), &sweep).fails(65).contains("has no rows"));
 }
 
 #[test]
 fn unaligned_row_groups_keep_row_order() {
-    let folder = folder();
-    let run = |line: &str| run_in(folder.path(), &line.split(' ').collect::<Vec<_>>()).ok();
+    let dir = dir();
+    let run = |line: &str| run_in(dir.path(), &line.split(' ').collect::<Vec<_>>()).ok();
     run("sweep --over id=0:400000 --set s=str::from(id%11) --set b=id%3==0 -o all.parquet");
     for file in ["odd.parquet", "odd.arrow"] {
         // The condition leaves row groups and record batches that are not whole blocks.
@@ -113,20 +113,20 @@ fn unaligned_row_groups_keep_row_order() {
 
 #[test]
 fn long_parquet_table_keeps_its_rows_in_order() {
-    let folder = folder();
+    let dir = dir();
     let make = ["sweep", "id * 3", "--over", "id=0:2300000:1", "--as", "v", "-o", "long.parquet"];
-    run_in(folder.path(), &make).ok();
+    run_in(dir.path(), &make).ok();
     let line = "sweep t-3*id==0 --over id=0:2300000:997 --lookup t=long.parquet:id --reduce all,count -O plain";
-    assert_eq!(run_in(folder.path(), &line.split(' ').collect::<Vec<_>>()).ok(), "true\n2307\n");
+    assert_eq!(run_in(dir.path(), &line.split(' ').collect::<Vec<_>>()).ok(), "true\n2307\n");
 }
 
 #[test]
 fn lookup_size_limit_is_enforced() {
-    let folder = folder();
+    let dir = dir();
     for limit in [10, 100] {
-        fs::write(folder.path().join("small.toml"), format!("limits.formula.lookup_bytes_max = {limit}")).unwrap();
+        fs::write(dir.path().join("small.toml"), format!("limits.formula.lookup_bytes_max = {limit}")).unwrap();
         let args = ["map", "r", "sales.csv", "--lookup", "r=rates.csv:currency", "--config", "small.toml"];
-        let error = run_in(folder.path(), &args).fails(65);
+        let error = run_in(dir.path(), &args).fails(65);
         assert!(error.contains("limits.formula.lookup_bytes_max"), "{error}");
     }
 }
@@ -134,16 +134,16 @@ fn lookup_size_limit_is_enforced() {
 #[test]
 fn workers_fetch_multi_chunk_lookups() {
     let cluster = Cluster::start(2);
-    let folder = cluster.folder.path();
+    let dir = cluster.dir.path();
     let mut table = String::from("id,next\n");
     (0..60_000).for_each(|id| writeln!(table, "{id},{}", id * 7 % 60_000).unwrap());
-    fs::write(folder.join("a.csv"), table).unwrap();
-    run_in(folder, &["map", "a.csv", "--set", "square=id * id", "--select", "id,square", "-o", "b.parquet"]).ok();
+    fs::write(dir.join("a.csv"), table).unwrap();
+    run_in(dir, &["map", "a.csv", "--set", "square=id * id", "--select", "id,square", "-o", "b.parquet"]).ok();
     let line = "sweep b --over id=0:70000:1 --lookup a=a.csv:id --lookup b=b.parquet:id=a --reduce sum,count -O plain";
     let args: Vec<&str> = line.split(' ').collect();
     let expected = format!("{}\n60000\n", (0..60_000_i64).map(|id| id * id).sum::<i64>());
     for mut command in [cluster.client(&args), quipu(&args)] {
-        let output = command.current_dir(folder).output().unwrap();
+        let output = command.current_dir(dir).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
     }
 }

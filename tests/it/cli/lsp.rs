@@ -66,25 +66,28 @@ impl Editor {
     }
 
     fn findings(&mut self, uri: &str) -> Vec<Value> {
-        let mut told = self.read();
-        assert_eq!((&told["method"], &told["params"]["uri"]), (&json!("textDocument/publishDiagnostics"), &json!(uri)));
-        serde_json::from_value(told["params"]["diagnostics"].take()).expect("a list")
+        let mut notification = self.read();
+        assert_eq!(
+            (&notification["method"], &notification["params"]["uri"]),
+            (&json!("textDocument/publishDiagnostics"), &json!(uri))
+        );
+        serde_json::from_value(notification["params"]["diagnostics"].take()).expect("a list")
     }
 
     fn at(&mut self, method: &str, uri: &str, line: u64, character: u64) -> Value {
-        let place = json!({ "line": line, "character": character });
-        self.ask(method, json!({ "textDocument": { "uri": uri }, "position": place }))
+        let position = json!({ "line": line, "character": character });
+        self.ask(method, json!({ "textDocument": { "uri": uri }, "position": position }))
     }
 }
 
 /// Returns the code, line, start column and end column of each diagnostic.
-fn places(found: &[Value]) -> Vec<(&str, u64, u64, u64)> {
-    fn place(one: &Value) -> (&str, u64, u64, u64) {
-        let number = |place: &str, name: &str| one["range"][place][name].as_u64().expect("a number");
+fn positions(found: &[Value]) -> Vec<(&str, u64, u64, u64)> {
+    fn position(one: &Value) -> (&str, u64, u64, u64) {
+        let number = |position: &str, name: &str| one["range"][position][name].as_u64().expect("a number");
         let code = one["code"].as_str().expect("a code");
         (code, number("start", "line"), number("start", "character"), number("end", "character"))
     }
-    found.iter().map(place).collect()
+    found.iter().map(position).collect()
 }
 
 #[test]
@@ -93,7 +96,7 @@ fn server_supports_editing_rules_file() {
     let rules = "file:///rules/order.rules";
     let found = editor.open(rules, "total <= 500.0\n\n\"😀\" == country && average(total) > 1\ntotal > \n\"a\" * 2\n");
     assert_eq!(
-        places(&found),
+        positions(&found),
         [("unknown_function", 2, 19, 26), ("unexpected_end", 3, 8, 8), ("wrong_type", 4, 4, 5)],
         "{found:?}"
     );
@@ -117,17 +120,17 @@ fn server_supports_editing_rules_file() {
 #[test]
 fn definitions_are_checked_together() {
     let mut editor = Editor::start();
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let module = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/modules/steps.wasm");
-    fs::copy(module, folder.path().join("steps.wasm")).expect("copied");
-    let uri = format!("file://{}/our%20functions.txt", folder.path().display());
+    fs::copy(module, dir.path().join("steps.wasm")).expect("copied");
+    let uri = format!("file://{}/our%20functions.txt", dir.path().display());
     let good =
         "// ours\nbmi(kg, m) =\n  kg / (m * m)\nsteps(int) -> int = \"steps.wasm\"\nboth(x) = bmi(x, 2) + steps(3)\n";
     assert_eq!(editor.open(&uri, good), Vec::<Value>::new());
     let about = editor.at("textDocument/hover", &uri, 4, 11)["contents"]["value"].to_string();
     assert!(about.contains("bmi(kg, m) ="), "{about}");
     let found = editor.open(&uri, "f(x) = g(x) + y\ng(x) = 1\nh(int) -> int = \"none.wasm\"\n");
-    assert_eq!(places(&found), [("unknown_variable", 0, 14, 15), ("bad_function", 2, 16, 27)], "{found:?}");
+    assert_eq!(positions(&found), [("unknown_variable", 0, 14, 15), ("bad_function", 2, 16, 27)], "{found:?}");
     let found = editor.open(&uri, "f(x) = g(x)\ng(x) = f(x)\n");
     assert!(found.len() == 1 && found[0]["message"].to_string().contains("can't call itself"), "{found:?}");
     // The server exits when its stdin closes.
@@ -138,9 +141,9 @@ fn definitions_are_checked_together() {
 
 #[test]
 fn workbook_is_checked_against_its_table() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    fs::write(folder.path().join("a.csv"), "region,price\nn,1.5\n").expect("written");
-    let uri = format!("file://{}/book.toml", folder.path().display());
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    fs::write(dir.path().join("a.csv"), "region,price\nn,1.5\n").expect("written");
+    let uri = format!("file://{}/book.toml", dir.path().display());
     let text = "input.paths = 'a.csv'\nset.a = 'prize / region.all'\ngroup.region.all = 'sum(price)'\n";
     let mut editor = Editor::start();
     let found = editor.open(&uri, text);

@@ -5,17 +5,17 @@ use std::fmt::Write;
 use std::fs;
 use tempfile::TempDir;
 
-fn folder(files: &[(&str, &str)]) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+fn dir(files: &[(&str, &str)]) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
     for (name, text) in files {
-        fs::write(folder.path().join(name), text).unwrap();
+        fs::write(dir.path().join(name), text).unwrap();
     }
-    folder
+    dir
 }
 
 fn map(table: &str, formula: &str, options: &[&str]) -> String {
-    let folder = folder(&[("in.csv", table)]);
-    run_in(folder.path(), &[&["map", formula, "in.csv"], options].concat()).ok()
+    let dir = dir(&[("in.csv", table)]);
+    run_in(dir.path(), &[&["map", formula, "in.csv"], options].concat()).ok()
 }
 
 #[test]
@@ -65,9 +65,9 @@ fn nulls_can_be_tested_or_replaced() {
     assert_eq!(plain("x + y", &["--null-as", "x=10", "--null-as", "y=20"]), "3\n13\n24\n");
     assert_eq!(plain("y", &["--where", "is_null(x)"]), "3\n");
     assert_eq!(plain("1", &["--where", "x > 0"]), "1\n1\n");
-    let folder = folder(&[("in.csv", table)]);
+    let dir = dir(&[("in.csv", table)]);
     for options in [["-v", "x=1"], ["--null-as", "z=1"]] {
-        run_in(folder.path(), &[&["map", "x + y", "in.csv"], &options[..]].concat()).fails(2);
+        run_in(dir.path(), &[&["map", "x + y", "in.csv"], &options[..]].concat()).fails(2);
     }
 }
 
@@ -78,14 +78,14 @@ fn mistyped_cell_fails_its_row() {
         let _ = writeln!(table, "{i}");
     }
     table.push_str("oops\n7\n");
-    let folder = folder(&[("in.csv", &table)]);
-    let err = run_in(folder.path(), &["map", "x + 1", "in.csv", "-o", "out.csv"]).fails(1);
+    let dir = dir(&[("in.csv", &table)]);
+    let err = run_in(dir.path(), &["map", "x + 1", "in.csv", "-o", "out.csv"]).fails(1);
     assert!(err.contains("row 10001") && err.contains("--types"), "{err}");
-    assert_eq!(names(folder.path()), ["in.csv"]);
+    assert_eq!(names(dir.path()), ["in.csv"]);
     let args = ["map", "x + 1", "in.csv", "-o", "out.csv", "--on-error", "skip"];
-    let (_, err) = run_in(folder.path(), &args).ends(0);
+    let (_, err) = run_in(dir.path(), &args).ends(0);
     assert!(err.contains("1 of 10002 rows failed; first: row 10001:"), "{err}");
-    let out = fs::read_to_string(folder.path().join("out.csv")).unwrap();
+    let out = fs::read_to_string(dir.path().join("out.csv")).unwrap();
     assert_eq!((out.lines().count(), out.lines().last()), (10_002, Some("7,8")));
 }
 
@@ -93,19 +93,19 @@ fn mistyped_cell_fails_its_row() {
 fn types_can_be_set() {
     assert_eq!(map("x\n1\n2\n", "x / 2", &["-O", "plain", "--division", "int"]), "0\n1\n");
     assert_eq!(map("x\n1\n2\n", "x / 2", &["-O", "plain", "--types", "x=float"]), "0.5\n1\n");
-    let folder = folder(&[("in.csv", "x\n1\n")]);
-    let err = run_in(folder.path(), &["map", "x", "in.csv", "--types", "y=int"]).fails(2);
+    let dir = dir(&[("in.csv", "x\n1\n")]);
+    let err = run_in(dir.path(), &["map", "x", "in.csv", "--types", "y=int"]).fails(2);
     assert!(err.contains("\"y\""), "{err}");
 }
 
 #[test]
 fn other_text_formats_are_read() {
-    let folder = folder(&[
+    let dir = dir(&[
         ("a.tsv", "x\ty\n1\t2\n"),
         ("b.txt", "x;y\n1;2\n"),
         ("c.ndjson", "{\"x\":1,\"y\":2}\n\n{\"y\":3,\"x\":null}\n"),
     ]);
-    let map = |args: &[&str]| run_in(folder.path(), &[&["map", "x + y"], args, &["-O", "plain"]].concat()).ok();
+    let map = |args: &[&str]| run_in(dir.path(), &[&["map", "x + y"], args, &["-O", "plain"]].concat()).ok();
     assert_eq!(map(&["a.tsv"]), "3\n");
     assert_eq!(map(&["b.txt", "--delimiter", ";"]), "3\n");
     assert_eq!(map(&["c.ndjson"]), "3\n\n");
@@ -120,16 +120,16 @@ fn table_is_read_from_stdin() {
 
 #[test]
 fn output_may_replace_input() {
-    let folder = folder(&[("t.csv", "x\n1\n2\n")]);
-    run_in(folder.path(), &["map", "x + 1", "t.csv", "-o", "t.csv"]).ok();
-    assert_eq!(fs::read_to_string(folder.path().join("t.csv")).unwrap(), "x,result\n1,2\n2,3\n");
-    assert_eq!(names(folder.path()), ["t.csv"]);
+    let dir = dir(&[("t.csv", "x\n1\n2\n")]);
+    run_in(dir.path(), &["map", "x + 1", "t.csv", "-o", "t.csv"]).ok();
+    assert_eq!(fs::read_to_string(dir.path().join("t.csv")).unwrap(), "x,result\n1,2\n2,3\n");
+    assert_eq!(names(dir.path()), ["t.csv"]);
 }
 
 #[test]
 fn wrong_inputs_have_their_exit_codes() {
-    let folder = folder(&[("in.csv", "x,y\n1,2\n"), ("p.parquet", "PAR1"), ("d.json", "[]")]);
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = dir(&[("in.csv", "x,y\n1,2\n"), ("p.parquet", "PAR1"), ("d.json", "[]")]);
+    let run = |args: &[&str]| run_in(dir.path(), args);
     assert!(run(&["map", "x", "missing.csv"]).fails(66).contains("missing.csv"));
     assert!(run(&["map", "x", "p.parquet"]).fails(65).contains("Parquet"));
     run(&["map", "x", "d.json"]).fails(65);
@@ -138,13 +138,13 @@ fn wrong_inputs_have_their_exit_codes() {
     run(&["map", "x", "in.csv", "--where", "y >"]).fails(65);
     assert!(run(&["map", "x", "in.csv", "--as", "y"]).fails(2).contains("--as"));
     run(&["map", "x", "in.csv", "-o", "no/such/directory.csv"]).fails(2);
-    assert_eq!(names(folder.path()), ["d.json", "in.csv", "p.parquet"]);
+    assert_eq!(names(dir.path()), ["d.json", "in.csv", "p.parquet"]);
 }
 
 #[test]
 fn verbose_prints_column_types() {
-    let folder = folder(&[("in.csv", "x,y z\n1,2.5\n")]);
-    let (out, err) = run_in(folder.path(), &["map", "x", "in.csv", "-O", "plain", "--verbose"]).ends(0);
+    let dir = dir(&[("in.csv", "x,y z\n1,2.5\n")]);
+    let (out, err) = run_in(dir.path(), &["map", "x", "in.csv", "-O", "plain", "--verbose"]).ends(0);
     assert_eq!(out, "1\n");
     assert!(err.starts_with("columns: x int, y_z float\n"), "{err}");
 }
@@ -155,10 +155,10 @@ fn row_order_ignores_slot_count() {
         let _ = writeln!(table, "{i}");
         table
     });
-    let folder = folder(&[("in.csv", &table)]);
+    let dir = dir(&[("in.csv", &table)]);
     for slots in ["1", "4"] {
-        run_in(folder.path(), &["map", "x % 97", "in.csv", "-o", "out.csv", "--slots", slots]).ok();
-        let out = fs::read_to_string(folder.path().join("out.csv")).unwrap();
+        run_in(dir.path(), &["map", "x % 97", "in.csv", "-o", "out.csv", "--slots", slots]).ok();
+        let out = fs::read_to_string(dir.path().join("out.csv")).unwrap();
         let mut lines = out.lines();
         assert_eq!(lines.next(), Some("x,result"));
         for i in 0..200_000 {
@@ -171,12 +171,12 @@ fn row_order_ignores_slot_count() {
 #[test]
 fn dialect_options_read_messy_tables() {
     use std::io::Write as _;
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     packed.write_all("preis;anzahl;ort\n1.234,5;2;Köln\n7,25;NA;Bonn\n".as_bytes()).expect("written");
-    fs::write(folder.path().join("verkauf.csv.gz"), packed.finish().expect("packed")).expect("a file");
+    fs::write(dir.path().join("verkauf.csv.gz"), packed.finish().expect("packed")).expect("a file");
     let options = ["--decimal", ",", "--null", "NA", "--as", "summe", "-O", "csv"];
-    let found = run_in(folder.path(), &[&["map", "preis * anzahl", "verkauf.csv.gz"], &options[..]].concat()).ok();
+    let found = run_in(dir.path(), &[&["map", "preis * anzahl", "verkauf.csv.gz"], &options[..]].concat()).ok();
     assert_eq!(found, "preis;anzahl;ort;summe\n1.234,5;2;Köln;2469,0\n7,25;;Bonn;\n");
 
     let latin = run_with(&["map", "len(s)", "-", "--encoding", "latin1", "--names", "s", "-O", "plain"], *b"caf\xe9\n");

@@ -20,25 +20,26 @@ enum ServerBehaviour {
 
 /// Serves `files` until the process exits. Returns the port, and a handle to change the server's behaviour.
 fn serve(files: &Arc<Files>) -> (u16, Arc<Mutex<ServerBehaviour>>) {
-    let (listener, manner) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(ServerBehaviour::Proper)));
-    let (port, files, told) = (listener.local_addr().unwrap().port(), Arc::downgrade(files), Arc::clone(&manner));
+    let (listener, behaviour) =
+        (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(ServerBehaviour::Proper)));
+    let (port, files, shared) = (listener.local_addr().unwrap().port(), Arc::downgrade(files), Arc::clone(&behaviour));
     std::thread::spawn(move || {
         for (number, stream) in listener.incoming().flatten().enumerate() {
-            let manner = *told.lock();
-            files.upgrade().and_then(|files| answer(stream, &files, manner, number));
+            let behaviour = *shared.lock();
+            files.upgrade().and_then(|files| answer(stream, &files, behaviour, number));
         }
     });
-    (port, manner)
+    (port, behaviour)
 }
 
-fn answer(mut stream: TcpStream, files: &Files, manner: ServerBehaviour, number: usize) -> Option<()> {
+fn answer(mut stream: TcpStream, files: &Files, behaviour: ServerBehaviour, number: usize) -> Option<()> {
     let head: Vec<_> =
         BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let path = head.first()?.split(' ').nth(1)?;
     let name = path.rsplit('/').next()?;
     let all = files.read(name);
     let range = head.iter().find_map(|line| line.strip_prefix("range: bytes=")?.split_once('-'));
-    let (status, mut body) = match (manner, range) {
+    let (status, mut body) = match (behaviour, range) {
         (ServerBehaviour::Flaky, _) if number.is_multiple_of(3) => ("503 Slow Down".to_owned(), &all[..0]),
         (ServerBehaviour::Redirecting, _) if path.starts_with("/open") => {
             (format!("302 Found\r\nLocation: /{name}"), &all[..0])
@@ -49,10 +50,10 @@ fn answer(mut stream: TcpStream, files: &Files, manner: ServerBehaviour, number:
             &all[first.parse().ok()?..=last.parse().ok()?],
         ),
     };
-    let (etag, len) = (manner == ServerBehaviour::Changed && range.is_some(), body.len());
+    let (etag, len) = (behaviour == ServerBehaviour::Changed && range.is_some(), body.len());
     write!(stream, "HTTP/1.1 {status}\r\nETag: \"{etag}\"\r\nContent-Length: {len}\r\nConnection: close\r\n\r\n")
         .ok()?;
-    if manner == ServerBehaviour::Flaky && number % 3 == 1 {
+    if behaviour == ServerBehaviour::Flaky && number % 3 == 1 {
         body = &body[..len / 2];
     }
     stream.write_all(if head[0].starts_with("HEAD") { &[] } else { body }).ok()
@@ -60,9 +61,9 @@ fn answer(mut stream: TcpStream, files: &Files, manner: ServerBehaviour, number:
 
 #[test]
 fn object_reads_never_mix_versions() {
-    let files = Arc::new(Files::of(&[("a.csv", &rows(0..40_000))]));
+    let files = Arc::new(Files::new(&[("a.csv", &rows(0..40_000))]));
     files.run("map id a.csv --as y -o a.parquet").ok();
-    let (expected, (port, manner)) = (files.run("map x a.csv --reduce sum").ok(), serve(&files));
+    let (expected, (port, behaviour)) = (files.run("map x a.csv --reduce sum").ok(), serve(&files));
     for name in ["a.csv", "a.parquet"] {
         let line = format!("map x http://127.0.0.1:{port}/open/{name} --reduce sum");
         for now in [
@@ -71,10 +72,10 @@ fn object_reads_never_mix_versions() {
             ServerBehaviour::WithoutRanges,
             ServerBehaviour::Redirecting,
         ] {
-            *manner.lock() = now;
+            *behaviour.lock() = now;
             assert_eq!(files.run(&line).ok(), expected);
         }
-        *manner.lock() = ServerBehaviour::Changed;
+        *behaviour.lock() = ServerBehaviour::Changed;
         says(files.run(&line).fails(65), &[name, "written to"]);
     }
     for url in ["http://me:hush@localhost/a.csv", "http://localhost/a.csv?key=hush", "s3://me:hush@lake/a.csv"] {
@@ -84,8 +85,8 @@ fn object_reads_never_mix_versions() {
 
 #[test]
 fn nodes_read_only_allowed_urls() {
-    let files = Arc::new(Files::of(&["a.csv", "b.csv", "c.csv"].map(|name| (name, "x\n1\n2\n"))));
-    let (port, manner) = serve(&files);
+    let files = Arc::new(Files::new(&["a.csv", "b.csv", "c.csv"].map(|name| (name, "x\n1\n2\n"))));
+    let (port, behaviour) = serve(&files);
     let urls = format!("shared_urls = ['http://127.0.0.1:{port}/open', 'http://localhost:{port}/open']");
     files.write("node.toml", format!("[namespaces.b]\nshared_urls = []\n[cluster]\n{urls}\n"));
     let configured = |mut command: std::process::Command, networks: &str| {
@@ -100,13 +101,13 @@ fn nodes_read_only_allowed_urls() {
 
     let mut cluster = Cluster::master_on("127.0.0.1:0", |command| configured(command, "127.0.0.1"));
     let worker = configured(cluster.worker_command(&cluster.master.address("gossip")), "127.0.0.1");
-    cluster.workers.push(Node::start(worker, cluster.folder.path().join("one")));
+    cluster.workers.push(Node::start(worker, cluster.dir.path().join("one")));
     cluster.wait_for_workers(1);
     let map = |rest: &str| files.run_on(&cluster, &format!("map x -O plain http://127.0.0.1:{port}/{rest}"));
     assert_eq!(map("open/a.csv b.csv").ok(), "1\n2\n1\n2\n");
     for refused in ["a.csv", "opened/a.csv", "open/../a.csv", "open/%2e%2e/a.csv", "open/a.csv --namespace b"] {
         says(map(refused).fails(77), &["cluster.shared_urls"]);
     }
-    *manner.lock() = ServerBehaviour::Redirecting;
+    *behaviour.lock() = ServerBehaviour::Redirecting;
     says(map("open/c.csv").fails(65), &["302"]);
 }

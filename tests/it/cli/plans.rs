@@ -9,8 +9,8 @@ use tempfile::TempDir;
 const TYPES: [&str; 2] = ["--types", "price=decimal(2),rate=decimal(3)"];
 
 /// Writes one table with nulls as `in.parquet`, which Quipu's page decoder reads, and as `in.arrow`, which bypasses it.
-fn folder(rows: u64) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+fn dir(rows: u64) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
     let mut table = String::from("id,k,price,rate,x,day,mode,note\n");
     for row in 0..rows {
         let mixed = row.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
@@ -22,16 +22,16 @@ fn folder(rows: u64) -> TempDir {
         let x = (mixed % 100_003) as f64 / 7.0;
         let _ = writeln!(table, "{row},{k},{price},0.{:03},{x:?},{day},{mode},note {}", mixed % 11, mixed % 20_011);
     }
-    fs::write(folder.path().join("in.csv"), table).unwrap();
+    fs::write(dir.path().join("in.csv"), table).unwrap();
     for file in ["in.parquet", "in.arrow"] {
-        run_in(folder.path(), &[&["map", "in.csv", "--set", "one=1", "-o", file], &TYPES[..]].concat()).ok();
+        run_in(dir.path(), &[&["map", "in.csv", "--set", "one=1", "-o", file], &TYPES[..]].concat()).ok();
     }
-    folder
+    dir
 }
 
 #[test]
 fn filter_pushdown_keeps_results() {
-    let folder = folder(20_000);
+    let dir = dir(20_000);
     let conditions = [
         "day >= date(\"2024-03-01\") && k < 7 && day < date(\"2024-09-01\") && rate > dec(\"0.002\")",
         "like(note, \"%1%7\") && mode != \"AIR\"",
@@ -49,7 +49,7 @@ fn filter_pushdown_keeps_results() {
     ];
     for (condition, job) in conditions.into_iter().flat_map(|condition| jobs.map(|job| (condition, job))) {
         let run =
-            |input: &[&str]| run_in(folder.path(), &[&["map"], job, input, &["--on-error", "skip"]].concat()).ends(0);
+            |input: &[&str]| run_in(dir.path(), &[&["map"], job, input, &["--on-error", "skip"]].concat()).ends(0);
         // A condition that reads a computed column is evaluated as a whole, with the other formulas. There, only
         // false ends an `&&` early; in `--where`, null does too.
         let keep = format!("keep={}", condition.replace("k > 40 &&", "coalesce(k > 40, false) &&"));
@@ -58,15 +58,14 @@ fn filter_pushdown_keeps_results() {
             assert!(run(&[input, &["--where", condition]].concat()).0 == expected, "{condition} {job:?} {input:?}");
         }
     }
-    let failure =
-        |file| run_in(folder.path(), &["map", "x", file, "--where", conditions[2], "--reduce", "sum"]).ends(1).1;
+    let failure = |file| run_in(dir.path(), &["map", "x", file, "--where", conditions[2], "--reduce", "sum"]).ends(1).1;
     assert_eq!(failure("in.parquet"), failure("in.arrow"));
 }
 
 #[test]
 fn dense_keys_match_sparse_keys() {
-    let folder = folder(20_000);
-    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let dir = dir(20_000);
+    let run = |args: &[&str]| run_in(dir.path(), args).ok();
     let scattered = "k * 1000000007000";
     let values = |csv: String| Vec::from_iter(csv.lines().map(|line| line.split_once(',').unwrap().1.to_owned()));
     let grouped = |key: &str| {
@@ -78,7 +77,7 @@ fn dense_keys_match_sparse_keys() {
         // The keys are shuffled, and omit the multiples of 5.
         let keys = (0..50).map(|row| row * 7 % 50).filter(|k| k % 5 != 0);
         let rows: String = keys.map(|k| format!("{},name {k}\n", k * factor)).collect();
-        fs::write(folder.path().join("names.csv"), format!("key,name\n{rows}")).unwrap();
+        fs::write(dir.path().join("names.csv"), format!("key,name\n{rows}")).unwrap();
         let key = format!("key={key}");
         run(&[
             "map",
@@ -102,18 +101,18 @@ fn dense_keys_match_sparse_keys() {
 
 #[test]
 fn rows_after_failure_are_never_written() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let rows: String = (0..200_000).map(|row| format!("{row},{}\n", u8::from(row != 3))).collect();
-    fs::write(folder.path().join("in.csv"), format!("i,a\n{rows}")).unwrap();
+    fs::write(dir.path().join("in.csv"), format!("i,a\n{rows}")).unwrap();
     // Repeat, because a later shard finishes first only in some runs.
     for _ in 0..5 {
         let job = ["map", "in.csv", "--set", "z=i % a", "-O", "csv", "--slots", "4"];
-        assert_eq!(run_in(folder.path(), &job).ends(1).0.lines().nth(1), None);
-        assert!(run_in(folder.path(), &[&job[..], &["--limit", "10"]].concat()).ends(1).1.contains("row 4"));
+        assert_eq!(run_in(dir.path(), &job).ends(1).0.lines().nth(1), None);
+        assert!(run_in(dir.path(), &[&job[..], &["--limit", "10"]].concat()).ends(1).1.contains("row 4"));
     }
     let limited = |limit| {
         let job = ["map", "i % a", "in.csv", "--on-error", "skip", "--strict", "--limit", limit];
-        run_in(folder.path(), &job)
+        run_in(dir.path(), &job)
     };
     assert_eq!(limited("3").ok().lines().count(), 4);
     assert!(limited("4").fails(65).contains("rows failed"));
@@ -121,7 +120,7 @@ fn rows_after_failure_are_never_written() {
 
 #[test]
 fn job_started_while_unpacking_sees_all_rows() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // 60 MB of rows, in gzip members of 1,000 rows each.
     let member = |text: String| {
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -131,26 +130,26 @@ fn job_started_while_unpacking_sees_all_rows() {
     let rows = member(format!("{},3\n", "a".repeat(997)).repeat(1_000)).repeat(60);
     let whole = [member("item,qty\n".into()), rows, member("Total,180000\n".into())].concat();
     let job = ["map", "in.csv.gz", "--reduce", "sum(qty)", "-O", "plain"];
-    fs::write(folder.path().join("in.csv.gz"), &whole).unwrap();
-    let (sum, warning) = run_in(folder.path(), &job).ends(0);
+    fs::write(dir.path().join("in.csv.gz"), &whole).unwrap();
+    let (sum, warning) = run_in(dir.path(), &job).ends(0);
     assert!(sum == "360000\n" && warning.contains("--skip-footer"), "{sum} {warning}");
-    fs::write(folder.path().join("in.csv.gz"), &whole[..whole.len() - 100]).unwrap();
-    let error = run_in(folder.path(), &job).fails(65);
-    assert_eq!(error, run_in(folder.path(), &[&job[..], &["--strict"]].concat()).fails(65));
+    fs::write(dir.path().join("in.csv.gz"), &whole[..whole.len() - 100]).unwrap();
+    let error = run_in(dir.path(), &job).fails(65);
+    assert_eq!(error, run_in(dir.path(), &[&job[..], &["--strict"]].concat()).fails(65));
     assert!(error.contains("in.csv.gz"), "{error}");
 }
 
 #[test]
 fn copied_column_chunks_keep_input_rows() {
-    let folder = folder(150_000);
-    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let dir = dir(150_000);
+    let run = |args: &[&str]| run_in(dir.path(), args).ok();
     let text = |file: &str| run(&["map", file, "--set", "two=2", "-O", "csv"]);
     run(&["map", "price * rate", "in.arrow", "-o", "expected.arrow"]);
     let expected = text("expected.arrow");
     for codec in ["snappy", "zstd"] {
         let bytes = ["1", "3"].map(|slots| {
             run(&["map", "price * rate", "in.parquet", "-o", "out.parquet", "--compression", codec, "--slots", slots]);
-            fs::read(folder.path().join("out.parquet")).unwrap()
+            fs::read(dir.path().join("out.parquet")).unwrap()
         });
         assert!(bytes[0] == bytes[1] && text("out.parquet") == expected, "{codec}");
     }
@@ -158,20 +157,20 @@ fn copied_column_chunks_keep_input_rows() {
 
 #[test]
 fn filter_passes_oversized_texts_through() {
-    let (folder, long) = (tempfile::tempdir().unwrap(), "x".repeat(40_000));
-    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let (dir, long) = (tempfile::tempdir().unwrap(), "x".repeat(40_000));
+    let run = |args: &[&str]| run_in(dir.path(), args).ok();
     // The text is a single dictionary entry. Expanded, a block's selected rows are too large for one part.
     let texts = arrow_array::StringArray::from_iter_values(std::iter::repeat_n(&long, 600));
     let columns: [(_, arrow_array::ArrayRef); 2] =
         [("n", Arc::new(arrow_array::Int64Array::from_iter_values(0..600))), ("text", Arc::new(texts))];
     let batch = arrow_array::RecordBatch::try_from_iter(columns).unwrap();
-    let file = fs::File::create(folder.path().join("in.parquet")).unwrap();
+    let file = fs::File::create(dir.path().join("in.parquet")).unwrap();
     let mut writer = parquet::arrow::ArrowWriter::try_new(file, batch.schema(), None).unwrap();
     writer.write(&batch).and_then(|()| writer.close()).unwrap();
     let rows: String = (0..600).step_by(2).map(|n| format!("{n},{long},{}\n", 3 * n)).collect();
     for file in ["out.csv", "out.parquet"] {
         run(&["map", "in.parquet", "--where", "n % 2 == 0", "--set", "m=3 * n", "-o", file]);
     }
-    let written = fs::read_to_string(folder.path().join("out.csv")).unwrap();
+    let written = fs::read_to_string(dir.path().join("out.csv")).unwrap();
     assert!(written == format!("n,text,m\n{rows}") && written == run(&["map", "out.parquet", "-O", "csv"]));
 }

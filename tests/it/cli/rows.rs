@@ -17,7 +17,7 @@ fn last_axis_varies_fastest() {
 
 #[test]
 fn rows_render_in_every_format() {
-    let sweep = |form| run(&["sweep", "x * x", "--over", "x=0.0:1.0/3", "--as", "y", "-O", form]).ok();
+    let sweep = |format| run(&["sweep", "x * x", "--over", "x=0.0:1.0/3", "--as", "y", "-O", format]).ok();
     assert_eq!(sweep("ndjson").lines().count(), 3);
     assert_eq!(json_of(&sweep("json")), json!([{"x":0.0,"y":0.0},{"x":0.5,"y":0.25},{"x":1.0,"y":1.0}]));
     assert_eq!(sweep("plain"), "0\n0.25\n1\n");
@@ -58,12 +58,12 @@ fn exact_reductions_are_rounded_once() {
 
 #[test]
 fn failed_job_leaves_no_file() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let args = ["sweep", "10 / (x - 3)", "--over", "x=0:6:1"];
-    let ran = run_in(folder.path(), &[&args[..], &["-o", "out.csv"]].concat());
+    let ran = run_in(dir.path(), &[&args[..], &["-o", "out.csv"]].concat());
     let err = ran.fails(1);
     assert!(err.contains("row 4: 10 / 0"), "{err}");
-    assert_eq!(names(folder.path()), Vec::<String>::new());
+    assert_eq!(names(dir.path()), Vec::<String>::new());
 }
 
 #[test]
@@ -78,15 +78,15 @@ fn on_error_nulls_or_skips_failed_rows() {
 
 #[test]
 fn output_file_is_replaced_atomically() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("out.csv");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("out.csv");
     std::fs::write(&path, "old").unwrap();
     let failing = ["sweep", "10 / x", "--over", "x=0:3:1", "-o", "out.csv"];
-    run_in(folder.path(), &failing).fails(1);
+    run_in(dir.path(), &failing).fails(1);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
-    run_in(folder.path(), &["sweep", "x", "--over", "x=0:2:1", "-o", "out.csv"]).ok();
+    run_in(dir.path(), &["sweep", "x", "--over", "x=0:2:1", "-o", "out.csv"]).ok();
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "x,result\n0,0\n1,1\n");
-    assert_eq!(names(folder.path()), ["out.csv"]);
+    assert_eq!(names(dir.path()), ["out.csv"]);
 }
 
 #[test]
@@ -196,15 +196,15 @@ fn closed_stdout_exits_quietly() {
 
 #[test]
 fn interrupt_leaves_no_partial_file() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("out.csv"), "old").unwrap();
-    let child = quipu(&ENDLESS).args(["-o", "out.csv"]).current_dir(folder.path()).spawn().unwrap();
-    until("the output is begun", || names(folder.path()).len() > 1);
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("out.csv"), "old").unwrap();
+    let child = quipu(&ENDLESS).args(["-o", "out.csv"]).current_dir(dir.path()).spawn().unwrap();
+    until("the output is begun", || names(dir.path()).len() > 1);
     interrupt(&child);
     let (_, err) = finish(child, Vec::new()).ends(130);
     assert!(err.contains("interrupted"), "{err}");
-    assert_eq!(names(folder.path()), ["out.csv"]);
-    assert_eq!(std::fs::read_to_string(folder.path().join("out.csv")).unwrap(), "old");
+    assert_eq!(names(dir.path()), ["out.csv"]);
+    assert_eq!(std::fs::read_to_string(dir.path().join("out.csv")).unwrap(), "old");
 }
 
 #[test]

@@ -6,9 +6,9 @@ use std::fs;
 const SALES: &str = "item,price,qty,cost,note\npen,1.5,4,5.0,a\ncup,3.0,2,,b\nhat,7.00,1,2.5,\"c,d\"\n";
 
 fn map(options: &[&str]) -> crate::support::command::Ran {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("sales.csv"), SALES).unwrap();
-    run_in(folder.path(), &[&["map", "sales.csv"], options].concat())
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("sales.csv"), SALES).unwrap();
+    run_in(dir.path(), &[&["map", "sales.csv"], options].concat())
 }
 
 #[test]
@@ -40,9 +40,9 @@ fn generated_rows_take_several_formulas() {
 
 #[test]
 fn parquet_keeps_types_of_selected_columns() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("sales.csv"), SALES).unwrap();
-    let run = |args: &[&str]| run_in(folder.path(), args);
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("sales.csv"), SALES).unwrap();
+    let run = |args: &[&str]| run_in(dir.path(), args);
     run(&["map", "sales.csv", "--set", "even=qty % 2 == 0", "--select", "qty,even,item", "-o", "out.parquet"]).ok();
     let args = ["map", "out.parquet", "--set", "n=if(even, qty, 0)", "--select", "n,item"];
     assert_eq!(run(&args).ok(), "n,item\n4,pen\n2,cup\n0,hat\n");
@@ -67,12 +67,12 @@ fn invalid_formula_sets_are_refused() {
 
 #[test]
 fn formulas_are_read_from_files() {
-    let folder = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
     write("a.txt", "// Areas.\nlet side = x + 1\narea = side\n  * side\n");
     write("b.formula", "y = x * 2;\ny + 1\n");
     write("points.csv", "x\n1\n4\n");
-    let run = |line: &str| run_in(folder.path(), &line.split(' ').collect::<Vec<_>>()).ok();
+    let run = |line: &str| run_in(dir.path(), &line.split(' ').collect::<Vec<_>>()).ok();
     for rows in ["sweep --over x=1,4", "sweep --from points.csv", "map points.csv"] {
         assert_eq!(run(&format!("{rows} -f a.txt")), "x,area\n1,4\n4,25\n");
         assert_eq!(run(&format!("{rows} -f b.formula --as z")), "x,z\n1,3\n4,9\n");

@@ -70,7 +70,7 @@ fn written(properties: WriterPropertiesBuilder) -> (Vec<u8>, ParquetMetaData) {
 
 #[test]
 fn pruned_pages_are_not_read() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
     for (condition, read) in [
         ("id >= 2600 && id < 4100", 2_500..4_500),
@@ -92,7 +92,7 @@ fn pruned_pages_are_not_read() {
 
 #[test]
 fn pruned_row_groups_are_not_read() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     files.write("whole/k=1/t.parquet", table(EnabledStatistics::None, &[]));
     for (condition, unread) in [
         ("id >= 6000 && id < 9001", &[0, 1, 4, 5, 6][..]),
@@ -107,25 +107,25 @@ fn pruned_row_groups_are_not_read() {
         files.write("cut/k=1/t.parquet", table(EnabledStatistics::Chunk, unread));
         for (path, output) in [("", "-O csv"), ("", "--reduce count,variance,argmin"), ("/k=1/t.parquet", "-O ndjson")]
         {
-            let run = |folder: &str| {
-                files.run(&format!("map 'x * id' {folder}{path} --where '{condition}' -v limit=1500 {output}")).ok()
+            let run = |dir: &str| {
+                files.run(&format!("map 'x * id' {dir}{path} --where '{condition}' -v limit=1500 {output}")).ok()
             };
             assert!(run("cut") == run("whole"), "{condition} of {path} {output}");
         }
     }
     files.write("cut/k=1/t.parquet", table(EnabledStatistics::Chunk, &[0, 2, 3, 4, 5, 6]));
-    for form in ["parquet", "arrow"] {
-        let run = |folder: &str| {
-            files.run(&format!("map x {folder}/k=1/t.parquet --where 'id > 2999 && id < 6000' -o out.{form}")).ok();
-            files.read(&format!("out.{form}"))
+    for format in ["parquet", "arrow"] {
+        let run = |dir: &str| {
+            files.run(&format!("map x {dir}/k=1/t.parquet --where 'id > 2999 && id < 6000' -o out.{format}")).ok();
+            files.read(&format!("out.{format}"))
         };
-        assert!(run("cut") == run("whole"), "{form}");
+        assert!(run("cut") == run("whole"), "{format}");
     }
 }
 
 #[test]
 fn pruning_keeps_rows_that_may_pass_or_fail() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
     files.write("statistics.parquet", table(EnabledStatistics::Chunk, &[]));
     for options in [
@@ -142,7 +142,7 @@ fn pruning_keeps_rows_that_may_pass_or_fail() {
 
 #[test]
 fn null_conjunct_short_circuits_filter() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
     files.write("statistics.parquet", table(EnabledStatistics::Chunk, &[]));
     // `x` is null where `id % 1000` is 7. Skipped rows are read as nulls, so `coalesce` makes them fail too.

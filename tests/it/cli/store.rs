@@ -31,7 +31,7 @@ fn refused(output: &Output, code: i32, words: [&str; WORDS_MAX]) {
 }
 
 fn data_dir(cluster: &Cluster) -> PathBuf {
-    cluster.folder.path().join("data")
+    cluster.dir.path().join("data")
 }
 
 fn stop(master: &mut Node) {
@@ -70,7 +70,7 @@ fn submit(cluster: &Cluster, args: &[&str]) -> String {
 #[test]
 fn backup_restores_master_state() {
     let mut cluster = Cluster::start(1);
-    let table = cluster.folder.path().join("table.csv");
+    let table = cluster.dir.path().join("table.csv");
     fs::write(&table, "a,b\n1,2\n3,4\n").expect("table");
     let ended = vec![
         submit(&cluster, &[&["sweep"][..], &LARGE, &["--label", "size=large"]].concat()),
@@ -102,15 +102,15 @@ fn backup_restores_master_state() {
     assert!(store_ok(&["stats"], &data).contains("3 succeeded"));
     assert!(store_ok(&["compact"], &data).contains("after"));
 
-    let backup = cluster.folder.path().join("backup.tar");
+    let backup = cluster.dir.path().join("backup.tar");
     let file = backup.to_str().expect("a path").to_owned();
     assert!(store_ok(&["export", &file], &data).contains("records"));
     refused(&store(&["export", &file], &data), 2, ["backup.tar", "already exists", "give a new file"]);
     refused(&store(&["import", &file], &data), 2, ["already exists", "import into a new data directory", ""]);
 
     let bytes = fs::read(&backup).expect("read");
-    let bad = cluster.folder.path().join("bad.tar");
-    let nowhere = cluster.folder.path().join("nowhere");
+    let bad = cluster.dir.path().join("bad.tar");
+    let nowhere = cluster.dir.path().join("nowhere");
     let mut flipped = bytes.clone();
     flipped[bytes.len() / 2] ^= 1;
     for damaged in [&flipped, &bytes[..bytes.len() / 3], &b"no backup at all"[..]] {
@@ -121,10 +121,10 @@ fn backup_restores_master_state() {
     }
     refused(&store(&["import", "missing.tar"], &nowhere), 66, ["missing.tar", "", ""]);
 
-    let restored = cluster.folder.path().join("restored");
+    let restored = cluster.dir.path().join("restored");
     store_ok(&["import", &file], &restored);
     store_ok(&["verify"], &restored);
-    cluster.master = Node::start(master_on(&cluster, &restored), cluster.folder.path().join("restored.log"));
+    cluster.master = Node::start(master_on(&cluster, &restored), cluster.dir.path().join("restored.log"));
     let after = (results(&cluster, &ended), schedules(&cluster));
     assert_eq!(after, (before.1, before.2));
     let of = |jobs: Vec<Value>| -> Vec<Value> {
@@ -147,7 +147,7 @@ fn restarted_master_resumes_jobs() {
     let mut cluster = Cluster::master();
     let id = submit(&cluster, &[&["sweep"][..], &LARGE].concat());
     stop(&mut cluster.master);
-    cluster.master = Node::start(master_on(&cluster, &data_dir(&cluster)), cluster.folder.path().join("second.log"));
+    cluster.master = Node::start(master_on(&cluster, &data_dir(&cluster)), cluster.dir.path().join("second.log"));
     assert_eq!(jobs(&cluster)[0]["state"], "queued");
     cluster.add_worker();
     assert!(cluster.run(&["job", "wait", &id]).status.success());
@@ -179,8 +179,11 @@ fn verify_reports_damaged_results() {
     bytes[1000] ^= 1;
     fs::write(&path, bytes).expect("damaged");
     let output = store(&["verify"], &data_dir(&cluster));
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(told.contains(&format!("job {id}: the results from row")) && told.contains("are damaged"), "{told}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        printed.contains(&format!("job {id}: the results from row")) && printed.contains("are damaged"),
+        "{printed}"
+    );
     refused(&output, 65, [data_dir(&cluster).to_str().expect("a path"), "has 1 problem", ""]);
 }
 
@@ -194,7 +197,8 @@ fn truncated_journal_needs_accept_loss() {
     let data = data_dir(&cluster);
     let tables = fs::read_dir(data.join("store").join("tables")).expect("tables");
     let journals = tables.map(|file| file.expect("entry").path());
-    let journal = journals.filter(|path| path.extension().is_some_and(|ending| ending == "jnl")).max().expect("one");
+    let journal =
+        journals.filter(|path| path.extension().is_some_and(|extension| extension == "jnl")).max().expect("one");
     let bytes = fs::read(&journal).expect("read");
     let written = bytes.iter().rposition(|byte| *byte != 0).expect("a record");
     fs::write(&journal, &bytes[..written / 2]).expect("cut");
@@ -207,7 +211,7 @@ fn truncated_journal_needs_accept_loss() {
     assert!(String::from_utf8_lossy(&looked.stdout).contains("--accept-loss"), "{looked:?}");
     let accepted = store(&["verify", "--accept-loss"], &data);
     refused(&accepted, 0, ["acknowledged commands are discarded", "", ""]);
-    cluster.master = Node::start(master_on(&cluster, &data), cluster.folder.path().join("second.log"));
+    cluster.master = Node::start(master_on(&cluster, &data), cluster.dir.path().join("second.log"));
     assert!(cluster.jobs().len() < 4);
     let next = submit(&cluster, &["eval", "5"]);
     assert_eq!(cluster.jobs().last().map(|job| job["id"].to_string()), Some(next));
@@ -215,25 +219,20 @@ fn truncated_journal_needs_accept_loss() {
 
 #[test]
 fn missing_or_newer_store_is_refused() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for command in [&["verify"][..], &["stats"], &["compact"], &["export", "backup.tar"]] {
-        refused(&store(command, folder.path()), 66, ["there is no store in", "--data-dir", ""]);
-        let without = quipu().arg("store").args(command).env("HOME", folder.path()).output().expect("runs");
+        refused(&store(command, dir.path()), 66, ["there is no store in", "--data-dir", ""]);
+        let without = quipu().arg("store").args(command).env("HOME", dir.path()).output().expect("runs");
         refused(&without, 2, ["no data directory is given", "QUIPU_DATA_DIR", ""]);
     }
-    refused(&store(&["verify", "-O", "csv"], folder.path()), 2, ["table or json", "", ""]);
-    assert_eq!(fs::read_dir(folder.path()).expect("a directory").count(), 0, "nothing is made");
-    let format = folder.path().join("store").join("format");
-    fs::create_dir(folder.path().join("store")).expect("a directory");
+    refused(&store(&["verify", "-O", "csv"], dir.path()), 2, ["table or json", "", ""]);
+    assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 0, "nothing is made");
+    let format = dir.path().join("store").join("format");
+    fs::create_dir(dir.path().join("store")).expect("a directory");
     fs::write(format, "quipu store 99\n").expect("written");
-    refused(&store(&["verify"], folder.path()), 65, ["has format 99", "quipu store export", ""]);
+    refused(&store(&["verify"], dir.path()), 65, ["has format 99", "quipu store export", ""]);
     let cluster = Cluster::master();
-    refused(
-        &master_on(&cluster, folder.path()).output().expect("runs"),
-        78,
-        ["has format 99", "quipu store export", ""],
-    );
-    let from_environment =
-        quipu().args(["store", "stats"]).env("QUIPU_DATA_DIR", folder.path()).output().expect("runs");
+    refused(&master_on(&cluster, dir.path()).output().expect("runs"), 78, ["has format 99", "quipu store export", ""]);
+    let from_environment = quipu().args(["store", "stats"]).env("QUIPU_DATA_DIR", dir.path()).output().expect("runs");
     refused(&from_environment, 65, ["has format 99", "", ""]);
 }

@@ -28,7 +28,7 @@ fn submitted_jobs_outlive_their_command() {
 #[test]
 fn batch_submission_is_idempotent() {
     let cluster = Cluster::start(1);
-    let path = cluster.folder.path().join("formulas.txt");
+    let path = cluster.dir.path().join("formulas.txt");
     fs::write(&path, "1 + 1\n\n2 * 3\n7 / 2\n").expect("formulas");
     let path = path.to_str().expect("a path");
     let each = ["submit", "eval", "-f", path, "--each", "--idempotency-key", "k", "--deadline", "60s"];
@@ -41,7 +41,7 @@ fn batch_submission_is_idempotent() {
     // Reusing the first line's key for a different job is a conflict.
     assert_eq!(cluster.run(&["submit", "eval", "5", "--idempotency-key", "k"]).status.code(), Some(65));
 
-    let path = cluster.folder.path().join("jobs.ndjson");
+    let path = cluster.dir.path().join("jobs.ndjson");
     let good = r#"{"spec":{"kind":{"eval":{"formulas":["8 * 8"]}}}}"#;
     fs::write(&path, format!("{good}\nnonsense\n{good}\n")).expect("jobs");
     let batch = cluster.run(&["submit", "batch", path.to_str().expect("a path")]);
@@ -56,9 +56,9 @@ fn missing_worker_warning_goes_to_stderr() {
     let mut command = cluster.client(&["submit", "eval", "6 * 7", "--wait", "-O", "json"]);
     let mut waiting = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs");
     let mut errors = BufReader::new(waiting.stderr.take().expect("standard error"));
-    let mut told = String::new();
-    errors.read_line(&mut told).expect("a line");
-    assert!(told.starts_with("warning: job 1 waits: no worker is connected"), "{told}");
+    let mut warning = String::new();
+    errors.read_line(&mut warning).expect("a line");
+    assert!(warning.starts_with("warning: job 1 waits: no worker is connected"), "{warning}");
     cluster.add_worker();
     let output = waiting.wait_with_output().expect("ends");
     let job: Value = serde_json::from_slice(&output.stdout).expect("one document");

@@ -102,8 +102,9 @@ fn check_reports_all_errors_with_positions() {
                 fine = 'a + b + c'\n[reduce]\nt = 'sum(x + nope)'\nu = 'summ(x)'\n[lookup.l]\nfile = 't.csv'\nkey = 'k'\n";
     let desk = Desk::new(book).with("lib/more.toml", "let.e = 'k * 2'");
     let found: Value = serde_json::from_str(&desk.run("check b.toml -O json").ends(65).0).unwrap();
-    let place = |error: &Value| format!("{}:{}:{} {}", error["file"], error["line"], error["column"], error["code"]);
-    let found: Vec<_> = found["errors"].as_array().unwrap().iter().map(|error| place(error).replace('"', "")).collect();
+    let position = |error: &Value| format!("{}:{}:{} {}", error["file"], error["line"], error["column"], error["code"]);
+    let found: Vec<_> =
+        found["errors"].as_array().unwrap().iter().map(|error| position(error).replace('"', "")).collect();
     let expected = [
         "b.toml:3:1 bad_workbook",
         "b.toml:5:10 unknown_variable",

@@ -48,7 +48,7 @@ impl OutputCluster {
 
     fn add_worker(&mut self) {
         let command = allowing(self.root.path(), self.cluster.worker_command(&self.cluster.master.address("gossip")));
-        let log = self.cluster.folder.path().join(format!("worker-{}.log", self.cluster.workers.len()));
+        let log = self.cluster.dir.path().join(format!("worker-{}.log", self.cluster.workers.len()));
         self.cluster.workers.push(Node::start(command, log));
     }
 

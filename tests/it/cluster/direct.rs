@@ -33,7 +33,7 @@ fn cluster_with(root: &Path, limits: &str) -> Cluster {
     for name in ["one", "two"] {
         let mut command = cluster.worker_command(&cluster.master.address("gossip"));
         command.env("QUIPU_CONFIG", &config);
-        cluster.workers.push(Node::start(command, cluster.folder.path().join(name)));
+        cluster.workers.push(Node::start(command, cluster.dir.path().join(name)));
     }
     cluster.wait_for_workers(2);
     cluster
@@ -246,7 +246,7 @@ fn output_survives_worker_without_space() {
     limited.arg(worker.get_program()).args(worker.get_args());
     copy_environment(&worker, &mut limited);
     limited.env("QUIPU_CONFIG", root.path().join("quipu.toml"));
-    cluster.workers.push(Node::start(limited, cluster.folder.path().join("limited")));
+    cluster.workers.push(Node::start(limited, cluster.dir.path().join("limited")));
     cluster.wait_for_workers(3);
     for (name, options) in [("groups", "--by i%40000 --reduce sum"), ("rows", "--file-rows 16384")] {
         let [embedded, remote] = ["", "out"].map(|directory| root.path().join(directory).join(name));

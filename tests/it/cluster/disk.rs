@@ -41,8 +41,8 @@ fn submit(cluster: &Cluster) -> std::process::Output {
 
 #[test]
 fn nearly_full_disk_rejects_new_work() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(folder.path(), "400m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "400m") else { return };
     let cluster = master_on(&disk, "268435456");
     assert!(submit(&cluster).status.success());
     assert_eq!(readiness(&cluster).0, 200);
@@ -89,8 +89,8 @@ fn until_held(cluster: &Cluster, job: &str) {
 
 #[test]
 fn only_job_that_fills_disk_is_held() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(folder.path(), "120m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "120m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
     cluster.add_worker();
     cluster.wait_for_workers(1);
@@ -128,8 +128,8 @@ fn only_job_that_fills_disk_is_held() {
 
 #[test]
 fn held_job_resumes_or_times_out() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(folder.path(), "80m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "80m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
     cluster.add_worker();
     cluster.wait_for_workers(1);
@@ -162,8 +162,8 @@ fn held_job_resumes_or_times_out() {
 
 #[test]
 fn job_log_waits_for_disk_space() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(folder.path(), "200m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "200m") else { return };
     let cluster = master_on(&disk, FREE_MIN);
     assert!(submit(&cluster).status.success());
     cluster.output(&["job", "cancel", "1"]);
@@ -184,8 +184,8 @@ fn job_log_waits_for_disk_space() {
 
 #[test]
 fn result_quota_fails_only_its_own_job() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let config = folder.path().join("quipu.toml");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let config = dir.path().join("quipu.toml");
     fs::write(&config, "[namespaces.small]\nresult_bytes_max = 1000000\n").expect("written");
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--config").arg(&config);
@@ -205,10 +205,10 @@ fn result_quota_fails_only_its_own_job() {
 
 #[test]
 fn full_disk_loses_no_acknowledged_job() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(folder.path(), "40m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "40m") else { return };
     let mut cluster = master_on(&disk, "0");
-    let formulas = folder.path().join("formulas.txt");
+    let formulas = dir.path().join("formulas.txt");
     // Long formulas fill the disk quickly.
     let text: String = (0..60_000).map(|n| format!("{n} + {}\n", "1 + ".repeat(200) + "1")).collect();
     fs::write(&formulas, text).expect("file");
@@ -232,11 +232,11 @@ fn full_disk_loses_no_acknowledged_job() {
 
 #[test]
 fn read_only_data_directory_is_refused() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(folder.path(), "40m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "40m") else { return };
     drop(master_on(&disk, "0"));
     disk.remount("ro");
-    let secret = folder.path().join("secret");
+    let secret = dir.path().join("secret");
     fs::write(&secret, quipu().args(["secret", "new"]).output().expect("secret").stdout).expect("file");
     fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("permissions");
     let mut command = quipu();
@@ -252,8 +252,8 @@ fn read_only_data_directory_is_refused() {
 fn job_retries_outlast_result_write_errors() {
     const SWEEP: [&str; 4] = ["sweep", "x * 2.0", "--over", "x=0.0:1.0/200000"];
     let cluster = Cluster::start(1);
-    let results = cluster.folder.path().join("data/results");
-    let away = cluster.folder.path().join("away");
+    let results = cluster.dir.path().join("data/results");
+    let away = cluster.dir.path().join("away");
     fs::rename(&results, &away).expect("moved");
     fs::write(&results, "in the way").expect("file");
     let submit = |retries: &str| cluster.output(&[&["submit"], &SWEEP[..], &["--retries", retries]].concat());

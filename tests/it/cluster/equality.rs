@@ -33,7 +33,7 @@ fn hostile_formulas_fail_alike_on_cluster() {
         let line = formula.replace(['\n', '\r'], " ");
         writeln!(batch, "20 + 22\n{line}\n2.5 * 2.0").expect("text");
     }
-    let path = cluster.folder.path().join("hostile.txt");
+    let path = cluster.dir.path().join("hostile.txt");
     fs::write(&path, batch).expect("batch");
     // `--name` makes this a job on the workers instead of a synchronous evaluation.
     let args = ["eval", "--name", "hostile", "-O", "ndjson", "-f", path.to_str().expect("a path")];
@@ -81,7 +81,7 @@ fn results_match_on_any_tier_or_worker_count() {
 #[test]
 fn map_keeps_row_order_in_bounded_memory() {
     let cluster = Cluster::start(2);
-    let path = cluster.folder.path().join("table.csv");
+    let path = cluster.dir.path().join("table.csv");
     let mut table = String::from("id,price,qty,note\r\n");
     for id in 0..300_000_u32 {
         let qty = if id % 1000 == 7 { "oops".to_owned() } else { (id % 17).to_string() };
@@ -94,7 +94,7 @@ fn map_keeps_row_order_in_bounded_memory() {
         args.extend(["--where", "price > 1.0", "--on-error", "skip", "-o", out]);
         if remote { cluster.run(&args) } else { embedded(&args) }
     };
-    let out = [cluster.folder.path().join("there.csv"), cluster.folder.path().join("here.csv")];
+    let out = [cluster.dir.path().join("there.csv"), cluster.dir.path().join("here.csv")];
     let (there, here) = (run(&out[0], true), run(&out[1], false));
     assert_eq!((there.status.code(), here.status.code()), (Some(0), Some(0)), "{there:?} {here:?}");
     let (there, here) = (crate::support::text(&out[0]), crate::support::text(&out[1]));
@@ -109,7 +109,7 @@ fn map_keeps_row_order_in_bounded_memory() {
 #[test]
 fn peers_with_wrong_secret_are_rejected() {
     let mut cluster = Cluster::start(1);
-    let other = cluster.folder.path().join("other");
+    let other = cluster.dir.path().join("other");
     fs::write(&other, embedded(&["secret", "new"]).stdout).expect("secret");
     fs::set_permissions(&other, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("permissions");
     let client = quipu()
@@ -122,7 +122,7 @@ fn peers_with_wrong_secret_are_rejected() {
     let mut command = quipu();
     command.args(["worker", "--seed", &cluster.master.address("gossip"), "--gossip", "127.0.0.1:0", "--slots", "1"]);
     command.args(["--cluster-id", "test", "--node-id", "stranger", "--secret-file"]).arg(&other);
-    let _stranger = Node::launch(command, cluster.folder.path().join("stranger.log"));
+    let _stranger = Node::launch(command, cluster.dir.path().join("stranger.log"));
     // A legitimate worker joins meanwhile, which shows that the other one had enough time.
     cluster.add_worker();
     cluster.wait_for_workers(2);
@@ -176,7 +176,7 @@ fn worker_rejoins_with_worker_as_seed() {
     let start = |cluster: &Cluster, log: &str| {
         let mut command = cluster.worker_command(&seed);
         command.args(["--node-id", "worker-second"]);
-        Node::start(command, cluster.folder.path().join(log))
+        Node::start(command, cluster.dir.path().join(log))
     };
     let second = start(&cluster, "second.log");
     cluster.workers.push(second);
@@ -193,10 +193,10 @@ fn worker_rejoins_with_worker_as_seed() {
 #[test]
 fn columnar_uploads_match_embedded_run() {
     let cluster = Cluster::start(2);
-    let folder = cluster.folder.path();
-    let path = |name: &str| folder.join(name).to_str().expect("a path").to_owned();
-    for form in ["parquet", "arrow"] {
-        let input = path(&format!("in.{form}"));
+    let dir = cluster.dir.path();
+    let path = |name: &str| dir.join(name).to_str().expect("a path").to_owned();
+    for format in ["parquet", "arrow"] {
+        let input = path(&format!("in.{format}"));
         // The table has several row groups, and the last is partial.
         let made = embedded(&["sweep", "x * 2.0", "--over", "i=0:400:1", "--over", "x=0.0:1.0/901", "-o", &input]);
         assert!(made.status.success(), "{made:?}");
@@ -206,9 +206,9 @@ fn columnar_uploads_match_embedded_run() {
             let args = |output| ["map", formula, input.as_str(), "--as", "y", "--where", "x < 0.5", "-o", output];
             assert!(embedded(&args(&here)).status.success());
             cluster.output(&args(&there));
-            assert!(fs::read(&here).expect("output") == fs::read(&there).expect("output"), "{form} to {output}");
+            assert!(fs::read(&here).expect("output") == fs::read(&there).expect("output"), "{format} to {output}");
         }
         let reduce = ["map", formula, &input, "--as", "y", "--reduce", "sum,variance,argmax", "-O", "json"];
-        assert_eq!(cluster.output(&reduce), text(&embedded(&reduce)), "{form}");
+        assert_eq!(cluster.output(&reduce), text(&embedded(&reduce)), "{format}");
     }
 }

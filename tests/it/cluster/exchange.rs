@@ -37,7 +37,7 @@ impl ExchangeCluster {
         for _ in 0..count {
             let mut command = cluster.worker_command(&cluster.master.address("gossip"));
             command.env("QUIPU_CLUSTER__OUTPUT_PATHS", self.out.path()).envs(settings.iter().copied());
-            cluster.workers.push(Node::start(command, cluster.folder.path().join(cluster.workers.len().to_string())));
+            cluster.workers.push(Node::start(command, cluster.dir.path().join(cluster.workers.len().to_string())));
         }
     }
 

@@ -42,7 +42,7 @@ fn results_are_served_only_in_job_format() {
     let mut joiner = IpcJoiner::default();
     let mut file = joiner.push(&answer.body).expect("a stream of Arrow IPC");
     file.append(&mut joiner.finish().expect("a whole stream"));
-    let here = cluster.folder.path().join("here.arrow");
+    let here = cluster.dir.path().join("here.arrow");
     let made = quipu().args(["sweep", "x * 0.5", "--over", "x=0:10000:1", "--as", "y", "-o"]).arg(&here).status();
     assert!(made.expect("runs").success());
     assert!(file == std::fs::read(here).expect("a file"), "the stream is the file that the command makes");
@@ -90,7 +90,7 @@ fn synchronous_evaluation_matches_job() {
         "a = 3; a * a",
         "1 == 1.0",
     ];
-    let file = cluster.folder.path().join("formulas");
+    let file = cluster.dir.path().join("formulas");
     std::fs::write(&file, formulas.join("\n")).expect("formulas");
     let file = file.to_str().expect("a path");
     let ran = cluster.run(&["eval", "-O", "json", "-f", file, "--name", "job"]);
@@ -142,8 +142,8 @@ fn formula_descriptions_agree_everywhere() {
             assert_eq!(explained[field], checked[field], "{field} of {formula}");
         }
         let detail = ask("GET", &format!("/v1/jobs/{}/detail", job["id"]), serde_json::Value::Null);
-        let form = &detail["form"];
-        assert_eq!((&form["type"], &form["cost_ns"]), (&checked["type"], &checked["cost_ns_per_row"]), "{formula}");
+        let ir = &detail["form"];
+        assert_eq!((&ir["type"], &ir["cost_ns"]), (&checked["type"], &checked["cost_ns_per_row"]), "{formula}");
     }
 }
 

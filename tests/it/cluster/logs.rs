@@ -33,7 +33,7 @@ fn normal_operation_logs_few_lines() {
     assert!(cluster.workers[0].wait(START_TIMEOUT).success());
     let mut idle = cluster.worker_command(&cluster.master.address("gossip"));
     idle.args(["--idle-timeout", "3s"]);
-    cluster.workers.push(Node::start(idle, cluster.folder.path().join("idle.log")));
+    cluster.workers.push(Node::start(idle, cluster.dir.path().join("idle.log")));
     assert!(cluster.workers[1].wait(START_TIMEOUT).success());
     crate::support::wait_for("both to have left", START_TIMEOUT, || {
         (cluster.master.logged().matches("worker has drained and left").count() == 2).then_some(())

@@ -59,7 +59,7 @@ impl Site {
     fn add(&mut self, name: &str, setup: &str) {
         let mut command = self.cluster.worker_command(&self.cluster.master.address("gossip"));
         command.args(["--node-id", name]);
-        let log = self.cluster.folder.path().join(format!("{name}.log"));
+        let log = self.cluster.dir.path().join(format!("{name}.log"));
         self.cluster.workers.push(Node::start(in_namespace(self.root.path(), setup, &command), log));
         self.cluster.wait_for_workers(self.cluster.workers.len());
     }

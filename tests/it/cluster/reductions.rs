@@ -89,5 +89,5 @@ fn spilled_groups_survive_restart() {
     );
     cluster.output(&["job", "verify", id.trim()]);
     cluster.master.kill();
-    run(&["store", "verify", "--data-dir", &cluster.folder.path().join("data").display().to_string()]).ok();
+    run(&["store", "verify", "--data-dir", &cluster.dir.path().join("data").display().to_string()]).ok();
 }

@@ -29,7 +29,7 @@ struct Following {
 
 impl Following {
     fn start(cluster: &Cluster, args: &[&str]) -> Self {
-        let stderr = cluster.folder.path().join("command.log");
+        let stderr = cluster.dir.path().join("command.log");
         let file = File::create(&stderr).expect("file");
         let child = cluster.client(args).stderr(file).spawn().expect("command starts");
         Self { child, stderr }
@@ -82,7 +82,7 @@ fn embedded(args: &[&str], out: &Path) {
 
 fn follows_over_a_restart(args: &[&str]) {
     let mut cluster = Cluster::start(1);
-    let (out, expected) = (cluster.folder.path().join("out.csv"), cluster.folder.path().join("expected.csv"));
+    let (out, expected) = (cluster.dir.path().join("out.csv"), cluster.dir.path().join("expected.csv"));
     let mut command = Following::start(&cluster, &[args, &["-o", out.to_str().expect("a path")]].concat());
     lose_master(&mut cluster, &mut command);
     cluster.restart_master();
@@ -106,7 +106,7 @@ fn reduction_is_awaited_across_restart() {
 #[test]
 fn interrupt_ends_wait_for_master() {
     let mut cluster = Cluster::start(1);
-    let out = cluster.folder.path().join("out.csv");
+    let out = cluster.dir.path().join("out.csv");
     let mut command =
         Following::start(&cluster, &["sweep", &formula(), "--over", ROWS, "-o", out.to_str().expect("a path")]);
     lose_master(&mut cluster, &mut command);
@@ -114,10 +114,8 @@ fn interrupt_ends_wait_for_master() {
     assert_eq!(command.wait().code(), Some(130), "{}", command.said());
     assert!(command.said().contains("job 1 is not cancelled and keeps running"), "{}", command.said());
     assert!(command.said().contains("quipu job cancel 1"), "{}", command.said());
-    let left: Vec<_> = fs::read_dir(cluster.folder.path())
-        .expect("a directory")
-        .map(|file| file.expect("entry").file_name())
-        .collect();
+    let left: Vec<_> =
+        fs::read_dir(cluster.dir.path()).expect("a directory").map(|file| file.expect("entry").file_name()).collect();
     assert!(!left.iter().any(|name| name.to_string_lossy().contains("out")), "nothing is left half written: {left:?}");
     cluster.restart_master();
     assert!(cluster.run(&["job", "cancel", "1"]).status.success());
@@ -126,7 +124,7 @@ fn interrupt_ends_wait_for_master() {
 #[test]
 fn quiet_command_waits_silently() {
     let mut cluster = Cluster::start(1);
-    let out = cluster.folder.path().join("out.csv");
+    let out = cluster.dir.path().join("out.csv");
     let args = ["sweep", &formula(), "--over", ROWS, "--quiet", "-o", out.to_str().expect("a path")];
     let mut command = Following::start(&cluster, &args);
     kill_master_mid_job(&mut cluster, &mut command);

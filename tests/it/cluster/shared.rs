@@ -16,7 +16,7 @@ fn table(factor: u64) -> String {
     table
 }
 
-fn told(output: &Output, code: i32) -> String {
+fn failure_text(output: &Output, code: i32) -> String {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -40,11 +40,11 @@ fn shared_table_is_read_in_place() {
     symlink(&outside, &out).expect("a link");
 
     for path in [&outside, &out] {
-        let refused = told(&cluster.run(&["submit", "map", "price", path, "--shared"]), 77);
+        let refused = failure_text(&cluster.run(&["submit", "map", "price", path, "--shared"]), 77);
         assert!(refused.contains("shared"), "{refused}");
     }
-    let of_b = ["submit", "map", "price", &real, "--shared", "--namespace", "b"];
-    assert!(told(&cluster.run(&of_b), 77).contains("cluster.shared_paths"));
+    let args_of_b = ["submit", "map", "price", &real, "--shared", "--namespace", "b"];
+    assert!(failure_text(&cluster.run(&args_of_b), 77).contains("cluster.shared_paths"));
 
     let sum = ["map", "price * 2", &latest, "--shared", "--reduce", "sum"];
     let job = cluster.output(&[&["submit"], &sum[..]].concat());
@@ -52,10 +52,10 @@ fn shared_table_is_read_in_place() {
     for name in ["one", "two"] {
         let mut command = cluster.worker_command(&cluster.master.address("gossip"));
         command.env("QUIPU_CONFIG", &config);
-        cluster.workers.push(Node::start(command, cluster.folder.path().join(name)));
+        cluster.workers.push(Node::start(command, cluster.dir.path().join(name)));
     }
     cluster.wait_for_workers(2);
-    let failed = told(&cluster.run(&["job", "wait", job.trim()]), 65);
+    let failed = failure_text(&cluster.run(&["job", "wait", job.trim()]), 65);
     assert!(failed.contains("table_changed") || failed.contains("written to after"), "{failed}");
     let again = cluster.output(&["job", "retry", job.trim()]);
     cluster.output(&["job", "wait", again.trim()]);
@@ -68,7 +68,7 @@ fn shared_table_is_read_in_place() {
     let both = ["map", &latest, &real, "--shared", "--reduce", "n=count(id)"];
     assert!(cluster.output(&both).contains(&format!("\"n\":{}", 2 * ROWS)));
     let pattern = format!("{}/*.csv", shared.display());
-    assert!(told(&cluster.run(&["map", "price", &pattern, "--shared"]), 77).contains("out.csv leaves"));
-    let uploads = fs::read_dir(cluster.folder.path().join("data/uploads")).map_or(0, Iterator::count);
+    assert!(failure_text(&cluster.run(&["map", "price", &pattern, "--shared"]), 77).contains("out.csv leaves"));
+    let uploads = fs::read_dir(cluster.dir.path().join("data/uploads")).map_or(0, Iterator::count);
     assert_eq!(uploads, 0, "nothing travelled");
 }

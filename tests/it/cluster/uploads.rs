@@ -85,7 +85,7 @@ fn restart_fails_job_with_unverified_upload() {
 fn pipelined_map_matches_embedded_run() {
     let cluster = Cluster::start(2);
     for rows in [0, 10, 2_500_000] {
-        let path = cluster.folder.path().join("table.csv");
+        let path = cluster.dir.path().join("table.csv");
         std::fs::write(&path, table(10_000_000..10_000_000 + rows)).expect("a table");
         let job = ["map", "x / 3.0", &path.display().to_string(), "--types", "x=int", "--pipelined"];
         assert!(cluster.output(&job) == run(&job).ok(), "{rows} rows");
@@ -95,7 +95,7 @@ fn pipelined_map_matches_embedded_run() {
 #[test]
 fn reduction_uploads_only_its_columns() {
     let cluster = Cluster::start(1);
-    let path = |name: &str| cluster.folder.path().join(name).display().to_string();
+    let path = |name: &str| cluster.dir.path().join(name).display().to_string();
     let row = |n: u32| {
         let noise: String = (0..7).map(|salt| blake3::hash(&(7 * n + salt).to_le_bytes()).to_string()).collect();
         let price = if n.is_multiple_of(9) { String::new() } else { format!("{n}.25") };
@@ -138,7 +138,7 @@ fn row_groups_are_copied_across_shards() {
     use arrow_array::{ArrayRef, Int64Array, RecordBatch};
     use parquet::basic::Compression;
     let cluster = Cluster::start(2);
-    let path = |name: &str| cluster.folder.path().join(name).display().to_string();
+    let path = |name: &str| cluster.dir.path().join(name).display().to_string();
     let column =
         |step: i64| std::sync::Arc::new(Int64Array::from_iter_values((0..400_000).map(|n| n * step))) as ArrayRef;
     let columns = [("read", column(1), true), ("copied", column(3), true), ("encoded", column(5), true)];

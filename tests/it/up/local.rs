@@ -15,22 +15,22 @@ const SWEEP: [&str; 6] = ["sweep", "math::sin(x) * x", "--over", "x=-3.0:3.0/200
 
 struct Up {
     node: Node,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
-fn up_command(folder: &Path, args: &[&str]) -> Command {
+fn up_command(dir: &Path, args: &[&str]) -> Command {
     let mut command = quipu();
     command.args(["up", "--http", "127.0.0.1:0", "--slots-per-worker", "1", "--log-format", "json"]);
-    command.arg("--secret-file").arg(folder.join("secret")).args(args).current_dir(folder);
+    command.arg("--secret-file").arg(dir.join("secret")).args(args).current_dir(dir);
     command
 }
 
 impl Up {
     fn start(args: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let node = Node::start(up_command(folder.path(), args), folder.path().join("up.log"));
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let node = Node::start(up_command(dir.path(), args), dir.path().join("up.log"));
         assert_eq!(node.address("role"), "up");
-        Self { node, folder }
+        Self { node, dir }
     }
 
     /// Returns the events in the log of `up`.
@@ -91,10 +91,10 @@ impl Up {
 #[test]
 fn local_context_exists_while_up_runs() {
     let home = tempfile::tempdir().expect("a temporary directory");
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let mut command = up_command(folder.path(), &["--workers", "1"]);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut command = up_command(dir.path(), &["--workers", "1"]);
     command.env("XDG_CONFIG_HOME", home.path());
-    let mut up = Node::start(command, folder.path().join("up.log"));
+    let mut up = Node::start(command, dir.path().join("up.log"));
     let client = |args: &[&str]| {
         let output = quipu().args(args).env("XDG_CONFIG_HOME", home.path()).output().expect("client runs");
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -137,14 +137,14 @@ fn two_workers_match_embedded_run() {
     assert_eq!(nodes, ["master", "worker-1", "worker-2"]);
     up.wait_for_workers(2);
     up.assert_computes();
-    let mode = fs::metadata(up.folder.path().join("secret")).map(|file| std::os::unix::fs::MetadataExt::mode(&file));
+    let mode = fs::metadata(up.dir.path().join("secret")).map(|file| std::os::unix::fs::MetadataExt::mode(&file));
     assert_eq!(mode.expect("secret was made") & 0o7777, 0o600);
 }
 
 #[test]
 fn secret_is_not_in_arguments_or_environment() {
     let up = Up::start(&["--workers", "1"]);
-    let secret = fs::read_to_string(up.folder.path().join("secret")).expect("secret");
+    let secret = fs::read_to_string(up.dir.path().join("secret")).expect("secret");
     for pid in up.all_pids() {
         for file in ["cmdline", "environ"] {
             let text = fs::read(format!("/proc/{pid}/{file}")).expect("a live process");
@@ -253,7 +253,7 @@ fn log_dir_gets_one_file_per_node() {
     up.node.signal(Signal::SIGTERM);
     assert_eq!(up.node.wait(TIMEOUT).code(), Some(0));
     for node in ["master", "worker-1"] {
-        let log = fs::read_to_string(up.folder.path().join(format!("logs/{node}.log"))).expect("a log");
+        let log = fs::read_to_string(up.dir.path().join(format!("logs/{node}.log"))).expect("a log");
         assert!(log.lines().count() > 0 && log.lines().all(|line| line.starts_with('{')), "{log}");
     }
     let is_of_a_node = |target: &str| target.starts_with("quipu_") && !target.starts_with("quipu_cli::");
@@ -264,8 +264,8 @@ fn log_dir_gets_one_file_per_node() {
 fn occupied_port_fails_immediately() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address").to_string();
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let mut command = up_command(folder.path(), &["--rpc", &address, "--workers", "0"]);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut command = up_command(dir.path(), &["--rpc", &address, "--workers", "0"]);
     let output = command.output().expect("runs");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(70), "{said}");
@@ -274,8 +274,8 @@ fn occupied_port_fails_immediately() {
 }
 
 /// Returns the arguments for one host, with a stand-in for ssh that fails as if the host were unreachable.
-fn unreachable_host(folder: &Path) -> [&'static str; 10] {
-    fs::write(folder.join("hosts"), "10.255.255.1\n").expect("hosts file");
+fn unreachable_host(dir: &Path) -> [&'static str; 10] {
+    fs::write(dir.join("hosts"), "10.255.255.1\n").expect("hosts file");
     let ssh = "sh -c 'echo no route to host >&2; exit 255'";
     let loopback = "127.0.0.1:0";
     ["--hosts", "hosts", "--advertise", "127.0.0.1", "--rpc", loopback, "--gossip", loopback, "--ssh", ssh]
@@ -283,8 +283,8 @@ fn unreachable_host(folder: &Path) -> [&'static str; 10] {
 
 #[test]
 fn start_timeout_stops_cluster() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let mut command = up_command(folder.path(), &unreachable_host(folder.path()));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut command = up_command(dir.path(), &unreachable_host(dir.path()));
     let output = command.args(["--restarts-max", "1000", "--start-timeout", "6"]).output().expect("runs");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(70), "{said}");
@@ -295,9 +295,9 @@ fn start_timeout_stops_cluster() {
 
 #[test]
 fn signal_during_start_exits_with_130() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let log = folder.path().join("up.log");
-    let mut command = up_command(folder.path(), &unreachable_host(folder.path()));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let log = dir.path().join("up.log");
+    let mut command = up_command(dir.path(), &unreachable_host(dir.path()));
     command.args(["--restarts-max", "1000", "--start-timeout", "3600"]);
     let mut up = command.stderr(fs::File::create(&log).expect("log")).spawn().expect("up starts");
     wait_for("the first death", TIMEOUT, || crate::support::text(&log).contains("starting it again").then_some(()));
@@ -308,10 +308,10 @@ fn signal_during_start_exits_with_130() {
 
 #[test]
 fn invalid_hosts_options_start_no_node() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    fs::write(folder.path().join("hosts"), "# ours\n127.0.0.1 slots=none\n").expect("hosts file");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    fs::write(dir.path().join("hosts"), "# ours\n127.0.0.1 slots=none\n").expect("hosts file");
     let run = |args: &[&str]| {
-        let output = up_command(folder.path(), args).output().expect("runs");
+        let output = up_command(dir.path(), args).output().expect("runs");
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!said.contains("node started"), "{said}");
         (output.status.code(), said)
@@ -329,14 +329,14 @@ fn invalid_hosts_options_start_no_node() {
 
 #[test]
 fn worker_range_scales_with_backlog() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let mut command = up_command(folder.path(), &["--workers", "0..2"]);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut command = up_command(dir.path(), &["--workers", "0..2"]);
     command.env("QUIPU_SCALE__DOWN_AFTER_MS", "1000");
-    let up = Up { node: Node::start(command, folder.path().join("up.log")), folder };
+    let up = Up { node: Node::start(command, dir.path().join("up.log")), dir };
     let client = |args: &[&str]| {
         let mut command = quipu();
         command.args(args).args(["--cluster", &up.node.address("http"), "--secret-file", "secret"]);
-        let output = command.current_dir(up.folder.path()).output().expect("runs");
+        let output = command.current_dir(up.dir.path()).output().expect("runs");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).expect("UTF-8")
     };

@@ -14,11 +14,11 @@ use std::time::Duration;
 /// Timeout for a login, a restart or an exit: ten times what it takes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An sshd that accepts the key in `folder`.
+/// An sshd that accepts the key in `dir`.
 struct Sshd {
     child: Child,
     port: u16,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Drop for Sshd {
@@ -36,8 +36,8 @@ impl Sshd {
             skipped("sshd, ssh or ssh-keygen is missing");
             return None;
         };
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = |name: &str| dir.path().join(name);
         for key in ["host_key", "key"] {
             let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path(key)).status();
             assert!(made.expect("ssh-keygen runs").success());
@@ -50,7 +50,7 @@ impl Sshd {
             "Port {port}\nListenAddress 127.0.0.1\nHostKey {0}/host_key\nAuthorizedKeysFile {0}/authorized_keys\n\
              PidFile none\nUsePAM no\nStrictModes no\nPasswordAuthentication no\nPermitRootLogin yes\n\
              MaxStartups 100\nLogLevel ERROR\n",
-            folder.path().display()
+            dir.path().display()
         );
         fs::write(path("sshd_config"), config).expect("configuration");
         if nix::unistd::geteuid().is_root() {
@@ -70,7 +70,7 @@ impl Sshd {
             .stderr(log)
             .spawn()
             .expect("sshd starts");
-        let sshd = Self { child, port, folder };
+        let sshd = Self { child, port, dir };
         wait_for("sshd's greeting", TIMEOUT, || {
             let mut greeting = String::new();
             BufReader::new(TcpStream::connect(("127.0.0.1", port)).ok()?).read_line(&mut greeting).ok()?;
@@ -86,14 +86,14 @@ impl Sshd {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Returns the value for `--ssh`. The port comes from the hosts file.
     fn ssh(&self) -> String {
         format!(
             "ssh -F none -i {0}/key -o IdentitiesOnly=yes -o UserKnownHostsFile={0}/known_hosts -o StrictHostKeyChecking=yes",
-            self.folder.path().display()
+            self.dir.path().display()
         )
     }
 
@@ -117,9 +117,9 @@ impl Sshd {
 
 fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/local/sbin".into()]);
+    let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/local/sbin".into()]);
     // sshd must be invoked by an absolute path.
-    folders.map(|folder| folder.join(name)).find(|path| path.is_absolute() && path.is_file())
+    dirs.map(|dir| dir.join(name)).find(|path| path.is_absolute() && path.is_file())
 }
 
 fn events(up: &Node) -> Vec<Value> {
@@ -207,13 +207,13 @@ fn unreachable_host_is_reported_after_retry() {
         eprintln!("skipped: ssh is missing");
         return;
     }
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let [closed] = free_ports::<1>();
-    fs::write(folder.path().join("hosts"), format!("127.0.0.1 port={closed}\n")).expect("hosts file");
+    fs::write(dir.path().join("hosts"), format!("127.0.0.1 port={closed}\n")).expect("hosts file");
     let mut command = quipu();
     command.args(["up", "--advertise", "127.0.0.1", "--http", "127.0.0.1:0", "--rpc", "127.0.0.1:0"]);
     command.args(["--gossip", "127.0.0.1:0", "--hosts", "hosts", "--ssh", "ssh -F none", "--restarts-max", "1"]);
-    let output = command.args(["--secret-file", "secret"]).current_dir(folder.path()).output().expect("runs");
+    let output = command.args(["--secret-file", "secret"]).current_dir(dir.path()).output().expect("runs");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(70), "{said}");
     assert!(said.contains("error: worker-127-0-0-1-1 died again after 1 restarts"), "{said}");

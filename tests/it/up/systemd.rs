@@ -14,13 +14,13 @@ fn systemd_accepts_service_files() {
         eprintln!("skipped: systemd-analyze can't be run here");
         return;
     }
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for name in ["quipu-master.service", "quipu-worker@.service"] {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/systemd").join(name);
         let text = fs::read_to_string(source).expect("service file");
         // `systemd-analyze` requires the executable to exist.
         let text = text.replace("/usr/local/bin/quipu", env!("CARGO_BIN_EXE_quipu"));
-        let copy = folder.path().join(name.replace('@', "@1"));
+        let copy = dir.path().join(name.replace('@', "@1"));
         fs::write(&copy, text).expect("copy");
         let output = Command::new("systemd-analyze").arg("verify").arg(&copy).output().expect("systemd-analyze runs");
         let said = String::from_utf8_lossy(&output.stderr);
@@ -32,8 +32,8 @@ fn systemd_accepts_service_files() {
 
 #[test]
 fn master_notifies_service_manager() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = folder.path().join("notify");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("socket");
     socket.set_read_timeout(Some(START_TIMEOUT)).expect("timeout");
     let hear = |what: &str| loop {

@@ -25,9 +25,9 @@ pub enum FsError {
     /// The name is taken.
     Exists,
     /// The request needs a directory.
-    NotAFolder,
+    NotADirectory,
     /// The request needs a file.
-    IsAFolder,
+    IsADirectory,
     /// The directory is not empty.
     NotEmpty,
     /// The model does not support this request.
@@ -71,7 +71,7 @@ pub enum Body {
     /// The bytes of a file.
     File(Contents),
     /// The entries of a directory.
-    Folder(BTreeMap<OsString, Inode>),
+    Dir(BTreeMap<OsString, Inode>),
     /// The target of a symbolic link.
     Link(OsString),
 }
@@ -91,7 +91,7 @@ pub struct Node {
 /// A directory entry that was created or replaced (`Some`), or removed (`None`).
 #[derive(Clone, Debug)]
 struct Change {
-    folder: Inode,
+    dir: Inode,
     name: OsString,
     to: Option<Inode>,
     /// The number of the request. Within a directory, the changes of one request become durable together.
@@ -133,7 +133,7 @@ pub struct Disk {
 impl Disk {
     /// Creates an empty file system.
     pub fn new(rules: Rules, seed: u64, root: Attributes) -> Self {
-        let root = Node { attributes: root, body: Body::Folder(BTreeMap::new()), links: 1, opens: 0 };
+        let root = Node { attributes: root, body: Body::Dir(BTreeMap::new()), links: 1, opens: 0 };
         let nodes = BTreeMap::from([(ROOT, root)]);
         Self {
             rules,
@@ -173,23 +173,23 @@ impl Disk {
     }
 
     /// Returns the entries of a directory.
-    pub fn entries(&self, folder: Inode) -> Result<&BTreeMap<OsString, Inode>, FsError> {
-        match &self.node(folder)?.body {
-            Body::Folder(entries) => Ok(entries),
-            _ => Err(FsError::NotAFolder),
+    pub fn entries(&self, dir: Inode) -> Result<&BTreeMap<OsString, Inode>, FsError> {
+        match &self.node(dir)?.body {
+            Body::Dir(entries) => Ok(entries),
+            _ => Err(FsError::NotADirectory),
         }
     }
 
     /// Returns the inode that `name` refers to in a directory.
-    pub fn lookup(&self, folder: Inode, name: &OsStr) -> Result<Inode, FsError> {
-        self.entries(folder)?.get(name).copied().ok_or(FsError::Missing)
+    pub fn lookup(&self, dir: Inode, name: &OsStr) -> Result<Inode, FsError> {
+        self.entries(dir)?.get(name).copied().ok_or(FsError::Missing)
     }
 
     /// Reads up to `count` bytes of a file from `offset`.
     pub fn read(&self, file: Inode, offset: u64, count: usize) -> Result<Vec<u8>, FsError> {
         match &self.node(file)?.body {
             Body::File(contents) => Ok(contents.read(offset, count)),
-            _ => Err(FsError::IsAFolder),
+            _ => Err(FsError::IsADirectory),
         }
     }
 
@@ -216,7 +216,7 @@ impl Disk {
         let node = self.seen.get_mut(&file).ok_or(FsError::Dead)?;
         match &mut node.body {
             Body::File(contents) => Ok((contents, self.dirt.entry(file).or_default(), &mut node.attributes)),
-            _ => Err(FsError::IsAFolder),
+            _ => Err(FsError::IsADirectory),
         }
     }
 
@@ -249,9 +249,9 @@ impl Disk {
         Ok(())
     }
 
-    fn name(&mut self, folder: Inode, name: &OsStr, to: Option<Inode>) {
+    fn name(&mut self, dir: Inode, name: &OsStr, to: Option<Inode>) {
         // Callers have already checked that the directory exists.
-        let Some(Node { body: Body::Folder(entries), .. }) = self.seen.get_mut(&folder) else { return };
+        let Some(Node { body: Body::Dir(entries), .. }) = self.seen.get_mut(&dir) else { return };
         let before = match to {
             Some(to) => entries.insert(name.to_owned(), to),
             None => entries.remove(name),
@@ -266,7 +266,7 @@ impl Disk {
             self.drop_if_unused(before);
         }
         let request = self.counts.changes;
-        self.unsynced.push(Change { folder, name: name.to_owned(), to, request });
+        self.unsynced.push(Change { dir, name: name.to_owned(), to, request });
     }
 
     fn drop_if_unused(&mut self, inode: Inode) {
@@ -278,83 +278,77 @@ impl Disk {
 
     /// Creates a file, directory or symbolic link. Its durable copy is empty, and has no name until the entry is
     /// synced.
-    pub fn create(
-        &mut self,
-        folder: Inode,
-        name: &OsStr,
-        body: Body,
-        attributes: Attributes,
-    ) -> Result<Inode, FsError> {
+    pub fn create(&mut self, dir: Inode, name: &OsStr, body: Body, attributes: Attributes) -> Result<Inode, FsError> {
         self.change()?;
-        if self.entries(folder)?.contains_key(name) {
+        if self.entries(dir)?.contains_key(name) {
             return Err(FsError::Exists);
         }
         self.last += 1;
         let node = Node { attributes, body, links: 0, opens: 0 };
         self.seen.insert(self.last, node.clone());
         self.durable.insert(self.last, node);
-        self.name(folder, name, Some(self.last));
+        self.name(dir, name, Some(self.last));
         Ok(self.last)
     }
 
     /// Creates a hard link to a file.
-    pub fn link(&mut self, inode: Inode, folder: Inode, name: &OsStr) -> Result<(), FsError> {
+    pub fn link(&mut self, inode: Inode, dir: Inode, name: &OsStr) -> Result<(), FsError> {
         self.change()?;
-        if matches!(self.node(inode)?.body, Body::Folder(_)) {
-            return Err(FsError::IsAFolder);
+        if matches!(self.node(inode)?.body, Body::Dir(_)) {
+            return Err(FsError::IsADirectory);
         }
-        if self.entries(folder)?.contains_key(name) {
+        if self.entries(dir)?.contains_key(name) {
             return Err(FsError::Exists);
         }
-        self.name(folder, name, Some(inode));
+        self.name(dir, name, Some(inode));
         Ok(())
     }
 
     /// Removes a file's directory entry.
-    pub fn unlink(&mut self, folder: Inode, name: &OsStr) -> Result<(), FsError> {
+    pub fn unlink(&mut self, dir: Inode, name: &OsStr) -> Result<(), FsError> {
         self.change()?;
-        let inode = self.lookup(folder, name)?;
-        if matches!(self.node(inode)?.body, Body::Folder(_)) {
-            return Err(FsError::IsAFolder);
+        let inode = self.lookup(dir, name)?;
+        if matches!(self.node(inode)?.body, Body::Dir(_)) {
+            return Err(FsError::IsADirectory);
         }
-        self.name(folder, name, None);
+        self.name(dir, name, None);
         Ok(())
     }
 
     /// Removes an empty directory.
-    pub fn remove_folder(&mut self, folder: Inode, name: &OsStr) -> Result<(), FsError> {
+    pub fn remove_dir(&mut self, dir: Inode, name: &OsStr) -> Result<(), FsError> {
         self.change()?;
-        if !self.entries(self.lookup(folder, name)?)?.is_empty() {
+        if !self.entries(self.lookup(dir, name)?)?.is_empty() {
             return Err(FsError::NotEmpty);
         }
-        self.name(folder, name, None);
+        self.name(dir, name, None);
         Ok(())
     }
 
     /// Renames an entry. Replaces an existing target, or fails if `keep` is set.
     pub fn rename(
         &mut self,
-        (folder, name): (Inode, &OsStr),
-        (new_folder, new_name): (Inode, &OsStr),
+        (dir, name): (Inode, &OsStr),
+        (new_dir, new_name): (Inode, &OsStr),
         keep: bool,
     ) -> Result<(), FsError> {
         self.change()?;
-        let inode = self.lookup(folder, name)?;
-        let is_folder = |body: &Body| matches!(body, Body::Folder(_));
-        match self.lookup(new_folder, new_name) {
+        let inode = self.lookup(dir, name)?;
+        let is_dir = |body: &Body| matches!(body, Body::Dir(_));
+        match self.lookup(new_dir, new_name) {
             Ok(_) if keep => return Err(FsError::Exists),
             Ok(there) if there == inode => return Ok(()),
-            Ok(there) => match (is_folder(&self.node(inode)?.body), is_folder(&self.node(there)?.body)) {
-                (true, false) => return Err(FsError::NotAFolder),
-                (false, true) => return Err(FsError::IsAFolder),
+            Ok(there) => match (is_dir(&self.node(inode)?.body), is_dir(&self.node(there)?.body)) {
+                (true, false) => return Err(FsError::NotADirectory),
+                (false, true) => return Err(FsError::IsADirectory),
                 (true, true) if !self.entries(there)?.is_empty() => return Err(FsError::NotEmpty),
                 _ => {}
             },
             Err(FsError::Missing) => {}
-            Err(trouble) => return Err(trouble),
+            Err(error) => return Err(error),
         }
-        self.name(new_folder, new_name, Some(inode));
-        self.name(folder, name, None);
+        self.name(new_dir, new_name, Some(inode));
+        self.name(dir, name, None);
         Ok(())
     }
 
@@ -392,7 +386,7 @@ impl Disk {
             (Some(Body::File(seen)), Some(Body::File(durable))) => {
                 durable.sync(seen, &mut self.dirt.remove(&inode).unwrap_or_default());
             }
-            (Some(Body::Folder(_)), _) => self.commit(|change| change.folder == inode),
+            (Some(Body::Dir(_)), _) => self.commit(|change| change.dir == inode),
             _ => {}
         }
         Ok(())
@@ -408,7 +402,7 @@ impl Disk {
     }
 
     fn apply(&mut self, change: Change) {
-        if let Some(Node { body: Body::Folder(entries), .. }) = self.durable.get_mut(&change.folder) {
+        if let Some(Node { body: Body::Dir(entries), .. }) = self.durable.get_mut(&change.dir) {
             match change.to {
                 Some(to) => entries.insert(change.name, to),
                 None => entries.remove(&change.name),
@@ -466,18 +460,18 @@ impl Disk {
             durable.survive(seen, &survivors);
             dirt.pages.retain(|page| !survivors.contains(page));
         }
-        let folders: BTreeSet<Inode> = match self.rules.order {
-            Order::Strict => self.unsynced.iter().map(|change| change.folder).collect(),
+        let dirs: BTreeSet<Inode> = match self.rules.order {
+            Order::Strict => self.unsynced.iter().map(|change| change.dir).collect(),
             Order::Journal => BTreeSet::from([ROOT]),
         };
-        for folder in folders {
-            let of_log = |change: &Change, rules: Rules| rules.order == Order::Journal || change.folder == folder;
+        for dir in dirs {
+            let is_in_log = |change: &Change, rules: Rules| rules.order == Order::Journal || change.dir == dir;
             let rules = self.rules;
             let requests: BTreeSet<u64> =
-                self.unsynced.iter().filter(|change| of_log(change, rules)).map(|change| change.request).collect();
+                self.unsynced.iter().filter(|change| is_in_log(change, rules)).map(|change| change.request).collect();
             let kept = self.chance.up_to(requests.len());
             let Some(last) = kept.checked_sub(1).and_then(|at| requests.into_iter().nth(at)) else { continue };
-            self.commit(|change| of_log(change, rules) && change.request <= last);
+            self.commit(|change| is_in_log(change, rules) && change.request <= last);
         }
     }
 
@@ -489,7 +483,7 @@ impl Disk {
         let mut ahead = vec![ROOT];
         while let Some(old) = ahead.pop() {
             let Some(mut node) = self.durable.remove(&old) else { continue };
-            if let Body::Folder(entries) = &mut node.body {
+            if let Body::Dir(entries) = &mut node.body {
                 for inode in entries.values_mut() {
                     let number = *new.entry(*inode).or_insert_with(|| {
                         self.last += 1;

@@ -1,7 +1,7 @@
 //! The file system as FUSE shows it to programs. Nothing is cached in the kernel, so that a power cut is seen at once;
 //! shared writable memory maps, which need the kernel's cache, are refused (`ENODEV`).
 
-use crate::disk::{Attributes, Body, Disk, Inode, Node, FsError};
+use crate::disk::{Attributes, Body, Disk, FsError, Inode, Node};
 use crate::file::{Contents, PAGE_BYTES};
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags,
@@ -37,13 +37,13 @@ impl Mounted {
 }
 
 impl From<FsError> for Errno {
-    fn from(trouble: FsError) -> Self {
-        match trouble {
+    fn from(error: FsError) -> Self {
+        match error {
             FsError::Dead => Errno::EIO,
             FsError::Missing => Errno::ENOENT,
             FsError::Exists => Errno::EEXIST,
-            FsError::NotAFolder => Errno::ENOTDIR,
-            FsError::IsAFolder => Errno::EISDIR,
+            FsError::NotADirectory => Errno::ENOTDIR,
+            FsError::IsADirectory => Errno::EISDIR,
             FsError::NotEmpty => Errno::ENOTEMPTY,
             FsError::Unknown => Errno::EINVAL,
         }
@@ -53,7 +53,7 @@ impl From<FsError> for Errno {
 fn kind(body: &Body) -> FileType {
     match body {
         Body::File(_) => FileType::RegularFile,
-        Body::Folder(_) => FileType::Directory,
+        Body::Dir(_) => FileType::Directory,
         Body::Link(_) => FileType::Symlink,
     }
 }
@@ -61,7 +61,7 @@ fn kind(body: &Body) -> FileType {
 fn attributes(inode: Inode, node: &Node) -> FileAttr {
     let (size, pages) = match &node.body {
         Body::File(contents) => (contents.size(), contents.pages()),
-        Body::Folder(entries) => (entries.len() as u64, 1),
+        Body::Dir(entries) => (entries.len() as u64, 1),
         Body::Link(target) => (target.len() as u64, 0),
     };
     let Attributes { mode, uid, gid, changed } = node.attributes;
@@ -75,7 +75,7 @@ fn attributes(inode: Inode, node: &Node) -> FileAttr {
         crtime: changed,
         kind: kind(&node.body),
         perm: mode,
-        nlink: node.links + u32::from(matches!(node.body, Body::Folder(_))),
+        nlink: node.links + u32::from(matches!(node.body, Body::Dir(_))),
         uid,
         gid,
         rdev: 0,
@@ -92,14 +92,14 @@ fn fresh(request: &Request, mode: u32, umask: u32) -> Attributes {
 fn answer(reply: ReplyEmpty, result: Result<(), FsError>) {
     match result {
         Ok(()) => reply.ok(),
-        Err(trouble) => reply.error(trouble.into()),
+        Err(error) => reply.error(error.into()),
     }
 }
 
 fn answer_entry(reply: ReplyEntry, result: Result<FileAttr, FsError>) {
     match result {
         Ok(attributes) => reply.entry(&TTL, &attributes, GENERATION),
-        Err(trouble) => reply.error(trouble.into()),
+        Err(error) => reply.error(error.into()),
     }
 }
 
@@ -118,7 +118,7 @@ impl Filesystem for Mounted {
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.disk().node(inode.0) {
             Ok(node) => reply.attr(&TTL, &attributes(inode.0, node)),
-            Err(trouble) => reply.error(trouble.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
@@ -161,7 +161,7 @@ impl Filesystem for Mounted {
         };
         match set() {
             Ok(attributes) => reply.attr(&TTL, &attributes),
-            Err(trouble) => reply.error(FsError::into(trouble)),
+            Err(error) => reply.error(FsError::into(error)),
         }
     }
 
@@ -169,12 +169,12 @@ impl Filesystem for Mounted {
         match self.disk().node(inode.0) {
             Ok(Node { body: Body::Link(target), .. }) => reply.data(target.as_bytes()),
             Ok(_) => reply.error(Errno::EINVAL),
-            Err(trouble) => reply.error(trouble.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
-        let body = Body::Folder(BTreeMap::new());
+        let body = Body::Dir(BTreeMap::new());
         answer_entry(reply, create(&mut self.disk(), parent, name, body, fresh(request, mode, umask)));
     }
 
@@ -194,7 +194,7 @@ impl Filesystem for Mounted {
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(reply, self.disk().remove_folder(parent.0, name));
+        answer(reply, self.disk().remove_dir(parent.0, name));
     }
 
     fn rename(
@@ -219,7 +219,7 @@ impl Filesystem for Mounted {
     fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         match self.disk().opened(inode.0) {
             Ok(()) => reply.opened(HANDLE, FopenFlags::FOPEN_DIRECT_IO),
-            Err(trouble) => reply.error(trouble.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
@@ -238,7 +238,7 @@ impl Filesystem for Mounted {
         let created = create(&mut disk, parent, name, body, fresh(request, mode, umask));
         match created.and_then(|attributes| disk.opened(attributes.ino.0).map(|()| attributes)) {
             Ok(attributes) => reply.created(&TTL, &attributes, GENERATION, HANDLE, FopenFlags::FOPEN_DIRECT_IO),
-            Err(trouble) => reply.error(trouble.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
@@ -255,7 +255,7 @@ impl Filesystem for Mounted {
     ) {
         match self.disk().read(inode.0, offset, usize::try_from(count).unwrap_or(0)) {
             Ok(bytes) => reply.data(&bytes),
-            Err(trouble) => reply.error(trouble.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
@@ -273,7 +273,7 @@ impl Filesystem for Mounted {
     ) {
         match self.disk().write(inode.0, offset, bytes, SystemTime::now()) {
             Ok(()) => reply.written(u32::try_from(bytes.len()).unwrap_or(u32::MAX)),
-            Err(trouble) => reply.error(trouble.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
@@ -308,7 +308,7 @@ impl Filesystem for Mounted {
         let disk = self.disk();
         let entries = match disk.entries(inode.0) {
             Ok(entries) => entries,
-            Err(trouble) => return reply.error(trouble.into()),
+            Err(error) => return reply.error(error.into()),
         };
         let own = [(OsStr::new("."), inode.0), (OsStr::new(".."), inode.0)];
         let all = own.into_iter().chain(entries.iter().map(|(name, inode)| (name.as_os_str(), *inode)));

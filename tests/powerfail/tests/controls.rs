@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// A mount that is private to one test.
 struct Mount {
     process: Child,
-    folder: PathBuf,
+    dir: PathBuf,
     control: BufReader<UnixStream>,
 }
 
@@ -26,12 +26,12 @@ impl Mount {
             return None;
         }
         let name = format!("powerfail-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let folder = std::env::temp_dir().join(name);
-        fs::create_dir_all(folder.join("mount")).unwrap();
+        let dir = std::env::temp_dir().join(name);
+        fs::create_dir_all(dir.join("mount")).unwrap();
         let mut process = Command::new(env!("CARGO_BIN_EXE_powerfail"))
-            .arg(folder.join("mount"))
+            .arg(dir.join("mount"))
             .arg("--control")
-            .arg(folder.join("control"))
+            .arg(dir.join("control"))
             .args(options)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -40,12 +40,12 @@ impl Mount {
         let mut ready = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut ready).unwrap();
         assert!(ready.contains("ready"), "{ready:?}");
-        let control = BufReader::new(UnixStream::connect(folder.join("control")).unwrap());
-        Some(Self { process, folder, control })
+        let control = BufReader::new(UnixStream::connect(dir.join("control")).unwrap());
+        Some(Self { process, dir, control })
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join("mount").join(name)
+        self.dir.join("mount").join(name)
     }
 
     fn command(&mut self, line: &str) -> String {
@@ -67,12 +67,12 @@ impl Drop for Mount {
         // The process unmounts when its standard input closes.
         drop(self.process.stdin.take());
         let _ = self.process.wait();
-        let _ = fs::remove_dir(self.folder.join("mount"));
-        let _ = fs::remove_dir(&self.folder);
+        let _ = fs::remove_dir(self.dir.join("mount"));
+        let _ = fs::remove_dir(&self.dir);
     }
 }
 
-fn sync_folder(path: &Path) {
+fn sync_dir(path: &Path) {
     File::open(path).unwrap().sync_all().unwrap();
 }
 
@@ -82,7 +82,7 @@ fn records(mount: &mut Mount, sync: bool, cut_at: u64) -> (usize, usize) {
     let path = mount.path("log");
     let mut log = File::create(&path).unwrap();
     log.sync_all().unwrap();
-    sync_folder(path.parent().unwrap());
+    sync_dir(path.parent().unwrap());
     mount.command(&format!("arm {cut_at}"));
     let mut acknowledged = 0;
     loop {
@@ -142,13 +142,13 @@ fn rename_survives_only_with_directory_sync() {
         (&["--ordered-metadata"], true, "new"),
     ] {
         let Some(mut mount) = Mount::new(options) else { return };
-        let (folder, target, temporary) = (mount.path(""), mount.path("target"), mount.path("temporary"));
+        let (dir, target, temporary) = (mount.path(""), mount.path("target"), mount.path("temporary"));
         write(&target, "old");
         write(&temporary, "new");
-        sync_folder(&folder);
+        sync_dir(&dir);
         fs::rename(&temporary, &target).unwrap();
         if with_sync {
-            sync_folder(&folder);
+            sync_dir(&dir);
         }
         mount.power_cycle();
         assert_eq!(fs::read_to_string(&target).unwrap(), expected, "{options:?}");
@@ -216,7 +216,7 @@ fn sqlite_losses(mount: &mut Mount, name: &str, synchronous: &str, cut_at: u64) 
     let path = mount.path(name);
     let path = path.to_str().unwrap();
     assert!(python(SQLITE_NEW, &[path]).status().unwrap().success());
-    sync_folder(Path::new(path).parent().unwrap());
+    sync_dir(Path::new(path).parent().unwrap());
     mount.command(&format!("arm {cut_at}"));
     let mut acknowledged = String::new();
     let mut writer = python(SQLITE_WRITER, &[path, synchronous]).stdout(Stdio::piped()).spawn().unwrap();

@@ -128,10 +128,10 @@ impl FormulaArgs {
     /// Returns the symbol policy of these options, without the configured functions.
     fn own_symbols(&self) -> SymbolPolicy {
         let is_given = |name: &str| self.definitions.iter().any(|definition| defined_name(definition) == name);
-        let of_files = self.functions_from.iter().flat_map(|definitions| definitions.iter());
-        let of_files = of_files.filter(|definition| !is_given(defined_name(definition)));
+        let from_files = self.functions_from.iter().flat_map(|definitions| definitions.iter());
+        let from_files = from_files.filter(|definition| !is_given(defined_name(definition)));
         SymbolPolicy {
-            definitions: self.definitions.iter().chain(of_files).cloned().collect(),
+            definitions: self.definitions.iter().chain(from_files).cloned().collect(),
             division: self.division.as_deref().map(|ty| if ty == "float" { Division::Float } else { Division::Int }),
             vars_only: self.vars_only.as_ref().map(|list| list.to_vec()),
             functions: match self.functions {

@@ -25,7 +25,7 @@ Examples:
 pub struct CleanArgs {
     /// The dataset: a path or a URL
     #[arg(value_name = "DATASET")]
-    folder: String,
+    dir: String,
 
     /// Keep unfinished runs that have written a file within this time; the others are aborted
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse::duration)]
@@ -42,22 +42,19 @@ pub struct CleanArgs {
 
 impl DatasetCommand {
     pub fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self::Clean(CleanArgs { folder, older_than, without_manifest, dry_run }) = self;
-        let folder = DatasetFolder::new(&folder, &context.config().limits)?;
-        if !without_manifest && !folder.has_manifest()? {
+        let Self::Clean(CleanArgs { dir, older_than, without_manifest, dry_run }) = self;
+        let dir = DatasetFolder::new(&dir, &context.config().limits)?;
+        if !without_manifest && !dir.has_manifest()? {
             // The directory may be a part or a copy of a dataset, whose files would all look abandoned.
             return Err(Failure::new(
                 Exit::NoInput,
-                format!("{} has no manifest that lists its committed files", folder.root),
+                format!("{} has no manifest that lists its committed files", dir.root),
             )
             .hint("to remove the files of all runs, give --without-manifest"));
         }
         let mut out = Destination::open(None)?;
-        let paths = if dry_run {
-            folder.abandoned_files(older_than)?.collect::<Result<_, _>>()?
-        } else {
-            folder.clean(older_than)?
-        };
+        let paths =
+            if dry_run { dir.abandoned_files(older_than)?.collect::<Result<_, _>>()? } else { dir.clean(older_than)? };
         for path in paths {
             writeln!(out, "{path}").map_err(|error| out.failure(&error))?;
         }

@@ -238,7 +238,7 @@ impl Description {
 
     fn write_for_people(&self, out: &mut dyn Write) -> io::Result<()> {
         let counted = |count: u64, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
-        let form = match self.format {
+        let format_name = match self.format {
             _ if self.spreadsheet => "Spreadsheet",
             TableFormat::Csv => "CSV",
             TableFormat::Ndjson => "JSON",
@@ -246,7 +246,7 @@ impl Description {
             TableFormat::Arrow => "Arrow IPC",
         };
         let (files, columns) = (counted(self.files as u64, "file"), counted(self.columns.len() as u64, "column"));
-        writeln!(out, "{form}, {files}, {}, {columns}", counted(self.rows, "row"))?;
+        writeln!(out, "{format_name}, {files}, {}, {columns}", counted(self.rows, "row"))?;
         let mut header = HEADER;
         header[EXAMPLES..].rotate_left(1);
         let mut table = TextTable::new(header);

@@ -103,7 +103,7 @@ impl ExplainArgs {
             Some(ExplainedJob::Map(args)) => args.into_command()?,
             Some(ExplainedJob::Sweep(args)) => args.into_command()?,
             Some(ExplainedJob::Sample(args)) => args.into_command()?,
-            None => return self.of_formula(context).await,
+            None => return self.explain_formula(context).await,
         };
         print_plan(command, context).await
     }
@@ -112,9 +112,9 @@ impl ExplainArgs {
         self.formula.as_deref().unwrap_or_default()
     }
 
-    async fn of_formula(&self, context: &Context) -> Result<(), Failure> {
+    async fn explain_formula(&self, context: &Context) -> Result<(), Failure> {
         if self.formula().ends_with(".toml") {
-            return self.of_workbook(context).await;
+            return self.explain_workbook(context).await;
         }
         if !self.inputs.is_empty() {
             return Err(Failure::usage("only a workbook (*.toml) takes an INPUT").hint("put quotes around the formula"));
@@ -142,12 +142,12 @@ impl ExplainArgs {
         io::stdout().write_all(text.as_bytes()).map_err(|error| Failure::write(&error, &"standard output"))
     }
 
-    async fn of_workbook(&self, context: &Context) -> Result<(), Failure> {
+    async fn explain_workbook(&self, context: &Context) -> Result<(), Failure> {
         let session = Session::open(context).await?;
         let mut open = OpenBook::read(context, &session, self.formula().as_ref(), &self.common.bindings()?).await?;
         open.open_tables(&session, &self.inputs).await?;
         let plan = open.plan(&session, None);
-        workbook::require_sound(&session, &plan)?;
+        workbook::require_valid(&session, &plan)?;
         let mut out = io::BufWriter::new(io::stdout());
         let written = match self.format {
             ExplainFormat::Plain => workbook::as_table(&plan, &mut out),
@@ -166,9 +166,9 @@ impl ExplainArgs {
     ) -> Result<Result<FormulaProgram, RefusedFormula>, Failure> {
         let config = context.config();
         let (bindings, types) = (self.common.bindings()?, self.types()?);
-        let surroundings =
+        let formula_context =
             FormulaContext { types: &types, keeps_unread: true, bindings: &bindings, symbols, must_be: None };
-        Ok(FormulaProgram::compile(self.formula(), surroundings, &config.limits.formula, config.worker.tier))
+        Ok(FormulaProgram::compile(self.formula(), formula_context, &config.limits.formula, config.worker.tier))
     }
 
     /// Returns the column types of `--types`. Fails if a column appears twice.
@@ -185,17 +185,17 @@ impl ExplainArgs {
 }
 
 fn document(program: &FormulaProgram) -> String {
-    let (form, tier) = (program.plan().form(), program.plan().long_run_tier());
+    let (ir, tier) = (program.plan().form(), program.plan().long_run_tier());
     let columns: Vec<_> = program.columns().iter().map(|(name, ty)| json!({ "name": name, "type": ty })).collect();
     let document = json!({
         "version": 1,
         "formula": program.plan().formula().text(),
-        "type": form.result_type,
+        "type": ir.result_type,
         "tier": tier.name(),
-        "because": form.because,
-        "cost_ns_per_row": form.cost_ns,
+        "because": ir.because,
+        "cost_ns_per_row": ir.cost_ns,
         "columns": columns,
-        "typed_form": form.instructions,
+        "typed_form": ir.instructions,
         "notes": program.notes(),
     });
     format!("{document}\n")

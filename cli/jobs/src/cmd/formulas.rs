@@ -66,12 +66,12 @@ impl<R: BufRead> FormulaReader<R> {
             }
             any = true;
             let end = buffer.iter().position(|b| *b == b'\n');
-            let piece = &buffer[..end.unwrap_or(buffer.len())];
-            too_long |= line.len() + piece.len() > LINE_BYTES_MAX;
+            let chunk = &buffer[..end.unwrap_or(buffer.len())];
+            too_long |= line.len() + chunk.len() > LINE_BYTES_MAX;
             if !too_long {
-                line.extend_from_slice(piece);
+                line.extend_from_slice(chunk);
             }
-            let used = piece.len() + usize::from(end.is_some());
+            let used = chunk.len() + usize::from(end.is_some());
             self.lines.consume(used);
             if end.is_some() {
                 break;

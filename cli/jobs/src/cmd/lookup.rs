@@ -47,11 +47,11 @@ impl LookupArgs {
     pub(crate) fn named(&self) -> Result<BTreeMap<String, QueryLookup>, Failure> {
         let missing = if self.on_missing == "error" { OnMissing::Error } else { OnMissing::Null };
         let mut named = BTreeMap::new();
-        let is_of_lookup = |given: &str| self.lookups.iter().any(|(name, ..)| given.starts_with(&format!("{name}.")));
-        if let Some(given) = self.lookup_types.iter().find(|given| !is_of_lookup(given)) {
+        let names_lookup = |given: &str| self.lookups.iter().any(|(name, ..)| given.starts_with(&format!("{name}.")));
+        if let Some(given) = self.lookup_types.iter().find(|given| !names_lookup(given)) {
             return Err(Failure::usage(format!("--lookup-types: {given} names no lookup; write NAME.COLUMN=TYPE")));
         }
-        if let Some(given) = self.lookup_options.iter().find(|given| !is_of_lookup(given)) {
+        if let Some(given) = self.lookup_options.iter().find(|given| !names_lookup(given)) {
             return Err(Failure::usage(format!("--lookup-option: {given} names no lookup; write NAME.OPTION=VALUE")));
         }
         for (name, file, join) in &self.lookups {

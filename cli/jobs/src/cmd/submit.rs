@@ -13,7 +13,7 @@ use crate::cmd::sweep::SweepJob;
 use crate::cmd::{Context, Session, job, warnings};
 use crate::failure::{Exit, Failure};
 use crate::output::eval::Item;
-use crate::output::harmless::write_json_line;
+use crate::output::safe_json::write_json_line;
 use clap::{Args, Subcommand, ValueEnum};
 use quipu_api::service::JobView;
 use quipu_calc::formula::FunctionLibrary;
@@ -76,7 +76,7 @@ pub struct RowsSubmit<J: Args> {
 
     /// Format in which the job stores its rows or groups
     #[arg(long, value_name = "FORMAT", default_value = "csv", help_heading = "Submission")]
-    rows_as: RowsForm,
+    rows_as: RowFormatArg,
 
     #[command(flatten)]
     output: DirectOutputArgs,
@@ -88,7 +88,7 @@ pub struct RowsSubmit<J: Args> {
 
 /// [`RowFormat`] on the command line.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum RowsForm {
+enum RowFormatArg {
     /// Comma-separated values with a header
     Csv,
     /// One JSON object per line
@@ -101,14 +101,14 @@ enum RowsForm {
     Arrow,
 }
 
-impl From<RowsForm> for RowFormat {
-    fn from(form: RowsForm) -> Self {
-        match form {
-            RowsForm::Csv => Self::Csv,
-            RowsForm::Ndjson => Self::Ndjson,
-            RowsForm::Plain => Self::Plain,
-            RowsForm::Parquet => Self::Parquet,
-            RowsForm::Arrow => Self::Arrow,
+impl From<RowFormatArg> for RowFormat {
+    fn from(format: RowFormatArg) -> Self {
+        match format {
+            RowFormatArg::Csv => Self::Csv,
+            RowFormatArg::Ndjson => Self::Ndjson,
+            RowFormatArg::Plain => Self::Plain,
+            RowFormatArg::Parquet => Self::Parquet,
+            RowFormatArg::Arrow => Self::Arrow,
         }
     }
 }
@@ -126,12 +126,12 @@ pub(crate) struct AnswerArgs {
 
     /// What to print: the job's ID or its details (with --wait, its final state)
     #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain")]
-    format: AnswerForm,
+    format: AnswerFormat,
 }
 
 /// The output formats of a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum AnswerForm {
+pub(crate) enum AnswerFormat {
     /// The job's ID
     Plain,
     /// One JSON document per job and line
@@ -149,8 +149,8 @@ impl AnswerArgs {
 
     /// Prints an accepted job, unless `wait` will print its final view instead.
     fn accepted(&self, job: &JobView) -> Result<(), Failure> {
-        let is_told_later = self.wait && self.format == AnswerForm::Json;
-        if is_told_later { Ok(()) } else { print(self.format, &job.id.to_string(), job) }
+        let is_printed_later = self.wait && self.format == AnswerFormat::Json;
+        if is_printed_later { Ok(()) } else { print(self.format, &job.id.to_string(), job) }
     }
 
     /// Waits for the accepted jobs to end, if `--wait` is given.
@@ -159,16 +159,16 @@ impl AnswerArgs {
             return Ok(());
         }
         let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
-        let mut told = 0;
-        let tell = async |job: &JobView| {
-            told += 1;
+        let mut reported = 0;
+        let report = async |job: &JobView| {
+            reported += 1;
             self.on_end.run(session, job).await;
-            if self.format == AnswerForm::Json { print(self.format, "", job) } else { Ok(()) }
+            if self.format == AnswerFormat::Json { print(self.format, "", job) } else { Ok(()) }
         };
-        let waited = job::wait_all(session, &ids, tell).await;
-        if self.format == AnswerForm::Json {
+        let waited = job::wait_all(session, &ids, report).await;
+        if self.format == AnswerFormat::Json {
             // After an interrupt, print the jobs that are still running, so that their IDs are not lost.
-            jobs[told..].iter().try_for_each(|job| print(self.format, "", job))?;
+            jobs[reported..].iter().try_for_each(|job| print(self.format, "", job))?;
         }
         waited
     }
@@ -288,11 +288,11 @@ async fn submit_one(
     answer.wait(session, &[job]).await
 }
 
-fn print(form: AnswerForm, plain: &str, whole: &impl Serialize) -> Result<(), Failure> {
+fn print(format: AnswerFormat, plain: &str, whole: &impl Serialize) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    let written = match form {
-        AnswerForm::Plain => writeln!(out, "{plain}"),
-        AnswerForm::Json => write_json_line(&mut out, whole),
+    let written = match format {
+        AnswerFormat::Plain => writeln!(out, "{plain}"),
+        AnswerFormat::Json => write_json_line(&mut out, whole),
     };
     written.and_then(|()| out.flush()).map_err(|error| Failure::write(&error, &"standard output"))
 }

@@ -2,13 +2,13 @@
 
 use crate::cmd::args::JobArgs;
 use crate::cmd::eval::Batch;
-use crate::cmd::submit::AnswerForm;
+use crate::cmd::submit::AnswerFormat;
 use crate::cmd::submit_retry::SubmitRetry;
 use crate::cmd::{Context, Session, parse};
 use crate::failure::{Exit, Failure};
 use crate::output::eval::Item;
-use crate::output::harmless::write_json_line;
 use crate::output::progress::rate;
+use crate::output::safe_json::write_json_line;
 use clap::Args;
 use quipu_api::api::BatchLine;
 use quipu_api::service::{Code, ErrorKind, ServiceError, SubmitRequest};
@@ -24,9 +24,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Maximum number of jobs per batch: two requests of the client.
-const JOBS_AT_ONCE: usize = 10_000;
+const BATCH_JOBS_MAX: usize = 10_000;
 /// Input size at which a batch takes no more lines.
-const BYTES_AT_ONCE: usize = 16 << 20;
+const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Maximum length of a line. No valid job is longer.
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of refusals printed to standard error. `-O json` lists all of them.
@@ -62,7 +62,7 @@ pub struct BatchArgs {
 
     /// What to print: job IDs, or the response to each line
     #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain")]
-    format: AnswerForm,
+    format: AnswerFormat,
 }
 
 impl BatchArgs {
@@ -75,7 +75,7 @@ impl BatchArgs {
             (Box::new(BufReader::with_capacity(1 << 18, file)), name)
         };
         let session = Session::open(context).await?;
-        let mut many = Many::new(&session, self.no_wait, self.format);
+        let mut many = BatchSubmitter::new(&session, self.no_wait, self.format);
         let mut number = 0;
         loop {
             // Reading standard input may block indefinitely.
@@ -115,7 +115,7 @@ struct Lines {
 
 fn read_lines(lines: &mut dyn BufRead, mut number: u64) -> io::Result<Lines> {
     let (mut jobs, mut bytes, mut line) = (Vec::new(), 0, Vec::new());
-    while jobs.len() < JOBS_AT_ONCE && bytes < BYTES_AT_ONCE {
+    while jobs.len() < BATCH_JOBS_MAX && bytes < BATCH_BYTES_MAX {
         line.clear();
         let read = (&mut *lines).take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line)?;
         if read == 0 {
@@ -129,7 +129,7 @@ fn read_lines(lines: &mut dyn BufRead, mut number: u64) -> io::Result<Lines> {
         }
         if !line.trim_ascii().is_empty() {
             let bad = |error: serde_json::Error| {
-                ServiceError::new(Code::BadJson, place(number, &error)).of_kind(ErrorKind::Invalid)
+                ServiceError::new(Code::BadJson, locate(number, &error)).of_kind(ErrorKind::Invalid)
             };
             let on_line = |error: ServiceError| {
                 ServiceError { message: format!("line {number}: {}", error.message), ..error }
@@ -150,7 +150,7 @@ fn unreadable(error: EvalFailure) -> ServiceError {
 
 /// Formats a JSON error with its position in the file. The parser sees one line at a time, so its line number is
 /// replaced.
-fn place(number: u64, error: &serde_json::Error) -> String {
+fn locate(number: u64, error: &serde_json::Error) -> String {
     let (text, column) = (error.to_string(), error.column());
     let problem = text.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&text);
     format!("line {number}, column {column}: {problem}")
@@ -163,9 +163,9 @@ pub(crate) async fn each(
     base: &JobSpec,
     library: &FunctionLibrary,
     args: &JobArgs,
-    form: AnswerForm,
+    format: AnswerFormat,
 ) -> Result<(), Failure> {
-    let mut many = Many::new(session, args.no_wait, form);
+    let mut many = BatchSubmitter::new(session, args.no_wait, format);
     let mut number = 0;
     loop {
         let items = tokio::select! {
@@ -178,7 +178,7 @@ pub(crate) async fn each(
         }
         let mut items = items.into_iter().peekable();
         while items.peek().is_some() {
-            let requests = items.by_ref().take(JOBS_AT_ONCE).map(|item| {
+            let requests = items.by_ref().take(BATCH_JOBS_MAX).map(|item| {
                 number += 1;
                 match item {
                     Item::Unreadable(error) => Err(unreadable(error)),
@@ -202,21 +202,21 @@ pub(crate) async fn each(
 }
 
 /// Submits a long list of jobs in batches, prints each outcome, and keeps the worst failure.
-struct Many<'a> {
+struct BatchSubmitter<'a> {
     session: &'a Session,
     retry: SubmitRetry<'a>,
-    form: AnswerForm,
+    format: AnswerFormat,
     accepted: u64,
     refused: u64,
     worst: Option<Failure>,
     begun: Instant,
-    told: Instant,
+    reported_at: Instant,
 }
 
-impl<'a> Many<'a> {
-    fn new(session: &'a Session, no_wait: bool, form: AnswerForm) -> Self {
+impl<'a> BatchSubmitter<'a> {
+    fn new(session: &'a Session, no_wait: bool, format: AnswerFormat) -> Self {
         let (retry, now) = (SubmitRetry::new(session, no_wait), Instant::now());
-        Self { session, retry, form, accepted: 0, refused: 0, worst: None, begun: now, told: now }
+        Self { session, retry, format, accepted: 0, refused: 0, worst: None, begun: now, reported_at: now }
     }
 
     async fn submit(&mut self, jobs: Vec<Result<SubmitRequest, ServiceError>>) -> Result<(), Failure> {
@@ -257,9 +257,9 @@ impl<'a> Many<'a> {
     }
 
     fn take(&mut self, answer: Result<JobId, ServiceError>, out: &mut Vec<u8>) -> io::Result<()> {
-        match self.form {
-            AnswerForm::Json => write_json_line(out, &BatchLine::from(answer.clone()))?,
-            AnswerForm::Plain => match &answer {
+        match self.format {
+            AnswerFormat::Json => write_json_line(out, &BatchLine::from(answer.clone()))?,
+            AnswerFormat::Plain => match &answer {
                 Ok(job) => writeln!(out, "{job}")?,
                 Err(_) => out.push(b'\n'),
             },
@@ -270,7 +270,7 @@ impl<'a> Many<'a> {
                 self.refused += 1;
                 let number = self.accepted + self.refused;
                 let failure = Failure::from(error);
-                if self.form == AnswerForm::Plain && self.refused <= REFUSALS_REPORTED_MAX {
+                if self.format == AnswerFormat::Plain && self.refused <= REFUSALS_REPORTED_MAX {
                     self.session.ui.say(format_args!("error: job {number} of the input: {}", failure.message));
                 }
                 if self.worst.as_ref().is_none_or(|worst| (worst.exit as u8) < failure.exit as u8) {
@@ -282,8 +282,8 @@ impl<'a> Many<'a> {
     }
 
     fn progress(&mut self) {
-        if self.told.elapsed() >= PROGRESS_EVERY && !self.session.ui.quiet {
-            self.told = Instant::now();
+        if self.reported_at.elapsed() >= PROGRESS_EVERY && !self.session.ui.quiet {
+            self.reported_at = Instant::now();
             self.session.ui.say(format_args!("progress: {} jobs submitted, {}/s", self.accepted, self.per_s()));
         }
     }
@@ -323,9 +323,9 @@ mod tests {
         let refused = read.jobs[2].1.as_ref().unwrap_err();
         assert_eq!(refused.message, "line 15, column 2: expected ident");
         assert!(read_lines(&mut reader, 16).unwrap().jobs.is_empty());
-        let many = format!("{JOB}\n").repeat(JOBS_AT_ONCE + 1);
+        let many = format!("{JOB}\n").repeat(BATCH_JOBS_MAX + 1);
         let mut reader = many.as_bytes();
-        assert_eq!(read_lines(&mut reader, 0).unwrap().jobs.len(), JOBS_AT_ONCE);
+        assert_eq!(read_lines(&mut reader, 0).unwrap().jobs.len(), BATCH_JOBS_MAX);
         assert_eq!(read_lines(&mut reader, 0).unwrap().jobs.len(), 1);
     }
 
@@ -340,7 +340,7 @@ mod tests {
     async fn batch_submits_valid_jobs_with_keys() {
         let master = TestMaster::start().await;
         let (_interrupt, session) = session(&master.spy);
-        let mut many = Many::new(&session, false, AnswerForm::Json);
+        let mut many = BatchSubmitter::new(&session, false, AnswerFormat::Json);
         let good: SubmitRequest = serde_json::from_str(JOB).unwrap();
         let own = SubmitRequest { idempotency_key: Some("own".into()), ..good.clone() };
         many.submit(vec![
@@ -356,6 +356,6 @@ mod tests {
         assert_eq!(submitted[1].idempotency_key.as_deref(), Some("own"));
         let failure = many.finish().unwrap_err();
         assert_eq!((failure.exit, failure.message.as_str()), (Exit::Data, "1 of 3 jobs were refused"));
-        assert_eq!(Many::new(&session, false, AnswerForm::Json).finish().unwrap_err().exit, Exit::NoInput);
+        assert_eq!(BatchSubmitter::new(&session, false, AnswerFormat::Json).finish().unwrap_err().exit, Exit::NoInput);
     }
 }

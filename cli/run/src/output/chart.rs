@@ -20,7 +20,7 @@ impl ChartEncoder {
     }
 
     /// Creates an encoder for the NDJSON rows of `spec`.
-    pub fn of(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
+    pub fn for_rows(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
         Box::new(Self { keys: ChartKeys::of(spec), ..Self::new(format, ResultFormat::Ndjson) })
     }
 }

@@ -3,7 +3,7 @@
 use crate::failure::{Exit, Failure};
 use crate::output::capture::Capture;
 use crate::output::encoder::Encoder;
-use crate::output::harmless::EscapingWriter;
+use crate::output::safe_json::EscapingWriter;
 use quipu_dataset::encode::EncodeError;
 use quipu_dataset::{OutputFile, is_folder};
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
@@ -146,10 +146,10 @@ mod tests {
 
     #[test]
     fn unwritable_path_is_named_in_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let failure = Destination::open(Some(&folder.path().join("no/out.csv"))).err().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let failure = Destination::open(Some(&dir.path().join("no/out.csv"))).err().unwrap();
         assert_eq!(failure.exit, Exit::Usage);
         assert!(failure.message.contains("no/out.csv"), "{}", failure.message);
-        assert!(Destination::open(Some(folder.path())).is_err());
+        assert!(Destination::open(Some(dir.path())).is_err());
     }
 }

@@ -59,10 +59,10 @@ pub(crate) fn compressed(
 mod tests {
     use super::*;
 
-    fn encoded(format: Format, text: &str, piece: usize) -> String {
+    fn encoded(format: Format, text: &str, chunk_bytes: usize) -> String {
         let mut encoder = for_rows(format);
         let mut out = Vec::new();
-        for bytes in text.as_bytes().chunks(piece) {
+        for bytes in text.as_bytes().chunks(chunk_bytes) {
             encoder.push(bytes, &mut out).unwrap();
         }
         encoder.finish(&mut out).unwrap();
@@ -73,8 +73,8 @@ mod tests {
 
     #[test]
     fn json_array_is_independent_of_chunking() {
-        for piece in [1, 2, 7, 1000] {
-            let json = encoded(Format::Json, ROWS, piece);
+        for chunk_bytes in [1, 2, 7, 1000] {
+            let json = encoded(Format::Json, ROWS, chunk_bytes);
             assert_eq!(json, "[\n{\"x\":1,\"s\":\"a\"},\n{\"x\":20,\"s\":\"b\\nc\"}\n]\n");
             assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()[1]["x"], 20);
         }

@@ -116,8 +116,8 @@ mod tests {
         let mut writer = ByLine::new(EvalWriter::new(format, alone, Box::new(errors.clone()), false));
         for (items, lines) in jobs {
             writer.inner_mut().expect(items);
-            for piece in lines.as_bytes().chunks(7) {
-                writer.push(piece, &mut out).unwrap();
+            for chunk in lines.as_bytes().chunks(7) {
+                writer.push(chunk, &mut out).unwrap();
             }
             writer.finish(&mut out).unwrap();
         }

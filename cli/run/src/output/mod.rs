@@ -5,8 +5,8 @@ pub(crate) mod chart;
 pub mod destination;
 pub mod encoder;
 pub mod eval;
-pub mod harmless;
 pub mod progress;
+pub mod safe_json;
 pub mod table {
     pub use quipu_dataset::encode::TextTable;
 }
@@ -63,9 +63,9 @@ impl From<OutputFormat> for Format {
 
 impl Format {
     /// Returns the format that a file's extension names. An unknown extension is an error.
-    pub(crate) fn of_file(path: &Path) -> Result<Self, Failure> {
-        let ending = path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
-        match ending.as_str() {
+    pub(crate) fn from_extension(path: &Path) -> Result<Self, Failure> {
+        let extension = path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
+        match extension.as_str() {
             "csv" => Ok(Self::Csv),
 "tsv" => Ok(Self::Tsv),
 "xlsx" => Ok(Self::Xlsx),
@@ -125,10 +125,10 @@ mod tests {
             ("x.parquet", Format::Parquet),
             ("x.arrow", Format::Arrow),
         ] {
-            assert_eq!(Format::of_file(Path::new(name)).unwrap(), format, "{name}");
+            assert_eq!(Format::from_extension(Path::new(name)).unwrap(), format, "{name}");
         }
         for name in ["out", "out.xls", ".csv"] {
-            assert_eq!(Format::of_file(Path::new(name)).unwrap_err().exit, Exit::Usage, "{name}");
+            assert_eq!(Format::from_extension(Path::new(name)).unwrap_err().exit, Exit::Usage, "{name}");
         }
     }
 }

@@ -41,8 +41,8 @@ async fn embedded() -> (Embedded, Arc<ServiceSpy>) {
 
 #[tokio::test]
 async fn run_writes_results_of_traced_submission() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("out.csv");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("out.csv");
     let (_cluster, spy) = embedded().await;
     let (_interrupt, session) = session(&spy);
     let job = run_into(&session, &path).await.unwrap();
@@ -55,17 +55,17 @@ async fn run_writes_results_of_traced_submission() {
 
 #[tokio::test]
 async fn failed_job_leaves_old_output() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("out.csv");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("out.csv");
     std::fs::write(&path, "old").unwrap();
-    let trouble = error(ErrorKind::Evaluation, "row 3 failed");
+    let row_error = error(ErrorKind::Evaluation, "row 3 failed");
     let (_cluster, spy) = embedded().await;
-    spy.alter_results(|chunks| chunks.chain(stream::iter([Err(trouble)])).boxed());
+    spy.alter_results(|chunks| chunks.chain(stream::iter([Err(row_error)])).boxed());
     let (_interrupt, session) = session(&spy);
     let failure = run_into(&session, &path).await.unwrap_err();
     assert_eq!((failure.exit, failure.message.as_str()), (Exit::Evaluation, "row 3 failed"));
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
 #[tokio::test]
@@ -87,8 +87,8 @@ async fn refusal_kind_sets_exit_code() {
 
 #[tokio::test]
 async fn interrupt_cancels_own_job() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("out.csv");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("out.csv");
     let master = TestMaster::start().await;
     let (interrupt, session) = session(&master.spy);
     let press = async {
@@ -98,7 +98,7 @@ async fn interrupt_cancels_own_job() {
     let failure = tokio::join!(run_into(&session, &path), press).0.unwrap_err();
     assert_eq!(failure.exit, Exit::Interrupted);
     assert_eq!(master.view(JobId(1)).state, JobState::Cancelled);
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]

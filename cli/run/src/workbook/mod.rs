@@ -1,7 +1,7 @@
 //! Opens the files and tables of a workbook, and runs it or its tests.
 
 mod run;
-mod trial;
+mod test_runner;
 
 pub use quipu_plan::WorkbookDir;
 pub use run::WorkbookCommand;
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 /// A workbook, and the tables opened for it so far.
 pub struct OpenBook {
     pub book: Workbook,
-    folder: WorkbookDir,
+    dir: WorkbookDir,
     tables: JobTables,
     /// The columns by which the output is partitioned.
     partition_by: Vec<String>,
@@ -36,25 +36,19 @@ impl OpenBook {
     ) -> Result<Self, Failure> {
         let limits = &session.formula_limits;
         let text = read_workbook_text(path, limits).map_err(|error| Failure::read(&error, &path.display()))?;
-        let folder = WorkbookDir(path.parent().map(Path::to_owned).unwrap_or_default());
-        let mut book = folder.read(&path.file_name().unwrap_or_default().to_string_lossy(), &text, limits);
-        let of_cluster = session.cluster_functions(context).await?;
+        let dir = WorkbookDir(path.parent().map(Path::to_owned).unwrap_or_default());
+        let mut book = dir.read(&path.file_name().unwrap_or_default().to_string_lossy(), &text, limits);
+        let cluster_functions = session.cluster_functions(context).await?;
         let own = FunctionLibrary::read(&context.config().functions.define);
         book.complete(|symbols, formulas| {
-            quipu_calc::formula::add_needed(&mut symbols.definitions, &[&own, &of_cluster], formulas);
+            quipu_calc::formula::add_needed(&mut symbols.definitions, &[&own, &cluster_functions], formulas);
         });
         for (name, value) in variables {
             if let Err(message) = book.set_variable(name, value.clone()) {
                 book.refuse(&Default::default(), Code::BadWorkbook, format!("-v: {message}"));
             }
         }
-        Ok(Self {
-            book,
-            folder,
-            tables: JobTables::default(),
-            partition_by: Vec::new(),
-            schemas: BookSchemas::default(),
-        })
+        Ok(Self { book, dir, tables: JobTables::default(), partition_by: Vec::new(), schemas: BookSchemas::default() })
     }
 
     /// Opens all tables. `inputs`, if any, replace the workbook's input table. If a table named in the workbook can't
@@ -88,10 +82,10 @@ impl OpenBook {
 
     async fn open_table(&self, session: &Session, table: &BookTable, given: &[PathBuf]) -> Result<OpenTable, Failure> {
         let usage = workbook_table_use(&self.book, &self.partition_by, &session.formula_limits);
-        let (folder, table, paths) = (self.folder.clone(), table.clone(), given.to_vec());
+        let (dir, table, paths) = (self.dir.clone(), table.clone(), given.to_vec());
         let open = move |opener: &TableOpener| {
             if paths.is_empty() {
-                folder.open_table(opener, &table, usage)
+                dir.open_table(opener, &table, usage)
             } else {
                 opener.open_and_warn(&TableSource { paths, ..table.options }, usage)
             }
@@ -116,14 +110,14 @@ impl OpenBook {
         let wanted = wanted.unwrap_or_else(|| self.book.default_results());
         let mut plan = self.book.plan(&self.schemas, &wanted, &session.formula_limits);
         for error in &mut plan.errors {
-            error.file = self.folder.0.join(&error.file).display().to_string();
+            error.file = self.dir.0.join(&error.file).display().to_string();
         }
         plan
     }
 }
 
 /// Prints the errors of a plan, one per line, and fails with the query code of the first.
-pub fn require_sound(session: &Session, plan: &BookPlan) -> Result<(), Failure> {
+pub fn require_valid(session: &Session, plan: &BookPlan) -> Result<(), Failure> {
     plan.errors.iter().for_each(|error| session.ui.say(format_args!("{error}")));
     plan.errors.first().map_or(Ok(()), |first| Err(Failure::silent(Exit::Data).with_code(first.query_code.clone())))
 }

@@ -1,6 +1,6 @@
 //! Runs the passes of a workbook and writes its results.
 
-use super::{OpenBook, require_sound, trial};
+use super::{OpenBook, require_valid, test_runner};
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use crate::output::encoder::Encoder;
@@ -50,14 +50,14 @@ impl WorkbookCommand {
         let mut open = OpenBook::read(context, &session, &self.book, &self.vars).await?;
         let mut jobs = BookJobs { session: &session, args: &self, begun: Instant::now(), count: 0 };
         if self.test {
-            return trial::run_all(&open, &mut jobs).await;
+            return test_runner::run_all(&open, &mut jobs).await;
         }
         open.book.input.options.shared |= self.shared;
         open.partition_by.clone_from(&self.dataset.partition_by);
         open.open_tables(&session, &self.inputs).await?;
         let outputs = self.outputs(context, &open)?;
         let plan = open.plan(&session, Some(outputs.keys().cloned().collect()));
-        require_sound(&session, &plan)?;
+        require_valid(&session, &plan)?;
         let tables = open.hand_over(&session).await?;
         let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
         let mut writer = ResultWriter { jobs, outputs, tables: &open.tables, passes: plan.passes.len() };
@@ -75,14 +75,14 @@ impl WorkbookCommand {
             files.insert(self.show.clone().unwrap_or_else(|| open.book.results().remove(0)), output.clone());
         } else {
             for (result, file) in &open.book.outputs {
-                let path = open.folder.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error))?;
+                let path = open.dir.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error))?;
                 files.insert(result.clone(), Some(path));
             }
         }
         let plan = |(result, output): (String, Option<PathBuf>)| {
             let mut args = self.output.clone();
             args.output = output;
-            let plan = RowsPlan::of(context, result != ROWS, result != ROWS && result != REDUCE, args)?;
+            let plan = RowsPlan::new(context, result != ROWS, result != ROWS && result != REDUCE, args)?;
             Ok((result, if is_single { plan.staged(context, self.dataset.clone())? } else { plan }))
         };
         files.into_iter().map(plan).collect()

@@ -25,15 +25,15 @@ const ERRORS_EACH_MAX: usize = 16;
 /// A document's text with its parsed formulas.
 pub(super) struct Document {
     text: String,
-    pieces: Vec<Piece>,
-    /// The plan, if the document is a workbook. A workbook has no `pieces`.
+    snippets: Vec<Snippet>,
+    /// The plan, if the document is a workbook. A workbook has no `snippets`.
     plan: Option<BookPlan>,
     /// The functions that the document defines, or the error in their definitions.
     definitions: Result<Arc<Definitions>, FormulaError>,
 }
 
 /// One formula of a document.
-struct Piece {
+struct Snippet {
     /// Byte offset of the formula in the document.
     start: usize,
     text: String,
@@ -77,17 +77,17 @@ impl Document {
     pub(super) fn new(uri: &str, text: &str, limits: &FormulaLimits) -> Self {
         let text = if text.len() > TEXT_BYTES_MAX { "" } else { text };
         if let Some(name) = uri.rsplit('/').next().filter(|name| name.ends_with(".toml")) {
-            let plan = Some(super::workbook::plan(&WorkbookDir(folder_of(uri)), name, text, limits));
-            return Self { text: text.to_owned(), pieces: Vec::new(), plan, definitions: Ok(Arc::default()) };
+            let plan = Some(super::workbook::plan(&WorkbookDir(document_dir(uri)), name, text, limits));
+            return Self { text: text.to_owned(), snippets: Vec::new(), plan, definitions: Ok(Arc::default()) };
         }
         let lines = lines(text);
         let defines = |line: &str| head(line).is_some();
         let first = lines.iter().map(|(_, line)| *line).find(|line| !line.trim().is_empty() && !line.starts_with("//"));
         let mut definitions = Ok(Arc::default());
-        let pieces: Vec<(usize, String, Option<Function>)> = if uri.ends_with(".formula") {
+        let snippets: Vec<(usize, String, Option<Function>)> = if uri.ends_with(".formula") {
             vec![(0, text.trim_end().to_owned(), None)]
         } else if first.is_some_and(defines) {
-            let functions = functions(text, &lines, &folder_of(uri));
+            let functions = functions(text, &lines, &document_dir(uri));
             let texts: Vec<String> = functions.iter().map(|(_, _, function)| function.text.clone()).collect();
             definitions = Definitions::parse(&texts, limits, &[]);
             functions.into_iter().map(|(start, text, function)| (start, text, Some(function))).collect()
@@ -96,11 +96,11 @@ impl Document {
             formulas.map(|(start, line)| (start, line.to_owned(), None)).collect()
         };
         let known = definitions.clone().unwrap_or_default();
-        let pieces = pieces.into_iter().map(|(start, text, function)| {
+        let snippets = snippets.into_iter().map(|(start, text, function)| {
             let parsed = Formula::parse_with(&text, limits, &known);
-            Piece { start, text, function, parsed }
+            Snippet { start, text, function, parsed }
         });
-        Self { text: text.to_owned(), pieces: pieces.collect(), plan: None, definitions }
+        Self { text: text.to_owned(), snippets: snippets.collect(), plan: None, definitions }
     }
 
     /// Returns all diagnostics, in document order.
@@ -114,7 +114,8 @@ impl Document {
             return plan.errors.iter().map(finding).collect();
         }
         let names: BTreeSet<&str> = self.functions().map(|function| defined_name(&function.text)).collect();
-        let mut found: Vec<Finding> = self.pieces.iter().flat_map(|piece| self.of_piece(piece, &names)).collect();
+        let mut found: Vec<Finding> =
+            self.snippets.iter().flat_map(|snippet| self.snippet_findings(snippet, &names)).collect();
         if let Err(error) = &self.definitions
             && found.is_empty()
         {
@@ -128,30 +129,30 @@ impl Document {
         found
     }
 
-    fn of_piece(&self, piece: &Piece, names: &BTreeSet<&str>) -> Vec<Finding> {
-        if let Some(function) = piece.function.as_ref().filter(|function| module_file(&function.text).is_some()) {
+    fn snippet_findings(&self, snippet: &Snippet, names: &BTreeSet<&str>) -> Vec<Finding> {
+        if let Some(function) = snippet.function.as_ref().filter(|function| module_file(&function.text).is_some()) {
             let error = function.file_error.as_ref().map(|message| Finding {
-                range: self.range(piece.start..piece.start + piece.text.len()),
+                range: self.range(snippet.start..snippet.start + snippet.text.len()),
                 code: ErrorCode::BadFunction.as_str(),
                 message: message.clone(),
             });
             return Vec::from_iter(error);
         }
-        if is_of_module(piece) {
+        if declares_module(snippet) {
             return Vec::new();
         }
-        let errors = match &piece.parsed {
-            Ok(formula) => formula.errors(&self.symbols(piece, formula), ERRORS_EACH_MAX),
+        let errors = match &snippet.parsed {
+            Ok(formula) => formula.errors(&self.symbols(snippet, formula), ERRORS_EACH_MAX),
             Err(error) => vec![error.clone()],
         };
         let is_real = |error: &FormulaError| {
             // While any definition is invalid, all the document's functions are unknown. Don't report calls to them.
-            let called = || error.range.clone().and_then(|range| piece.text.get(range)).unwrap_or_default();
+            let called = || error.range.clone().and_then(|range| snippet.text.get(range)).unwrap_or_default();
             self.definitions.is_ok() || error.code != ErrorCode::UnknownFunction || !names.contains(called())
         };
         let at = |error: &FormulaError| {
-            let range = error.range.clone().unwrap_or(0..piece.text.len());
-            piece.start + range.start..piece.start + range.end
+            let range = error.range.clone().unwrap_or(0..snippet.text.len());
+            snippet.start + range.start..snippet.start + range.end
         };
         errors.iter().filter(|error| is_real(error)).map(|error| self.finding(at(error), error)).collect()
     }
@@ -162,8 +163,8 @@ impl Document {
 
     /// Returns the names that the formula may use. The table's columns are unknown here, so every variable counts as a
     /// column of any type. A function sees only its parameters.
-    fn symbols(&self, piece: &Piece, formula: &Formula) -> Symbols {
-        let names = match &piece.function {
+    fn symbols(&self, snippet: &Snippet, formula: &Formula) -> Symbols {
+        let names = match &snippet.function {
             Some(function) => &function.parameters[..],
             None => formula.variables(),
         };
@@ -177,7 +178,7 @@ impl Document {
     }
 
     fn functions(&self) -> impl Iterator<Item = &Function> {
-        self.pieces.iter().filter_map(|piece| piece.function.as_ref())
+        self.snippets.iter().filter_map(|snippet| snippet.function.as_ref())
     }
 
     /// Returns the hover text for a position: the meaning of the word there, and the type of its formula.
@@ -200,11 +201,12 @@ impl Document {
             let (call, value) = info.example;
             parts.push(format!("```\n{}\n```\n{}\n\n`{call}` is `{value}`", info.usage(), info.summary));
         }
-        let piece = self.pieces.iter().find(|piece| (piece.start..=piece.start + piece.text.len()).contains(&at));
-        if let Some(piece) = piece
-            && let Ok(formula) = &piece.parsed
+        let snippet =
+            self.snippets.iter().find(|snippet| (snippet.start..=snippet.start + snippet.text.len()).contains(&at));
+        if let Some(snippet) = snippet
+            && let Ok(formula) = &snippet.parsed
         {
-            let symbols = self.symbols(piece, formula);
+            let symbols = self.symbols(snippet, formula);
             let may_be = |ty: &ColumnType| formula.check_result(&symbols, *ty).is_ok();
             let types: Vec<&str> = ColumnType::ALL.into_iter().filter(may_be).map(ColumnType::name).collect();
             if (1..ColumnType::ALL.len()).contains(&types.len()) {
@@ -227,9 +229,9 @@ impl Document {
             json!({ "label": name, "kind": FUNCTION, "detail": text })
         });
         let mut variables: BTreeSet<String> = self.cells().map(|cell| cell.name.clone()).collect();
-        for piece in &self.pieces {
-            variables.extend(piece.function.iter().flat_map(|function| function.parameters.iter().cloned()));
-            variables.extend(piece.parsed.iter().flat_map(|formula| formula.variables().iter().cloned()));
+        for snippet in &self.snippets {
+            variables.extend(snippet.function.iter().flat_map(|function| function.parameters.iter().cloned()));
+            variables.extend(snippet.parsed.iter().flat_map(|formula| formula.variables().iter().cloned()));
         }
         let is_constant = |name: &str| CONSTANTS.iter().any(|(constant, _)| *constant == name);
         let variables = variables.into_iter().filter(|name| !is_constant(name));
@@ -286,8 +288,8 @@ fn head(text: &str) -> Option<Vec<String>> {
     (is_head && (behind.is_empty() || behind.starts_with("->"))).then_some(parameters)
 }
 
-fn is_of_module(piece: &Piece) -> bool {
-    piece
+fn declares_module(snippet: &Snippet) -> bool {
+    snippet
         .function
         .as_ref()
         .is_some_and(|function| function.text.split('=').next().is_some_and(|head| head.contains("->")))
@@ -295,7 +297,7 @@ fn is_of_module(piece: &Piece) -> bool {
 
 /// Returns the functions that `text` defines, each with the offset and text of its body. A definition starts at the
 /// beginning of a line and continues on indented lines.
-fn functions(text: &str, lines: &[(usize, &str)], folder: &Path) -> Vec<(usize, String, Function)> {
+fn functions(text: &str, lines: &[(usize, &str)], dir: &Path) -> Vec<(usize, String, Function)> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for (start, line) in lines {
         let end = start + line.trim_end().len();
@@ -310,7 +312,7 @@ fn functions(text: &str, lines: &[(usize, &str)], folder: &Path) -> Vec<(usize, 
         let begin = whole.find('=').map_or(whole.len(), |at| at + 1);
         let body = whole[begin..].trim_start();
         let start = range.end - body.len();
-        let (text, file_error) = match parse::with_module(whole.to_owned(), folder) {
+        let (text, file_error) = match parse::with_module(whole.to_owned(), dir) {
             Ok(text) => (text, None),
             Err(error) => (whole.to_owned(), Some(error.to_string())),
         };
@@ -321,7 +323,7 @@ fn functions(text: &str, lines: &[(usize, &str)], folder: &Path) -> Vec<(usize, 
 }
 
 /// Returns the directory of a document, against which the paths of modules are resolved.
-fn folder_of(uri: &str) -> PathBuf {
+fn document_dir(uri: &str) -> PathBuf {
     let path = Url::parse(uri).ok().and_then(|url| url.to_file_path().ok());
     path.and_then(|path| path.parent().map(Path::to_owned)).unwrap_or_default()
 }

@@ -98,17 +98,17 @@ fn findings(uri: &str, found: &[Finding]) -> Notification {
 fn answer(documents: &HashMap<String, Document>, request: Request) -> Response {
     let Request { id, method, params } = request;
     let document = params["textDocument"]["uri"].as_str().and_then(|uri| documents.get(uri));
-    let place = &params["position"];
-    let number = |name: &str| place[name].as_u64().and_then(|number| usize::try_from(number).ok());
-    let place = number("line").zip(number("character"));
+    let position = &params["position"];
+    let number = |name: &str| position[name].as_u64().and_then(|number| usize::try_from(number).ok());
+    let position = number("line").zip(number("character"));
     let about = |answer: fn(&Document, (usize, usize)) -> Value| {
-        document.zip(place).map_or(Value::Null, |(document, place)| answer(document, place))
+        document.zip(position).map_or(Value::Null, |(document, position)| answer(document, position))
     };
     match method.as_str() {
         "textDocument/hover" => Response::new_ok(
             id,
-            about(|document, place| {
-                let text = document.about(place);
+            about(|document, position| {
+                let text = document.about(position);
                 text.map_or(Value::Null, |text| json!({ "contents": { "kind": "markdown", "value": text } }))
             }),
         ),

@@ -13,10 +13,10 @@ use std::io::Read;
 const HEAD_BYTES: u64 = 64 * 1024;
 
 /// Returns the plan of a workbook. Errors in included files are reported at the workbook's start.
-pub(super) fn plan(folder: &WorkbookDir, name: &str, text: &str, limits: &FormulaLimits) -> BookPlan {
-    let (book, mut schemas) = (folder.read(name, text, limits), BookSchemas::default());
+pub(super) fn plan(dir: &WorkbookDir, name: &str, text: &str, limits: &FormulaLimits) -> BookPlan {
+    let (book, mut schemas) = (dir.read(name, text, limits), BookSchemas::default());
     for (lookup, table) in book.tables() {
-        if let Some(schema) = schema_of(folder, &table) {
+        if let Some(schema) = schema_of(dir, &table) {
             schemas.insert(lookup.as_deref(), schema);
         }
     }
@@ -27,12 +27,12 @@ pub(super) fn plan(folder: &WorkbookDir, name: &str, text: &str, limits: &Formul
     plan
 }
 
-fn schema_of(folder: &WorkbookDir, table: &BookTable) -> Option<TableSchema> {
+fn schema_of(dir: &WorkbookDir, table: &BookTable) -> Option<TableSchema> {
     if table.has_dialect() {
         return None;
     }
     let [path] = &table.paths[..] else { return None };
-    let path = folder.resolve(path).ok().filter(|path| path.is_file())?;
+    let path = dir.resolve(path).ok().filter(|path| path.is_file())?;
     let file = File::open(&path).ok()?;
     let inferred = match path.extension()?.to_str()? {
         "parquet" => infer_columnar(TableFormat::Parquet, Source::file(file).ok()?),

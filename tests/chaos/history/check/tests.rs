@@ -206,13 +206,13 @@ fn wrong_outcomes_are_caught() {
     assert_caught(&ends("a", sight("a", Succeeded)), "never read");
     let skipped = JobObservation { failed: seventh(), ..sight("a", Succeeded) };
     assert_caught(&and(ends("a", skipped), &[result(1, b"5")]), "should have succeeded");
-    for told in [
+    for observation in [
         JobObservation { failed: FailedRows { first: Some(8), ..seventh() }, ..sight("c", Failed) },
         JobObservation { failed: FailedRows { digest: 8, ..seventh() }, ..sight("c", Failed) },
         JobObservation { failed: FailedRows::default(), ..sight("c", Failed) },
         JobObservation { code: Some("internal".into()), ..sight("c", Failed) },
     ] {
-        assert_caught(&ends("c", told), "should have failed");
+        assert_caught(&ends("c", observation), "should have failed");
     }
     assert_caught(&ends("c", sight("c", Succeeded)), "should have failed");
 }
@@ -235,10 +235,10 @@ fn ignored_dependencies_are_caught() {
     let early = [seen(2, "d", Running), seen(1, "a", Queued)];
     assert_caught(&and(and(both.to_vec(), &early), &ends), "which it waits for, was queued");
     let broken = [submitted("c"), acknowledged("c", 1), submitted("e"), acknowledged("e", 2), seen(1, "c", Failed)];
-    let told =
+    let observation =
         JobObservation { code: Some("dependency_failed".into()), failed: FailedRows::default(), ..sight("e", Failed) };
-    assert_good(&and(broken.to_vec(), &[seen_since(Moment::MAX, 2, told.clone())]));
+    assert_good(&and(broken.to_vec(), &[seen_since(Moment::MAX, 2, observation.clone())]));
     assert_caught(&and(broken.to_vec(), &[seen(2, "e", Succeeded), result(2, b"5")]), "should have failed");
-    let told = seen_since(Moment::MAX, 2, JobObservation { key: "d".into(), ..told });
-    assert_caught(&and(and(both.to_vec(), &ends[..2]), &[told]), "should have succeeded");
+    let observation = seen_since(Moment::MAX, 2, JobObservation { key: "d".into(), ..observation });
+    assert_caught(&and(and(both.to_vec(), &ends[..2]), &[observation]), "should have succeeded");
 }

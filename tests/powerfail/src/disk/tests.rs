@@ -79,15 +79,15 @@ fn rename_is_durable_after_directory_sync() {
 #[test]
 fn moved_directory_keeps_its_contents() {
     let mut disk = disk(Order::Journal);
-    let folder = disk.create(ROOT, OsStr::new("d"), Body::Folder(BTreeMap::new()), ATTRIBUTES).unwrap();
-    let inode = disk.create(folder, OsStr::new("a"), Body::File(Contents::default()), ATTRIBUTES).unwrap();
+    let dir = disk.create(ROOT, OsStr::new("d"), Body::Dir(BTreeMap::new()), ATTRIBUTES).unwrap();
+    let inode = disk.create(dir, OsStr::new("a"), Body::File(Contents::default()), ATTRIBUTES).unwrap();
     disk.write(inode, 0, b"kept", NOW).unwrap();
     disk.rename((ROOT, OsStr::new("d")), (ROOT, OsStr::new("e")), false).unwrap();
-    assert_eq!(disk.remove_folder(ROOT, OsStr::new("e")), Err(FsError::NotEmpty));
+    assert_eq!(disk.remove_dir(ROOT, OsStr::new("e")), Err(FsError::NotEmpty));
     disk.sync(inode).unwrap();
     power_cycle(&mut disk);
-    let folder = disk.lookup(ROOT, OsStr::new("e")).unwrap();
-    let inode = disk.lookup(folder, OsStr::new("a")).unwrap();
+    let dir = disk.lookup(ROOT, OsStr::new("e")).unwrap();
+    let inode = disk.lookup(dir, OsStr::new("a")).unwrap();
     assert_eq!(disk.read(inode, 0, 9).unwrap(), b"kept");
 }
 

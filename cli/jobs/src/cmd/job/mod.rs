@@ -193,7 +193,7 @@ impl Selected {
 
 /// Maximum number of selectors per request, which keeps a list of IDs within the size limit of a selection.
 const REQUEST_SELECTORS_MAX: usize = 10_000;
-const UNDONE: [JobState; 2] = [JobState::Failed, JobState::Cancelled];
+const UNSUCCESSFUL: [JobState; 2] = [JobState::Failed, JobState::Cancelled];
 
 impl JobCommand {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -219,11 +219,11 @@ impl JobCommand {
             }
             Self::Wait(args) => {
                 let jobs = args.select.resolve(session, &[]).await?.jobs;
-                let tell = async |job: &JobView| {
+                let report = async |job: &JobView| {
                     args.on_end.run(session, job).await;
                     Ok(())
                 };
-                wait_all(session, &jobs, tell).await
+                wait_all(session, &jobs, report).await
             }
             Self::Result(args) => args.run(session).await,
             Self::Explain { job } => {
@@ -237,8 +237,8 @@ impl JobCommand {
                 retry(session, Selected { jobs: lost(session, selected.jobs).await?, several: true }).await
             }
             Self::Retry(args) => {
-                let dependents = args.with_dependents.then(|| args.select.filter.0.clone().or_states(&UNDONE));
-                let mut selected = args.select.resolve(session, &UNDONE).await?;
+                let dependents = args.with_dependents.then(|| args.select.filter.0.clone().or_states(&UNSUCCESSFUL));
+                let mut selected = args.select.resolve(session, &UNSUCCESSFUL).await?;
                 if let Some(filter) = dependents {
                     selected.add_dependents(session, &filter).await?;
                 }
@@ -278,7 +278,7 @@ async fn change(session: &Session, args: &SelectArgs, change: JobChange, done: &
         all.changed += changed.changed;
         all.refused_total += changed.refused_total - changed.refused.len() as u64;
         for RefusedChange { job, error } in changed.refused {
-            worsen(session, &mut worst, error.into(), several.then_some(job));
+            keep_worst(session, &mut worst, error.into(), several.then_some(job));
         }
     }
     if all.selected == 0 {
@@ -330,12 +330,12 @@ async fn retry(session: &Session, selected: Selected) -> Result<(), Failure> {
                 }
                 Ok(Err(error)) => refused.push((job, error)),
                 Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),
-                Err(failure) => worsen(session, &mut worst, failure, several.then_some(job)),
+                Err(failure) => keep_worst(session, &mut worst, failure, several.then_some(job)),
             }
         }
         if refused.len() == jobs.len() {
             for (job, error) in refused {
-                worsen(session, &mut worst, error.into(), several.then_some(job));
+                keep_worst(session, &mut worst, error.into(), several.then_some(job));
             }
             break;
         }
@@ -348,7 +348,7 @@ async fn retry(session: &Session, selected: Selected) -> Result<(), Failure> {
 }
 
 /// Keeps the failure with the greatest exit code. If there are several jobs, each failure is printed with its job.
-fn worsen(session: &Session, worst: &mut Option<Failure>, failure: Failure, job: Option<JobId>) {
+fn keep_worst(session: &Session, worst: &mut Option<Failure>, failure: Failure, job: Option<JobId>) {
     let failure = match job {
         Some(job) => {
             if !failure.message.is_empty() {
@@ -371,12 +371,12 @@ async fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::write(&error, &"standard output"))
 }
 
-/// Waits until all jobs have ended, and calls `tell` with each final view. Returns the failure with the highest exit
+/// Waits until all jobs have ended, and calls `report` with each final view. Returns the failure with the highest exit
 /// code.
 pub async fn wait_all(
     session: &Session,
     jobs: &[JobId],
-    mut tell: impl AsyncFnMut(&JobView) -> Result<(), Failure>,
+    mut report: impl AsyncFnMut(&JobView) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut worst = None;
     for &job in jobs {
@@ -384,10 +384,10 @@ pub async fn wait_all(
             ended = wait(session, job) => ended?,
             never = warn_without_workers(session, job) => match never {},
         };
-        tell(&ended).await?;
+        report(&ended).await?;
         match runner::verdict(session, &ended) {
             Ok(()) => {}
-            Err(failure) => worsen(session, &mut worst, failure, (jobs.len() > 1).then_some(job)),
+            Err(failure) => keep_worst(session, &mut worst, failure, (jobs.len() > 1).then_some(job)),
         }
     }
     worst.map_or(Ok(()), Err)

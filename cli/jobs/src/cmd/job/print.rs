@@ -2,7 +2,7 @@
 
 use crate::failure::sanitise;
 use crate::output::Format;
-use crate::output::harmless::{write_json_line, write_pretty_json};
+use crate::output::safe_json::{write_json_line, write_pretty_json};
 use crate::output::table::TextTable;
 use quipu_api::calendar::rfc3339;
 use quipu_api::detail::JobDetail;

@@ -61,8 +61,8 @@ impl VerifyJobArgs {
         if again.state != JobState::Succeeded {
             return verdict(session, &again);
         }
-        let pieces: Vec<Bytes> = session.service.results(again.id).await?.try_collect().await?;
-        let signed: SignedStatement = serde_json::from_slice(&pieces.concat())
+        let chunks: Vec<Bytes> = session.service.results(again.id).await?.try_collect().await?;
+        let signed: SignedStatement = serde_json::from_slice(&chunks.concat())
             .map_err(|error| Failure::new(Exit::Internal, format!("read the cluster's statement: {error}")))?;
         self.show(&signed)
     }

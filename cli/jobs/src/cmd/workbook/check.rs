@@ -1,6 +1,6 @@
 //! `quipu check`: reports every error of a workbook, without running a pass over its table.
 
-use super::{OpenBook, print, require_sound};
+use super::{OpenBook, print, require_valid};
 use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure};
 use clap::Args;
@@ -51,7 +51,7 @@ impl CheckArgs {
             print(&json!({ "version": 1, "errors": plan.errors }))?;
             return if plan.errors.is_empty() { Ok(()) } else { Err(Failure::silent(Exit::Data)) };
         }
-        require_sound(&session, &plan)?;
+        require_valid(&session, &plan)?;
         if open.schemas.input.is_none() {
             session.ui.alert("there is no table, so column names were not checked; give one as INPUT");
         }

@@ -6,7 +6,7 @@ mod explain;
 pub use check::CheckArgs;
 pub(crate) use explain::{as_dot, as_table};
 pub use quipu_run::workbook::WorkbookDir;
-pub(crate) use quipu_run::workbook::{OpenBook, require_sound};
+pub(crate) use quipu_run::workbook::{OpenBook, require_valid};
 
 use crate::cmd::args::{JobArgs, OutputArgs};
 use crate::cmd::output_args::DatasetArgs;

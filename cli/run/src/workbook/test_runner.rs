@@ -1,7 +1,7 @@
 //! `quipu run --test`: runs a workbook on the rows of its tests, and compares the results with the expected ones.
 
 use super::run::BookJobs;
-use super::{OpenBook, print, require_sound};
+use super::{OpenBook, print, require_valid};
 use crate::failure::{Exit, Failure, sanitise};
 use quipu_api::driver::{PassRunner, WorkbookRun};
 use quipu_api::workbook::WorkbookTables;
@@ -15,7 +15,7 @@ use quipu_spec::job::{ColumnType, JobSpec, Scalar, TableInput};
 use serde_json::Value;
 
 pub(super) async fn run_all(open: &OpenBook, jobs: &mut BookJobs<'_>) -> Result<(), Failure> {
-    require_sound(jobs.session, &open.plan(jobs.session, None))?;
+    require_valid(jobs.session, &open.plan(jobs.session, None))?;
     if open.book.tests.is_empty() {
         return Err(Failure::new(Exit::Data, "the workbook has no test").hint("add one as [test.NAME]"));
     }
