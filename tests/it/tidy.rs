@@ -1,6 +1,7 @@
-//! Checks the source tree: no dead files, unique type names, one-way dependencies and pure cores.
+//! Checks the source tree: no dead files, unique type names, standard terms, one-way dependencies and pure cores.
 
 mod cycles;
+mod vocabulary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
