@@ -12,7 +12,7 @@ use quipu_net::host::memory_bytes_max;
 use quipu_net::tasks;
 use quipu_net::wire::WorkerCommand;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::{Generation, NodeId, Role, WorkerId};
 use quipu_worker::cache::ShardCache;
@@ -75,8 +75,8 @@ impl Embedded {
             0 => std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1)),
             slots => slots,
         };
-        let storage = SharedStorage::of_user(limits);
-        let mut admission = Admission::new(limits, &BTreeMap::new(), SharedFolders::Any);
+        let storage = SharedStorage::for_user(limits);
+        let mut admission = Admission::new(limits, &BTreeMap::new(), SharedDirs::Any);
         admission.stores = Arc::clone(&storage.stores);
         admission.limits.jobs_kept_max = JOBS_KEPT_MAX;
         let mut master = LocalMasterArgs::in_memory(admission);
@@ -110,7 +110,7 @@ impl Embedded {
             memory_bytes_max,
             storage,
             exchange: RunExchange::embedded(RunStore::new(worker, memory_bytes_max, false)),
-            cache: ShardCache::of(worker),
+            cache: ShardCache::from_config(worker),
             before_task: None,
         };
         let worker = Arc::new(WorkerTree::start(args).await?);

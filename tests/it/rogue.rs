@@ -36,7 +36,7 @@ impl Rogue {
         let (master, boot_id) = (cluster.master.address("rpc"), Uuid::new_v4());
         let id = NodeId::try_from("rogue".to_owned()).expect("a node id");
         let credentials = join(std::slice::from_ref(&master), &token, &id).await.expect("joined");
-        let trust = Arc::new(NodeTrust::of_joined(&credentials, boot_id).expect("a certificate"));
+        let trust = Arc::new(NodeTrust::for_joined_worker(&credentials, boot_id).expect("a certificate"));
         let (masters, known) = watch::channel(BTreeSet::from([master.parse().expect("an address")]));
         let link = WorkerLink::start(LinkConfig::new(trust), known).await.expect("a link");
         Self { id, boot_id, link, _masters: masters }

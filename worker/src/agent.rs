@@ -116,7 +116,7 @@ impl Actor for Agent {
                 CoreEvent::ExecutorReady(slot)
             }
             AgentMessage::Core(CoreEvent::Commanded(WorkerCommand::Exchange(command))) => {
-                state.exchange.obey(command);
+                state.exchange.handle_command(command);
                 return Ok(());
             }
             AgentMessage::Core(CoreEvent::Commanded(WorkerCommand::ProbeStorage { probe, request })) => {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 /// The file extension of entries. Other files in the directory are left alone.
-const ENDING: &str = ".quipu-shard";
+const SUFFIX: &str = ".quipu-shard";
 /// The disk space in bytes that the smallest file takes.
 const FILE_BYTES_MIN: u64 = 4096;
 /// A sweep frees at least one part in this many of the cache, so that few writes need a sweep.
@@ -25,24 +25,24 @@ const SWEPT_PART: u64 = 8;
 
 #[derive(Debug)]
 pub struct ShardCache {
-    folder: PathBuf,
+    dir: PathBuf,
     bytes_max: u64,
     /// The bytes that this process may write before it scans the directory again.
-    room: Mutex<u64>,
+    free_bytes: Mutex<u64>,
 }
 
 impl ShardCache {
     /// Returns a worker's cache, if one is configured. Its directory is created with the first entry.
-    pub fn of(config: &WorkerConfig) -> Option<Arc<Self>> {
+    pub fn from_config(config: &WorkerConfig) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
-            folder: config.cache_dir.clone()?,
+            dir: config.cache_dir.clone()?,
             bytes_max: config.cache_bytes_max,
-            room: Mutex::new(0),
+            free_bytes: Mutex::new(0),
         }))
     }
 
     fn path(&self, key: &Hash) -> PathBuf {
-        self.folder.join(format!("{key}-{}{ENDING}", quipu_net::PROTOCOL_VERSION))
+        self.dir.join(format!("{key}-{}{SUFFIX}", quipu_net::PROTOCOL_VERSION))
     }
 
     pub(crate) fn get(&self, key: &Hash, memory: &RunMemory) -> Option<ProgramOutput> {
@@ -72,24 +72,24 @@ impl ShardCache {
     pub(crate) fn put(&self, key: &Hash, output: &ProgramOutput) -> io::Result<()> {
         let ProgramOutput { tier, rows, failed, errors, bytes, charge: _, rows_left } = output;
         let head = postcard::to_stdvec(&(tier, rows, failed, errors, rows_left)).map_err(io::Error::other)?;
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
-        if !self.make_room(((OUT_LEN + head.len() + bytes.len()) as u64).max(FILE_BYTES_MIN))? {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        if !self.reserve(((OUT_LEN + head.len() + bytes.len()) as u64).max(FILE_BYTES_MIN))? {
             return Ok(());
         }
         let checksum = blake3::Hasher::new_keyed(key.as_bytes()).update(&head).update(bytes).finalize();
-        let mut file = tempfile::Builder::new().suffix(ENDING).tempfile_in(&self.folder)?;
+        let mut file = tempfile::Builder::new().suffix(SUFFIX).tempfile_in(&self.dir)?;
         [&checksum.as_bytes()[..], &head[..], &bytes[..]].into_iter().try_for_each(|part| file.write_all(part))?;
         file.persist(self.path(key))?;
         Ok(())
     }
 
     /// Evicts the least recently used entries until `bytes` fit. Returns false if the entry is larger than the cache.
-    fn make_room(&self, bytes: u64) -> io::Result<bool> {
-        let mut room = self.room.lock();
+    fn reserve(&self, bytes: u64) -> io::Result<bool> {
+        let mut free_bytes = self.free_bytes.lock();
         if bytes > self.bytes_max {
             return Ok(false);
         }
-        if bytes > *room {
+        if bytes > *free_bytes {
             let wanted = bytes.max(self.bytes_max / SWEPT_PART);
             let mut used = wanted;
             for (_, len, path) in self.entries()?.into_iter().rev() {
@@ -99,22 +99,22 @@ impl ShardCache {
                     let _ = fs::remove_file(path);
                 }
             }
-            *room = wanted;
+            *free_bytes = wanted;
         }
-        *room -= bytes;
+        *free_bytes -= bytes;
         Ok(true)
     }
 
     /// Returns the last use, size and path of each entry, oldest first.
     fn entries(&self) -> io::Result<Vec<(SystemTime, u64, PathBuf)>> {
         let facts = |file: fs::DirEntry| {
-            if !file.file_name().to_string_lossy().ends_with(ENDING) {
+            if !file.file_name().to_string_lossy().ends_with(SUFFIX) {
                 return None;
             }
             let facts = file.metadata().ok()?;
             Some((facts.modified().ok()?, facts.len().max(FILE_BYTES_MIN), file.path()))
         };
-        let mut entries: Vec<_> = fs::read_dir(&self.folder)?.flatten().filter_map(facts).collect();
+        let mut entries: Vec<_> = fs::read_dir(&self.dir)?.flatten().filter_map(facts).collect();
         entries.sort_unstable();
         Ok(entries)
     }

@@ -16,7 +16,7 @@ pub enum Choice {
     Serve(PeerId),
     /// Only masters of other stores are linked. Wait until this time for a master of the served store to return.
     WaitUntil(Instant),
-    Nobody,
+    NoMaster,
 }
 
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl MasterSelector {
             let leaders = linked.iter().filter(|(_, master)| master.leads.is_some() && wanted(master));
             leaders.max_by_key(|(peer, master)| (master.leads, Reverse(**peer))).map(|(peer, _)| *peer)
         };
-        let Some(served) = self.served else { return leading(&|_| true).map_or(Choice::Nobody, Choice::Serve) };
+        let Some(served) = self.served else { return leading(&|_| true).map_or(Choice::NoMaster, Choice::Serve) };
         // An unreplicated master reports term 0 and cannot be stale, even if its store was replicated before.
         let is_current = |master: &LinkedMaster| master.leads >= served.leads || master.leads == Some(0);
         let own = leading(&|master| master.store == served.store && is_current(master))
@@ -68,7 +68,7 @@ impl MasterSelector {
             (Some(own), _) => Choice::Serve(own),
             (None, Some(other)) if now >= deadline => Choice::Serve(other),
             (None, Some(_)) => Choice::WaitUntil(deadline),
-            (None, None) => Choice::Nobody,
+            (None, None) => Choice::NoMaster,
         }
     }
 }
@@ -82,10 +82,10 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn master(store: u128, port: u16) -> LinkedMaster {
-        of_several(store, port, Some(0))
+        replicated_master(store, port, Some(0))
     }
 
-    fn of_several(store: u128, port: u16, leads: Option<u64>) -> LinkedMaster {
+    fn replicated_master(store: u128, port: u16, leads: Option<u64>) -> LinkedMaster {
         LinkedMaster { store: Uuid::from_u128(store), leads, address: SocketAddr::from(([10, 0, 0, 1], port)) }
     }
 
@@ -94,7 +94,7 @@ mod tests {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         let stranger = (PeerId(1), master(2, 9));
-        assert_eq!(selector.choose(begun, &BTreeMap::new()), Choice::Nobody);
+        assert_eq!(selector.choose(begun, &BTreeMap::new()), Choice::NoMaster);
         assert_eq!(
             selector.choose(begun, &[stranger].into()),
             Choice::Serve(PeerId(1)),
@@ -124,8 +124,8 @@ mod tests {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         let [follower, deposed, leader] = [(1, None), (2, Some(5)), (3, Some(6))]
-            .map(|(port, leads)| (PeerId(port), of_several(1, port as u16, leads)));
-        assert_eq!(selector.choose(begun, &[follower].into()), Choice::Nobody);
+            .map(|(port, leads)| (PeerId(port), replicated_master(1, port as u16, leads)));
+        assert_eq!(selector.choose(begun, &[follower].into()), Choice::NoMaster);
         assert_eq!(selector.choose(begun, &[follower, deposed, leader].into()), Choice::Serve(PeerId(3)));
 
         selector.serves(deposed.1);
@@ -135,8 +135,8 @@ mod tests {
         // The worker never returns to a deposed leader, however long the new one is unreachable.
         selector.serves(leader.1);
         selector.lost(begun);
-        assert_eq!(selector.choose(begun + 2 * TIMEOUT, &[follower, deposed].into()), Choice::Nobody);
-        let elected = (PeerId(9), of_several(1, 1, Some(7)));
+        assert_eq!(selector.choose(begun + 2 * TIMEOUT, &[follower, deposed].into()), Choice::NoMaster);
+        let elected = (PeerId(9), replicated_master(1, 1, Some(7)));
         assert_eq!(selector.choose(begun, &[elected, deposed].into()), Choice::Serve(PeerId(9)));
     }
 
@@ -144,7 +144,7 @@ mod tests {
     fn sole_master_is_served_without_term() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
-        selector.serves(of_several(1, 1, Some(6)));
+        selector.serves(replicated_master(1, 1, Some(6)));
         selector.lost(begun);
         assert_eq!(selector.choose(begun, &[(PeerId(2), master(1, 2))].into()), Choice::Serve(PeerId(2)));
         assert!(

@@ -7,7 +7,7 @@ use crate::exchange::{RunExchange, RunStore};
 use crate::master_selector::{Choice, MasterSelector};
 use crate::message::{AgentMessage, SendToMaster};
 use crate::referral::{ASK_PERIOD, FollowerAction, Referral};
-use crate::search::{SearchPlace, warn_while_alone};
+use crate::search::{SearchTarget, warn_while_alone};
 use crate::tree::{WorkerTree, WorkerTreeArgs};
 use quipu_dataset::SharedStorage;
 use quipu_net::link::{
@@ -122,20 +122,20 @@ impl WorkerNode {
         };
         let node_id = identity.node_id.clone();
         let (linked, mut referral) = (Arc::new(watch::Sender::new(false)), None);
-        let (gossip, masters, place) = match config.masters {
+        let (gossip, masters, target) = match config.masters {
             MasterSearch::Gossip(gossip) => {
                 let seeds = gossip.seeds.clone();
                 let gossip = Gossip::start(*gossip).await?;
                 let masters = masters_of(&gossip);
                 tasks::spawn(report_link(gossip.clone(), linked.subscribe()));
-                (Some(gossip.clone()), masters, SearchPlace::Gossip { gossip, seeds })
+                (Some(gossip.clone()), masters, SearchTarget::Gossip { gossip, seeds })
             }
             MasterSearch::Dial(masters) => {
                 let is_linked = linked.subscribe();
                 let configured = watch_addresses(masters.clone(), RESOLVE_PERIOD, move || !*is_linked.borrow());
                 let (own, dialed) = Referral::new(configured);
                 referral = Some(own);
-                (None, dialed, SearchPlace::Links(masters))
+                (None, dialed, SearchTarget::Links(masters))
             }
         };
         let port = exchange_port(config.exchange, gossip.as_ref(), config.advertise).await?;
@@ -159,7 +159,7 @@ impl WorkerNode {
             before_task: None,
         };
         let tree = WorkerTree::start(args).await?;
-        tasks::spawn(warn_while_alone(place, linked.subscribe()));
+        tasks::spawn(warn_while_alone(target, linked.subscribe()));
         let (drain_timeout, master_timeout) = (config.drain_timeout, config.master_timeout);
         Ok(Self { gossip, certificate, link, tree, node_id, linked, referral, drain_timeout, master_timeout })
     }
@@ -270,7 +270,7 @@ fn masters_of(gossip: &GossipHandle) -> watch::Receiver<BTreeSet<SocketAddr>> {
     let gossip = gossip.clone();
     tasks::spawn(async move {
         let mut masters: BTreeMap<NodeId, SocketAddr> = BTreeMap::new();
-        let told = move |event| {
+        let on_event = move |event| {
             match event {
                 None => {
                     masters.clear();
@@ -300,7 +300,7 @@ fn masters_of(gossip: &GossipHandle) -> watch::Receiver<BTreeSet<SocketAddr>> {
                 }
             });
         };
-        gossip.follow(told).await;
+        gossip.follow(on_event).await;
     });
     receiver
 }
@@ -350,7 +350,7 @@ async fn pump(
                 }
                 agents.borrow_and_update();
                 if let Some(peer) = *current.borrow() {
-                    tell(&agents, AgentMessage::Connected(sender(&link, peer)));
+                    notify_agent(&agents, AgentMessage::Connected(sender(&link, peer)));
                 }
                 continue;
             }
@@ -380,7 +380,7 @@ async fn pump(
                     if let WorkerCommand::Welcome { .. } = &message {
                         is_linked.send_replace(true);
                     }
-                    tell(&agents, AgentMessage::Core(CoreEvent::Commanded(message)));
+                    notify_agent(&agents, AgentMessage::Core(CoreEvent::Commanded(message)));
                 }
                 continue;
             }
@@ -397,7 +397,7 @@ async fn pump(
         }
         let (now, was_waiting) = (Instant::now(), waits_until.take().is_some());
         match selector.choose(now, &linked) {
-            Choice::Nobody => {}
+            Choice::NoMaster => {}
             Choice::WaitUntil(until) => {
                 waits_until = Some(until);
                 if !was_waiting {
@@ -420,7 +420,7 @@ async fn pump(
                 selector.serves(*master);
                 referral.iter_mut().for_each(Referral::served);
                 current.send_replace(Some(peer));
-                tell(&agents, AgentMessage::Connected(sender(&link, peer)));
+                notify_agent(&agents, AgentMessage::Connected(sender(&link, peer)));
             }
         }
     }
@@ -436,10 +436,10 @@ fn leave(
     current.send_replace(None);
     is_linked.send_replace(false);
     selector.lost(Instant::now());
-    tell(agents, AgentMessage::Core(CoreEvent::Disconnected));
+    notify_agent(agents, AgentMessage::Core(CoreEvent::Disconnected));
 }
 
-fn tell(agents: &watch::Receiver<Option<ActorRef<AgentMessage>>>, message: AgentMessage) {
+fn notify_agent(agents: &watch::Receiver<Option<ActorRef<AgentMessage>>>, message: AgentMessage) {
     if let Some(agent) = &*agents.borrow() {
         // If the agent has stopped, its successor receives the current master.
         let _ = agent.cast(message);

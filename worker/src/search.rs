@@ -12,18 +12,18 @@ use tokio::time::timeout;
 const WARNING_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// Where a worker looks for masters.
-pub(crate) enum SearchPlace {
+pub(crate) enum SearchTarget {
     Gossip { gossip: GossipHandle, seeds: Vec<String> },
     Links(Vec<String>),
 }
 
 /// Warns with exponential backoff while the worker has no master. Ends with the worker.
-pub(crate) async fn warn_while_alone(place: SearchPlace, mut linked: watch::Receiver<bool>) {
+pub(crate) async fn warn_while_alone(target: SearchTarget, mut linked: watch::Receiver<bool>) {
     loop {
         let begun = Instant::now();
         let mut warnings = 0_u32;
         while timeout(WARNING_BACKOFF.delay(warnings), linked.wait_for(|linked| *linked)).await.is_err() {
-            let why = place.why_not().await;
+            let why = target.why_not().await;
             tracing::warn!(waited_s = begun.elapsed().as_secs(), why, "this worker has no master");
             warnings = warnings.saturating_add(1);
         }
@@ -35,7 +35,7 @@ pub(crate) async fn warn_while_alone(place: SearchPlace, mut linked: watch::Rece
     }
 }
 
-impl SearchPlace {
+impl SearchTarget {
     /// Returns the likely reason why no master is found.
     async fn why_not(&self) -> String {
         let (gossip, seeds) = match self {
@@ -48,7 +48,7 @@ impl SearchPlace {
             }
             Self::Gossip { gossip, seeds } => (gossip, seeds),
         };
-        if let Some(known) = of_members(&gossip.members()) {
+        if let Some(known) = reason_from_members(&gossip.members()) {
             return known;
         }
         let mut found = Vec::with_capacity(seeds.len());
@@ -60,7 +60,7 @@ impl SearchPlace {
 }
 
 /// Returns the reason that follows from the known members, or `None` if there are none.
-fn of_members(members: &[Member]) -> Option<String> {
+fn reason_from_members(members: &[Member]) -> Option<String> {
     let masters: Vec<String> = members
         .iter()
         .filter(|member| member.identity.role == Role::Master)
@@ -81,7 +81,7 @@ fn of_members(members: &[Member]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{SearchPlace, of_members, warn_while_alone};
+    use super::{SearchTarget, reason_from_members, warn_while_alone};
     use quipu_net::membership::{Identity, Member};
     use quipu_spec::ids::{Generation, NodeId, Role};
     use std::time::Duration;
@@ -109,17 +109,17 @@ mod tests {
     #[tokio::test]
     async fn warnings_stop_when_worker_ends() {
         let (worker, linked) = watch::channel(false);
-        let warnings = tokio::spawn(warn_while_alone(SearchPlace::Links(Vec::new()), linked));
+        let warnings = tokio::spawn(warn_while_alone(SearchTarget::Links(Vec::new()), linked));
         drop(worker);
         timeout(Duration::from_secs(10), warnings).await.expect("an end").expect("no panic");
     }
 
     #[test]
     fn reason_depends_on_known_members() {
-        assert_eq!(of_members(&[]), None);
+        assert_eq!(reason_from_members(&[]), None);
         let mut members = vec![member("w1", Role::Worker), member("w2", Role::Worker)];
-        assert!(of_members(&members).unwrap().starts_with("2 nodes have answered, and none"));
+        assert!(reason_from_members(&members).unwrap().starts_with("2 nodes have answered, and none"));
         members.push(member("m", Role::Master));
-        assert!(of_members(&members).unwrap().contains("m at 10.0.0.1:7401"));
+        assert!(reason_from_members(&members).unwrap().contains("m at 10.0.0.1:7401"));
     }
 }

@@ -112,7 +112,7 @@ pub(crate) fn write_rows(
         codec: sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy),
     };
     let (mut written, mut failure) = (ShardFiles { estimates, ..ShardFiles::default() }, None);
-    let split = splitter.split_buffer(header.chain(rows), &mut |folders, bytes, rows| {
+    let split = splitter.split_buffer(header.chain(rows), &mut |dirs, bytes, rows| {
         if rows == 0 {
             return Ok(());
         }
@@ -127,8 +127,8 @@ pub(crate) fn write_rows(
         let blake3 = blake3::hash(bytes).to_string();
         let number = written.files.len() as u64;
         let (position, number) = (position + number / POSITION_FILES, number % POSITION_FILES);
-        let place = format!("{position:016x}-{number:04}-{}", &blake3[..DIGEST_DIGITS]);
-        let path = format!("{folders}{}", file_name(&sink.run, &place, spec.format));
+        let suffix = format!("{position:016x}-{number:04}-{}", &blake3[..DIGEST_DIGITS]);
+        let path = format!("{dirs}{}", file_name(&sink.run, &suffix, spec.format));
         if !only_compares {
             // A client that commits the job itself looks for the final paths.
             let stored = if spec.worker_commits() { staged_path(&path) } else { path.clone() };

@@ -33,8 +33,8 @@ pub(crate) fn index_file(task: &ShardTask, file: TableFile, range: &FileRange) -
 }
 
 /// Finds the records in byte ranges of a dataset's files.
-pub(crate) fn index_pieces(task: &ShardTask, pieces: &Pieces) -> Result<ProgramOutput, RunError> {
-    index_output(task, pieces.index(task.job.schema()?, &|| task.control.check().is_ok()).as_deref())
+pub(crate) fn index_spans(task: &ShardTask, spans: &Pieces) -> Result<ProgramOutput, RunError> {
+    index_output(task, spans.index(task.job.schema()?, &|| task.control.check().is_ok()).as_deref())
 }
 
 fn index_output(task: &ShardTask, indexes: Option<&[RangeIndex]>) -> Result<ProgramOutput, RunError> {

@@ -9,7 +9,7 @@ use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::program::{ProgramInput, ProgramOutput};
 use quipu_calc::table::dataset::Pieces;
 use quipu_dataset::SharedStorage;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::probe::ProbedStorage;
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
@@ -29,15 +29,15 @@ pub(crate) fn guarded(
     execute: impl FnOnce() -> Result<ProgramOutput, AttemptFailure>,
 ) -> Result<ProgramOutput, AttemptFailure> {
     // An embedded worker has the storage of its master.
-    if storage.folders == SharedFolders::Any {
+    if storage.folders == SharedDirs::Any {
         return execute();
     }
     let own = probed(storage);
     let sink = task.job.sink.get().filter(|sink| !sink.only_compares);
-    let folder = sink.map(|sink| normalized_folder(&sink.dataset.folder));
+    let dir = sink.map(|sink| normalized_folder(&sink.dataset.folder));
     let output_fault = |problem| AttemptFailure::storage(StorageFault::Output(problem));
     let (stage, proof) = (Stage::of(task.lease.job), task.proof.as_deref());
-    let check_mount = || match folder.as_ref().map(|folder| own.mount(folder)).transpose() {
+    let check_mount = || match dir.as_ref().map(|dir| own.mount(dir)).transpose() {
         Ok(Some(mount)) if proof.is_none_or(|proof| proof.mount != mount) => {
             Err(output_fault(StorageProblem::Remounted))
         }
@@ -46,8 +46,8 @@ pub(crate) fn guarded(
     // Check the mark for a commit and an abort, which decide the job's state, and for lost shards, which are repeated
     // only a few times.
     let needs_mark = matches!(stage, Some(Stage::Rows | Stage::Commit | Stage::Abort));
-    let has_mark = || match (&folder, proof.and_then(|proof| proof.mark)) {
-        (Some(folder), Some((probe, number))) if needs_mark => own.has_bucket_mark(folder, probe, number),
+    let has_mark = || match (&dir, proof.and_then(|proof| proof.mark)) {
+        (Some(dir), Some((probe, number))) if needs_mark => own.has_bucket_mark(dir, probe, number),
         _ => Ok(true),
     };
     let check_mark = || match has_mark() {
@@ -65,7 +65,7 @@ pub(crate) fn guarded(
     if result.is_ok() {
         check_mark()?;
         // The storage may have been exchanged and restored between the two checks.
-        if stage == Some(Stage::Commit) && folder.is_some() {
+        if stage == Some(Stage::Commit) && dir.is_some() {
             commit::confirm(&task.job, storage)?;
         }
     } else if !task.control.is_cancelled() && has_mark() == Ok(false) {
@@ -80,7 +80,7 @@ pub(crate) fn guarded(
             return Err(AttemptFailure::storage(StorageFault::Input(input, problem)));
         }
         // A full disk or an unreachable store is the same for all workers, and counts as a failed attempt.
-        if let Some(Err(problem @ StorageProblem::Denied(_))) = folder.map(|folder| own.check_writable(&folder)) {
+        if let Some(Err(problem @ StorageProblem::Denied(_))) = dir.map(|dir| own.check_writable(&dir)) {
             return Err(output_fault(problem));
         }
     }
@@ -90,15 +90,15 @@ pub(crate) fn guarded(
 /// Returns the files and objects that a shard reads in place.
 fn inputs_of(task: &ShardTask, storage: &Arc<SharedStorage>) -> Vec<PinnedInput> {
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
-    let has_pieces =
+    let has_spans =
         is_dataset && Stage::of(task.lease.job).is_none_or(|stage| stage == Stage::Index || stage.reads_rows());
     match &task.input {
         TaskInput::File(range) | TaskInput::Unindexed(range) => {
             vec![PinnedInput::File { path: range.path.clone(), version: range.version }]
         }
-        TaskInput::Here(ProgramInput::Records(list)) if has_pieces => {
-            let pieces = Pieces::parse(list, storage.clone());
-            pieces.iter().flat_map(Pieces::part_places).filter_map(PinnedInput::from_place).collect()
+        TaskInput::Here(ProgramInput::Records(list)) if has_spans => {
+            let spans = Pieces::parse(list, storage.clone());
+            spans.iter().flat_map(Pieces::part_places).filter_map(PinnedInput::from_place).collect()
         }
         _ => Vec::new(),
     }

@@ -205,7 +205,7 @@ mod tests {
             embedded: true,
             retirement: Retirement::default(),
             memory_bytes_max: 1 << 20,
-            storage: SharedStorage::of_user(&Default::default()),
+            storage: SharedStorage::for_user(&Default::default()),
             exchange: RunExchange::embedded(crate::exchange::RunStore::new(&Default::default(), 0, false)),
             cache: None,
             before_task: Some(before_task),
@@ -218,14 +218,14 @@ mod tests {
         });
         agent.cast(AgentMessage::Connected(to_master)).expect("agent lives");
         assert!(matches!(next(&mut events).await, WorkerEvent::Joined(_)));
-        let tell = |command| agent.cast(AgentMessage::Core(CoreEvent::Commanded(command))).expect("agent lives");
-        tell(WorkerCommand::Welcome { epoch: Epoch(1), lease_ttl_ms: 1000, store: uuid::Uuid::nil() });
+        let send = |command| agent.cast(AgentMessage::Core(CoreEvent::Commanded(command))).expect("agent lives");
+        send(WorkerCommand::Welcome { epoch: Epoch(1), lease_ttl_ms: 1000, store: uuid::Uuid::nil() });
         let spec = Arc::new(JobSpec::new(JobKind::Eval { formulas: vec![] }));
-        tell(WorkerCommand::OpenJob { job: JobId(1), spec, limits: FormulaLimits::default(), traceparent: None });
+        send(WorkerCommand::OpenJob { job: JobId(1), spec, limits: FormulaLimits::default(), traceparent: None });
         let lease = |attempt| Lease { epoch: Epoch(1), job: JobId(1), shard: ShardId(0), attempt: AttemptId(attempt) };
         let run = |attempt| {
             let input = ShardInput::Formulas(vec!["1 + 2".into()]);
-            tell(WorkerCommand::LeaseShard {
+            send(WorkerCommand::LeaseShard {
                 lease: lease(attempt),
                 first_row: 0,
                 rows: 1,

@@ -70,7 +70,7 @@ impl ClientOptions {
             .context(contexts, self.context.clone())
             .file(self.config.clone());
         of_command(&mut overrides);
-        let sources = Sources { surroundings: ConfigSources::of_process(), overrides };
+        let sources = Sources { surroundings: ConfigSources::from_process(), overrides };
         let loaded = sources.load().map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         Ok((sources, loaded))
     }

@@ -73,7 +73,7 @@ impl OutputOptions {
     pub fn format_or_rendered(&self, rendered: Format) -> Result<Format, Failure> {
         match (&self.format, self.file()) {
             (Some(format), _) => Ok(*format),
-            (None, Some(path)) if quipu_dataset::is_folder(path) => Ok(Format::Parquet),
+            (None, Some(path)) if quipu_dataset::is_dir(path) => Ok(Format::Parquet),
             (None, Some(path)) if codec_of_file(path).is_some() => Format::of_file(&path.with_extension("")),
             (None, Some(path)) if is_ordinary(path) => Format::of_file(path),
             (None, _) => Ok(rendered),

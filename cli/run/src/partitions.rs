@@ -37,7 +37,7 @@ pub(crate) async fn partial(query: Query, context: &Context) -> Result<Vec<u8>, 
     let run_error =
         |error: RunError| ServiceError::new(error.code().unwrap_or(Code::UnreadableTable), error.to_string());
     while !rows.is_empty() {
-        let input = ProgramInput::Pieces(table.pieces(&rows)?);
+        let input = ProgramInput::Pieces(table.spans(&rows)?);
         let output =
             program.run_with(rows.clone(), &input, &lookups, &Arc::default(), &table.memory).map_err(run_error)?;
         if let Some(first) = output.errors.first() {

@@ -7,7 +7,7 @@ use crate::output::destination::Destination;
 use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
-use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_folder};
+use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_dir};
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
 use quipu_plan::JobTables;
@@ -70,7 +70,7 @@ impl DirectOutput {
                 Failure::usage("--compression of a directory applies only to Parquet").hint("add --rows-as parquet")
             );
         }
-        let target = match self.output.as_deref().filter(|path| is_folder(path)).and_then(Path::to_str) {
+        let target = match self.output.as_deref().filter(|path| is_dir(path)).and_then(Path::to_str) {
             Some(location) if self.dataset.direct => Some(self.dataset.clone().target(location, limits)?),
             _ if self.output.is_none() && self.dataset == DatasetOptions::default() => None,
             _ => {
@@ -126,7 +126,7 @@ impl StagedOutput {
         limits: &LimitsConfig,
     ) -> Result<Option<Self>, Failure> {
         let target = output.and_then(Path::to_str).unwrap_or_default();
-        let is_folder = is_folder(target.as_ref());
+        let is_folder = is_dir(target.as_ref());
         if !is_folder && args != DatasetOptions::default() {
             return Err(Failure::usage(
                 "--partition-by, --file-rows, --overwrite, --overwrite-partitions, --append, --direct and --unsafe-commit \
@@ -157,7 +157,7 @@ impl StagedOutput {
 
     /// Returns whether this output takes results as the service renders them, rather than encoded as one file.
     pub(crate) fn takes_results(&self) -> bool {
-        is_folder(self.0.location().as_ref())
+        is_dir(self.0.location().as_ref())
     }
 
     /// Returns whether the workers write the files.

@@ -81,9 +81,9 @@ fn offer(option: Arg, family: &str) -> Arg {
         (_, _, "ROLE") if option.get_possible_values().is_empty() => || words(["read", "submit", "operate"]),
         (_, _, "LEVEL") => || words(["off", "error", "warn", "info", "debug", "trace"]),
         (_, "profile", _) => || words(["dev", "prod"]),
-        (_, "context", _) | ("context", "name", _) => {
-            || Contexts::of(&ConfigSources::of_process()).map(|contexts| contexts.names()).unwrap_or_default()
-        }
+        (_, "context", _) | ("context", "name", _) => || {
+            Contexts::from_sources(&ConfigSources::from_process()).map(|contexts| contexts.names()).unwrap_or_default()
+        },
         (_, "reduce", _) => {
             // The second paragraph of the option's help lists the reductions.
             let help = option.get_long_help().map(ToString::to_string).unwrap_or_default();

@@ -117,7 +117,7 @@ impl ContextCommand {
 }
 
 fn contexts() -> Result<Contexts, Failure> {
-    Contexts::of(&ConfigSources::of_process()).ok_or_else(|| {
+    Contexts::from_sources(&ConfigSources::from_process()).ok_or_else(|| {
         Failure::new(Exit::Config, "there is no directory for contexts: neither XDG_CONFIG_HOME nor HOME is set")
     })
 }

@@ -6,7 +6,7 @@ use quipu_cli_jobs::cmd::secret_file::state_folder;
 use quipu_net::link::{JoinError, join};
 use quipu_net::trust::{JoinToken, SecretError, WorkerCredentials, read_guarded};
 use quipu_node::config::Config;
-use quipu_node::private::own_folder;
+use quipu_node::private::own_dir;
 use quipu_spec::ids::{NodeId, Role};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ impl Joining {
         let file = folder.join(CREDENTIALS_FILE);
         if file.exists() {
             // Kubernetes gives the group access to a volume's files at each mount.
-            own_folder(&folder, |name| name == CREDENTIALS_FILE)
+            own_dir(&folder, |name| name == CREDENTIALS_FILE)
                 .map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         }
         let wanted = config.worker.node_id.as_ref();

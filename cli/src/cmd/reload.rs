@@ -172,9 +172,9 @@ mod tests {
 
     fn follower(folder: &Path) -> Follower {
         let surroundings = ConfigSources {
-            working_folder: folder.to_owned(),
+            working_dir: folder.to_owned(),
             environment: BTreeMap::new(),
-            system_folder: folder.join("system"),
+            system_dir: folder.join("system"),
         };
         let sources = Sources { surroundings, overrides: Overrides::new() };
         let loaded = sources.load().expect("right");

@@ -11,7 +11,7 @@ use quipu_net::trust::{
     CertificateFiles, ClusterSecret, NodeTrust, OwnCertificate, Pki, install_crypto_provider, node_name,
 };
 use quipu_node::config::{ClusterConfig, Config};
-use quipu_node::private::own_folder;
+use quipu_node::private::own_dir;
 use quipu_node::telemetry::export::{self, Service};
 use quipu_spec::ids::{Generation, NodeId, Role};
 use std::io::{self, BufRead, Write};
@@ -199,7 +199,7 @@ fn secret(config: &ClusterConfig) -> Result<ClusterSecret, Failure> {
         None => {
             let folder = state_folder(config)?;
             // A master's other files in this directory are made private when its store opens.
-            own_folder(&folder, |name| name == SECRET)
+            own_dir(&folder, |name| name == SECRET)
                 .map_err(|error| Failure::new(Exit::Config, format!("make the state directory: {error}")))?;
             let path = folder.join(SECRET);
             tracing::info!(path = %path.display(), "no cluster.secret_file is given; using the default file");

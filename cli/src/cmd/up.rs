@@ -419,7 +419,7 @@ fn hold_context(config: &Config, up: &Up, secret_file: &Path) -> Option<File> {
     let mut config = config.clone();
     config.client = ClientSettings { cluster: Some(up.http.clone()?), ..ClientSettings::default() };
     config.cluster.secret_file = Some(secret_file.to_owned());
-    let held = Contexts::of(&ConfigSources::of_process())?.hold_local(&config);
+    let held = Contexts::from_sources(&ConfigSources::from_process())?.hold_local(&config);
     held.inspect_err(|error| tracing::warn!(%error, "this cluster is not the context `local`")).ok()?
 }
 

@@ -162,7 +162,7 @@ impl WorkerArgs {
                     () = &mut shutdown => return Ok(()),
                 };
                 let (boot_id, worker) = (Uuid::new_v4(), credentials.worker().clone());
-                let trust = NodeTrust::of_joined(&credentials, boot_id).map_err(|error| failed(&error))?;
+                let trust = NodeTrust::for_joined_worker(&credentials, boot_id).map_err(|error| failed(&error))?;
                 let identity = identity(worker.node_id, Role::Worker, slots, worker.zone, boot_id);
                 (identity, Arc::new(trust), Some((credentials, file)), shutdown)
             }
@@ -211,11 +211,11 @@ impl WorkerArgs {
             exchange: if trust.holds_secret() { config.worker.exchange } else { None },
             advertise,
             storage: SharedStorage {
-                folders: config.shared_folders(),
-                output_folders: config.output_folders(),
+                folders: config.shared_dirs(),
+                output_folders: config.output_dirs(),
                 stores: config.worker_stores().into(),
             },
-            cache: ShardCache::of(&config.worker),
+            cache: ShardCache::from_config(&config.worker),
         })
         .await
         .map_err(failure)?;

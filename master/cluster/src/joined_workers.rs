@@ -136,7 +136,7 @@ impl JoinedWorkers {
 #[async_trait]
 impl WorkerRegistry for JoinedWorkers {
     async fn join(&self, application: JoinApplication<'_>) -> Result<JoinedWorker, JoinRefusal> {
-        let trouble = |error: StoreError| JoinRefusal::Trouble(error.to_string());
+        let trouble = |error: StoreError| JoinRefusal::Unavailable(error.to_string());
         let JoinApplication { token, secret, node_id, request } = application;
         // Check the token with a read first, so that a caller without one causes no write.
         let known = self.store.join_token(token).map_err(trouble)?;
@@ -175,7 +175,7 @@ impl WorkerRegistry for JoinedWorkers {
     async fn renew(&self, worker: &JoinedWorker) -> Result<(), JoinRefusal> {
         let (node_id, number) = (worker.node_id.clone(), worker.number);
         let command = Command::RenewWorker { node_id, number, expires_at_ms: self.certificate_ends_ms() };
-        match self.decide(command).await.map_err(|error| JoinRefusal::Trouble(error.to_string()))? {
+        match self.decide(command).await.map_err(|error| JoinRefusal::Unavailable(error.to_string()))? {
             CommandOutcome::Done => Ok(()),
             _ => Err(JoinRefusal::NotMember(worker.node_id.clone())),
         }

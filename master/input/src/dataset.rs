@@ -6,7 +6,7 @@ use super::table_index::{IndexProgress, PulledShard, TableIndex, TableLocation, 
 use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
 use quipu_calc::table::{TableError, TableFile};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectError, ObjectStores};
 use quipu_spec::dataset::{ByteRanges, Dataset, PartPlace, TablePart};
 use std::io;
@@ -177,14 +177,14 @@ pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option
 #[derive(Debug)]
 pub struct AdmittedParts {
     /// The shared directories of the job's namespace.
-    pub folders: SharedFolders,
+    pub folders: SharedDirs,
     pub stores: Arc<ObjectStores>,
     pub upload: Option<Arc<TableFile>>,
 }
 
 impl AdmittedParts {
     pub fn new(
-        folders: SharedFolders,
+        folders: SharedDirs,
         stores: Arc<ObjectStores>,
         upload: Option<TableLocation>,
     ) -> Result<Self, ServiceError> {
@@ -209,7 +209,7 @@ impl PartOpener for AdmittedParts {
 
     fn folder(&self, part: &TablePart) -> Option<String> {
         let PartPlace::Shared { path, .. } = &part.place else { return None };
-        Some(self.folders.folder_of(Path::new(path)).ok()??.to_str()?.to_owned())
+        Some(self.folders.dir_of(Path::new(path)).ok()??.to_str()?.to_owned())
     }
 }
 

@@ -29,7 +29,7 @@ use quipu_master_replication::replicas::LocalBlobs;
 use quipu_master_server::http::{self, MasterPeers};
 use quipu_master_server::webhooks::{NoticeCollector, NoticeCounts, Notifier};
 use quipu_net::link::{LinkError, PeerChannel};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::live::Live;
 use quipu_spec::ids::NodeId;
 use std::sync::Arc;
@@ -115,13 +115,13 @@ fn job_opener(storage: &StorageStage, webhooks: Arc<WebhookHosts>, config: &Mast
         tokens: Arc::clone(&storage.tables.tokens),
         webhooks,
         library: Arc::clone(&storage.tables.library),
-        output_folders: SharedFolders::Below(config.output_paths.clone()),
+        output_folders: SharedDirs::Below(config.output_paths.clone()),
         stores: Arc::clone(&config.stores),
         data_zones: Arc::new(DataZones {
             prefixes: config.data_zones.clone(),
             uploads: config.gossip.identity.zone.clone(),
         }),
-        ..Admission::new(limits, &config.namespaces, SharedFolders::Below(config.shared_paths.clone()))
+        ..Admission::new(limits, &config.namespaces, SharedDirs::Below(config.shared_paths.clone()))
     };
     let trust = Arc::clone(&config.link.trust);
     let sign: SignBytes = Arc::new(move |bytes| trust.sign_bytes(bytes));

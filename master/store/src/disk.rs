@@ -8,7 +8,7 @@ use super::{Layout, StoreError};
 use crate::disk_space::DiskWatch;
 use bytes::Bytes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Readable, Snapshot};
-use quipu_node::private::own_folder;
+use quipu_node::private::own_dir;
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -383,7 +383,7 @@ impl DirLock {
     /// Takes the lock, creating the directory if necessary. Fails with [`StoreError::Locked`] if another process holds
     /// it.
     pub fn take(data_dir: &Path) -> Result<Self, StoreError> {
-        own_folder(data_dir, Layout::has)
+        own_dir(data_dir, Layout::has)
             .map_err(|error| StoreError::Open { path: data_dir.to_owned(), problem: error.to_string() })?;
         let path = data_dir.join("lock");
         let file = File::options()

@@ -10,10 +10,10 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod cancel;
+mod dir;
 pub mod encode;
 mod encode_error;
 mod error;
-mod folder;
 mod output_file;
 mod read;
 mod storage;
@@ -22,9 +22,9 @@ pub mod windows;
 mod write;
 
 pub use cancel::Cancel;
+pub use dir::layout::{PRIVATE_DIR, private_path, staged_path};
+pub use dir::{DatasetDir, DatasetVersion};
 pub use error::DatasetError;
-pub use folder::layout::{PRIVATE_FOLDER, private_path, staged_path};
-pub use folder::{DatasetFolder, DatasetVersion};
 pub use output_file::OutputFile;
 pub use quipu_calc::table::columnar::Codec;
 pub use quipu_node::config::{Config, LimitsConfig};
@@ -36,5 +36,9 @@ pub use storage::SharedStorage;
 pub use temporary::temporary_table;
 pub use write::{
     DatasetWriter, EnumColumns, OutputTarget, PendingCommit, RunWatch, WorkerRun, WriteOptions, copied_group_rows,
-    is_folder, output_file_warning, split,
+    is_dir, output_file_warning, split,
 };
+
+// Released names.
+#[doc(hidden)]
+pub use {dir::DatasetDir as DatasetFolder, dir::layout::PRIVATE_DIR as PRIVATE_FOLDER, write::is_dir as is_folder};

@@ -89,7 +89,7 @@ impl OutputFile {
             .prefix(&format!(".{name}."))
             .suffix(".partial")
             .permissions(permissions)
-            .tempfile_in(folder(&path))?;
+            .tempfile_in(dir(&path))?;
         let temporary = BufWriter::with_capacity(BUFFER_BYTES, temporary);
         Ok(Self { path, target: Target::File { temporary, syncing: Syncing::default() } })
     }
@@ -104,7 +104,7 @@ impl OutputFile {
             temporary.as_file().sync_all()?;
             temporary.persist(&path).map_err(|error| error.error)?;
             // The rename is durable once the directory is synced.
-            File::open(folder(&path))?.sync_all()
+            File::open(dir(&path))?.sync_all()
         };
         replace().map_err(|error| DatasetError::write(&path.to_string_lossy(), error))
     }
@@ -155,7 +155,7 @@ impl Syncing {
     }
 }
 
-fn folder(path: &Path) -> &Path {
+fn dir(path: &Path) -> &Path {
     path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -183,29 +183,29 @@ impl Write for OutputFile {
 mod tests {
     use super::*;
 
-    fn names(folder: &Path) -> Vec<String> {
+    fn names(dir: &Path) -> Vec<String> {
         let mut names: Vec<_> =
-            fs::read_dir(folder).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+            fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
         names
     }
 
     #[test]
     fn uncommitted_output_leaves_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.csv");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("out.csv");
         fs::write(&path, "old").unwrap();
         let mut out = OutputFile::create(&path).unwrap();
         out.write_all(b"new").unwrap();
         drop(out);
-        assert_eq!(names(folder.path()), ["out.csv"]);
+        assert_eq!(names(dir.path()), ["out.csv"]);
         assert_eq!(fs::read_to_string(&path).unwrap(), "old");
     }
 
     #[test]
     fn crash_before_commit_keeps_old_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.csv");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("out.csv");
         fs::write(&path, "old").unwrap();
         let mut out = OutputFile::create(&path).unwrap();
         out.write_all(b"new").unwrap();
@@ -224,38 +224,38 @@ mod tests {
 
     #[test]
     fn replaced_file_keeps_its_mode() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.csv");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("out.csv");
         fs::write(&path, "old").unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
         let mut out = OutputFile::create(&path).unwrap();
         out.write_all(b"new").unwrap();
         out.commit().unwrap();
-        assert_eq!(names(folder.path()), ["out.csv"]);
+        assert_eq!(names(dir.path()), ["out.csv"]);
         assert_eq!(fs::read_to_string(&path).unwrap(), "new");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
     }
 
     #[test]
     fn background_sync_keeps_output_complete() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.csv");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("out.csv");
         let mut out = OutputFile::create(&path).unwrap();
-        let piece = vec![b'x'; SYNC_BYTES / 2 + 1];
+        let chunk = vec![b'x'; SYNC_BYTES / 2 + 1];
         for _ in 0..3 {
-            out.write_all(&piece).unwrap();
+            out.write_all(&chunk).unwrap();
         }
         let Target::File { syncing, .. } = &out.target else { panic!("a file") };
         assert!(syncing.thread.is_some(), "synced at least once");
         out.commit().unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().len(), 3 * piece.len() as u64);
-        assert_eq!(names(folder.path()), ["out.csv"]);
+        assert_eq!(fs::metadata(&path).unwrap().len(), 3 * chunk.len() as u64);
+        assert_eq!(names(dir.path()), ["out.csv"]);
     }
 
     #[test]
     fn commit_replaces_symlink_target() {
-        let folder = tempfile::tempdir().unwrap();
-        let (target, link) = (folder.path().join("real.csv"), folder.path().join("link.csv"));
+        let dir = tempfile::tempdir().unwrap();
+        let (target, link) = (dir.path().join("real.csv"), dir.path().join("link.csv"));
         fs::write(&target, "old").unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
         let mut out = OutputFile::create(&link).unwrap();

@@ -4,7 +4,7 @@ use crate::error::DatasetError;
 use quipu_calc::table::TableError;
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_node::config::LimitsConfig;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, is_url};
 use quipu_spec::dataset::{PartPlace, TablePart};
 use std::io;
@@ -15,26 +15,32 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct SharedStorage {
     /// The allowed directories.
-    pub folders: SharedFolders,
+    pub folders: SharedDirs,
     /// The directories in which datasets may be written.
-    pub output_folders: SharedFolders,
+    pub output_folders: SharedDirs,
     /// The clients of object stores, with the allowed prefixes.
     pub stores: Arc<ObjectStores>,
 }
 
 impl SharedStorage {
     /// Returns unrestricted storage, for a process that acts for its own user.
-    pub fn of_user(limits: &LimitsConfig) -> Self {
+    pub fn for_user(limits: &LimitsConfig) -> Self {
         Self {
-            folders: SharedFolders::Any,
-            output_folders: SharedFolders::Any,
-            stores: Arc::new(ObjectStores::of_user(limits)),
+            folders: SharedDirs::Any,
+            output_folders: SharedDirs::Any,
+            stores: Arc::new(ObjectStores::for_user(limits)),
         }
+    }
+
+    /// The released name of [`Self::for_user`].
+    #[doc(hidden)]
+    pub fn of_user(limits: &LimitsConfig) -> Self {
+        Self::for_user(limits)
     }
 
     /// Returns whether this process reads for a tenant, and so only in its directories.
     pub fn is_confined(&self) -> bool {
-        self.folders != SharedFolders::Any
+        self.folders != SharedDirs::Any
     }
 
     /// Refuses a path or URL that may not be read, without accessing it.
@@ -46,18 +52,15 @@ impl SharedStorage {
             let allowed = self.stores.inputs.check(location, "cluster.shared_urls");
             return allowed.map_err(|error| DatasetError::object(location, error));
         }
-        self.folders
-            .folder_of(Path::new(location))
-            .map(drop)
-            .map_err(|error| DatasetError::read(location, error.into()))
+        self.folders.dir_of(Path::new(location)).map(drop).map_err(|error| DatasetError::read(location, error.into()))
     }
 }
 
 impl PartOpener for SharedStorage {
-    fn open(&self, part: &TablePart, folder: Option<&str>) -> Result<PartBytes, TableError> {
+    fn open(&self, part: &TablePart, dir: Option<&str>) -> Result<PartBytes, TableError> {
         match &part.place {
             PartPlace::Shared { path, version } => {
-                let file = self.folders.open(folder.map(Path::new), Path::new(path));
+                let file = self.folders.open(dir.map(Path::new), Path::new(path));
                 PartBytes::of_file(file.map_err(io::Error::other)?, *version)
             }
             PartPlace::Object(object) => {

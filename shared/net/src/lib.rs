@@ -12,7 +12,7 @@ pub mod backoff;
 pub mod exchange;
 pub mod host;
 pub mod link;
-pub mod log_pace;
+pub mod log_rate;
 pub mod membership;
 pub mod names;
 pub mod spec_json;

@@ -36,23 +36,23 @@ async fn resolve<Found: Future<Output = io::Result<Vec<SocketAddr>>>>(
     sender: watch::Sender<BTreeSet<SocketAddr>>,
 ) {
     let found = Mutex::new(vec![Vec::new(); names.len()]);
-    let tell = |place: usize, addresses: Vec<SocketAddr>| {
+    let publish = |index: usize, addresses: Vec<SocketAddr>| {
         let mut found = found.lock();
-        found[place] = addresses;
+        found[index] = addresses;
         let all: BTreeSet<SocketAddr> = found.iter().flatten().copied().collect();
-        sender.send_if_modified(|known| std::mem::replace(known, all.clone()) != all || place == 0 && is_urgent());
+        sender.send_if_modified(|known| std::mem::replace(known, all.clone()) != all || index == 0 && is_urgent());
     };
-    let (tell, look_up, is_urgent) = (&tell, &look_up, &is_urgent);
+    let (publish, look_up, is_urgent) = (&publish, &look_up, &is_urgent);
     let mut each = Vec::new();
-    for (place, name) in names.into_iter().enumerate() {
+    for (index, name) in names.into_iter().enumerate() {
         each.push(async move {
             let mut has_failed = false;
             loop {
-                let told = look_up(name.clone()).await.map(|addresses| tell(place, addresses));
-                if !has_failed && let Err(error) = &told {
+                let resolved = look_up(name.clone()).await.map(|addresses| publish(index, addresses));
+                if !has_failed && let Err(error) = &resolved {
                     tracing::warn!(name, %error, "resolve the name of a node");
                 }
-                has_failed = told.is_err();
+                has_failed = resolved.is_err();
                 let due = Instant::now() + period;
                 sleep(RETRY).await;
                 while !has_failed && !is_urgent() && Instant::now() < due {

@@ -258,7 +258,8 @@ pub struct OutputProof {
 pub struct FileRange {
     pub path: String,
     /// The directory that symbolic links in the path must not leave; `None` if master and worker are one process.
-    pub folder: Option<String>,
+    #[serde(rename = "folder")]
+    pub dir: Option<String>,
     /// The expected version of the file. Any other is refused.
     pub version: Option<FileVersion>,
     /// First byte of the first record.

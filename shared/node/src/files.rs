@@ -14,7 +14,7 @@ use std::path::{Component, Path, PathBuf};
 
 /// Where tables may be opened by their paths.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SharedFolders {
+pub enum SharedDirs {
     /// Any path that this process may read. An embedded cluster reads with its user's permissions.
     Any,
     /// Only paths below these directories.
@@ -28,16 +28,16 @@ pub enum SharedFileError {
     #[error("no directory is shared (cluster.shared_paths), so {path} can't be opened by its path")]
     Off { path: String },
     /// The file is outside all shared directories.
-    #[error("{path} is not in a shared directory; the shared directories are {folders}")]
-    Outside { path: String, folders: String },
+    #[error("{path} is not in a shared directory; the shared directories are {dirs}")]
+    Outside { path: String, dirs: String },
     /// A component of the path is a symbolic link that escapes the shared directory.
     #[error(
-        "{path} leaves {folder} through a symbolic link; links in a shared directory must be relative and stay within it"
+        "{path} leaves {dir} through a symbolic link; links in a shared directory must be relative and stay within it"
     )]
-    Link { path: String, folder: String },
+    Link { path: String, dir: String },
     /// A component of an output's path is a symbolic link.
-    #[error("{path} has a symbolic link below {folder}; workers do not write through links")]
-    OutputLink { path: String, folder: String },
+    #[error("{path} has a symbolic link below {dir}; workers do not write through links")]
+    OutputLink { path: String, dir: String },
     #[error("{path} is not a file")]
     NoFile { path: String },
     #[error("open {path}: {error}")]
@@ -60,35 +60,35 @@ impl From<SharedFileError> for io::Error {
     }
 }
 
-impl SharedFolders {
+impl SharedDirs {
     /// Returns the shared directory that confines `path`, or `None` if any path is allowed.
-    pub fn folder_of(&self, path: &Path) -> Result<Option<&Path>, SharedFileError> {
-        let Self::Below(folders) = self else { return Ok(None) };
-        if folders.is_empty() {
+    pub fn dir_of(&self, path: &Path) -> Result<Option<&Path>, SharedFileError> {
+        let Self::Below(dirs) = self else { return Ok(None) };
+        if dirs.is_empty() {
             return Err(SharedFileError::Off { path: path.display().to_string() });
         }
         let is_plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
-        let around = folders.iter().filter(|folder| is_plain && path.starts_with(folder));
+        let around = dirs.iter().filter(|dir| is_plain && path.starts_with(dir));
         // Choose the outermost, because a link may lead from a shared directory into an enclosing one.
-        around.min_by_key(|folder| folder.components().count()).map(|folder| Some(&**folder)).ok_or_else(|| {
-            let folders: Vec<String> = folders.iter().map(|folder| folder.display().to_string()).collect();
-            SharedFileError::Outside { path: path.display().to_string(), folders: folders.join(", ") }
+        around.min_by_key(|dir| dir.components().count()).map(|dir| Some(&**dir)).ok_or_else(|| {
+            let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
+            SharedFileError::Outside { path: path.display().to_string(), dirs: dirs.join(", ") }
         })
     }
 
     /// Opens a file below a shared directory. `dir` is the directory that another node chose for the file, and can
     /// only narrow the confinement.
-    pub fn open(&self, folder: Option<&Path>, path: &Path) -> Result<File, SharedFileError> {
-        match self.folder_of(path)? {
-            Some(own) => open_below(folder.filter(|folder| folder.starts_with(own)).unwrap_or(own), path),
+    pub fn open(&self, dir: Option<&Path>, path: &Path) -> Result<File, SharedFileError> {
+        match self.dir_of(path)? {
+            Some(own) => open_below(dir.filter(|dir| dir.starts_with(own)).unwrap_or(own), path),
             None => File::open(path).map_err(|error| SharedFileError::Io { path: path.display().to_string(), error }),
         }
     }
 
     /// Returns the metadata of a file or directory below a shared directory. Follows links that stay within it.
     pub fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        match self.folder_of(path)? {
-            Some(folder) => open_entry_below(folder, path)?.metadata(),
+        match self.dir_of(path)? {
+            Some(dir) => open_entry_below(dir, path)?.metadata(),
             None => fs::metadata(path),
         }
     }
@@ -96,7 +96,7 @@ impl SharedFolders {
     /// Returns up to `count_max` entries of a directory below a shared directory. Entries that are links are not
     /// followed.
     pub fn read_dir(&self, path: &Path, count_max: usize) -> io::Result<Vec<(OsString, Metadata)>> {
-        let directory = self.folder_of(path)?.map(|folder| open_entry_below(folder, path)).transpose()?;
+        let directory = self.dir_of(path)?.map(|dir| open_entry_below(dir, path)).transpose()?;
         // Unlike the path, the descriptor cannot be redirected after the check.
         let opened =
             directory.as_ref().map(|directory| PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd())));
@@ -129,21 +129,21 @@ pub fn revalidate(path: &Path) {
 }
 
 /// Opens a file for reading, provided that the path and all its links stay below `dir`.
-pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
+pub fn open_below(dir: &Path, path: &Path) -> Result<File, SharedFileError> {
     let name = || path.display().to_string();
-    let file = open_entry_below(folder, path)?;
+    let file = open_entry_below(dir, path)?;
     let metadata = file.metadata().map_err(|error| SharedFileError::Io { path: name(), error })?;
     if metadata.is_file() { Ok(file) } else { Err(SharedFileError::NoFile { path: name() }) }
 }
 
 /// Like [`open_below`], for a file of any type.
-fn open_entry_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
+fn open_entry_below(dir: &Path, path: &Path) -> Result<File, SharedFileError> {
     let name = || path.display().to_string();
     let within = path
-        .strip_prefix(folder)
-        .map_err(|_| SharedFileError::Outside { path: name(), folders: folder.display().to_string() })?;
+        .strip_prefix(dir)
+        .map_err(|_| SharedFileError::Outside { path: name(), dirs: dir.display().to_string() })?;
     let within = if within.as_os_str().is_empty() { Path::new(".") } else { within };
-    let top = File::open(folder).map_err(|error| SharedFileError::Io { path: folder.display().to_string(), error })?;
+    let top = File::open(dir).map_err(|error| SharedFileError::Io { path: dir.display().to_string(), error })?;
     // Opening a pipe without a writer must not block the thread.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let mut opened = open_beneath(&top, within, flags, true);
@@ -152,7 +152,7 @@ fn open_entry_below(folder: &Path, path: &Path) -> Result<File, SharedFileError>
         opened = open_beneath(&top, within, flags, true);
     }
     opened.map_err(|errno| match errno {
-        Errno::EXDEV | Errno::ELOOP => SharedFileError::Link { path: name(), folder: folder.display().to_string() },
+        Errno::EXDEV | Errno::ELOOP => SharedFileError::Link { path: name(), dir: dir.display().to_string() },
         errno => SharedFileError::Io { path: name(), error: errno.into() },
     })
 }
@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn links_cannot_escape_shared_directory() {
-        let place = tempfile::tempdir().unwrap();
-        let (shared, secret) = (place.path().join("shared"), place.path().join("secret"));
+        let temporary = tempfile::tempdir().unwrap();
+        let (shared, secret) = (temporary.path().join("shared"), temporary.path().join("secret"));
         fs::create_dir_all(shared.join("days/1")).unwrap();
         fs::write(&secret, "secret").unwrap();
         fs::write(shared.join("days/1/a.csv"), "a").unwrap();
@@ -197,11 +197,11 @@ mod tests {
         symlink(&secret, shared.join("absolute")).unwrap();
         symlink("../..", shared.join("days/up")).unwrap();
         symlink("loop", shared.join("loop")).unwrap();
-        let folders = SharedFolders::Below(vec![shared.clone()]);
+        let dirs = SharedDirs::Below(vec![shared.clone()]);
         let open = |name: &str| {
             let path = shared.join(name);
-            let folder = folders.folder_of(&path)?.map(Path::to_owned);
-            text(folders.open(folder.as_deref(), &path))
+            let dir = dirs.dir_of(&path)?.map(Path::to_owned);
+            text(dirs.open(dir.as_deref(), &path))
         };
         assert_eq!(open("days/1/a.csv").unwrap(), "a");
         assert_eq!(open("latest/a.csv").unwrap(), "a");
@@ -219,30 +219,30 @@ mod tests {
 
     #[test]
     fn peer_cannot_widen_shared_directories() {
-        let place = tempfile::tempdir().unwrap();
-        let file = place.path().join("a.csv");
+        let temporary = tempfile::tempdir().unwrap();
+        let file = temporary.path().join("a.csv");
         fs::write(&file, "a").unwrap();
-        let (own, none) = (SharedFolders::Below(vec![place.path().join("shared")]), SharedFolders::Below(Vec::new()));
-        for folder in [None, Some(place.path()), Some(Path::new("/"))] {
-            assert!(own.open(folder, &file).is_err_and(|error| error.is_refusal()));
-            assert!(none.open(folder, &file).is_err_and(|error| error.is_refusal()));
+        let (own, none) = (SharedDirs::Below(vec![temporary.path().join("shared")]), SharedDirs::Below(Vec::new()));
+        for dir in [None, Some(temporary.path()), Some(Path::new("/"))] {
+            assert!(own.open(dir, &file).is_err_and(|error| error.is_refusal()));
+            assert!(none.open(dir, &file).is_err_and(|error| error.is_refusal()));
         }
-        assert_eq!(text(SharedFolders::Any.open(None, &file)).unwrap(), "a");
+        assert_eq!(text(SharedDirs::Any.open(None, &file)).unwrap(), "a");
     }
 
     #[test]
     fn revalidation_creates_nothing() {
-        let place = tempfile::tempdir().unwrap();
-        revalidate(&place.path().join("a/b/c"));
-        assert_eq!(fs::read_dir(&place).unwrap().count(), 0);
+        let temporary = tempfile::tempdir().unwrap();
+        revalidate(&temporary.path().join("a/b/c"));
+        assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
     }
 
     #[test]
     fn directories_match_whole_components() {
-        let folders = SharedFolders::Below(vec!["/data/a".into(), "/data/a/b".into()]);
-        assert_eq!(folders.folder_of(Path::new("/data/a/b/c")).unwrap(), Some(Path::new("/data/a")));
+        let dirs = SharedDirs::Below(vec!["/data/a".into(), "/data/a/b".into()]);
+        assert_eq!(dirs.dir_of(Path::new("/data/a/b/c")).unwrap(), Some(Path::new("/data/a")));
         for other in ["/data/ab/c", "/data", "data/a/c", "/data/a/../b"] {
-            assert!(folders.folder_of(Path::new(other)).is_err(), "{other}");
+            assert!(dirs.dir_of(Path::new(other)).is_err(), "{other}");
         }
     }
 }

@@ -15,10 +15,10 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// `is_ours` returns whether an entry, given by name, belongs to the node. If any entry does not, that entry and the
 /// directory keep their modes, because the operator shares the directory on purpose. Fails if the directory can't be
 /// created, or one of the node's entries can't be restricted.
-pub fn own_folder(folder: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+pub fn own_dir(dir: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let mut is_shared = false;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         if name.to_str().is_some_and(&is_ours) {
@@ -27,13 +27,13 @@ pub fn own_folder(folder: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<(
             is_shared |= name != LOST_AND_FOUND;
         }
     }
-    let metadata = fs::metadata(folder)?;
+    let metadata = fs::metadata(dir)?;
     if is_shared || !is_open(&metadata) {
         return Ok(());
     }
-    match restrict(folder, &metadata) {
+    match restrict(dir, &metadata) {
         Ok(()) => {
-            tracing::warn!(path = %folder.display(), mode = octal(&metadata), "this directory was accessible to other users; its permissions are now restricted");
+            tracing::warn!(path = %dir.display(), mode = octal(&metadata), "this directory was accessible to other users; its permissions are now restricted");
         }
         // The root of a volume often has another owner. Its contents are restricted by now, but their names are
         // visible.
@@ -110,9 +110,9 @@ mod tests {
 
     #[test]
     fn directory_is_restricted_recursively() {
-        let place = tempfile::tempdir().unwrap();
-        let data = place.path().join("data");
-        own_folder(&data, |_| true).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let data = temporary.path().join("data");
+        own_dir(&data, |_| true).unwrap();
         assert_eq!(mode(&data), 0o700);
         make(&data.join("store"), 0o755);
         make(&data.join("store/deep"), 0o777);
@@ -120,7 +120,7 @@ mod tests {
         make(&data.join("audit.ndjson"), 0o666);
         make(&data.join("lost+found"), 0o755);
         fs::set_permissions(&data, Permissions::from_mode(0o755)).unwrap();
-        own_folder(&data, |name| name != "lost+found").unwrap();
+        own_dir(&data, |name| name != "lost+found").unwrap();
         for (path, expected) in [
             ("", 0o700),
             ("store", 0o700),
@@ -135,13 +135,13 @@ mod tests {
 
     #[test]
     fn foreign_entries_keep_their_mode() {
-        let place = tempfile::tempdir().unwrap();
-        let folder = place.path().join("shared");
-        make(&folder, 0o755);
-        make(&folder.join("theirs"), 0o755);
-        make(&folder.join("ours"), 0o755);
-        own_folder(&folder, |name| name == "ours").unwrap();
-        let modes = ["", "theirs", "ours"].map(|path| mode(&folder.join(path)));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().join("shared");
+        make(&dir, 0o755);
+        make(&dir.join("theirs"), 0o755);
+        make(&dir.join("ours"), 0o755);
+        own_dir(&dir, |name| name == "ours").unwrap();
+        let modes = ["", "theirs", "ours"].map(|path| mode(&dir.join(path)));
         assert_eq!(modes, [0o755, 0o755, 0o700]);
     }
 }

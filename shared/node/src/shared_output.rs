@@ -3,7 +3,7 @@
 //! Tenants name the paths and may write to the directories, so the kernel resolves each path below its allowed directory,
 //! as in [`crate::files`]. No link is followed, because one could lead to the directory of another namespace.
 
-use crate::files::{SharedFileError, SharedFolders};
+use crate::files::{SharedDirs, SharedFileError};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, renameat};
 use nix::sys::stat::{Mode, mkdirat};
@@ -31,7 +31,7 @@ struct OutputRoot<'a> {
 
 /// A file written under a temporary name. Dropping it before the commit removes it.
 pub struct StagedFile<'a> {
-    folders: &'a SharedFolders,
+    dirs: &'a SharedDirs,
     file: File,
     path: PathBuf,
     temporary: PathBuf,
@@ -53,7 +53,7 @@ impl StagedFile<'_> {
             |own, root| root.entry(&own.path)?.0.sync_all(),
         ];
         for step in steps {
-            files.iter().try_for_each(|own| own.folders.in_root(&own.path, |root| step(own, root)))?;
+            files.iter().try_for_each(|own| own.dirs.in_root(&own.path, |root| step(own, root)))?;
         }
         Ok(())
     }
@@ -62,11 +62,11 @@ impl StagedFile<'_> {
 impl Drop for StagedFile<'_> {
     fn drop(&mut self) {
         // After a commit the temporary name no longer exists. `quipu dataset clean` removes any leftover file.
-        let _ = self.folders.remove(&self.temporary);
+        let _ = self.dirs.remove(&self.temporary);
     }
 }
 
-impl SharedFolders {
+impl SharedDirs {
     /// Durably writes a file, which appears complete or not at all, and creates missing directories. Both paths are
     /// absolute, and `temporary` is a unique name on the same file system.
     pub fn write(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<(), SharedFileError> {
@@ -89,7 +89,7 @@ impl SharedFolders {
             let (directory, _) = root.parent_of(root.within(path)?)?;
             let (staging, name) = root.parent_of(root.within(temporary)?)?;
             let file = open_in(&staging, name, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL)?;
-            let mut staged = StagedFile { folders: self, file, path: path.into(), temporary: temporary.into() };
+            let mut staged = StagedFile { dirs: self, file, path: path.into(), temporary: temporary.into() };
             root.inherit(&staged.file, &directory, FILE_BITS)?;
             staged.file.write_all(bytes)?;
             Ok(staged)
@@ -152,12 +152,12 @@ impl SharedFolders {
         operation: impl FnOnce(OutputRoot<'_>) -> io::Result<T>,
     ) -> Result<T, SharedFileError> {
         let name = || path.display().to_string();
-        let allowed = self.folder_of(path)?;
+        let allowed = self.dir_of(path)?;
         let (root, is_confined) = (allowed.unwrap_or(Path::new("/")), allowed.is_some());
         let done = File::open(root).and_then(|directory| operation(OutputRoot { path: root, directory, is_confined }));
         done.map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
             Some(Errno::EXDEV | Errno::ELOOP) => {
-                SharedFileError::OutputLink { path: name(), folder: root.display().to_string() }
+                SharedFileError::OutputLink { path: name(), dir: root.display().to_string() }
             }
             _ => SharedFileError::Io { path: name(), error },
         })
@@ -247,8 +247,8 @@ mod tests {
     fn files_inherit_directory_permissions() {
         let root = tempfile::tempdir().unwrap();
         fs::set_permissions(&root, Permissions::from_mode(0o770)).unwrap();
-        let (folders, file) = (SharedFolders::Below(vec![root.path().into()]), root.path().join("a/b/c.csv"));
-        folders.write(&file, &root.path().join("a/_staging/1"), b"x").unwrap();
+        let (dirs, file) = (SharedDirs::Below(vec![root.path().into()]), root.path().join("a/b/c.csv"));
+        dirs.write(&file, &root.path().join("a/_staging/1"), b"x").unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&file), mode(&root.path().join("a/b"))), (0o660, 0o770));
         assert_eq!(fs::read(&file).unwrap(), b"x");
@@ -260,8 +260,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::set_permissions(&root, Permissions::from_mode(0o2770)).unwrap();
         let at = |path| root.path().join(path);
-        SharedFolders::Any.write(&at("a/file"), &at("a/1"), b"x").unwrap();
-        SharedFolders::Any.open_lock(&at("a/lock")).unwrap();
+        SharedDirs::Any.write(&at("a/file"), &at("a/1"), b"x").unwrap();
+        SharedDirs::Any.open_lock(&at("a/lock")).unwrap();
         let group_bits = ["a", "a/file", "a/lock"].map(|path| fs::metadata(at(path)).unwrap().mode() & 0o2070);
         assert_eq!(group_bits, [0o2070, 0o060, 0o060]);
     }
@@ -269,9 +269,9 @@ mod tests {
     #[test]
     fn only_committed_files_remain() {
         let root = tempfile::tempdir().unwrap();
-        let (folders, at) = (SharedFolders::Any, |name| root.path().join(name));
+        let (dirs, at) = (SharedDirs::Any, |name| root.path().join(name));
         let staged = [("a", "1"), ("b", "2"), ("c", "3")]
-            .map(|(name, temporary)| folders.stage(&at(name), &at(temporary), name.as_bytes()).unwrap());
+            .map(|(name, temporary)| dirs.stage(&at(name), &at(temporary), name.as_bytes()).unwrap());
         assert!(!at("a").exists());
         StagedFile::commit_all(&staged[..2]).unwrap();
         drop(staged);
@@ -282,8 +282,8 @@ mod tests {
     #[test]
     fn commit_does_not_recreate_removed_output() {
         let root = tempfile::tempdir().unwrap();
-        let (folders, output) = (SharedFolders::Any, root.path().join("out"));
-        let staged = folders.stage(&output.join("a"), &output.join("_staging/1"), b"x").unwrap();
+        let (dirs, output) = (SharedDirs::Any, root.path().join("out"));
+        let staged = dirs.stage(&output.join("a"), &output.join("_staging/1"), b"x").unwrap();
         fs::remove_dir_all(&output).unwrap();
         assert!(StagedFile::commit_all(&[staged]).is_err());
         assert!(!output.exists());
@@ -292,15 +292,15 @@ mod tests {
     #[test]
     fn no_operation_follows_links() {
         let root = tempfile::tempdir().unwrap();
-        let (folders, at) = (SharedFolders::Below(vec![root.path().into()]), |path| root.path().join(path));
-        folders.write(&at("other/a"), &at("1"), b"x").unwrap();
+        let (dirs, at) = (SharedDirs::Below(vec![root.path().into()]), |path| root.path().join(path));
+        dirs.write(&at("other/a"), &at("1"), b"x").unwrap();
         std::os::unix::fs::symlink("other", at("own")).unwrap();
         std::os::unix::fs::symlink("other/a", at("a")).unwrap();
-        assert!(folders.write(&at("own/a"), &at("1"), b"y").unwrap_err().is_refusal());
-        assert!(folders.remove(&at("own/a")).unwrap_err().is_refusal());
+        assert!(dirs.write(&at("own/a"), &at("1"), b"y").unwrap_err().is_refusal());
+        assert!(dirs.remove(&at("own/a")).unwrap_err().is_refusal());
         for path in ["own/a", "a"] {
-            assert!(folders.open_output(&at(path)).unwrap_err().is_refusal());
-            assert!(folders.open_lock(&at(path)).unwrap_err().is_refusal());
+            assert!(dirs.open_output(&at(path)).unwrap_err().is_refusal());
+            assert!(dirs.open_lock(&at(path)).unwrap_err().is_refusal());
         }
         assert_eq!(fs::read(at("other/a")).unwrap(), b"x");
     }
@@ -309,9 +309,9 @@ mod tests {
     fn writes_cannot_escape_directory() {
         let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::os::unix::fs::symlink(&other, root.path().join("link")).unwrap();
-        let folders = SharedFolders::Below(vec![root.path().into()]);
+        let dirs = SharedDirs::Below(vec![root.path().into()]);
         for path in [root.path().join("link/new/a"), root.path().join("../a"), other.path().join("a")] {
-            assert!(folders.write(&path, &root.path().join("1"), b"x").unwrap_err().is_refusal(), "{path:?}");
+            assert!(dirs.write(&path, &root.path().join("1"), b"x").unwrap_err().is_refusal(), "{path:?}");
         }
         assert_eq!(fs::read_dir(&other).unwrap().count(), 0);
     }

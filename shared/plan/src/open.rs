@@ -47,7 +47,7 @@ impl DerefMut for OpenTable {
 impl TableOpener {
     /// Returns an opener with the rights of this process's user.
     pub fn for_user(limits: &LimitsConfig, cancel: Cancel, observer: Arc<dyn PlanObserver>) -> Self {
-        Self { storage: SharedStorage::of_user(limits), limits: Arc::new(limits.clone()), cancel, observer }
+        Self { storage: SharedStorage::for_user(limits), limits: Arc::new(limits.clone()), cancel, observer }
     }
 
     /// Opens a table, without reporting its warnings.

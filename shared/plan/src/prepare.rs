@@ -14,7 +14,7 @@ use quipu_calc::totals::{has_earlier_pass, with_placeholders};
 use quipu_dataset::{SharedStorage, TableUse};
 use quipu_net::tasks;
 use quipu_node::config::Config;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::is_url;
 use quipu_spec::access::Namespace;
 use quipu_spec::error::{Code, ErrorKind, ServiceError};
@@ -252,7 +252,7 @@ impl Planner {
             return Ok(None);
         }
         let NamespaceStorage { shared_paths, .. } = self.service.storage(self.namespace(spec).as_ref()).await?;
-        let folders = SharedFolders::Below(shared_paths.into_iter().map(PathBuf::from).collect());
+        let folders = SharedDirs::Below(shared_paths.into_iter().map(PathBuf::from).collect());
         let (mut shared, lookups) = (sources.clone(), spec.lookups.clone());
         let select = move |opener: &TableOpener| {
             for table in shared.table.iter_mut().chain(shared.lookups.values_mut()) {
@@ -327,14 +327,14 @@ fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSourc
 
 /// Makes the paths of a table independent of the working directory. Symbolic links that nodes can follow within `folders`
 /// stay, because a later run may find a new target.
-fn make_absolute(table: &mut TableSource, folders: &SharedFolders) -> Result<(), PlanError> {
+fn make_absolute(table: &mut TableSource, folders: &SharedDirs) -> Result<(), PlanError> {
     let needs_resolving = |path: &Path| {
         let is_absolute_link = path.read_link().is_ok_and(|target| target.is_absolute());
-        path.ends_with("..") || is_absolute_link || (path.is_symlink() && folders.folder_of(path).is_err())
+        path.ends_with("..") || is_absolute_link || (path.is_symlink() && folders.dir_of(path).is_err())
     };
     let absolute = |path: &Path| -> io::Result<PathBuf> {
         let whole = std::path::absolute(path)?;
-        let is_configured = |own: &Path| folders.folder_of(own).is_ok_and(|folder| folder == Some(own));
+        let is_configured = |own: &Path| folders.dir_of(own).is_ok_and(|folder| folder == Some(own));
         let mut ancestors = whole.ancestors().take_while(|ancestor| !is_configured(ancestor));
         let plain = match ancestors.find(|ancestor| needs_resolving(ancestor)) {
             Some(last) if last == whole => last.canonicalize()?,

@@ -73,7 +73,7 @@ impl TableOpener {
 
     fn table_use(&self, spec: &JobSpec, sources: &JobSources, lookups: &OpenLookups, hints: &ResolveHints) -> TableUse {
         let partitions = spec.sink.as_ref().map_or(&hints.partition_by, |sink| &sink.partition_by);
-        let mut usage = TableUse::of_partitioned(spec, partitions, &self.limits);
+        let mut usage = TableUse::for_partitioned(spec, partitions, &self.limits);
         usage.replaced_nulls = sources.null_as.iter().map(|(name, _)| name.clone()).collect();
         keep_text_keys(&mut usage, spec, lookups);
         let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return usage };

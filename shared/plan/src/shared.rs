@@ -10,7 +10,7 @@ use quipu_calc::program::CompileError;
 use quipu_calc::totals::{bound_total, has_earlier_pass};
 use quipu_dataset::{Cancel, SharedStorage};
 use quipu_node::config::{Config, LimitsConfig};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, SharedUrls};
 use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
@@ -25,7 +25,7 @@ const PROBE_BYTES_MAX: u64 = 128 << 20;
 #[derive(Clone)]
 pub struct TableAccess {
     /// The namespace's directories.
-    pub folders: SharedFolders,
+    pub folders: SharedDirs,
     /// The namespace's prefixes in object stores and on web servers.
     pub urls: SharedUrls,
     /// The master's clients of object stores and web servers.
@@ -38,7 +38,7 @@ impl TableAccess {
     pub(crate) fn storage(&self) -> SharedStorage {
         SharedStorage {
             folders: self.folders.clone(),
-            output_folders: SharedFolders::Below(Vec::new()),
+            output_folders: SharedDirs::Below(Vec::new()),
             stores: Arc::new(self.stores.reading_only(self.urls.clone())),
         }
     }
@@ -163,7 +163,7 @@ mod tests {
             fs::create_dir(root.path().join("in")).unwrap();
             fs::write(root.path().join("in/a.csv"), "x,y\n1,\n2,3\n").unwrap();
             fs::write(root.path().join("other.csv"), "x,y\n7,8\n").unwrap();
-            let (folders, urls) = (SharedFolders::Below(vec![root.path().join("in")]), SharedUrls::Below(Vec::new()));
+            let (folders, urls) = (SharedDirs::Below(vec![root.path().join("in")]), SharedUrls::Below(Vec::new()));
             Self { root, access: TableAccess { folders, urls, stores: Arc::default(), limits: Default::default() } }
         }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub fn workbook_table_use(book: &Workbook, partition_by: &[String], limits: &FormulaLimits) -> TableUse {
     let (mut keys, sorted) = (Vec::from_iter(book.keys()), book.sort_keys());
     keys.extend(partition_by.iter().map(String::as_str));
-    let mut usage = TableUse::of_formulas(book.formulas(), keys.into_iter(), limits);
+    let mut usage = TableUse::for_formulas(book.formulas(), keys.into_iter(), limits);
     for key in sorted.into_iter().filter(|key| !is_computation(key)) {
         let name = unquoted(key).unwrap_or_else(|| key.to_owned());
         usage.roles.entry(name.to_lowercase()).or_default().insert(ColumnRole::Sorted);

@@ -18,7 +18,7 @@ use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_master_input::uploads::Uploads;
 use quipu_master_store::{Layout, Opened};
 use quipu_node::config::{LimitsConfig, SchedulerSettings};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::JobSpec;
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ impl TestMaster {
         let scheduler = SchedulerSettings { lease_ttl_ms: LEASE_TTL_MS, ..SchedulerSettings::default() };
         let args = LocalMasterArgs {
             store,
-            admission: Admission { tokens, ..Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any) },
+            admission: Admission { tokens, ..Admission::new(&limits, &BTreeMap::new(), SharedDirs::Any) },
             results: ResultStorage::Disk { folder: layout.results(), job_bytes_max: limits.job_spool_bytes_max },
             uploads: Some(Arc::new(uploads)),
             eval,

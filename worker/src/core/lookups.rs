@@ -149,7 +149,7 @@ impl LookupCache {
     fn find(&mut self, namespace: &Namespace, lookup: &JobLookup) -> Option<Arc<LoadedLookup>> {
         let same = self.kept.iter().position(|(owner, kept)| owner == namespace && kept.lookup() == lookup);
         let loaded = match same {
-            Some(place) => self.kept.remove(place)?.1,
+            Some(index) => self.kept.remove(index)?.1,
             None if self.is_embedded
                 && let Some(loaded) = LoadedLookup::in_place(lookup) =>
             {
@@ -169,23 +169,23 @@ impl LookupCache {
     /// Evicts the least recently used tables that do not fit beside the `needed` ones.
     fn evict(&mut self, needed: &Files) {
         let (mut files, mut bytes) = (needed.clone(), total(needed));
-        for (newer, place) in (0..self.kept.len()).rev().enumerate() {
-            let (owner, kept) = &self.kept[place];
+        for (newer, index) in (0..self.kept.len()).rev().enumerate() {
+            let (owner, kept) = &self.kept[index];
             let (file, len) = file_of(owner, kept.lookup());
             let more = if files.contains_key(&file) { 0 } else { len };
             if Arc::strong_count(kept) > 1 || (newer < KEPT_MAX && bytes + more <= self.bytes_max) {
                 files.insert(file, len);
                 bytes += more;
             } else {
-                self.kept.remove(place);
+                self.kept.remove(index);
             }
         }
     }
 
     /// Adds a chunk to a fetch. Returns the next request, or the failure of the shard.
     pub(super) fn take(&mut self, lease: Lease, offset: u64, chunk: &[u8]) -> Option<WorkerEvent> {
-        let place = self.fetches.iter().position(|fetch| fetch.lease == lease && fetch.offset() == offset)?;
-        let fetch = &mut self.fetches[place];
+        let index = self.fetches.iter().position(|fetch| fetch.lease == lease && fetch.offset() == offset)?;
+        let fetch = &mut self.fetches[index];
         // Reserve the full size, because growing the buffer would briefly hold it in memory twice.
         fetch.bytes.reserve((fetch.lookup.table.bytes as usize).saturating_sub(fetch.bytes.len()));
         fetch.bytes.extend_from_slice(chunk);
@@ -193,7 +193,7 @@ impl LookupCache {
         if !chunk.is_empty() && (fetch.bytes.len() as u64) < fetch.lookup.table.bytes {
             return Some(fetch.request());
         }
-        let LookupFetch { namespace, lookup, bytes, hasher, .. } = self.fetches.swap_remove(place);
+        let LookupFetch { namespace, lookup, bytes, hasher, .. } = self.fetches.swap_remove(index);
         if chunk.is_empty() {
             let reason = format!("the table of a lookup did not arrive from byte {} on", bytes.len());
             return Some(WorkerEvent::ShardFailed { lease, reason, code: None });

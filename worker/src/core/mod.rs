@@ -217,7 +217,7 @@ impl WorkerCore {
                 // The master leases the queued shards to other workers, but running attempts may still complete first.
                 self.queue.clear();
             }
-            CoreEvent::Commanded(command) => self.obey(now, command, effects),
+            CoreEvent::Commanded(command) => self.handle_command(now, command, effects),
             CoreEvent::ExecutorReady(slot) => {
                 let before = std::mem::replace(&mut self.slots[slot], SlotState::Idle);
                 if let SlotState::Running(RunningAttempt { lease, .. }) = before {
@@ -306,7 +306,7 @@ impl WorkerCore {
         }
     }
 
-    fn obey(&mut self, now: Instant, command: WorkerCommand, effects: &mut Vec<CoreEffect>) {
+    fn handle_command(&mut self, now: Instant, command: WorkerCommand, effects: &mut Vec<CoreEffect>) {
         match command {
             WorkerCommand::Welcome { epoch, store, .. } => self.welcome(epoch, store, effects),
             WorkerCommand::Refuse { reason } => {

@@ -108,7 +108,7 @@ impl RunExchange {
         is_needed
     }
 
-    pub(crate) fn obey(&self, command: ExchangeCommand) {
+    pub(crate) fn handle_command(&self, command: ExchangeCommand) {
         let mut master = self.master.lock();
         match command {
             ExchangeCommand::ReadRun { request, namespace, job, part } => {

@@ -123,7 +123,7 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     let input = match &task.input {
         TaskInput::Unindexed(range) => return Ok(stages::index_file(task, open(range, storage)?, range)?),
         TaskInput::Here(ProgramInput::Records(list)) if stage == Some(Stage::Index) => {
-            return Ok(stages::index_pieces(task, &pieces(list, storage)?)?);
+            return Ok(stages::index_spans(task, &parse_spans(list, storage)?)?);
         }
         TaskInput::Groups(ranges) => {
             let merged = stages::merge(reader, ranges);
@@ -187,7 +187,7 @@ fn run(
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
     let input = match input {
         ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Pieces(Arc::new(
-            pieces(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::of_table)?,
+            parse_spans(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::of_table)?,
         )),
         input => input,
     };
@@ -205,15 +205,15 @@ fn run(
     Ok(output)
 }
 
-fn pieces(pulled: &Bytes, storage: &Arc<SharedStorage>) -> Result<Pieces, RunError> {
+fn parse_spans(pulled: &Bytes, storage: &Arc<SharedStorage>) -> Result<Pieces, RunError> {
     Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))
 }
 
 fn open(range: &FileRange, storage: &SharedStorage) -> Result<TableFile, RunError> {
-    let FileRange { path, folder, version, .. } = range;
+    let FileRange { path, dir, version, .. } = range;
     let file = storage
         .folders
-        .open(folder.as_deref().map(Path::new), Path::new(path))
+        .open(dir.as_deref().map(Path::new), Path::new(path))
         .map_err(|error| RunError::Input(format!("this worker can't read the table: {error}")))?;
     TableFile::new(path.clone(), file, *version).map_err(|error| RunError::of_file(path, error))
 }

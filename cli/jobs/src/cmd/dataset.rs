@@ -4,7 +4,7 @@ use crate::cmd::{Context, parse};
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use clap::{Args, Subcommand};
-use quipu_dataset::DatasetFolder;
+use quipu_dataset::DatasetDir;
 use std::io::Write;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub struct CleanArgs {
 impl DatasetCommand {
     pub fn run(self, context: &Context) -> Result<(), Failure> {
         let Self::Clean(CleanArgs { folder, older_than, without_manifest, dry_run }) = self;
-        let folder = DatasetFolder::new(&folder, &context.config().limits)?;
+        let folder = DatasetDir::new(&folder, &context.config().limits)?;
         if !without_manifest && !folder.has_manifest()? {
             // The directory may be a part or a copy of a dataset, whose files would all look abandoned.
             return Err(Failure::new(

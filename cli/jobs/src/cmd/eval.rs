@@ -18,7 +18,7 @@ use quipu_calc::render::write_eval_line;
 use quipu_dataset::encode::OUTCOME_CELLS;
 use quipu_master_core::jobs::admission::Admission;
 use quipu_net::tasks;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -90,7 +90,7 @@ impl EvalArgs {
         if !spec.symbols.definitions.is_empty() {
             return None;
         }
-        Admission::new(&config.limits, &BTreeMap::new(), SharedFolders::Any).admit_new(&mut spec).ok()?;
+        Admission::new(&config.limits, &BTreeMap::new(), SharedDirs::Any).admit_new(&mut spec).ok()?;
         let program = JobProgram::compile(&spec, &config.limits.formula, TierChoice::Auto).ok()?;
         let print = || {
             program.notes().iter().for_each(|warning| context.ui.warn(warning));

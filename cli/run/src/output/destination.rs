@@ -5,7 +5,7 @@ use crate::output::capture::Capture;
 use crate::output::encoder::Encoder;
 use crate::output::harmless::EscapingWriter;
 use quipu_dataset::encode::EncodeError;
-use quipu_dataset::{OutputFile, is_folder};
+use quipu_dataset::{OutputFile, is_dir};
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::path::{Path, PathBuf};
 
@@ -35,7 +35,7 @@ impl Destination {
 
     /// Fails if `path` names a directory, because this output is a single file.
     fn refuse_directory(path: &Path) -> Result<(), Failure> {
-        if !is_folder(path) {
+        if !is_dir(path) {
             return Ok(());
         }
         Err(Failure::usage(format!("{} is a directory, but this output is one file", path.display()))

@@ -257,5 +257,5 @@ fn file_range(place: &TableLocation, bytes: Range<u64>, records_after: [u8; 2]) 
     let text = |path: &PathBuf| path.to_str().map(str::to_owned);
     let (path, folder) = (text(&place.path)?, place.folder.as_ref().and_then(text));
     let (offset, len) = (bytes.start, bytes.end - bytes.start);
-    Some(FileRange { path, folder, version: place.version, offset, len, records_after })
+    Some(FileRange { path, dir: folder, version: place.version, offset, len, records_after })
 }

@@ -17,7 +17,7 @@ use quipu_master_input::table_index::shared_file_error;
 use quipu_master_stages::graph::{RUNS_MAX, WindowPlan};
 use quipu_master_store::index::{Index, Opener};
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, SharedUrls, is_url};
 use quipu_plan::{TableAccess, check_sources};
 use quipu_scheduler::{JobPlan, Verification};
@@ -95,9 +95,9 @@ pub struct Admission {
     pub tokens: Arc<TokenTable>,
     /// The directories in which a `map` may read a file by path, unless its namespace has its own. On a cluster only
     /// the operator may allow this, since nodes can read files that the tenant cannot.
-    pub folders: SharedFolders,
+    pub folders: SharedDirs,
     /// Where workers may write datasets, unless the namespace has directories of its own.
-    pub output_folders: SharedFolders,
+    pub output_folders: SharedDirs,
     /// The object stores, with the URLs that jobs may read and write.
     pub stores: Arc<ObjectStores>,
     /// The hosts that webhooks may notify of a job's end.
@@ -154,22 +154,14 @@ impl AdmittedJob {
 
 impl Admission {
     /// Creates an admission check from the limits and the quotas of the configured namespaces.
-    pub fn new(
-        limits: &LimitsConfig,
-        namespaces: &BTreeMap<Namespace, NamespaceQuota>,
-        folders: SharedFolders,
-    ) -> Self {
+    pub fn new(limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>, folders: SharedDirs) -> Self {
         let (limits, namespaces) = (limits.clone(), namespaces.clone());
         let (tokens, webhooks, library) = (Arc::default(), Arc::default(), Arc::default());
         Self {
             limits,
             namespaces,
             tokens,
-            output_folders: if folders == SharedFolders::Any {
-                SharedFolders::Any
-            } else {
-                SharedFolders::Below(Vec::new())
-            },
+            output_folders: if folders == SharedDirs::Any { SharedDirs::Any } else { SharedDirs::Below(Vec::new()) },
             folders,
             stores: Arc::default(),
             webhooks,
@@ -396,8 +388,8 @@ impl Admission {
             urls.check(location, "cluster.output_urls, or those of the namespace").map_err(|error| error.to_string())
         } else {
             let own = quota.and_then(|quota| quota.output_paths.clone());
-            let folders = own.map_or_else(|| self.output_folders.clone(), SharedFolders::Below);
-            folders.folder_of(Path::new(location)).map(drop).map_err(|_| {
+            let folders = own.map_or_else(|| self.output_folders.clone(), SharedDirs::Below);
+            folders.dir_of(Path::new(location)).map(drop).map_err(|_| {
                 format!(
                     "{location:.300} is not below a directory in cluster.output_paths, or in those of the namespace"
                 )
@@ -409,8 +401,8 @@ impl Admission {
     /// Returns the directories and URLs that are configured for a namespace.
     pub fn storage_of(&self, namespace: &Namespace) -> NamespaceStorage {
         let own = self.namespaces.get(namespace).cloned().unwrap_or_default();
-        let paths = |own: Option<Vec<PathBuf>>, all: &SharedFolders| {
-            let all = if let SharedFolders::Below(all) = all { &all[..] } else { &[] };
+        let paths = |own: Option<Vec<PathBuf>>, all: &SharedDirs| {
+            let all = if let SharedDirs::Below(all) = all { &all[..] } else { &[] };
             own.as_deref().unwrap_or(all).iter().map(|path| path.display().to_string()).collect()
         };
         let urls = |own: Option<Vec<String>>, all: &SharedUrls| {
@@ -429,15 +421,15 @@ impl Admission {
         own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below)
     }
 
-    pub fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
+    pub fn folders_of(&self, namespace: &Namespace) -> SharedDirs {
         let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
-        own.map_or_else(|| self.folders.clone(), SharedFolders::Below)
+        own.map_or_else(|| self.folders.clone(), SharedDirs::Below)
     }
 
     /// Returns the allowed directory below which a table must be opened. Fails if the namespace may not read the path.
     pub fn folder_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
         let folders = self.folders_of(namespace);
-        let folder = folders.folder_of(Path::new(path)).map(|folder| folder.map(Path::to_owned));
+        let folder = folders.dir_of(Path::new(path)).map(|folder| folder.map(Path::to_owned));
         folder.map_err(|error| shared_file_error(&error))
     }
 
@@ -455,7 +447,7 @@ impl Admission {
             let shard_rows_max = plan.shard_rows_max.min(rows.max(1).next_multiple_of(plan.granule));
             return JobPlan { shard_rows_max, initial_rows: plan.initial_rows.min(shard_rows_max), ..plan };
         }
-        if self.folders == SharedFolders::Any || !spec.reads_shared_file() {
+        if self.folders == SharedDirs::Any || !spec.reads_shared_file() {
             return plan;
         }
         // A cluster's master only leases and records the shards of such jobs, so the shards are long. A worker can
@@ -775,7 +767,7 @@ mod tests {
         let name: Namespace = "a".parse().expect("a name");
         let quota = NamespaceQuota { jobs_pending_max: Some(3), ..NamespaceQuota::default() };
         let limits = LimitsConfig { jobs_pending_max: 4, ..LimitsConfig::default() };
-        let admission = Admission::new(&limits, &[(name.clone(), quota)].into(), SharedFolders::Below(Vec::new()));
+        let admission = Admission::new(&limits, &[(name.clone(), quota)].into(), SharedDirs::Below(Vec::new()));
         let mut index = Index::new(1_000);
         let opener = Opener::Token(TokenId(1));
         let ask = |index: &mut Index, name: &Namespace, count| {
@@ -795,7 +787,7 @@ mod tests {
         let admission = Admission::new(
             &LimitsConfig::default(),
             &[(Namespace::default(), quota)].into(),
-            SharedFolders::Below(Vec::new()),
+            SharedDirs::Below(Vec::new()),
         );
         let mut spec: JobSpec = serde_json::from_str(
             r#"{"kind":{"sweep":{"formula":"math::sqrt(4.0) + x","name":"y",
@@ -810,7 +802,7 @@ mod tests {
     fn called_cluster_functions_are_added() {
         let admission = |functions: &[&str]| Admission {
             library: Arc::new(LibraryTable::new(functions.iter().map(ToString::to_string).collect(), Vec::new())),
-            ..Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any)
+            ..Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedDirs::Any)
         };
         let sweep = r#"{"kind":{"sweep":{"formula":"f(x) + h(x)","name":"y",
             "axes":[{"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]}},
@@ -830,7 +822,7 @@ mod tests {
     fn dependency_limit_applies_only_to_new_jobs() {
         let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");
         spec.queue.after = (1..=3).map(|job| Dependency { job: JobId(job), on: Default::default() }).collect();
-        let mut admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any);
+        let mut admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedDirs::Any);
         assert!(admission.admit_new(&mut spec).is_ok());
         admission.limits.dependencies_max = 2;
         let refused = admission.admit_new(&mut spec).map(drop).expect_err("one too many");
@@ -841,7 +833,7 @@ mod tests {
 
     #[test]
     fn fixed_variables_are_bounded() {
-        let admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Below(Vec::new()));
+        let admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedDirs::Below(Vec::new()));
         let admit = |bindings: Vec<(String, Scalar)>| {
             let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");
             spec.bindings = bindings;

@@ -5,7 +5,7 @@ use crate::jobs::opening::JobOpener;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::lookup::describe_table;
 use quipu_master_input::table_index::shared_file_error;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::job::JobSpec;
 use quipu_spec::lookup::LookupTable;
 use std::fs::File;
@@ -26,7 +26,7 @@ struct LookupFile {
 
 impl LookupFile {
     fn open(&self) -> Result<File, ServiceError> {
-        let folders = self.folder.clone().map_or(SharedFolders::Any, |folder| SharedFolders::Below(vec![folder]));
+        let folders = self.folder.clone().map_or(SharedDirs::Any, |folder| SharedDirs::Below(vec![folder]));
         folders.open(None, &self.path).map_err(|error| shared_file_error(&error))
     }
 }

@@ -35,7 +35,7 @@ use quipu_master_store::record::{JobFacts, RecheckRecord};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::{Store, StoreError};
 use quipu_net::spec_json::SpecJson;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use quipu_spec::dataset::run_id;
@@ -334,7 +334,7 @@ impl JobOpener {
                 let of_key =
                     request.idempotency_key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
                 // An embedded cluster's process holds a lock under the run id that it has chosen, so that id must stay.
-                let is_claimed = admission.folders == SharedFolders::Any
+                let is_claimed = admission.folders == SharedDirs::Any
                     && !is_retry
                     && of_key.as_deref() == Some(identity_of(&sink.run));
                 if !is_claimed {

@@ -20,7 +20,7 @@ use quipu_master_access::sessions::Sessions;
 use quipu_master_access::shares::Claim;
 use quipu_master_core::metrics::EvalCollector;
 use quipu_master_store::memory::MemoryLedger;
-use quipu_net::log_pace::LogRateLimiter;
+use quipu_net::log_rate::LogRateLimiter;
 use quipu_net::tasks;
 use quipu_node::live::Live;
 use std::future::Future;

@@ -4,7 +4,7 @@ use super::*;
 use quipu_api::service::{JobState, QueueService, SubmitRequest};
 use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::job::{JobKind, JobSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -35,7 +35,7 @@ async fn webhook_is_retried_until_delivered() {
     quipu_net::trust::install_crypto_provider();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hosts = Arc::new(WebhookHosts::new(&["127.0.0.1".into()]));
-    let mut admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedFolders::Any);
+    let mut admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedDirs::Any);
     admission.webhooks = Arc::clone(&hosts);
     let (_master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await.unwrap();
     for notify in [Some(format!("http://{}/hook", listener.local_addr().unwrap())), None] {

@@ -38,12 +38,12 @@ pub(super) trait BatchSink: Send {
 }
 
 /// Returns an encoder that passes results in Arrow to `sink`.
-pub(super) fn of_arrow(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
+pub(super) fn from_arrow(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
     Box::new(ArrowMessages { decoder: StreamDecoder::new(), has_begun: false, sink })
 }
 
 /// Returns an encoder that passes results in Parquet to `sink`.
-pub(super) fn of_parquet(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
+pub(super) fn from_parquet(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
     Box::new(ParquetParts { partial: Vec::new(), has_begun: false, sink })
 }
 
@@ -215,11 +215,11 @@ pub(super) fn write_encoded(
 
 /// Returns a sink that writes the batches of a job that is [sortable](quipu_spec::job::JobSpec::sortable_by) in `format`,
 /// the job's own.
-pub(super) fn of_sortable(format: RowFormat) -> Box<dyn BatchSink> {
+pub(super) fn sortable_sink(format: RowFormat) -> Box<dyn BatchSink> {
     if format.is_columnar() { Box::new(Rendered::new(format)) } else { Box::new(RowTexts) }
 }
 
-/// Returns the indexes of the columns that the sink of [`of_sortable`] needs.
+/// Returns the indexes of the columns that the sink of [`sortable_sink`] needs.
 pub(super) fn written_columns(types: &SchemaRef, format: RowFormat) -> Vec<usize> {
     let columns = types.fields().len();
     if format.is_columnar() {

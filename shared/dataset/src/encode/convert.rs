@@ -1,7 +1,7 @@
 //! Converts the stored rows of a job to another row format, with the readers and renderers that workers use.
 
 use super::batches::{
-    Rendered, all_columns, all_rows, columnar_writer, of_arrow, of_parquet, render_text, write_encoded,
+    Rendered, all_columns, all_rows, columnar_writer, from_arrow, from_parquet, render_text, write_encoded,
 };
 use super::fields::Fields;
 use super::types::{is_computed, result_columns};
@@ -34,19 +34,19 @@ pub fn convert(spec: &JobSpec, to: RowFormat, limits: &FormulaLimits) -> Result<
         return if to == RowFormat::Ndjson { Ok(Box::new(Verbatim)) } else { Err(EncodeError::FileList) };
     }
     if matches!(spec.kind, JobKind::Eval { .. }) {
-        return Ok(of_outcomes(to));
+        return Ok(from_outcomes(to));
     }
     Ok(match spec.format {
         from if from == to => Box::new(Verbatim),
-        RowFormat::Parquet => of_parquet(Box::new(Rendered::new(to))),
-        RowFormat::Arrow => of_arrow(Box::new(Rendered::new(to))),
-        RowFormat::Csv => of_text(TableFormat::Csv, csv_delimiter(spec), result_columns(spec, limits)?, to),
-        RowFormat::Ndjson => of_ndjson(result_columns(spec, limits)?, to),
-        RowFormat::Plain => of_plain(spec, result_columns(spec, limits)?, to)?,
+        RowFormat::Parquet => from_parquet(Box::new(Rendered::new(to))),
+        RowFormat::Arrow => from_arrow(Box::new(Rendered::new(to))),
+        RowFormat::Csv => from_text(TableFormat::Csv, csv_delimiter(spec), result_columns(spec, limits)?, to),
+        RowFormat::Ndjson => from_ndjson(result_columns(spec, limits)?, to),
+        RowFormat::Plain => from_plain(spec, result_columns(spec, limits)?, to)?,
     })
 }
 
-fn of_text(format: TableFormat, delimiter: u8, columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
+fn from_text(format: TableFormat, delimiter: u8, columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
     let is_csv = format == TableFormat::Csv;
     Box::new(TextRows {
         schema: TableSchema { format, delimiter, columns, arrow: None },
@@ -62,20 +62,20 @@ fn of_text(format: TableFormat, delimiter: u8, columns: Vec<TableColumn>, to: Ro
 
 /// Chains `first`, which writes comma-separated CSV, with a conversion to `to`.
 fn through_csv(first: Box<dyn Encoder>, columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
-    if to == RowFormat::Csv { first } else { chain(first, of_text(TableFormat::Csv, b',', columns, to)) }
+    if to == RowFormat::Csv { first } else { chain(first, from_text(TableFormat::Csv, b',', columns, to)) }
 }
 
-fn of_ndjson(columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
+fn from_ndjson(columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
     if !to.is_columnar() {
-        return of_text(TableFormat::Ndjson, b',', columns, to);
+        return from_text(TableFormat::Ndjson, b',', columns, to);
     }
     let parents: HashSet<&str> = columns.iter().filter_map(|column| Some(column.name.split_once('.')?.0)).collect();
     let texts = columns.iter().filter(|column| column.ty == ColumnType::String && !parents.contains(&*column.name));
     let nested = NestedAsText { keys: texts.map(|column| column.name.clone()).collect(), line: Vec::new() };
-    chain(Box::new(ByLine::new(nested)), of_text(TableFormat::Ndjson, b',', columns, to))
+    chain(Box::new(ByLine::new(nested)), from_text(TableFormat::Ndjson, b',', columns, to))
 }
 
-fn of_plain(spec: &JobSpec, mut columns: Vec<TableColumn>, to: RowFormat) -> Result<Box<dyn Encoder>, EncodeError> {
+fn from_plain(spec: &JobSpec, mut columns: Vec<TableColumn>, to: RowFormat) -> Result<Box<dyn Encoder>, EncodeError> {
     if spec.select.is_empty() && spec.by.is_empty() {
         columns.retain(|column| is_computed(spec, &column.name));
     }
@@ -87,7 +87,7 @@ fn of_plain(spec: &JobSpec, mut columns: Vec<TableColumn>, to: RowFormat) -> Res
     Ok(through_csv(Box::new(ByLine::new(EachLine { header, rewrite: record })), columns, to))
 }
 
-fn of_outcomes(to: RowFormat) -> Box<dyn Encoder> {
+fn from_outcomes(to: RowFormat) -> Box<dyn Encoder> {
     fn outcome(line: &[u8]) -> io::Result<EvalOutcome> {
         Ok(serde_json::from_slice(line)?)
     }
@@ -276,9 +276,9 @@ mod tests {
         out
     }
 
-    fn of_csv(to: RowFormat) -> Box<dyn Encoder> {
+    fn from_csv(to: RowFormat) -> Box<dyn Encoder> {
         let columns = vec![TableColumn::new("n", "n", ColumnType::Int), TableColumn::new("s", "s", ColumnType::String)];
-        of_text(TableFormat::Csv, b',', columns, to)
+        from_text(TableFormat::Csv, b',', columns, to)
     }
 
     /// Returns CSV of several blocks, which is parsed in several steps.
@@ -291,22 +291,24 @@ mod tests {
     #[test]
     fn chunking_does_not_change_output() {
         let csv = long_csv();
-        assert!(encoded(of_csv(RowFormat::Arrow), &csv, 1_001) == encoded(of_csv(RowFormat::Arrow), &csv, csv.len()));
+        assert!(
+            encoded(from_csv(RowFormat::Arrow), &csv, 1_001) == encoded(from_csv(RowFormat::Arrow), &csv, csv.len())
+        );
     }
 
     #[test]
     fn rows_survive_every_columnar_format() {
         for csv in [long_csv(), b"n,s\n".to_vec()] {
-            let parquet = chain(of_csv(RowFormat::Arrow), of_arrow(Box::new(Rendered::new(RowFormat::Parquet))));
+            let parquet = chain(from_csv(RowFormat::Arrow), from_arrow(Box::new(Rendered::new(RowFormat::Parquet))));
             let parquet = encoded(parquet, &csv, 70_000);
-            let arrow = encoded(of_parquet(Box::new(Rendered::new(RowFormat::Arrow))), &parquet, 999);
-            assert!(encoded(of_arrow(Box::new(Rendered::new(RowFormat::Csv))), &arrow, 999) == csv);
+            let arrow = encoded(from_parquet(Box::new(Rendered::new(RowFormat::Arrow))), &parquet, 999);
+            assert!(encoded(from_arrow(Box::new(Rendered::new(RowFormat::Csv))), &arrow, 999) == csv);
         }
     }
 
     #[test]
     fn mistyped_cell_error_names_its_row() {
-        let mut encoder = of_csv(RowFormat::Parquet);
+        let mut encoder = from_csv(RowFormat::Parquet);
         encoder.push(b"n,s\n1,a\nmany,b\n", &mut io::sink()).unwrap();
         let error = encoder.finish(&mut io::sink()).unwrap_err().to_string();
         assert!(error.starts_with("convert the stored rows: row 2: "), "{error}");

@@ -186,8 +186,8 @@ mod tests {
     fn encoded(format: ReductionFormat) -> String {
         let mut encoder = reductions(format);
         let mut out = Vec::new();
-        for piece in DOCUMENT.as_bytes().chunks(10) {
-            encoder.push(piece, &mut out).unwrap();
+        for chunk in DOCUMENT.as_bytes().chunks(10) {
+            encoder.push(chunk, &mut out).unwrap();
         }
         encoder.finish(&mut out).unwrap();
         String::from_utf8(out).unwrap()

@@ -90,13 +90,13 @@ struct Formats {
 
 impl Formats {
     fn new() -> Self {
-        let of = |pattern: &str| Format::new().set_num_format(pattern);
-        let decimal = |places: usize| of(format!("0.{}", "0".repeat(places)).trim_end_matches('.'));
+        let number_format = |pattern: &str| Format::new().set_num_format(pattern);
+        let decimal = |places: usize| number_format(format!("0.{}", "0".repeat(places)).trim_end_matches('.'));
         Self {
             header: Format::new().set_bold(),
-            date: of("yyyy-mm-dd"),
-            seconds: of("yyyy-mm-dd hh:mm:ss"),
-            milliseconds: of("yyyy-mm-dd hh:mm:ss.000"),
+            date: number_format("yyyy-mm-dd"),
+            seconds: number_format("yyyy-mm-dd hh:mm:ss"),
+            milliseconds: number_format("yyyy-mm-dd hh:mm:ss.000"),
             decimals: (0..=PLACES_MAX).map(decimal).collect(),
         }
     }

@@ -1,6 +1,6 @@
 //! Sorts rows on workers: a shard turns its rows into a sorted run, and a key range merges its part of all runs.
 
-use super::batches::{decode_arrow, of_sortable, written_columns};
+use super::batches::{decode_arrow, sortable_sink, written_columns};
 use super::external_sort::ExternalSort;
 use super::selection::count_arrow_rows;
 use super::sorted::RowCodec;
@@ -137,7 +137,7 @@ impl<'a> RunSorter<'a> {
     pub fn merge(&self, runs: &[Bytes], reserve: Reserve<'_>) -> io::Result<Vec<u8>> {
         let input_bytes: usize = runs.iter().map(Bytes::len).sum();
         reserve(input_bytes + runs.iter().map(|run| count_entries(run)).sum::<usize>() * SORT_BYTES)?;
-        let (mut rows, mut renderer, mut results) = (sorted_values(runs), of_sortable(self.spec.format), Vec::new());
+        let (mut rows, mut renderer, mut results) = (sorted_values(runs), sortable_sink(self.spec.format), Vec::new());
         rows.truncate(self.spec.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
         let outdated = || io::Error::other("its rows were sorted before an upgrade; submit the job again");
         renderer.begin(self.codec.types(), &mut results)?;

@@ -98,8 +98,8 @@ mod tests {
         for size in 1..HOSTILE.len() {
             let mut out = Vec::new();
             let mut harmless = EscapingWriter::new(&mut out);
-            for piece in HOSTILE.as_bytes().chunks(size) {
-                harmless.write_all(piece).unwrap();
+            for chunk in HOSTILE.as_bytes().chunks(size) {
+                harmless.write_all(chunk).unwrap();
             }
             let text = String::from_utf8(out).unwrap();
             let expected = "a\\u202eb\\u009b2Jc\\u2066\\u2069\\u202a é数→\u{2065}\\u007f\u{200b}€ \u{a0}";

@@ -74,12 +74,12 @@ fn type_of_text(ty: &DataType) -> ColumnType {
 /// Returns the names and types of a job's reductions and of its table's columns, as far as they are known.
 pub fn reduction_columns(spec: &JobSpec, limits: &FormulaLimits) -> Vec<TableColumn> {
     // A reduction has the same type as it has in a single group. Some reductions cannot be grouped.
-    let of_group = |spec: JobSpec| result_columns(&JobSpec { by: vec!["0".into()], ..spec }, limits).ok();
-    let mut columns = of_group(spec.clone()).unwrap_or_else(|| {
+    let group_columns = |spec: JobSpec| result_columns(&JobSpec { by: vec!["0".into()], ..spec }, limits).ok();
+    let mut columns = group_columns(spec.clone()).unwrap_or_else(|| {
         let without = JobSpec { reductions: Vec::new(), aggregates: Vec::new(), select: Vec::new(), ..spec.clone() };
         let plain = spec.reductions.iter().map(|one| JobSpec { reductions: vec![one.clone()], ..without.clone() });
         let named = spec.aggregates.iter().map(|one| JobSpec { aggregates: vec![one.clone()], ..without.clone() });
-        plain.chain(named).filter_map(of_group).flatten().collect()
+        plain.chain(named).filter_map(group_columns).flatten().collect()
     });
     if let JobKind::Map { schema, .. } = &spec.kind {
         columns.extend(schema.columns.iter().cloned());

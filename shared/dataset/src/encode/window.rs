@@ -1,6 +1,6 @@
 //! Keeps the first rows of a job's results, in their own order or in that of some columns.
 
-use super::batches::{BatchSink, of_arrow, of_sortable, written_columns};
+use super::batches::{BatchSink, from_arrow, sortable_sink, written_columns};
 use super::external_sort::{SortSpace, TemporarySpace};
 use super::sorted::{BatchSorter, RowCodec};
 use super::{Encoder, csv_delimiter};
@@ -70,9 +70,9 @@ impl SortLimit {
         space: Box<dyn SortSpace>,
         full: &LimitReached,
     ) -> Box<dyn Encoder> {
-        let (keys, sink, full) = (self.sort.clone(), of_sortable(format), full.clone());
+        let (keys, sink, full) = (self.sort.clone(), sortable_sink(format), full.clone());
         let (space, rows_left) = (Some(space), self.rows_max());
-        of_arrow(Box::new(FirstRows { keys, stringified, space, sorter: None, rows_left, format, sink, full }))
+        from_arrow(Box::new(FirstRows { keys, stringified, space, sorter: None, rows_left, format, sink, full }))
     }
 
     fn rows_max(&self) -> usize {

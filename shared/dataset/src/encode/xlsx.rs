@@ -1,6 +1,6 @@
 //! Encoders of xlsx files. They write nothing before the last row.
 
-use super::batches::{BatchSink, all_rows, of_arrow, render_text, text_renderer};
+use super::batches::{BatchSink, all_rows, from_arrow, render_text, text_renderer};
 use super::sheet::SheetWriter;
 use super::{Encoder, Warn};
 use arrow_array::RecordBatch;
@@ -13,7 +13,7 @@ use std::io::{self, Write};
 
 /// Returns an encoder that writes results in Arrow as an xlsx file.
 pub fn xlsx(warn: Warn) -> Box<dyn Encoder> {
-    of_arrow(Box::new(TypedRows { begun: None, warn }))
+    from_arrow(Box::new(TypedRows { begun: None, warn }))
 }
 
 /// The type of the cells in a column of CSV.

@@ -135,7 +135,7 @@ enum Compression {
 }
 
 impl Compression {
-    fn of(head: &[u8]) -> Option<Self> {
+    fn detect(head: &[u8]) -> Option<Self> {
         match head {
             [0x1f, 0x8b, ..] => Some(Self::Gzip),
             [b'B', b'Z', b'h', ..] => Some(Self::Bzip2),
@@ -212,7 +212,7 @@ impl Dialect {
         self.rewrites_cells()
             || self.skip_lines > Some(0)
             || self.encoding.is_some()
-            || Compression::of(head).is_some()
+            || Compression::detect(head).is_some()
             || head.starts_with(b"\xff\xfe")
             || head.starts_with(b"\xfe\xff")
             || unmarked_utf16(head).is_some()
@@ -248,7 +248,7 @@ impl Dialect {
         let rows = match (format, self.json_key.clone()) {
             (Some(TableFormat::Ndjson), None) if is_json_array(head) => Some(JsonRows::Array),
             (Some(TableFormat::Ndjson), None) => {
-                JsonRows::of(head, matches!(facts.extension, "ndjson" | "jsonl"), &is_named)
+                JsonRows::detect(head, matches!(facts.extension, "ndjson" | "jsonl"), &is_named)
             }
             (Some(TableFormat::Ndjson), Some(key)) => Some(JsonRows::Below { key, is_chosen: true }),
             (Some(_), Some(_)) => return Err(io::Error::other("it is not JSON, and --json-key applies only to JSON")),
@@ -296,7 +296,7 @@ impl Dialect {
         facts: &FileFacts<'_>,
     ) -> io::Result<(MadeCopy, WriteCopy<'a>)> {
         let (head, source) = with_head(source)?;
-        let compression = Compression::of(&head);
+        let compression = Compression::detect(&head);
         let unpacked: Box<dyn Read + Send + 'a> = match compression {
             Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(source)),
             Some(Compression::Zstandard) => Box::new(ZstdFrames::new(source)),

@@ -2,11 +2,11 @@
 
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
 use super::snapshot::{DatasetSnapshot, unfinished};
+use crate::dir::layout::{abort_marker, absolute};
+use crate::dir::{DatasetDir, DatasetVersion, Selection, WrittenTypes, back_off};
 use crate::error::DatasetError;
-use crate::folder::layout::{abort_marker, absolute};
-use crate::folder::{DatasetFolder, DatasetVersion, Selection, WrittenTypes, back_off};
 use crate::storage::SharedStorage;
-use quipu_node::files::{SharedFolders, revalidate};
+use quipu_node::files::{SharedDirs, revalidate};
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::PinnedObject;
 use std::fs;
@@ -64,21 +64,21 @@ fn objects_of(url: &str, stores: &ObjectStores, count_max: usize) -> Result<Inpu
             Err(ObjectError::NotFound) if !is_web => {}
             // A policy may allow the keys that a pattern matches, and no others.
             Err(ObjectError::Denied(_)) if !is_web && may_be_pattern => {}
-            object => return Ok(InputFiles::Named(FoundFile::of(object.map_err(failure)?))),
+            object => return Ok(InputFiles::Named(FoundFile::from_object(object.map_err(failure)?))),
         }
     }
-    let folder = FilePattern::folder(url);
-    let found = match folder.list(stores, count_max) {
+    let dir = FilePattern::dir(url);
+    let found = match dir.list(stores, count_max) {
         Err(ObjectError::Denied(_)) if may_be_pattern => Listing::default(),
         found => found.map_err(failure)?,
     };
     if found.files.is_empty() && found.datasets.is_empty() && may_be_pattern {
         let pattern = FilePattern::parse(url)?;
-        stores.inputs.check(&pattern.folder, "cluster.shared_urls").map_err(failure)?;
+        stores.inputs.check(&pattern.dir, "cluster.shared_urls").map_err(failure)?;
         let found = pattern.list(stores, count_max).map_err(failure)?;
         return Ok(InputFiles::Listed(pattern, found));
     }
-    Ok(InputFiles::Listed(folder, found))
+    Ok(InputFiles::Listed(dir, found))
 }
 
 fn files_of(input: &Path, storage: &SharedStorage, count_max: usize) -> Result<InputFiles, DatasetError> {
@@ -92,14 +92,14 @@ fn files_of(input: &Path, storage: &SharedStorage, count_max: usize) -> Result<I
     }
     let found = if storage.is_confined() { storage.folders.metadata(input) } else { metadata(input) };
     let pattern = match found {
-        Ok(there) if there.is_dir() => FilePattern::folder(&text),
+        Ok(there) if there.is_dir() => FilePattern::dir(&text),
         Ok(_) => return Ok(InputFiles::Named(FoundFile::at(input.to_owned()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound && text.contains(WILDCARDS) => FilePattern::parse(&text)?,
         Err(error) => return Err(DatasetError::read(&text, error)),
     };
     let found = match &storage.folders {
-        SharedFolders::Any => pattern.walk(count_max)?,
-        folders => pattern.walk_within(folders, count_max)?,
+        SharedDirs::Any => pattern.walk(count_max)?,
+        dirs => pattern.walk_within(dirs, count_max)?,
     };
     Ok(InputFiles::Listed(pattern, found))
 }
@@ -113,13 +113,13 @@ pub(super) fn too_many_files(files_max: usize) -> DatasetError {
 
 /// Returns the error of an input without files.
 fn no_files(input: &Path, snapshot: &mut DatasetSnapshot<'_>, storage: &SharedStorage) -> DatasetError {
-    let root = FilePattern::folder(&input.to_string_lossy()).folder;
-    match snapshot.manifests.of(&absolute(&root)) {
+    let root = FilePattern::dir(&input.to_string_lossy()).dir;
+    match snapshot.manifests.paths_in(&absolute(&root)) {
         Ok(Some(paths)) if paths.is_empty() => {
             return DatasetError::not_found(format!("the dataset in {root} has no rows, and so no columns"));
         }
         Ok(None) => {
-            let private = DatasetFolder::of_reader(&root, storage).list(Selection::Private).unwrap_or_default();
+            let private = DatasetDir::for_reader(&root, storage).list(Selection::Private).unwrap_or_default();
             if let Some(file) = private.iter().find(|file| file.run().is_some_and(|run| file.path != abort_marker(run)))
             {
                 return unfinished(&format!("{root}{}", file.path));

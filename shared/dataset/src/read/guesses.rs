@@ -66,9 +66,9 @@ impl LayoutGuesses {
                 shown(table)
             )),
         });
-        let delimiter = layout.rival_delimiter.map(|rival| {
-            let (own, rival) = (char::from(layout.delimiter), char::from(rival));
-            format!("the columns are split at {own:?}, but {rival:?} fits too; --delimiter {own:?} confirms that, and --delimiter {rival:?} takes the other")
+        let delimiter = layout.rival_delimiter.map(|other| {
+            let (own, other) = (char::from(layout.delimiter), char::from(other));
+            format!("the columns are split at {own:?}, but {other:?} fits too; --delimiter {own:?} confirms that, and --delimiter {other:?} takes the other")
         });
         let title = (layout.header_doubt == Some(HeaderDoubt::BelowTitle)).then(|| shown(above));
         Self { lines_above, title, warnings: header.into_iter().chain(delimiter).collect() }

@@ -52,10 +52,10 @@ fn as_line_feed(byte: u8) -> u8 {
 impl JsonRows {
     /// Detects where the rows are from the start of a file of objects. `is_named` returns whether the job names a key.
     /// A one-line object is itself a row if it has such a key, or if `is_lines` says that the file is JSON lines.
-    pub(super) fn of(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
+    pub(super) fn detect(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
         if has_bare_returns(head) {
             let head: Vec<u8> = head.iter().map(|byte| as_line_feed(*byte)).collect();
-            return Self::of(&head, is_lines, is_named).or(Some(Self::Returns));
+            return Self::detect(&head, is_lines, is_named).or(Some(Self::Returns));
         }
         let is_indented = is_indented(head);
         let whole_objects = is_indented.then_some(Self::Objects);

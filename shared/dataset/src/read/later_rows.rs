@@ -41,25 +41,25 @@ impl PartReader<'_> {
         let mut filled = HashSet::new();
         for (_, part) in &*parts {
             let own =
-                part.schema.columns.iter().enumerate().filter(|(place, _)| part.empty.binary_search(place).is_err());
+                part.schema.columns.iter().enumerate().filter(|(index, _)| part.empty.binary_search(index).is_err());
             filled.extend(own.map(|(_, column)| folded_name(column)));
         }
         let (usage, types, mut bytes_left) = (&self.options.usage, self.options.types_text(), INFER_BYTES_MAX);
         for (ready, part) in parts.iter_mut().filter(|(_, part)| !part.is_whole && !part.schema.format.is_columnar()) {
-            let is_needed = |place: &usize| {
-                let column = &part.schema.columns[*place];
+            let is_needed = |index: &usize| {
+                let column = &part.schema.columns[*index];
                 let is_read = usage.parses(column) || usage.reads_all || usage.has(ColumnRole::Sorted, column);
                 is_read && !filled.contains(&folded_name(column)) && given_type(&types, &column.name).is_none()
             };
-            let places: Vec<usize> = part.empty.iter().copied().filter(is_needed).collect();
-            if places.is_empty() {
+            let indices: Vec<usize> = part.empty.iter().copied().filter(is_needed).collect();
+            if indices.is_empty() {
                 continue;
             }
             let mut is_whole = false;
             if bytes_left > 0 {
                 let head;
                 (head, is_whole) = self.long_head(ready, &mut bytes_left)?;
-                part.fill_empty(&places, &head, is_whole);
+                part.fill_empty(&indices, &head, is_whole);
             }
             ready.may_have_later_values = !is_whole;
         }
@@ -70,8 +70,8 @@ impl PartReader<'_> {
     /// text.
     pub(super) fn warn_of_merged_keys(&self, parts: &[ReadyPart], table: &mut Inferred) -> Result<(), DatasetError> {
         let (schema, types) = (&table.schema, self.options.types_text());
-        let is_float_key = |place: &usize| {
-            let column = &schema.columns[*place];
+        let is_float_key = |index: &usize| {
+            let column = &schema.columns[*index];
             column.ty == ColumnType::Float
                 && !schema.format.is_columnar()
                 && self.options.usage.has(ColumnRole::Key, column)

@@ -48,12 +48,24 @@ impl LocalTable {
     }
 
     /// Returns the input for a range of rows that [`count_rows`](Self::count_rows) has indexed.
-    pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<Pieces>, DatasetError> {
+    pub fn spans(&self, rows: &Range<u64>) -> Result<Arc<Pieces>, DatasetError> {
         self.index.pieces(rows).map(Arc::new).map_err(DatasetError::Table)
     }
 
-    /// Returns the file and line of a row. Stops indexing permanently after that row's block.
+    /// The released name of [`Self::spans`].
+    #[doc(hidden)]
+    pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<Pieces>, DatasetError> {
+        self.spans(rows)
+    }
+
+    /// The released name of [`Self::position_of`].
+    #[doc(hidden)]
     pub fn place_of(&self, row: u64) -> Option<RowPlace> {
+        self.position_of(row)
+    }
+
+    /// Returns the file and line of a row. Stops indexing permanently after that row's block.
+    pub fn position_of(&self, row: u64) -> Option<RowPlace> {
         let stop_behind = |known, _| {
             if known > row {
                 self.index.stop();
@@ -61,8 +73,8 @@ impl LocalTable {
         };
         self.index.build(stop_behind).ok()?;
         let first = row / BLOCK_ROWS * BLOCK_ROWS;
-        let pieces = self.index.pieces(&(first..self.index.rows_known().min(first + BLOCK_ROWS))).ok()?;
-        pieces.places(&self.schema, &[row - first]).ok()?.pop()
+        let spans = self.index.pieces(&(first..self.index.rows_known().min(first + BLOCK_ROWS))).ok()?;
+        spans.places(&self.schema, &[row - first]).ok()?.pop()
     }
 
     /// Returns the number of rows in the first block, and whether it is the only block. Stops indexing permanently.
@@ -101,16 +113,16 @@ impl LocalTable {
     fn summarise_into(&self, rows: u64, states: &mut [ColumnStates]) -> Result<TableSummary, DatasetError> {
         let mut summary = TableSummary::empty(&self.schema)?;
         let initial = Vec::from_iter(states.iter().map(ColumnStates::for_shard));
-        let of_shard = |first: &u64| {
+        let summarize_shard = |first: &u64| {
             let (shard, mut own) = (*first..rows.min(first + Self::SHARD_ROWS), initial.clone());
             let mut push = |block: &Block| own.iter_mut().enumerate().for_each(|(index, own)| own.push(block, index));
-            let summary = TableSummary::with_blocks(self.pieces(&shard)?, &self.schema, shard, &self.memory, &mut push);
+            let summary = TableSummary::with_blocks(self.spans(&shard)?, &self.schema, shard, &self.memory, &mut push);
             summary.map(|summary| (summary, own)).map_err(DatasetError::Table)
         };
         let mut firsts = (0..rows).step_by(Self::SHARD_ROWS as usize).peekable();
         while firsts.peek().is_some() {
             let some: Vec<u64> = firsts.by_ref().take(4 * self.threads).collect();
-            for later in in_parallel(&some, self.threads, of_shard) {
+            for later in in_parallel(&some, self.threads, summarize_shard) {
                 let (later, more) = later?;
                 summary.merge(later);
                 states.iter_mut().zip(&more).try_for_each(|(own, more)| own.merge(more)).map_err(failed)?;
@@ -124,7 +136,7 @@ impl LocalTable {
     /// needed.
     pub fn locate_error(&self, message: &str) -> Option<String> {
         let (row, reason) = message.strip_prefix("row ")?.split_once(": ")?;
-        let place = self.place_of(row.parse::<u64>().ok()?.checked_sub(1)?)?;
-        place.line.map(|_| format!("row {row}: {place}: {reason}"))
+        let position = self.position_of(row.parse::<u64>().ok()?.checked_sub(1)?)?;
+        position.line.map(|_| format!("row {row}: {position}: {reason}"))
     }
 }

@@ -45,7 +45,7 @@ impl<'a> LocalLookups<'a> {
     }
 
     /// Returns the lookups for a shard, in the order of their names.
-    pub(super) fn of_rows(&self, rows: &Range<u64>) -> io::Result<Vec<Arc<LoadedLookup>>> {
+    pub(super) fn for_rows(&self, rows: &Range<u64>) -> io::Result<Vec<Arc<LoadedLookup>>> {
         Ok(self.by_name(rows)?.into_values().collect())
     }
 
@@ -72,7 +72,7 @@ impl<'a> LocalLookups<'a> {
         while next < rows {
             let number = next / LocalTable::SHARD_ROWS;
             let shard = next..rows.min((number + 1) * LocalTable::SHARD_ROWS);
-            let input = ProgramInput::Pieces(table.pieces(&shard).map_err(io::Error::other)?);
+            let input = ProgramInput::Pieces(table.spans(&shard).map_err(io::Error::other)?);
             let mut lookups = self.by_name(&shard)?;
             // The keys of the other lookups may wait for this pass.
             lookups.retain(|name, _| pass.arguments.spec().lookups.contains_key(*name));

@@ -4,9 +4,9 @@ use super::find::{FoundTable, find, too_many_files};
 use super::guesses::title_warning;
 use super::part::{PartReader, ReadyPart, format_of_extension};
 use super::pattern::{FileOrigin, FoundFile};
+use crate::dir::layout::dataset_dirs;
+use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
-use crate::folder::layout::dataset_folders;
-use crate::folder::{DatasetVersion, WrittenTypes};
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{
     OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, declare_type, given_type, in_parallel, respell_keys,
@@ -203,7 +203,7 @@ impl PartReader<'_> {
                 let is_respelled =
                     |known: &String| same_name(known, &key) && partitions.iter().all(|(own, _)| own != known);
                 match keys.iter().position(|known| *known == key).or_else(|| keys.iter().position(is_respelled)) {
-                    Some(place) => values[place] = value,
+                    Some(index) => values[index] = value,
                     None => {
                         keys.push(key);
                         values.push(value);
@@ -217,12 +217,12 @@ impl PartReader<'_> {
             values.extend(self.options.file_column.as_ref().map(|_| Some(file.name.clone())));
         }
         // Quipu never pads numbers, so in its own datasets a leading zero means text.
-        let may_pad = valued.iter().all(|(file, _)| dataset_folders(&file.name).is_empty());
+        let may_pad = valued.iter().all(|(file, _)| dataset_dirs(&file.name).is_empty());
         let types = self.options.types_text();
-        let column = |(place, key): (usize, &String)| {
-            let values = valued.iter().filter_map(|(_, values)| values[place].as_deref()).collect();
+        let column = |(index, key): (usize, &String)| {
+            let values = valued.iter().filter_map(|(_, values)| values[index].as_deref()).collect();
             let inferred = PathColumn::new(key, &values, may_pad, &types);
-            let with_values = valued.iter().filter(|(_, own)| values.is_empty() || own[place].is_some());
+            let with_values = valued.iter().filter(|(_, own)| values.is_empty() || own[index].is_some());
             let mut recorded = with_values.filter_map(|(file, _)| written.get(&file.name, key));
             let agreed = recorded.next().filter(|first| recorded.all(|other| other == *first));
             let restored = if given_type(&types, key).is_none() { agreed } else { None };
@@ -230,8 +230,8 @@ impl PartReader<'_> {
             restored.filter(|column| values.iter().all(|text| column.value(Some(text)).is_ok())).unwrap_or(inferred)
         };
         let mut columns: Vec<_> = keys.iter().chain(&self.options.file_column).enumerate().map(column).collect();
-        if let Some(PathColumn(of_names)) = columns.get_mut(keys.len()) {
-            of_names.ty = ColumnType::String;
+        if let Some(PathColumn(name_column)) = columns.get_mut(keys.len()) {
+            name_column.ty = ColumnType::String;
         }
         (columns, valued)
     }
@@ -287,10 +287,10 @@ impl PartReader<'_> {
         if parts.is_empty() { Err(DatasetError::data("all files of the table are empty")) } else { Ok(parts) }
     }
 
-    fn check_file_column(&self, parts: &[(&str, &Inferred)], of_paths: &[PathColumn]) -> Result<(), DatasetError> {
+    fn check_file_column(&self, parts: &[(&str, &Inferred)], path_columns: &[PathColumn]) -> Result<(), DatasetError> {
         let Some(name) = &self.options.file_column else { return Ok(()) };
         let all =
-            parts.iter().flat_map(|(_, part)| &part.schema.columns).chain(of_paths.iter().map(|column| &column.0));
+            parts.iter().flat_map(|(_, part)| &part.schema.columns).chain(path_columns.iter().map(|column| &column.0));
         match all.filter(|column| column.name == *name).count() {
             1 => Ok(()),
             _ => Err(DatasetError::options(format!("--file-column: the table has a column {name:?} already"))),

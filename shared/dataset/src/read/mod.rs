@@ -30,8 +30,8 @@ pub use part::format_of_extension;
 pub use statistics::ColumnStatistics;
 
 use crate::cancel::Cancel;
+use crate::dir::DatasetVersion;
 use crate::error::DatasetError;
-use crate::folder::DatasetVersion;
 use crate::storage::SharedStorage;
 use parking_lot::Mutex;
 use part::{PartReader, ReadyPart};
@@ -54,7 +54,7 @@ use tempfile::TempPath;
 /// # Errors
 /// If an input is missing or malformed, the options do not fit it, or `cancel` was triggered.
 pub fn open(paths: &[PathBuf], options: &ReadOptions, cancel: &Cancel) -> Result<OpenDataset, DatasetError> {
-    open_within(paths, options, SharedStorage::of_user(&options.limits), cancel)
+    open_within(paths, options, SharedStorage::for_user(&options.limits), cancel)
 }
 
 /// Like [`open`], but lists and reads nothing outside `storage`. Set [`ReadOptions::shared`] to rule out temporary copies.
@@ -123,7 +123,7 @@ impl UnfinishedCopy {
             copy.finish().map_err(|error| DatasetError::convert(&ready.part.name, error))?;
         }
         let cancel = Cancel::default();
-        let reader = PartReader::new(&options, SharedStorage::of_user(&options.limits), &cancel);
+        let reader = PartReader::new(&options, SharedStorage::for_user(&options.limits), &cancel);
         let warnings = reader.infer_unless_empty(&ready, table::INFER_ROWS_MAX)?.map(|inferred| inferred.warnings);
         Ok(warnings.into_iter().flatten().map(|warning| warning.text).filter(|text| !known.contains(text)).collect())
     }
@@ -166,15 +166,15 @@ impl OpenDataset {
         let warnings: Vec<String> = texts(applying).collect();
         notes.extend(texts(others).chain(warnings.iter().cloned()));
         let mut empty = inferred.empty;
-        empty.retain(|place| given_type(&types, &schema.columns[*place].name).is_none());
-        let needs_type = |place: &usize| {
+        empty.retain(|index| given_type(&types, &schema.columns[*index].name).is_none());
+        let needs_type = |index: &usize| {
             let roles = [ColumnRole::Calculated, ColumnRole::Compared, ColumnRole::Sorted];
-            roles.into_iter().any(|role| usage.has(role, &schema.columns[*place]))
+            roles.into_iter().any(|role| usage.has(role, &schema.columns[*index]))
         };
         let has_unseen_rows = ready.iter().any(|ready| ready.may_have_later_values);
         let undecided: Vec<usize> =
             if has_unseen_rows { empty.iter().copied().filter(needs_type).collect() } else { Vec::new() };
-        let variables = undecided.iter().map(|place| &schema.columns[*place].variable);
+        let variables = undecided.iter().map(|index| &schema.columns[*index].variable);
         hints.extend(variables.map(|variable| (variable.clone(), undecided_warning(variable))));
         let other_sheets = || ready.iter().find_map(|ready| ready.sheet.as_ref()?.choice.clone());
         let advice = ready.iter().find_map(|ready| ready.advice.clone());
@@ -215,8 +215,8 @@ impl OpenDataset {
     /// If every range of a lookup is open-ended, gives the end column the type of the start column.
     pub fn type_open_ends(&mut self, join: &LookupJoin) {
         let columns = &mut self.schema.columns;
-        let place = |name: &String| columns.iter().position(|column| [&column.name, &column.variable].contains(&name));
-        let (from, to) = (join.as_of.as_ref().and_then(|key| place(&key.column)), join.to.as_ref().and_then(place));
+        let index = |name: &String| columns.iter().position(|column| [&column.name, &column.variable].contains(&name));
+        let (from, to) = (join.as_of.as_ref().and_then(|key| index(&key.column)), join.to.as_ref().and_then(index));
         if let Some((from, to)) = from.zip(to).filter(|(_, to)| self.empty.contains(to)) {
             (columns[to].ty, columns[to].needs_offset) = (columns[from].ty, columns[from].needs_offset);
             columns[to].spelling = columns[from].spelling;
@@ -226,7 +226,7 @@ impl OpenDataset {
     /// Returns a warning for each column that had no value to infer its type from, and that a job with this `schema` of the
     /// table calculates with or orders as text.
     pub fn untyped_columns(&self, schema: &TableSchema) -> Vec<String> {
-        let columns = self.undecided.iter().filter_map(|place| schema.columns.get(*place));
+        let columns = self.undecided.iter().filter_map(|index| schema.columns.get(*index));
         columns
             .filter(|column| column.ty == ColumnType::String)
             .map(|column| undecided_warning(&column.variable))
@@ -235,13 +235,13 @@ impl OpenDataset {
 
     /// Returns whether the numbers of the column called `name` are stored as text.
     pub fn stores_as_text(&self, name: &str) -> bool {
-        self.place_of(name).is_some_and(|place| self.stored_as_text.contains(&self.schema.columns[place].name))
+        self.column_index(name).is_some_and(|index| self.stored_as_text.contains(&self.schema.columns[index].name))
     }
 
     /// Makes the key `column` of this lookup a string if it was inferred as numbers, and the key `on` of the job's `table` has
     /// codes that are strings. Both are then compared as they are written.
     pub fn match_codes(&mut self, column: &str, table: &Self, on: &str) {
-        let (Some(own), Some(theirs)) = (self.place_of(column), table.place_of(on)) else { return };
+        let (Some(own), Some(theirs)) = (self.column_index(column), table.column_index(on)) else { return };
         let (is_text, theirs) = (self.stores_as_text(column), &table.schema.columns[theirs]);
         let has_codes = table.stores_as_text(on) || given_type(&table.types, &theirs.name).is_some();
         let own = &mut self.schema.columns[own];
@@ -254,7 +254,7 @@ impl OpenDataset {
         }
     }
 
-    fn place_of(&self, name: &str) -> Option<usize> {
+    fn column_index(&self, name: &str) -> Option<usize> {
         let name = quipu_calc::syntax::unquoted(name).unwrap_or_else(|| name.to_owned());
         table::column_of(&self.schema, &name).or_else(|| table::similar_column(&self.schema, &name))
     }
@@ -312,7 +312,7 @@ impl OpenDataset {
         }
         let uncut = self.schema.columns.iter().find_map(|column| {
             let cuts =
-                |sign: &char| column.name.contains(*sign) && column.name.split(*sign).any(|of| words.contains(of));
+                |sign: &char| column.name.contains(*sign) && column.name.split(*sign).any(|word| words.contains(word));
             let sign = ",;\t|: ".chars().find(cuts)?;
             Some(format!("{:?} is one column; if it is several, give --delimiter {sign:?}", column.name))
         });
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn format_is_detected_from_name_or_content() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (name, text, format) in [
             ("a.csv", "x,y\n1,2.5\n", TableFormat::Csv),
             ("a.tsv", "x\ty\n1\t2.5\n", TableFormat::Csv),
@@ -363,7 +363,7 @@ mod tests {
             ("b.csv", "x;y\n1;2.5\n", TableFormat::Csv),
             ("a.json", "[{\"x\":1,\n\"y\":2.5}]", TableFormat::Ndjson),
         ] {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::write(&path, text).unwrap();
             let table = open(&[path], &ReadOptions::default(), &Cancel::default())
                 .unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -374,8 +374,8 @@ mod tests {
 
     #[test]
     fn options_override_detection() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.csv");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.csv");
         fs::write(&path, "x;y\n1;2\n").unwrap();
         let given = ReadOptions {
             delimiter: Some(b';'),

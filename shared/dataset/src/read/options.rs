@@ -82,12 +82,18 @@ pub struct TableUse {
 
 impl TableUse {
     /// Returns the usage of a `map` job. The schema in `spec` is ignored.
+    pub fn new(spec: &JobSpec, limits: &LimitsConfig) -> Self {
+        Self::for_partitioned(spec, &[], limits)
+    }
+
+    /// The released name of [`Self::new`].
+    #[doc(hidden)]
     pub fn of(spec: &JobSpec, limits: &LimitsConfig) -> Self {
-        Self::of_partitioned(spec, &[], limits)
+        Self::new(spec, limits)
     }
 
     /// Returns the usage of a `map` job whose output is partitioned by these columns.
-    pub fn of_partitioned(spec: &JobSpec, partitions: &[String], limits: &LimitsConfig) -> Self {
+    pub fn for_partitioned(spec: &JobSpec, partitions: &[String], limits: &LimitsConfig) -> Self {
         let condition = match &spec.kind {
             // Random draws depend on row numbers, which skipping files would change.
             JobKind::Map { condition: Some(text), .. } if spec.draws.is_none() => {
@@ -99,21 +105,21 @@ impl TableUse {
         declare(&mut bindings, &spec.symbols);
         let is_typed = !matches!(spec.format, RowFormat::Csv | RowFormat::Plain);
         let types_all = is_typed && spec.select.is_empty() && !spec.reduces();
-        let roles = RoleFinder::of_job(spec, partitions, &limits.formula);
+        let roles = RoleFinder::find_in_job(spec, partitions, &limits.formula);
         let calculated = roles.iter().filter(|(_, own)| own.contains(&ColumnRole::Calculated));
         let calculated = Some(calculated.map(|(name, _)| name.clone()).collect());
         Self { words: words_of(spec), calculated, roles, types_all, condition, bindings, ..Self::default() }
     }
 
     /// Returns the usage of a table whose columns are all parsed, and read at least by these formulas and keys.
-    pub fn of_formulas<'f>(
+    pub fn for_formulas<'f>(
         formulas: impl Iterator<Item = &'f str>,
         keys: impl Iterator<Item = &'f str>,
         limits: &FormulaLimits,
     ) -> Self {
         let (formulas, keys): (Vec<_>, Vec<_>) = (formulas.collect(), keys.collect());
         let words = formulas.iter().flat_map(|text| table::words(text)).chain(keys.iter().copied());
-        let roles = RoleFinder::of_formulas(&formulas, &keys, limits);
+        let roles = RoleFinder::find_in_formulas(&formulas, &keys, limits);
         Self { words: words.map(str::to_owned).collect(), roles, types_all: true, ..Self::default() }
     }
 

@@ -106,14 +106,14 @@ fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
 fn shared_path(path: &Path) -> io::Result<PathBuf> {
     let absolute = std::path::absolute(path)?;
     match (absolute.parent(), absolute.file_name()) {
-        (Some(folder), Some(name)) if folder.components().any(|part| part == Component::ParentDir) => {
-            Ok(fs::canonicalize(folder)?.join(name))
+        (Some(dir), Some(name)) if dir.components().any(|part| part == Component::ParentDir) => {
+            Ok(fs::canonicalize(dir)?.join(name))
         }
         _ => Ok(absolute),
     }
 }
 
-fn place_of(path: &Path) -> Option<PartPlace> {
+fn location_of(path: &Path) -> Option<PartPlace> {
     Some(PartPlace::Shared { path: path.to_str()?.to_owned(), version: None })
 }
 
@@ -127,13 +127,13 @@ impl<'a> PartReader<'a> {
     }
 
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
-        let (mut rest, place): (Box<dyn Read + Send>, _) = match origin {
+        let (mut rest, location): (Box<dyn Read + Send>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
             FileOrigin::Path(path) => {
                 let file = self.storage.folders.open(None, path)?;
                 let whole = || if self.options.shared { shared_path(path) } else { fs::canonicalize(path) };
-                let place = if file.metadata()?.is_file() { place_of(&whole()?) } else { None };
-                (Box::new(file), place)
+                let location = if file.metadata()?.is_file() { location_of(&whole()?) } else { None };
+                (Box::new(file), location)
             }
             FileOrigin::Object(object) => {
                 let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
@@ -152,7 +152,7 @@ impl<'a> PartReader<'a> {
                 (Box::new(self.storage.stores.download(&object.url)?), None)
             }
         };
-        Ok((head_of(&mut rest)?, rest, place))
+        Ok((head_of(&mut rest)?, rest, location))
     }
 
     fn bounded(&self, file: &File) -> io::Result<BoundedCopy> {
@@ -174,7 +174,7 @@ impl<'a> PartReader<'a> {
         }
         let name = file.name.clone();
         let read = |error| DatasetError::read(&file.name, error);
-        let (head, rest, place) = self.begin(&file.origin).map_err(read)?;
+        let (head, rest, location) = self.begin(&file.origin).map_err(read)?;
         let is_workbook = head.starts_with(ZIP);
         if self.options.sheet.is_some() && !is_workbook {
             return Err(DatasetError::options(format!(
@@ -184,7 +184,7 @@ impl<'a> PartReader<'a> {
         let (extension, data) = (extension_of(&name), |error| DatasetError::convert(&file.name, error));
         let format =
             |head: &[u8]| if is_workbook { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) };
-        let bytes = match &place {
+        let bytes = match &location {
             Some(PartPlace::Shared { path, .. }) => self.storage.folders.metadata(path.as_ref()).map_err(read)?.len(),
             Some(PartPlace::Object(object)) => object.bytes,
             _ => 0,
@@ -212,11 +212,12 @@ impl<'a> PartReader<'a> {
                 background: None,
             })
         };
-        if let Some(place) = place
+        if let Some(location) = location
             && !is_workbook
             && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
         {
-            let ready = ready(TablePart { name, place, values, rewritten: false }, &head, arrangement.delimiter())?;
+            let ready =
+                ready(TablePart { name, place: location, values, rewritten: false }, &head, arrangement.delimiter())?;
             return Ok(ReadyPart { guesses: arrangement.guesses(&head), ..ready });
         }
         if self.options.shared {
@@ -230,7 +231,7 @@ impl<'a> PartReader<'a> {
         let no_copy = |error| DatasetError::TemporaryFile { name: file.name.clone(), error };
         let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(no_copy)?.into_parts();
         self.cancel.remove_on_cancel(copy.to_path_buf());
-        let place = place_of(&copy).ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?;
+        let location = location_of(&copy).ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?;
         let (mut source, mut sheet): (Box<dyn Read + Send>, _) = (Box::new(io::Cursor::new(head).chain(rest)), None);
         if is_workbook {
             let (text, found) = self.sheet(source).map_err(data)?;
@@ -245,7 +246,7 @@ impl<'a> PartReader<'a> {
             write(&mut out).map(|()| None).map_err(data)?
         };
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
-        let part = TablePart { name, place, values, rewritten: is_workbook || !made.keeps_lines };
+        let part = TablePart { name, place: location, values, rewritten: is_workbook || !made.keeps_lines };
         let ready = ready(part, &head, made.delimiter)?;
         // A columnar file is read from its end.
         if ready.options.format.is_columnar() {
@@ -306,14 +307,14 @@ impl<'a> PartReader<'a> {
             inferred.warnings.extend(totals_warning(&inferred.schema, &head, tail.as_deref(), &is_named));
         }
         let merged = ready.sheet.iter().flat_map(|sheet| &sheet.merged_numbers);
-        let is_used = |place: usize| inferred.schema.columns.get(place).is_some_and(|column| is_named(&column.name));
-        let merged: Vec<_> = merged.filter(|(place, _)| is_used(**place)).map(|(_, warning)| warning).collect();
+        let is_used = |index: usize| inferred.schema.columns.get(index).is_some_and(|column| is_named(&column.name));
+        let merged: Vec<_> = merged.filter(|(index, _)| is_used(**index)).map(|(_, warning)| warning).collect();
         if ready.options.format == TableFormat::Csv && ready.sheet.is_none() && self.options.dialect.quote.is_none() {
-            let is_parsed = |place: usize| self.options.usage.parses(&inferred.schema.columns[place]);
+            let is_parsed = |index: usize| self.options.usage.parses(&inferred.schema.columns[index]);
             inferred.warnings.extend(quote_warning(&inferred.schema, &head, &is_parsed));
         }
-        let of_file = ready.warnings.iter().chain(&ready.guesses.warnings).chain(merged);
-        inferred.warnings.extend(of_file.map(|text| TableWarning { column: None, text: text.clone() }));
+        let file_warnings = ready.warnings.iter().chain(&ready.guesses.warnings).chain(merged);
+        inferred.warnings.extend(file_warnings.map(|text| TableWarning { column: None, text: text.clone() }));
         let TableUse { words, reads_all, .. } = &self.options.usage;
         if ready.options.format == TableFormat::Ndjson && (*reads_all || words.iter().any(|word| word.contains('.'))) {
             let is_first =
@@ -339,9 +340,9 @@ impl<'a> PartReader<'a> {
             _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
             _ if head.starts_with(b"ARROW1") || is_arrow_stream(head) => TableFormat::Arrow,
             _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
-            (None, ending) => match (other_kind(head), ending) {
+            (None, extension) => match (other_kind(head), extension) {
                 (Some(kind), _) => return Err(DatasetError::data(format!("{name} is {kind}"))),
-                (_, ending) if let Some(format) = format_of_extension(ending) => format,
+                (_, extension) if let Some(format) = format_of_extension(extension) => format,
                 _ if text.starts_with(b"{") => TableFormat::Ndjson,
                 _ => TableFormat::Csv,
             },
@@ -361,8 +362,8 @@ fn extension_of(name: &str) -> String {
 }
 
 /// Returns the format that a lowercase file extension stands for.
-pub fn format_of_extension(ending: &str) -> Option<TableFormat> {
-    match ending {
+pub fn format_of_extension(extension: &str) -> Option<TableFormat> {
+    match extension {
         "csv" | "tsv" => Some(TableFormat::Csv),
         "ndjson" | "jsonl" | "json" => Some(TableFormat::Ndjson),
         "parquet" | "pq" => Some(TableFormat::Parquet),

@@ -1,11 +1,11 @@
 //! Lists the files that a directory or glob pattern selects, locally or in an object store, and parses partitions from paths.
 
+use crate::dir::layout::PRIVATE_DIR;
 use crate::error::DatasetError;
-use crate::folder::layout::PRIVATE_FOLDER;
 use globset::{GlobBuilder, GlobMatcher};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ListScope, ObjectError, ObjectStores};
 use quipu_spec::dataset::{NO_VALUE, PinnedObject};
 use std::collections::BTreeSet;
@@ -37,15 +37,15 @@ impl FoundFile {
         Self { name: path.display().to_string(), origin: FileOrigin::Path(path) }
     }
 
-    pub(super) fn of(object: PinnedObject) -> Self {
+    pub(super) fn from_object(object: PinnedObject) -> Self {
         Self { name: object.url.clone(), origin: FileOrigin::Object(object) }
     }
 
     /// Returns the `key=value` directories in the file's path.
     pub(super) fn partitions(&self) -> Vec<(String, Option<String>)> {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
-        let folders = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
-        let pairs = folders.filter_map(|folder| folder.split_once('=')).filter(|(key, _)| !key.is_empty());
+        let dirs = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
+        let pairs = dirs.filter_map(|dir| dir.split_once('=')).filter(|(key, _)| !key.is_empty());
         pairs.map(|(key, value)| (decoded(key), (![NO_VALUE, ""].contains(&value)).then(|| decoded(value)))).collect()
     }
 
@@ -67,7 +67,7 @@ pub(super) struct Listing {
 /// If a relative path is a `_quipu/` directory or lies in one, returns the directory that contains that `_quipu/`.
 fn dataset_of(below: &str) -> Option<String> {
     let names = || below.split('/');
-    let depth = names().position(|name| name == PRIVATE_FOLDER.trim_end_matches('/'))?;
+    let depth = names().position(|name| name == PRIVATE_DIR.trim_end_matches('/'))?;
     Some(names().take(depth).flat_map(|name| [name, "/"]).collect())
 }
 
@@ -75,34 +75,35 @@ fn dataset_of(below: &str) -> Option<String> {
 #[derive(Clone)]
 pub(super) struct FilePattern {
     /// The directory, with a trailing slash, or empty.
-    pub(super) folder: String,
+    pub(super) dir: String,
     /// The pattern relative to the directory; `None` selects all files.
     glob: Option<GlobMatcher>,
 }
 
 impl FilePattern {
-    pub(super) fn folder(text: &str) -> Self {
-        Self { folder: format!("{}/", text.trim_end_matches('/')), glob: None }
+    pub(super) fn dir(text: &str) -> Self {
+        Self { dir: format!("{}/", text.trim_end_matches('/')), glob: None }
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, DatasetError> {
-        let Some(wildcard) = text.find(WILDCARDS) else { return Ok(Self::folder(text)) };
-        let (folder, rest) = text.split_at(text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+        let Some(wildcard) = text.find(WILDCARDS) else { return Ok(Self::dir(text)) };
+        let (dir, rest) = text.split_at(text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
         let glob = GlobBuilder::new(rest.trim_end_matches('/')).literal_separator(true).build();
         let glob =
             glob.map_err(|error| DatasetError::options(format!("{text} is not a valid pattern: {}", error.kind())))?;
-        Ok(Self { folder: folder.to_owned(), glob: Some(glob.compile_matcher()) })
+        Ok(Self { dir: dir.to_owned(), glob: Some(glob.compile_matcher()) })
     }
 
     /// Returns whether the pattern selects all files of its directory.
-    pub(super) fn is_folder(&self) -> bool {
+    pub(super) fn is_dir(&self) -> bool {
         self.glob.is_none()
     }
 
     /// Returns whether a name is hidden (a marker, checksum or unfinished file) and the pattern does not ask for it.
     fn hides(&self, name: &str) -> bool {
-        let asks =
-            |sign| self.glob.iter().flat_map(|glob| glob.glob().glob().split('/')).any(|of| of.starts_with(sign));
+        let asks = |sign| {
+            self.glob.iter().flat_map(|glob| glob.glob().glob().split('/')).any(|segment| segment.starts_with(sign))
+        };
         (name.starts_with('.') && !asks('.')) || (name.starts_with('_') && !name.contains('=') && !asks('_'))
     }
 
@@ -121,7 +122,7 @@ impl FilePattern {
     }
 
     pub(super) fn walk(&self, count_max: usize) -> Result<Listing, DatasetError> {
-        let root = Path::new(if self.folder.is_empty() { "." } else { &self.folder });
+        let root = Path::new(if self.dir.is_empty() { "." } else { &self.dir });
         let below = |path: &Path| path.strip_prefix(root).unwrap_or(path).to_owned();
         let leads_on = |path: &Path, depth| depth == 0 || self.leads_on(&below(path).to_string_lossy(), depth);
         let entries = WalkDir::new(root).follow_links(true).into_iter();
@@ -136,7 +137,7 @@ impl FilePattern {
             match entry {
                 _ if found.len() == count_max => break,
                 Ok(entry) if entry.file_type().is_file() && self.takes(&below(entry.path()).to_string_lossy()) => {
-                    found.push(FoundFile::at(Path::new(&self.folder).join(below(entry.path()))));
+                    found.push(FoundFile::at(Path::new(&self.dir).join(below(entry.path()))));
                 }
                 Err(error) if error.path().is_none_or(|path| leads_on(path, error.depth())) => {
                     return Err(DatasetError::not_found(format!("list {}: {error}", root.display())));
@@ -148,17 +149,17 @@ impl FilePattern {
     }
 
     /// Like [`Self::walk`], for a tenant: it follows no link that leaves the shared directories.
-    pub(super) fn walk_within(&self, folders: &SharedFolders, count_max: usize) -> Result<Listing, DatasetError> {
-        let root = Path::new(&self.folder);
+    pub(super) fn walk_within(&self, dirs: &SharedDirs, count_max: usize) -> Result<Listing, DatasetError> {
+        let root = Path::new(&self.dir);
         let (mut listing, mut pending) = (Listing::default(), vec![(PathBuf::new(), 1)]);
         let mut entries_left = count_max.saturating_mul(VISITED_FACTOR);
         let failure = |below: &Path, error| DatasetError::read(&root.join(below).to_string_lossy(), error);
         while let Some((directory, depth)) = pending.pop() {
-            let entries = folders.read_dir(&root.join(&directory), entries_left);
+            let entries = dirs.read_dir(&root.join(&directory), entries_left);
             let entries = entries.map_err(|error| failure(&directory, error))?;
             entries_left -= entries.len();
             if entries_left == 0 {
-                let message = format!("{} has too many entries to list (limits.table_files_max)", self.folder);
+                let message = format!("{} has too many entries to list (limits.table_files_max)", self.dir);
                 return Err(DatasetError::InvalidData { message, hint: Some("name a subdirectory") });
             }
             for (name, mut metadata) in entries {
@@ -171,7 +172,7 @@ impl FilePattern {
                     continue;
                 }
                 if metadata.is_symlink() {
-                    metadata = folders.metadata(&root.join(&below)).map_err(|error| failure(&below, error))?;
+                    metadata = dirs.metadata(&root.join(&below)).map_err(|error| failure(&below, error))?;
                 }
                 if metadata.is_dir() {
                     pending.push((below, depth + 1));
@@ -187,7 +188,7 @@ impl FilePattern {
         let (pattern, datasets) = (self.clone(), Arc::new(Mutex::new(BTreeSet::new())));
         let seen = Arc::clone(&datasets);
         let is_wanted = move |url: &str| {
-            let Some(below) = url.strip_prefix(&pattern.folder) else { return false };
+            let Some(below) = url.strip_prefix(&pattern.dir) else { return false };
             seen.lock().extend(dataset_of(below));
             pattern.takes(below)
         };
@@ -196,10 +197,10 @@ impl FilePattern {
             let stem = glob.split(|c| c == '\\' || WILDCARDS.contains(&c)).next().unwrap_or_default().to_owned();
             ListScope { stem, is_shallow: !glob.contains('/') && !glob.contains("**") }
         });
-        let listed = stores.list_within(&self.folder, &scope, count_max, Box::new(is_wanted))?;
+        let listed = stores.list_within(&self.dir, &scope, count_max, Box::new(is_wanted))?;
         let listed = listed.into_iter().map(|listed| listed.object);
         // Some programs write empty objects as directory markers.
-        let files = listed.filter(|object| object.bytes > 0).map(FoundFile::of).collect();
+        let files = listed.filter(|object| object.bytes > 0).map(FoundFile::from_object).collect();
         let datasets = std::mem::take(&mut *datasets.lock());
         Ok(Listing { files, datasets })
     }

@@ -51,9 +51,9 @@ impl LocalTable {
         }
         // Under `--on-missing error` the job itself reports missing keys.
         for (name, lookup) in spec.lookups.iter().filter(|(_, lookup)| lookup.join.missing == OnMissing::Null) {
-            let aggregate = |reduction, of, result| Aggregate {
+            let aggregate = |reduction, formula, result| Aggregate {
                 reduction,
-                of: Some(of),
+                of: Some(formula),
                 with: None,
                 name: Some(format!("{result} {name}")),
             };
@@ -67,9 +67,9 @@ impl LocalTable {
         }
         let program = JobProgram::compile(&probe, limits, TierChoice::Auto).ok()?;
         let (rows, is_whole) = self.index_first_block()?;
-        let input = ProgramInput::Pieces(self.pieces(&(0..rows)).ok()?);
+        let input = ProgramInput::Pieces(self.spans(&(0..rows)).ok()?);
         // No key reads a window function, so the lookups of window functions need no values.
-        let lookups = &LocalLookups::new(self, 0, &program, lookups).ok()?.of_rows(&(0..rows)).ok()?;
+        let lookups = &LocalLookups::new(self, 0, &program, lookups).ok()?.for_rows(&(0..rows)).ok()?;
         let output = program.run_with(0..rows, &input, lookups, &Arc::new(RunControl::default()), &self.memory).ok()?;
         let document = JobReducers::from_bytes(&output.bytes).ok()?.finish(rows, 0).ok()?;
         Some((rows, is_whole, serde_json::from_slice::<serde_json::Value>(&document).ok()?["result"].take()))

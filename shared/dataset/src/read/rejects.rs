@@ -42,15 +42,15 @@ impl LocalTable {
             let lookups = LocalLookups::new(self, rows, &program, lookups).map_err(internal)?;
             while next < rows && found < rows_failed {
                 let shard = next..rows.min((next / Self::SHARD_ROWS + 1) * Self::SHARD_ROWS);
-                let pieces = self.pieces(&shard)?;
-                let input = ProgramInput::Pieces(Arc::clone(&pieces));
-                let lookups = &lookups.of_rows(&shard).map_err(internal)?;
+                let spans = self.spans(&shard)?;
+                let input = ProgramInput::Pieces(Arc::clone(&spans));
+                let lookups = &lookups.for_rows(&shard).map_err(internal)?;
                 let output =
                     program.run_with(shard.clone(), &input, lookups, &control, &self.memory).map_err(internal)?;
                 let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();
-                let places = pieces.places(&self.schema, &failed)?;
-                for (error, place) in output.errors.iter().zip(places) {
-                    out.write_all(&csv_line(record(error, place), b',')).map_err(internal)?;
+                let positions = spans.places(&self.schema, &failed)?;
+                for (error, position) in output.errors.iter().zip(positions) {
+                    out.write_all(&csv_line(record(error, position), b',')).map_err(internal)?;
                 }
                 (next, found) = (shard.end - output.rows_left, found + output.failed);
             }

@@ -54,20 +54,20 @@ fn column_names(dialect: &Dialect, cells: usize) -> io::Result<Option<Vec<String
 }
 
 fn write_row(dialect: &Dialect, record: &Record, columns: usize, delimiter: u8, line: &mut Vec<u8>) {
-    for (place, (cell, is_quoted)) in record.cells().enumerate() {
+    for (index, (cell, is_quoted)) in record.cells().enumerate() {
         let text = cell.trim_ascii();
         if text.is_empty() || dialect.null.iter().any(|null| null.as_bytes() == text) {
-            write_field(line, place, b"", delimiter);
+            write_field(line, index, b"", delimiter);
         } else if is_quoted && matches!(classify(cell), CellKind::Int | CellKind::Float) {
             // Quotes around a number tell inference that it may be text.
-            write_field(line, place, b"", delimiter);
+            write_field(line, index, b"", delimiter);
             line.extend(b"\"".iter().chain(cell).chain(b"\""));
         } else {
-            write_field(line, place, cell, delimiter);
+            write_field(line, index, cell, delimiter);
         }
     }
     if dialect.pad {
-        (record.ends.len()..columns).for_each(|place| write_field(line, place, b"", delimiter));
+        (record.ends.len()..columns).for_each(|index| write_field(line, index, b"", delimiter));
     }
     end_csv_record(line, 0, delimiter);
 }

@@ -94,11 +94,11 @@ pub(super) struct RoleFinder<'j> {
 
 impl<'j> RoleFinder<'j> {
     /// Returns the roles of the columns of a `map` job whose output is partitioned by `partitions`.
-    pub(super) fn of_job(spec: &JobSpec, partitions: &[String], limits: &FormulaLimits) -> ColumnRoles {
-        RoleFinder::of_complete_job(&with_complete_groups(spec), partitions, limits)
+    pub(super) fn find_in_job(spec: &JobSpec, partitions: &[String], limits: &FormulaLimits) -> ColumnRoles {
+        RoleFinder::find_in_complete_job(&with_complete_groups(spec), partitions, limits)
     }
 
-    fn of_complete_job(spec: &'j JobSpec, partitions: &[String], limits: &'j FormulaLimits) -> ColumnRoles {
+    fn find_in_complete_job(spec: &'j JobSpec, partitions: &[String], limits: &'j FormulaLimits) -> ColumnRoles {
         let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return ColumnRoles::new() };
         let computed: Vec<_> = (!formula.is_empty()).then_some((name, formula)).into_iter().chain(&spec.set).collect();
         let named = computed.iter().copied().chain(&spec.lets);
@@ -124,30 +124,32 @@ impl<'j> RoleFinder<'j> {
         for lookup in spec.lookups.values() {
             let schema = &lookup.table.schema;
             for key in &lookup.join.keys {
-                let column = similar_column(schema, &bare(&key.column)).map(|place| &schema.columns[place]);
+                let column = similar_column(schema, &bare(&key.column)).map(|index| &schema.columns[index]);
                 let is_text = column.is_some_and(|column| column.ty == ColumnType::String);
                 finder.read(&key.on, "", &[Key].into_iter().chain((!is_text).then_some(Matched)).collect());
             }
             lookup.join.as_of.iter().for_each(|key| finder.read(&key.on, "", &[Calculated].into()));
         }
-        let of_output =
+        let output_roles =
             spec.sort.iter().map(|key| (&key.column, Sorted)).chain(partitions.iter().map(|name| (name, Key)));
-        let of_output = Vec::from_iter(of_output.map(|(name, role)| (spec.old_name(&bare(name)).to_owned(), role)));
+        let output_roles =
+            Vec::from_iter(output_roles.map(|(name, role)| (spec.old_name(&bare(name)).to_owned(), role)));
         let keys = key_names(spec);
-        for (name, role) in &of_output {
+        for (name, role) in &output_roles {
             match keys.iter().position(|key| key.to_lowercase() == name.to_lowercase()) {
                 Some(index) => finder.record(&spec.by[index], "", &[*role].into()),
                 None if !spec.reduces() => finder.record(name, "", &[*role].into()),
                 None => {}
             }
         }
-        let of_groups = || spec.results.iter().filter_map(|result| result.formula.as_ref()).chain(&spec.having);
+        let group_formulas = || spec.results.iter().filter_map(|result| result.formula.as_ref()).chain(&spec.having);
         let plain = spec.reductions.iter().cloned();
         let plain = plain.map(|reduction| Aggregate { reduction, of: None, with: None, name: None });
         for aggregate in plain.chain(spec.aggregates.iter().cloned()) {
             let name = aggregate_name(&aggregate);
-            let mut result: Roles = of_output.iter().filter(|(own, _)| *own == name).map(|(_, role)| *role).collect();
-            result.extend(of_groups().any(|text| calculates_with(text, &name)).then_some(Calculated));
+            let mut result: Roles =
+                output_roles.iter().filter(|(own, _)| *own == name).map(|(_, role)| *role).collect();
+            result.extend(group_formulas().any(|text| calculates_with(text, &name)).then_some(Calculated));
             let roles = ArgumentUse::in_reduction(&aggregate.reduction).with_result(&result);
             aggregate.formulas().for_each(|text| finder.read(text, "", &roles));
             if let (None, [(only, _)]) = (&aggregate.of, &computed[..]) {
@@ -155,7 +157,7 @@ impl<'j> RoleFinder<'j> {
             }
         }
         // A formula over aggregates can also read the keys.
-        for text in of_groups() {
+        for text in group_formulas() {
             finder.read(text, "", &Roles::new());
         }
         while let Some(name) = finder.pending.pop_first() {
@@ -169,7 +171,7 @@ impl<'j> RoleFinder<'j> {
     }
 
     /// Returns the roles that these formulas and keys give to the names in them.
-    pub(super) fn of_formulas(formulas: &[&str], keys: &[&str], limits: &'j FormulaLimits) -> ColumnRoles {
+    pub(super) fn find_in_formulas(formulas: &[&str], keys: &[&str], limits: &'j FormulaLimits) -> ColumnRoles {
         let mut finder = Self { limits, named: BTreeMap::new(), pending: BTreeSet::new(), columns: ColumnRoles::new() };
         formulas.iter().for_each(|text| finder.read(text, "", &Roles::new()));
         keys.iter().for_each(|text| finder.read(text, "", &[Key].into()));
@@ -265,7 +267,7 @@ mod tests {
     use super::*;
 
     fn roles(formula: &str) -> Vec<ColumnRole> {
-        let all = RoleFinder::of_formulas(&[formula], &[], &FormulaLimits::default());
+        let all = RoleFinder::find_in_formulas(&[formula], &[], &FormulaLimits::default());
         all.get("x").into_iter().flatten().copied().collect()
     }
 

@@ -46,10 +46,10 @@ pub(super) fn sheet_to_csv(
             let sheet = book.worksheet_range(name).map_err(damaged)?;
             let (top, left) = sheet.start().unwrap_or_default();
             let survey = surveys.get_mut(index).map(std::mem::take).unwrap_or_default();
-            let mut cells = |tell: CellSink<'_>| {
-                survey.uncomputed.iter().try_for_each(|position| tell(*position, &Data::Empty, true))?;
+            let mut cells = |visit: CellSink<'_>| {
+                survey.uncomputed.iter().try_for_each(|position| visit(*position, &Data::Empty, true))?;
                 let mut used = sheet.used_cells();
-                used.try_for_each(|(row, column, value)| tell((top + row as u32, left + column as u32), value, false))
+                used.try_for_each(|(row, column, value)| visit((top + row as u32, left + column as u32), value, false))
             };
             convert(&mut cells, &survey.merged, &[], false, &mut out)
         });
@@ -63,10 +63,10 @@ pub(super) fn sheet_to_csv(
         let merged = book.merge_cells_by_sheet_name(name).map_err(damaged)?;
         let own = archive.totals.iter().filter(|(table, _)| book.table_names_in_sheet(name).contains(&table));
         let totals: Vec<Dimensions> = own.map(|(_, cells)| *cells).collect();
-        let mut cells = |tell: CellSink<'_>| {
+        let mut cells = |visit: CellSink<'_>| {
             let mut cells = book.worksheet_cells_reader(name).map_err(damaged)?;
             while let Some(cell) = cells.next_cell_with_formula_metadata().map_err(damaged)? {
-                tell(cell.pos, &cell.value.into(), cell.formula.is_some())?;
+                visit(cell.pos, &cell.value.into(), cell.formula.is_some())?;
             }
             Ok(())
         };
@@ -322,7 +322,7 @@ mod tests {
         let (text, number) = (Data::String("1,5".into()), Data::Float(1.125));
         let sheet = [((0, 0), &text), ((0, 1), &number), ((1, 0), &number), ((1, 1), &number)];
         let mut cells =
-            |tell: CellSink<'_>| sheet.iter().try_for_each(|(position, value)| tell(*position, value, false));
+            |visit: CellSink<'_>| sheet.iter().try_for_each(|(position, value)| visit(*position, value, false));
         let mut csv = Vec::new();
         convert(&mut cells, &[], &[], false, &mut csv).unwrap();
         assert_eq!(String::from_utf8(csv).unwrap(), "\"1,5\",1.125\n1.1250,1.125\n");

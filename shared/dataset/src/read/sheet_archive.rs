@@ -38,7 +38,7 @@ pub(super) fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Resul
     let mut archive = ZipArchive::new(file).map_err(damaged)?;
     let too_large =
         || io::Error::other(format!("unpacked it takes more than {bytes_max} bytes (limits.sheet_bytes_max)"));
-    let (mut room, mut facts, mut is_xlsx) = (bytes_max, ArchiveFacts::default(), false);
+    let (mut bytes_left, mut facts, mut is_xlsx) = (bytes_max, ArchiveFacts::default(), false);
     let has = |archive: &ZipArchive<_>, name: &str| archive.index_for_name(name).is_some();
     if has(&archive, "xl/workbook.bin") {
         return Err(io::Error::other("it is a binary spreadsheet (xlsb); save it as xlsx"));
@@ -53,11 +53,11 @@ pub(super) fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Resul
     }
     for entry in 0..archive.len() {
         // The sizes that an archive declares need not be true.
-        let mut entry = archive.by_index(entry).map_err(damaged)?.take(room.saturating_add(1));
+        let mut entry = archive.by_index(entry).map_err(damaged)?.take(bytes_left.saturating_add(1));
         let mut start = Vec::new();
         entry.by_ref().take(SMALL_PART_BYTES).read_to_end(&mut start).map_err(damaged)?;
         let bytes = start.len() as u64 + io::copy(&mut entry, &mut io::sink()).map_err(damaged)?;
-        room = room.checked_sub(bytes).ok_or_else(too_large)?;
+        bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
         // Parts may have any names, so each is identified by its root element.
         let contains = |text: &str| String::from_utf8_lossy(&start).contains(text);
         let Some(root) = root_element(&start) else { continue };

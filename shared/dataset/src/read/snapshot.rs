@@ -2,9 +2,9 @@
 //! interrupted, so the manifest decides which files are read.
 
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing};
+use crate::dir::layout::{absolute, dataset_dirs, enclosing_dirs, is_final_path, staged_path};
+use crate::dir::{CommittedFiles, DatasetDir, Selection, StoredFile};
 use crate::error::DatasetError;
-use crate::folder::layout::{absolute, dataset_folders, enclosing_folders, is_final_path, staged_path};
-use crate::folder::{CommittedFiles, DatasetFolder, Selection, StoredFile};
 use crate::storage::SharedStorage;
 use quipu_node::objects::ObjectError;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -47,20 +47,20 @@ impl<'s> DatasetSnapshot<'s> {
         pattern: &FilePattern,
         listing: Listing,
     ) -> Result<Option<Vec<FoundFile>>, DatasetError> {
-        let (base, mut kept) = (absolute(&pattern.folder), Vec::new());
+        let (base, mut kept) = (absolute(&pattern.dir), Vec::new());
         let mut roots = BTreeSet::from_iter(listing.datasets.iter().map(|below| format!("{base}{below}")));
-        roots.extend(enclosing_folders(&base).into_iter().map(str::to_owned));
+        roots.extend(enclosing_dirs(&base).into_iter().map(str::to_owned));
         for file in listing.files {
-            if dataset_folders(&file.name).is_empty()
+            if dataset_dirs(&file.name).is_empty()
                 || self.manifests.has(&file.name)?.ok_or_else(|| unfinished(&file.name))?
             {
                 kept.push(file);
             }
         }
-        let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.folder)).collect();
+        let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.dir)).collect();
         let mut located = Vec::new();
         for root in roots {
-            let listed = match self.manifests.of(&root) {
+            let listed = match self.manifests.paths_in(&root) {
                 // The listing found no file of a run there; otherwise the manifest would already be cached.
                 Err(error) if is_inaccessible(&error) => None,
                 listed => listed?,
@@ -68,10 +68,10 @@ impl<'s> DatasetSnapshot<'s> {
             let missing = listed.into_iter().flatten().filter_map(|path| {
                 let whole = format!("{root}{path}");
                 let below = whole.strip_prefix(&base).filter(|below| !found.contains(below) && pattern.takes(below))?;
-                is_final_path(path).then(|| (path.clone(), format!("{}{below}", pattern.folder)))
+                is_final_path(path).then(|| (path.clone(), format!("{}{below}", pattern.dir)))
             });
             let missing = Vec::from_iter(missing);
-            let Some(files) = self.locate(&root, missing, pattern.is_folder() && root == base)? else {
+            let Some(files) = self.locate(&root, missing, pattern.is_dir() && root == base)? else {
                 return Ok(None);
             };
             located.extend(files);
@@ -93,20 +93,20 @@ impl<'s> DatasetSnapshot<'s> {
         if missing.is_empty() {
             return Ok(Some(Vec::new()));
         }
-        let folder = DatasetFolder::of_reader(root, self.storage);
+        let dir = DatasetDir::for_reader(root, self.storage);
         let list = |selection| {
             let by_path = |file: StoredFile| (file.path.clone(), file);
-            folder.list(selection).map(|files| files.into_iter().map(by_path).collect::<HashMap<_, _>>())
+            dir.list(selection).map(|files| files.into_iter().map(by_path).collect::<HashMap<_, _>>())
         };
         let mut private = list(Selection::Private)?;
-        if !folder.is_confined() && missing.iter().any(|(path, _)| private.contains_key(&staged_path(path))) {
+        if !dir.is_confined() && missing.iter().any(|(path, _)| private.contains_key(&staged_path(path))) {
             // A node, or a user who may not write, reads the staged files in place.
-            let _ = folder.reconcile(&[], &[]);
+            let _ = dir.reconcile(&[], &[]);
             private = list(Selection::Private)?;
         }
         // A file moves from staged to published to removed, so this order cannot miss it.
         let mut published = list(Selection::Published)?;
-        let latest = folder.manifest()?.manifest;
+        let latest = dir.manifest()?.manifest;
         let listed: HashSet<&str> = latest.paths().collect();
         if missing.iter().any(|(path, _)| !listed.contains(path.as_str())) {
             return Ok(None);
@@ -117,7 +117,7 @@ impl<'s> DatasetSnapshot<'s> {
                 Some(StoredFile { object: Some(object), .. }) => {
                     files.push(FoundFile { name, origin: FileOrigin::Object(object) });
                 }
-                Some(file) => files.push(FoundFile { name, origin: FileOrigin::Path(folder.at(&file.path).into()) }),
+                Some(file) => files.push(FoundFile { name, origin: FileOrigin::Path(dir.at(&file.path).into()) }),
                 None => lost.push(name),
             }
         }

@@ -2,9 +2,9 @@
 
 use super::DatasetWriter;
 use super::enums::keeps_rows;
+use crate::dir::layout::{PRIVATE_DIR, commit_marker, partition_key, staged_path};
+use crate::dir::{COMMIT_TRIES_MAX, Manifest, Selection, StoredFile, back_off, marked_runs};
 use crate::error::DatasetError;
-use crate::folder::layout::{PRIVATE_FOLDER, commit_marker, partition_key, staged_path};
-use crate::folder::{COMMIT_TRIES_MAX, Manifest, Selection, StoredFile, back_off, marked_runs};
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::may_append;
@@ -25,7 +25,7 @@ struct Inventory {
 impl DatasetWriter {
     /// Fails if the directory does not allow the run. Returns warnings.
     pub(super) fn check(&self) -> Result<Vec<String>, DatasetError> {
-        let manifest = self.folder.manifest()?.manifest;
+        let manifest = self.dir.manifest()?.manifest;
         if self.is_in(&manifest)? {
             return Ok(Vec::new());
         }
@@ -34,16 +34,16 @@ impl DatasetWriter {
         warnings.extend(self.column_warning(&manifest));
         self.check_conditions()?;
         // The run does not depend on reclaiming, and `quipu dataset clean` reports these errors.
-        let _ = self.folder.reclaim();
+        let _ = self.dir.reclaim();
         Ok(warnings)
     }
 
     /// Fails if the commit needs conditional writes, and the store has none.
     pub(super) fn check_conditions(&self) -> Result<(), DatasetError> {
         // Another attempt that commits the run removes the object of the probe.
-        if let Err(error) = self.folder.probe(&self.run.id)
+        if let Err(error) = self.dir.probe(&self.run.id)
             && (matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. })
-                || !self.is_in(&self.folder.manifest()?.manifest)?)
+                || !self.is_in(&self.dir.manifest()?.manifest)?)
         {
             return Err(error);
         }
@@ -57,7 +57,7 @@ impl DatasetWriter {
             return None;
         }
         let latest = manifest.runs.iter().rfind(|run| !run.files.is_empty())?;
-        let (root, old, new) = (&self.folder.root, &latest.columns, self.planned_types());
+        let (root, old, new) = (&self.dir.root, &latest.columns, self.planned_types());
         if old.is_empty() || new.is_empty() {
             return None;
         }
@@ -97,13 +97,13 @@ impl DatasetWriter {
     fn manifest_after(&self, old: &Manifest) -> Result<Manifest, DatasetError> {
         let (format, partition_by) = (self.splitter.format, self.splitter.partition_by.clone());
         if old.has_aborted(&self.run.id) {
-            return Err(self.folder.aborted(&self.run.id));
+            return Err(self.dir.aborted(&self.run.id));
         }
         let replaces = self.replaces();
         let read = if self.mode.replaces_rows() { self.read.as_ref() } else { None };
         if read.is_some_and(|read| old.has_changed(read, |file| replaces(&file.path))) {
             return Err(DatasetError::InvalidData {
-                message: format!("conflict: another commit has changed {} since this job read it", self.folder.root),
+                message: format!("conflict: another commit has changed {} since this job read it", self.dir.root),
                 hint: Some("nothing was overwritten; run the command again, so that it reads the current rows"),
             });
         }
@@ -150,13 +150,13 @@ impl DatasetWriter {
     }
 
     fn refusal(&self, what: &str, hint: &'static str) -> DatasetError {
-        DatasetError::InvalidData { message: format!("{} holds a dataset {what}", self.folder.root), hint: Some(hint) }
+        DatasetError::InvalidData { message: format!("{} holds a dataset {what}", self.dir.root), hint: Some(hint) }
     }
 
     /// Refuses a run whose columns cannot be read together with those of the runs that stay.
     fn check_types(&self, kept: &Manifest) -> Result<(), DatasetError> {
-        let of_runs: BTreeSet<_> = kept.runs.iter().flat_map(|run| &run.types).collect();
-        for (name, old) in of_runs {
+        let stored_types: BTreeSet<_> = kept.runs.iter().flat_map(|run| &run.types).collect();
+        for (name, old) in stored_types {
             let respelled = || self.run.types.iter().find(|(own, _)| same_name(own, name)).map(|(_, new)| new);
             if let Some(new) = self.run.types.get(name).or_else(respelled).filter(|new| !are_read_together(old, new)) {
                 return Err(self.type_conflict(name, old, new));
@@ -172,12 +172,12 @@ impl DatasetWriter {
 
     /// Announces the commit to a concurrent abort, and then lists the files.
     fn take_inventory(&self) -> Result<Inventory, DatasetError> {
-        if is_url(&self.folder.root) && !self.folder.is_unconditional {
-            self.folder.mark(&commit_marker(&self.run.id))?;
+        if is_url(&self.dir.root) && !self.dir.is_unconditional {
+            self.dir.mark(&commit_marker(&self.run.id))?;
         }
-        let mut inventory = Inventory { private: self.folder.list(Selection::Private)?, published: Vec::new() };
+        let mut inventory = Inventory { private: self.dir.list(Selection::Private)?, published: Vec::new() };
         if self.staged_files(&inventory).len() < self.run.files.len() {
-            inventory.published = self.folder.list(Selection::Published)?;
+            inventory.published = self.dir.list(Selection::Published)?;
         }
         Ok(inventory)
     }
@@ -203,21 +203,21 @@ impl DatasetWriter {
     /// Checks that the run is not aborted, and that all its files exist and can be published.
     fn prepare(&self, inventory: &Inventory, manifest: &Manifest) -> Result<(), DatasetError> {
         if marked_runs(&inventory.private).contains(&self.run.id) {
-            return Err(self.folder.aborted(&self.run.id));
+            return Err(self.dir.aborted(&self.run.id));
         }
         // Other machines may see another directory under the same path.
         if let Some(missing) = self.missing_files(inventory).first() {
             let writer = if self.options.direct { "a worker" } else { "this command" };
             return Err(DatasetError::InvalidData {
-                message: format!("{writer} wrote {}, which is not there", self.folder.at(&missing.path)),
+                message: format!("{writer} wrote {}, which is not there", self.dir.at(&missing.path)),
                 hint: Some("nothing was committed; --direct needs a directory that this machine and all workers share"),
             });
         }
         // Only now are the replaced partitions known. In an object store, `WorkerRun::recheck` relies on this.
-        if self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.folder.root)) {
+        if self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root)) {
             self.check_overlap(manifest)?;
         }
-        self.folder.prepare_publication(&self.staged_files(inventory))
+        self.dir.prepare_publication(&self.staged_files(inventory))
     }
 
     pub(super) fn commit(&mut self) -> Result<(), DatasetError> {
@@ -228,7 +228,7 @@ impl DatasetWriter {
         let (mut replaced, mut errors) = (Manifest::default(), Vec::new());
         for tries in 0..COMMIT_TRIES_MAX {
             back_off(tries);
-            let seen = self.folder.manifest().map_err(|error| self.in_doubt(error))?;
+            let seen = self.dir.manifest().map_err(|error| self.in_doubt(error))?;
             // A write may succeed although its response is lost, or conflict with its own retry.
             if self.is_in(&seen.manifest)? {
                 self.may_count = true;
@@ -248,21 +248,21 @@ impl DatasetWriter {
             }
             new.abort(&marked_runs(&inventory.private));
             if self.mode.replaces_rows() && new.excess_replaced() > 0 {
-                let published = self.folder.list(Selection::Published).map_err(|error| self.in_doubt(error))?;
+                let published = self.dir.list(Selection::Published).map_err(|error| self.in_doubt(error))?;
                 let stored = inventory.private.iter().chain(&published).filter_map(StoredFile::run);
                 let stored: HashSet<&str> = stored.chain(seen.manifest.paths().filter_map(run_of)).collect();
                 new.forget_replaced(|run| stored.contains(run));
             }
             self.may_count = true;
             // Writing again is safe: of two writes on the same condition, at most one succeeds.
-            match self.folder.replace_manifest(&seen, &new, &self.run.id) {
+            match self.dir.replace_manifest(&seen, &new, &self.run.id) {
                 Ok(true) => return self.publish(&seen.manifest),
                 Ok(false) => {}
                 Err(error) => errors.push(error),
             }
             replaced = seen.manifest;
         }
-        Err(DatasetError::Contended { root: self.folder.root.clone() })
+        Err(DatasetError::Contended { root: self.dir.root.clone() })
     }
 
     /// Adds to the error of an unreachable store that a write of the manifest may have succeeded.
@@ -281,10 +281,10 @@ impl DatasetWriter {
     /// Completes the commit of the run, which has replaced the manifest `replaced`.
     pub(super) fn publish(&self, replaced: &Manifest) -> Result<(), DatasetError> {
         let cleanup = |error| DatasetError::Cleanup(Box::new(error));
-        let failures = self.folder.reconcile(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
+        let failures = self.dir.reconcile(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
         // Private files change no result, and an append is not at fault for the files of other runs.
         let is_own = |path: &str| run_of(path).map(identity_of) == Some(identity_of(&self.run.id));
-        let matters = |path: &str| !path.starts_with(PRIVATE_FOLDER) && (self.mode.replaces_rows() || is_own(path));
+        let matters = |path: &str| !path.starts_with(PRIVATE_DIR) && (self.mode.replaces_rows() || is_own(path));
         failures.into_iter().find(|(path, _)| matters(path)).map_or(Ok(()), |(_, error)| Err(cleanup(error)))
     }
 }

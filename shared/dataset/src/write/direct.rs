@@ -1,13 +1,13 @@
 //! Has workers write a job's files, and commits or aborts them on a worker.
 
 use super::{DatasetWriter, OutputTarget, WriteOptions, empty_results};
+use crate::dir::layout::is_final_path;
+use crate::dir::{DatasetDir, Manifest};
 use crate::error::DatasetError;
-use crate::folder::layout::is_final_path;
-use crate::folder::{DatasetFolder, Manifest};
 use crate::storage::SharedStorage;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, ColumnarFile, Source};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles, run_of};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -17,10 +17,10 @@ use std::sync::Arc;
 
 impl WriteOptions {
     /// Tells workers where to write and how to commit. Only an embedded cluster keeps `run` as the id of the run.
-    fn set_sink(&self, spec: &mut JobSpec, folder: &str, mode: CommitMode, codec: Option<Codec>, run: &str) {
+    fn set_sink(&self, spec: &mut JobSpec, dir: &str, mode: CommitMode, codec: Option<Codec>, run: &str) {
         let codec = Codec::NAMES.into_iter().find(|(_, known)| Some(*known) == codec);
         spec.sink = Some(DatasetSink {
-            folder: folder.to_owned(),
+            folder: dir.to_owned(),
             run: run.to_owned(),
             partition_by: self.partition_by.clone(),
             file_rows: self.file_rows,
@@ -31,12 +31,12 @@ impl WriteOptions {
 }
 
 /// Reads [`JobSpec::copied_group_rows`] from the footer of a shared file.
-pub fn copied_group_rows(spec: &JobSpec, folders: &SharedFolders, limits: &FormulaLimits) -> Option<u64> {
+pub fn copied_group_rows(spec: &JobSpec, dirs: &SharedDirs, limits: &FormulaLimits) -> Option<u64> {
     let JobKind::Map { input: TableInput::Shared { path, .. }, schema, .. } = &spec.kind else { return None };
     if !spec.copy_chunks || spec.reduces() {
         return None;
     }
-    let file = ColumnarFile::open(schema.format, Source::file(folders.open(None, path.as_ref()).ok()?).ok()?).ok()?;
+    let file = ColumnarFile::open(schema.format, Source::file(dirs.open(None, path.as_ref()).ok()?).ok()?).ok()?;
     JobProgram::compile(spec, limits, TierChoice::Auto).ok()?.copied_group_rows(&file)
 }
 
@@ -45,7 +45,7 @@ impl OutputTarget {
     pub fn delegate(&self, spec: &mut JobSpec, codec: Option<Codec>) {
         self.options.set_sink(spec, &self.location, self.mode, codec, "");
         spec.output_read = self.overwritten_read().or(spec.output_read.take());
-        spec.copied_group_rows = copied_group_rows(spec, &SharedFolders::Any, &self.limits);
+        spec.copied_group_rows = copied_group_rows(spec, &SharedDirs::Any, &self.limits);
     }
 }
 
@@ -53,9 +53,9 @@ impl DatasetWriter {
     /// Has workers write and commit the results of `spec`, if the options say so.
     pub fn set_sink(&self, spec: &mut JobSpec) {
         if self.options.direct {
-            self.options.set_sink(spec, &self.folder.root, self.mode, Some(self.splitter.codec), &self.run.id);
+            self.options.set_sink(spec, &self.dir.root, self.mode, Some(self.splitter.codec), &self.run.id);
             spec.output_read = if self.mode.replaces_rows() { self.read.clone() } else { None };
-            spec.copied_group_rows = copied_group_rows(spec, &SharedFolders::Any, &self.limits);
+            spec.copied_group_rows = copied_group_rows(spec, &SharedDirs::Any, &self.limits);
         }
     }
 
@@ -84,7 +84,7 @@ impl DatasetWriter {
             let no_header =
                 |error: &dyn std::fmt::Display| DatasetError::data(format!("no worker had a row, and here: {error}"));
             let mut spec = self.spec.clone();
-            self.options.set_sink(&mut spec, &self.folder.root, self.mode, Some(self.splitter.codec), &self.run.id);
+            self.options.set_sink(&mut spec, &self.dir.root, self.mode, Some(self.splitter.codec), &self.run.id);
             let program =
                 JobProgram::compile(&spec, &self.limits, TierChoice::Auto).map_err(|error| no_header(&error))?;
             self.write_files(&empty_results(&program).map_err(|error| no_header(&error))?[..])?;
@@ -108,7 +108,7 @@ impl WorkerRun {
         storage: &SharedStorage,
         limits: &FormulaLimits,
     ) -> Result<Self, DatasetError> {
-        let folder = DatasetFolder::of_worker(sink, storage)?;
+        let dir = DatasetDir::for_worker(sink, storage)?;
         let DatasetCommit { mode, unsafe_commit, .. } = spec.commit.unwrap_or_default();
         let partition_by = sink.partition_by.clone();
         let options = WriteOptions { partition_by, direct: true, unsafe_commit, ..WriteOptions::default() };
@@ -116,7 +116,7 @@ impl WorkerRun {
         let target = OutputTarget { location, options, mode, read: None, key: None, stores, limits: limits.clone() };
         let codec = sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy);
         let mut writer = DatasetWriter::new(target, JobSpec { sort: Vec::new(), ..spec.clone() }, codec);
-        writer.folder.folders = folder.folders;
+        writer.dir.dirs = dir.dirs;
         writer.is_on_worker = true;
         writer.run.id.clone_from(&sink.run);
         Ok(Self(writer))
@@ -124,9 +124,9 @@ impl WorkerRun {
 
     /// Fails if the run is aborted, or the directory does not allow it.
     pub fn check(&self) -> Result<(), DatasetError> {
-        let DatasetWriter { folder, run, .. } = &self.0;
-        if folder.is_marked_aborted(&run.id)? && !self.is_committed()? {
-            return Err(folder.aborted(&run.id));
+        let DatasetWriter { dir, run, .. } = &self.0;
+        if dir.is_marked_aborted(&run.id)? && !self.is_committed()? {
+            return Err(dir.aborted(&run.id));
         }
         self.0.check().map(drop)
     }
@@ -136,7 +136,7 @@ impl WorkerRun {
     pub fn recheck(&self, file_list: &[u8]) -> Result<(), DatasetError> {
         let mut shards =
             serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok);
-        if is_url(&self.0.folder.root) && shards.any(|shard| !shard.files.is_empty()) {
+        if is_url(&self.0.dir.root) && shards.any(|shard| !shard.files.is_empty()) {
             return self.0.check_conditions();
         }
         self.check()
@@ -144,7 +144,7 @@ impl WorkerRun {
 
     /// Returns whether an attempt has committed the run, or a run that it repeats.
     pub fn is_committed(&self) -> Result<bool, DatasetError> {
-        self.0.is_in(&self.0.folder.manifest()?.manifest)
+        self.0.is_in(&self.0.dir.manifest()?.manifest)
     }
 
     /// Commits and publishes the files in `file_list`, which has one [`ShardFiles`] per line. Returns the run's files in the
@@ -156,7 +156,7 @@ impl WorkerRun {
             self.0.read_file_list(&mut file_list)?;
             self.0.write_empty_file()?;
             // If the run was aborted meanwhile, this attempt may have written its last files.
-            self.0.commit().inspect_err(|_| drop(self.0.folder.reclaim()))?;
+            self.0.commit().inspect_err(|_| drop(self.0.dir.reclaim()))?;
         }
         self.committed_files()
     }
@@ -182,18 +182,18 @@ impl WorkerRun {
         if self.0.is_off_limits() {
             return Ok(None);
         }
-        let DatasetWriter { folder, run, .. } = &self.0;
+        let DatasetWriter { dir, run, .. } = &self.0;
         let runs = std::slice::from_ref(&run.id);
-        if folder.fence(runs)?.has_committed(&run.id) {
+        if dir.fence(runs)?.has_committed(&run.id) {
             self.0.publish(&Manifest::default())?;
             return self.committed_files().map(Some);
         }
-        let mut failures = folder.reconcile(runs, &[])?.into_iter();
+        let mut failures = dir.reconcile(runs, &[])?.into_iter();
         failures.find(|(path, _)| run_of(path) == Some(&run.id)).map_or(Ok(None), |(_, error)| Err(error))
     }
 
     fn committed_files(&self) -> Result<ShardFiles, DatasetError> {
-        let seen = self.0.folder.manifest().map_err(|error| DatasetError::Cleanup(Box::new(error)))?;
+        let seen = self.0.dir.manifest().map_err(|error| DatasetError::Cleanup(Box::new(error)))?;
         let own = seen.manifest.run_like(&self.0.run.id).cloned();
         Ok(own
             .map(|run| ShardFiles { files: run.files, types: run.types, ..ShardFiles::default() })
@@ -205,7 +205,7 @@ impl WorkerRun {
 mod tests {
     use super::*;
     use quipu_node::config::LimitsConfig;
-    use quipu_node::files::SharedFolders;
+    use quipu_node::files::SharedDirs;
     use serde_json::json;
     use std::fs;
     use std::path::Path;
@@ -217,8 +217,8 @@ mod tests {
     /// Commits a run of one file. Returns the number of files that it has in the dataset.
     fn commit(root: &Path, run: u8, mode: &str) -> Result<usize, DatasetError> {
         let limits = LimitsConfig::default();
-        let output_folders = SharedFolders::Below(vec![root.into()]);
-        let storage = SharedStorage { output_folders, ..SharedStorage::of_user(&limits) };
+        let outputs = SharedDirs::Below(vec![root.into()]);
+        let storage = SharedStorage { output_folders: outputs, ..SharedStorage::for_user(&limits) };
         let sink = json!({ "folder": format!("{}/", root.display()), "run": format!("{run:032x}") });
         let kind = json!({ "eval": { "formulas": [] } });
         let spec = json!({ "kind": kind, "format": "csv", "sink": sink, "commit": { "mode": mode } });
@@ -236,8 +236,8 @@ mod tests {
     }
 
     fn committed(root: &Path) -> Vec<String> {
-        let folder = crate::DatasetFolder::new(root.to_str().unwrap(), &LimitsConfig::default()).unwrap();
-        let mut paths = Vec::from_iter(folder.manifest().unwrap().manifest.paths().map(str::to_owned));
+        let dir = crate::DatasetDir::new(root.to_str().unwrap(), &LimitsConfig::default()).unwrap();
+        let mut paths = Vec::from_iter(dir.manifest().unwrap().manifest.paths().map(str::to_owned));
         assert!(paths.iter().all(|path| root.join(path).exists()));
         paths.sort();
         paths

@@ -4,8 +4,8 @@
 
 use super::commit::are_read_together;
 use super::split::{schema_of, type_name};
+use crate::dir::DatasetDir;
 use crate::error::DatasetError;
-use crate::folder::DatasetFolder;
 use crate::storage::SharedStorage;
 use arrow_schema::{FieldRef, Schema};
 use quipu_calc::render::ParquetJoiner;
@@ -45,7 +45,7 @@ impl EnumColumns {
             return Ok(Cow::Borrowed(file));
         }
         let run = mode.is_none().then_some(sink.run.as_str());
-        self.conform(file, || stored_types(&DatasetFolder::of_worker(sink, storage)?, run))
+        self.conform(file, || stored_types(&DatasetDir::for_worker(sink, storage)?, run))
     }
 
     /// Returns the Parquet file with the `ENUM` columns as bytes that the dataset has as bytes.
@@ -81,8 +81,8 @@ pub(super) fn keeps_rows(mode: CommitMode) -> bool {
 }
 
 /// Returns the column types of one run of the dataset, or by default of all runs.
-pub(super) fn stored_types(folder: &DatasetFolder, run: Option<&str>) -> Result<StoredTypes, DatasetError> {
-    let runs = folder.manifest()?.manifest.runs.into_iter();
+pub(super) fn stored_types(dir: &DatasetDir, run: Option<&str>) -> Result<StoredTypes, DatasetError> {
+    let runs = dir.manifest()?.manifest.runs.into_iter();
     Ok(runs.filter(|stored| run.is_none_or(|id| id == stored.id)).flat_map(|stored| stored.types).collect())
 }
 

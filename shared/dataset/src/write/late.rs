@@ -1,7 +1,7 @@
 //! Removes the files that a worker writes after their run has ended, as when it was paused or cut off.
 
+use crate::dir::DatasetDir;
 use crate::error::DatasetError;
-use crate::folder::DatasetFolder;
 use crate::storage::SharedStorage;
 use parking_lot::Mutex;
 use quipu_node::objects::is_url;
@@ -28,18 +28,18 @@ impl RunWatch {
         is_cancelled: bool,
     ) -> Result<(), DatasetError> {
         let open_at = || self.open_at.lock();
-        let (folder, now) = (DatasetFolder::of_worker(sink, storage)?, Instant::now());
+        let (dir, now) = (DatasetDir::for_worker(sink, storage)?, Instant::now());
         let is_due = is_cancelled || open_at().is_none_or(|at| now >= at + CHECK_INTERVAL);
-        if !is_due && is_url(&folder.root) {
+        if !is_due && is_url(&dir.root) {
             return Ok(());
         }
         // A commit moves the marker into the manifest, so this order misses neither.
-        if folder.is_marked_aborted(&sink.run)? {
-            return folder.reclaim();
+        if dir.is_marked_aborted(&sink.run)? {
+            return dir.reclaim();
         }
         if is_due {
-            if folder.manifest()?.manifest.ended_runs().contains(sink.run.as_str()) {
-                return folder.reconcile(&[], &[]).map(drop);
+            if dir.manifest()?.manifest.ended_runs().contains(sink.run.as_str()) {
+                return dir.reconcile(&[], &[]).map(drop);
             }
             *open_at() = Some(now);
         }

@@ -17,15 +17,15 @@ pub use enums::EnumColumns;
 pub use late::RunWatch;
 pub use overlap::output_file_warning;
 
+use crate::dir::layout::{PRIVATE_DIR, absolute, staged_path};
+use crate::dir::{DatasetDir, DatasetRun, DatasetVersion, Manifest, Selection, new_run_id};
 use crate::error::DatasetError;
-use crate::folder::layout::{PRIVATE_FOLDER, absolute, staged_path};
-use crate::folder::{DatasetFolder, DatasetRun, DatasetVersion, Manifest, Selection, new_run_id};
 use quipu_calc::ReduceError;
 use quipu_calc::program::JobProgram;
 use quipu_calc::run_ids::{identity_of_key, with_identity};
 use quipu_calc::table::columnar::Codec;
 use quipu_node::config::LimitsConfig;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, FILE_ROWS};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -56,7 +56,7 @@ pub struct WriteOptions {
 }
 
 /// Returns whether an output path or URL names a directory, which it does by a trailing slash.
-pub fn is_folder(output: &Path) -> bool {
+pub fn is_dir(output: &Path) -> bool {
     output.as_os_str().as_encoded_bytes().ends_with(b"/")
 }
 
@@ -127,7 +127,7 @@ impl OutputTarget {
         if options.file_rows == Some(0) {
             return Err(DatasetError::options("--file-rows is at least 1"));
         }
-        let stores = Arc::new(ObjectStores::of_user(limits));
+        let stores = Arc::new(ObjectStores::for_user(limits));
         let mode = if options.overwrite {
             CommitMode::Overwrite
         } else if options.append {
@@ -167,7 +167,7 @@ impl OutputTarget {
     /// Notes the [versions](crate::OpenDataset::versions) of a table that the job reads. If one is of this dataset, an overwrite
     /// fails after any other commit.
     pub fn note_read(&mut self, versions: &[DatasetVersion]) {
-        let own = versions.iter().filter(|version| version.is_of(&self.location, &SharedFolders::Any));
+        let own = versions.iter().filter(|version| version.is_of(&self.location, &SharedDirs::Any));
         self.read = own.chain(&self.read).min_by_key(|version| version.read_at).cloned();
     }
 
@@ -198,7 +198,7 @@ impl OutputTarget {
     /// # Errors
     /// If the target is not a directory, the format cannot be split into files, or the existing dataset does not allow the run.
     pub fn begin_run(self, spec: JobSpec, codec: Option<Codec>) -> Result<DatasetWriter, DatasetError> {
-        if !is_folder(self.location.as_ref()) {
+        if !is_dir(self.location.as_ref()) {
             return Err(DatasetError::options(format!("{} is not a directory: end it with a slash", self.location)));
         }
         if !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
@@ -207,14 +207,14 @@ impl OutputTarget {
         let has_key = self.key.is_some();
         let mut writer = DatasetWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
         writer.warnings = writer.check()?;
-        writer.is_repeat = has_key && writer.is_in(&writer.folder.manifest()?.manifest)?;
+        writer.is_repeat = has_key && writer.is_in(&writer.dir.manifest()?.manifest)?;
         Ok(writer)
     }
 }
 
 /// Writes one run of a dataset. Dropping it before the commit removes its files.
 pub struct DatasetWriter {
-    folder: DatasetFolder,
+    dir: DatasetDir,
     options: WriteOptions,
     mode: CommitMode,
     /// What the job has read of this dataset.
@@ -256,10 +256,7 @@ impl DatasetWriter {
         };
         Self {
             is_new_directory: !is_url(&location) && !Path::new(&location).exists(),
-            folder: DatasetFolder {
-                is_unconditional: options.unsafe_commit,
-                ..DatasetFolder::of_user(&location, &stores)
-            },
+            dir: DatasetDir { is_unconditional: options.unsafe_commit, ..DatasetDir::for_user(&location, &stores) },
             options,
             mode,
             read,
@@ -284,7 +281,7 @@ impl DatasetWriter {
     /// run's files. Blocks.
     pub fn claim(&mut self) -> Result<(), DatasetError> {
         if self.owner.is_none() && !self.is_on_worker {
-            self.owner = self.folder.claim(&self.run.id)?;
+            self.owner = self.dir.claim(&self.run.id)?;
         }
         Ok(())
     }
@@ -295,7 +292,7 @@ impl DatasetWriter {
         if !self.options.direct && !self.is_repeat {
             let Err(error) = self.write_results(results) else { return Ok(PendingCommit::new(move || self.commit())) };
             // The commit of a concurrent run with the same key removes the files that this one is writing.
-            if !self.folder.manifest().and_then(|seen| self.is_in(&seen.manifest)).unwrap_or(false) {
+            if !self.dir.manifest().and_then(|seen| self.is_in(&seen.manifest)).unwrap_or(false) {
                 return Err(error);
             }
         }
@@ -330,9 +327,9 @@ impl DatasetWriter {
     fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {
         let (mut failure, enum_columns) = (None, EnumColumns::default());
         let extends_parquet = self.splitter.format == RowFormat::Parquet && enums::keeps_rows(self.mode);
-        let split = self.splitter.split(results, &mut |folders, bytes, rows| {
+        let split = self.splitter.split(results, &mut |dirs, bytes, rows| {
             let file = if extends_parquet {
-                enum_columns.conform(bytes, || enums::stored_types(&self.folder, None)).map_err(|error| {
+                enum_columns.conform(bytes, || enums::stored_types(&self.dir, None)).map_err(|error| {
                     failure = Some(error);
                     io::ErrorKind::Other
                 })?
@@ -340,12 +337,12 @@ impl DatasetWriter {
                 Cow::Borrowed(bytes)
             };
             let bytes: &[u8] = &file;
-            let place = format!("{:08}", self.run.files.len());
-            let path = format!("{folders}{}", file_name(&self.run.id, &place, self.splitter.format));
+            let position = format!("{:08}", self.run.files.len());
+            let path = format!("{dirs}{}", file_name(&self.run.id, &position, self.splitter.format));
             if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {
                 self.run.types = types_of(bytes)?;
             }
-            failure = self.folder.put(&staged_path(&path), bytes, &self.run.id).err();
+            failure = self.dir.put(&staged_path(&path), bytes, &self.run.id).err();
             self.run.files.push(DatasetFile {
                 path,
                 rows,
@@ -364,14 +361,14 @@ impl Drop for DatasetWriter {
             return;
         }
         // The job commits or aborts the files of its workers. The next writer or `quipu dataset clean` removes what is left.
-        let owner = self.folder.owner_path(&self.run.id);
-        let files = self.folder.list(Selection::Private).unwrap_or_default();
+        let owner = self.dir.owner_path(&self.run.id);
+        let files = self.dir.list(Selection::Private).unwrap_or_default();
         let own = files.iter().filter(|file| {
             if self.options.direct { Some(&file.path) == owner.as_ref() } else { file.run() == Some(&self.run.id) }
         });
-        self.folder.remove_all(&Vec::from_iter(own.map(|file| file.path.as_str())));
+        self.dir.remove_all(&Vec::from_iter(own.map(|file| file.path.as_str())));
         if self.is_new_directory && self.options.direct {
-            let _ = [PRIVATE_FOLDER, ""].into_iter().try_for_each(|path| std::fs::remove_dir(self.folder.at(path)));
+            let _ = [PRIVATE_DIR, ""].into_iter().try_for_each(|path| std::fs::remove_dir(self.dir.at(path)));
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Finds rows that readers would mix with those of a run: of a dataset above or below its directory, or of another program.
 
 use super::DatasetWriter;
+use crate::dir::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
+use crate::dir::{DatasetDir, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
-use crate::folder::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
-use crate::folder::{DatasetFolder, Manifest, Selection, StoredFile};
 use crate::read::format_of_extension;
 use quipu_spec::dataset::{CommitMode, directory_of};
 use std::sync::Arc;
@@ -36,8 +36,8 @@ fn is_table(name: &str) -> bool {
 }
 
 /// Returns the innermost dataset whose readers enter a directory, with the path from there and its manifest.
-fn dataset_above(folder: &DatasetFolder) -> Option<(DatasetFolder, String, Manifest)> {
-    let mut visible = folder.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden));
+fn dataset_above(dir: &DatasetDir) -> Option<(DatasetDir, String, Manifest)> {
+    let mut visible = dir.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden));
     // The user may have no access to the directories above.
     visible.find_map(|(outer, path)| {
         let manifest = outer.manifest().ok()?.manifest;
@@ -50,7 +50,7 @@ pub fn output_file_warning(path: &str) -> Option<String> {
     if !is_table(&path[directory_of(path).len()..]) {
         return None;
     }
-    let (outer, ..) = dataset_above(&DatasetFolder::of_user(&format!("{path}/"), &Arc::default()))?;
+    let (outer, ..) = dataset_above(&DatasetDir::for_user(&format!("{path}/"), &Arc::default()))?;
     Some(format!(
         "{path} is inside the dataset in {}, whose readers would get its rows too; write to a file outside it, or add \
          the rows to that dataset with --append",
@@ -61,7 +61,7 @@ pub fn output_file_warning(path: &str) -> Option<String> {
 impl DatasetWriter {
     /// Fails if readers would get wrong rows after the commit. Returns warnings about lesser overlaps.
     pub(super) fn check_overlap(&self, manifest: &Manifest) -> Result<Vec<String>, DatasetError> {
-        let is_worker = self.folder.is_confined();
+        let is_worker = self.dir.is_confined();
         let mut overlaps = Vec::from_iter(self.enclosing_dataset(manifest));
         // Other files cause only warnings for an append, and a worker cannot show warnings.
         if !(is_worker && self.mode == CommitMode::Append) {
@@ -76,19 +76,19 @@ impl DatasetWriter {
     }
 
     fn refuses(&self, overlap: &Overlap) -> bool {
-        overlap.severity >= if self.folder.is_confined() { Severity::Suspect } else { Severity::Error }
+        overlap.severity >= if self.dir.is_confined() { Severity::Suspect } else { Severity::Error }
     }
 
     /// Returns whether no run has written here, and none may, because of a dataset above.
     pub(super) fn is_off_limits(&self) -> bool {
         let is_used = |file: &StoredFile| file.path == MANIFEST || file.run().is_some();
-        self.folder.list(Selection::Private).is_ok_and(|files| !files.iter().any(is_used))
+        self.dir.list(Selection::Private).is_ok_and(|files| !files.iter().any(is_used))
             && self.enclosing_dataset(&Manifest::default()).is_some_and(|overlap| self.refuses(&overlap))
     }
 
     fn enclosing_dataset(&self, own: &Manifest) -> Option<Overlap> {
-        let (outer, path, manifest) = dataset_above(&self.folder)?;
-        let (root, key) = (&self.folder.root, partition_key(&path));
+        let (outer, path, manifest) = dataset_above(&self.dir)?;
+        let (root, key) = (&self.dir.root, partition_key(&path));
         let has_rows_here = manifest.paths().any(|file| partition_key(directory_of(file)).starts_with(&key));
         let is_partition = path.split('/').next().is_some_and(|name| name.contains('='));
         if has_rows_here || (is_partition && !own.has_dataset()) {
@@ -107,13 +107,13 @@ impl DatasetWriter {
 
     /// Returns the worst overlap with tables below the directory that its manifest does not know.
     fn other_files(&self, earlier: &Manifest) -> Result<Option<Overlap>, DatasetError> {
-        let (files, ended) = (self.folder.list(Selection::Visible)?, earlier.ended_runs());
+        let (files, ended) = (self.dir.list(Selection::Visible)?, earlier.ended_runs());
         let is_own = |file: &StoredFile| is_final_path(&file.path) && file.run().is_some_and(|run| ended.contains(run));
         if files.iter().all(|file| file.path == MANIFEST || is_own(file)) {
             return Ok(None);
         }
         // The manifest is read after the listing, so it has the runs of all published files.
-        let manifest = self.folder.manifest()?.manifest;
+        let manifest = self.dir.manifest()?.manifest;
         let mut known = manifest.ended_runs();
         known.insert(&self.run.id);
         let nested = files.iter().filter_map(|file| file.path.strip_suffix(MANIFEST)).filter(|root| !root.is_empty());
@@ -131,7 +131,7 @@ impl DatasetWriter {
                 CommitMode::Create if has_own_format => Severity::Suspect,
                 _ => Severity::Warning,
             };
-            let (root, whole) = (&self.folder.root, self.folder.at(&file.path));
+            let (root, whole) = (&self.dir.root, self.dir.at(&file.path));
             Some(match nested.iter().find(|inner| file.path.starts_with(**inner)) {
                 Some(inner) => Overlap {
                     severity,

@@ -2,8 +2,8 @@
 //! idempotency key do. A repeat adds nothing.
 
 use super::DatasetWriter;
+use crate::dir::Manifest;
 use crate::error::DatasetError;
-use crate::folder::Manifest;
 use quipu_calc::run_ids::identity_of;
 use quipu_spec::dataset::{Dataset, PartPlace};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
@@ -72,7 +72,7 @@ impl DatasetWriter {
                 Err(DatasetError::InvalidData {
                     message: format!(
                         "this idempotency key was used in {} for another job or other input",
-                        self.folder.root
+                        self.dir.root
                     ),
                     hint: Some("nothing was written; choose a new key"),
                 })

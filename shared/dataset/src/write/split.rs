@@ -52,8 +52,8 @@ impl<T> HeldRows<T> {
         Self { partitions: BTreeMap::new(), rows: 0, bytes: 0 }
     }
 
-    fn add(&mut self, folders: String, items: impl IntoIterator<Item = T>, rows: u64, bytes: usize) {
-        let (held, count) = self.partitions.entry(folders).or_default();
+    fn add(&mut self, dirs: String, items: impl IntoIterator<Item = T>, rows: u64, bytes: usize) {
+        let (held, count) = self.partitions.entry(dirs).or_default();
         held.extend(items);
         (*count, self.rows, self.bytes) = (*count + rows, self.rows + rows, self.bytes + bytes);
     }
@@ -103,15 +103,15 @@ impl Splitter {
                 }
             }
             has_rows |= held.rows > 0;
-            for (folders, (items, rows)) in held.partitions {
-                sink(&folders, &encode(items)?, rows)?;
+            for (dirs, (items, rows)) in held.partitions {
+                sink(&dirs, &encode(items)?, rows)?;
             }
         }
         if has_rows || empty.is_empty() { Ok(()) } else { sink("", empty, 0) }
     }
 
-    fn folders<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
-        let folder = |(name, value): (&String, V)| {
+    fn dirs<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
+        let dir = |(name, value): (&String, V)| {
             // A directory whose name begins with a dot would be hidden.
             let name = escaped(name.as_bytes(), name.starts_with('.'));
             match value.as_ref() {
@@ -119,17 +119,17 @@ impl Splitter {
                 value => format!("{name}={}/", escaped(value, value == NO_VALUE.as_bytes())),
             }
         };
-        self.partition_by.iter().zip(values).map(folder).collect()
+        self.partition_by.iter().zip(values).map(dir).collect()
     }
 
     /// Returns the indexes of the partition columns, and of the columns that stay in the files.
-    fn places(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
-        let place = |wanted: &String| {
+    fn column_indices(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
+        let index = |wanted: &String| {
             let unknown = || format!("--partition-by: the output has no column {wanted}; it has {}", names.join(", "));
             names.iter().position(|name| name == wanted).ok_or_else(|| io::Error::other(unknown()))
         };
-        let keys = self.partition_by.iter().map(place).collect::<io::Result<Vec<_>>>()?;
-        let others: Vec<usize> = (0..names.len()).filter(|place| !keys.contains(place)).collect();
+        let keys = self.partition_by.iter().map(index).collect::<io::Result<Vec<_>>>()?;
+        let others: Vec<usize> = (0..names.len()).filter(|index| !keys.contains(index)).collect();
         if others.is_empty() {
             Err(io::Error::other("--partition-by leaves no column for the files"))
         } else {
@@ -140,16 +140,16 @@ impl Splitter {
     fn split_csv(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         let mut reader = csv::ReaderBuilder::new().delimiter(self.delimiter).from_reader(results);
         let names = reader.headers()?.clone();
-        let (keys, others) = self.places(&names.iter().collect::<Vec<_>>())?;
-        let line = |record: &csv::ByteRecord, places: &[usize]| {
-            csv_line(places.iter().map(|place| &record[*place]), self.delimiter)
+        let (keys, others) = self.column_indices(&names.iter().collect::<Vec<_>>())?;
+        let line = |record: &csv::ByteRecord, indices: &[usize]| {
+            csv_line(indices.iter().map(|index| &record[*index]), self.delimiter)
         };
         let (header, mut record) = (line(names.as_byte_record(), &others), csv::ByteRecord::new());
         let next = |held: &mut HeldRows<u8>| {
             let is_row = reader.read_byte_record(&mut record)?;
             if is_row {
-                let (folders, line) = (self.folders(keys.iter().map(|key| &record[*key])), line(&record, &others));
-                held.add(folders, line.iter().copied(), 1, line.len());
+                let (dirs, line) = (self.dirs(keys.iter().map(|key| &record[*key])), line(&record, &others));
+                held.add(dirs, line.iter().copied(), 1, line.len());
             }
             Ok(is_row)
         };
@@ -175,7 +175,7 @@ impl Splitter {
                     })
                     .unwrap_or_default()
             });
-            held.add(self.folders(values), line.iter().chain(b"\n").copied(), 1, line.len());
+            held.add(self.dirs(values), line.iter().chain(b"\n").copied(), 1, line.len());
             has_rows = true;
             Ok(true)
         };
@@ -206,7 +206,7 @@ impl Splitter {
         }
         let schema = ParquetRecordBatchReaderBuilder::try_new(header.clone())?.schema().clone();
         let (keys, others) =
-            self.places(&schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>())?;
+            self.column_indices(&schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>())?;
         let next = |held: &mut HeldRows<RecordBatch>| {
             let Some(group) = groups()? else { return Ok(false) };
             let reader = ParquetRecordBatchReaderBuilder::try_new(group)?;
@@ -235,7 +235,7 @@ impl Splitter {
             let taken =
                 arrow_select::take::take_record_batch(&kept, &UInt32Array::from(rows)).map_err(io::Error::other)?;
             let (rows, bytes) = (taken.num_rows(), kept.get_array_memory_size() / kept.num_rows() * taken.num_rows());
-            held.add(self.folders(values), [taken], rows as u64, bytes);
+            held.add(self.dirs(values), [taken], rows as u64, bytes);
         }
         Ok(())
     }
@@ -260,8 +260,8 @@ fn escaped(text: &[u8], escapes_first: bool) -> String {
 }
 
 /// Returns the name of a run's file. Tables are read in name order, so the position in the name orders the rows.
-pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
-    format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
+pub fn file_name(run: &str, position: &str, format: RowFormat) -> String {
+    format!("quipu-{run}-{position}.{}", format!("{format:?}").to_lowercase())
 }
 
 /// Returns the Arrow type of each column of a Parquet file.

@@ -1,9 +1,9 @@
 //! Runs that write a local directory, read back through [`open`].
 
 use super::*;
-use crate::folder::Manifest;
+use crate::dir::Manifest;
 use crate::{Cancel, Config, ReadOptions, SharedStorage, open};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::dataset::run_of;
 use quipu_spec::job::{JobKind, TableFormat, TableInput, TableSchema};
 use serde_json::json;
@@ -70,11 +70,11 @@ fn path(run: u32, k: &str) -> String {
 impl Scene {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let output_folders = SharedFolders::Below(vec![directory.path().into()]);
-        fs::create_dir(directory.path().join(PRIVATE_FOLDER)).unwrap();
+        let outputs = SharedDirs::Below(vec![directory.path().into()]);
+        fs::create_dir(directory.path().join(PRIVATE_DIR)).unwrap();
         Self {
             directory,
-            storage: SharedStorage { output_folders, ..SharedStorage::of_user(&LimitsConfig::default()) },
+            storage: SharedStorage { output_folders: outputs, ..SharedStorage::for_user(&LimitsConfig::default()) },
         }
     }
 
@@ -82,12 +82,12 @@ impl Scene {
         self.directory.path().join(path)
     }
 
-    fn folder(&self) -> DatasetFolder {
-        DatasetFolder::new(self.directory.path().to_str().unwrap(), &LimitsConfig::default()).unwrap()
+    fn dir(&self) -> DatasetDir {
+        DatasetDir::new(self.directory.path().to_str().unwrap(), &LimitsConfig::default()).unwrap()
     }
 
     fn spec(&self, run: u32, mode: &str) -> JobSpec {
-        let sink = json!({ "folder": self.folder().root, "run": id(run), "partition_by": ["k"] });
+        let sink = json!({ "folder": self.dir().root, "run": id(run), "partition_by": ["k"] });
         let kind = json!({ "eval": { "formulas": [] } });
         serde_json::from_value(json!({ "kind": kind, "format": "csv", "sink": sink, "commit": { "mode": mode } }))
             .unwrap()
@@ -137,19 +137,19 @@ impl Scene {
     }
 
     fn staged(&self) -> usize {
-        self.folder().list(Selection::Private).unwrap().iter().filter(|file| file.path.ends_with(".staged")).count()
+        self.dir().list(Selection::Private).unwrap().iter().filter(|file| file.path.ends_with(".staged")).count()
     }
 
     /// Returns the files that Quipu reads for a pattern.
     fn read(&self, pattern: &str) -> Vec<String> {
         let table = open(&[self.at(pattern)], &ReadOptions::default(), &Cancel::default()).unwrap();
-        table.names().map(|name| name.strip_prefix(&self.folder().root).unwrap().to_owned()).collect()
+        table.names().map(|name| name.strip_prefix(&self.dir().root).unwrap().to_owned()).collect()
     }
 
     /// Commits a run of partition `a` whose spec names the file of run 1 there as its table.
     fn rewrite(&self, run: u32, mode: &str) -> Result<(), DatasetError> {
         let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: Vec::new(), arrow: None };
-        let input = TableInput::Shared { path: self.folder().at(&path(1, "a")), version: None };
+        let input = TableInput::Shared { path: self.dir().at(&path(1, "a")), version: None };
         let kind = JobKind::Map { formula: "1".into(), condition: None, name: "one".into(), schema, input };
         self.run_of(&JobSpec { kind, ..self.spec(run, mode) }).commit(&self.stage(run, &["a"])).map(drop)
     }
@@ -166,7 +166,7 @@ fn staged_files_match_no_pattern() {
 fn any_process_completes_interrupted_commit() {
     let completers: [fn(&Scene); 5] = [
         |scene| drop(scene.read("")),
-        |scene| drop(scene.folder().clean(Duration::MAX).unwrap()),
+        |scene| drop(scene.dir().clean(Duration::MAX).unwrap()),
         |scene| drop(scene.run(2, "overwrite").commit(b"").unwrap()),
         |scene| assert_eq!(scene.run(2, "overwrite").abort().unwrap().unwrap().files.len(), 2),
         |scene| assert_eq!(scene.run(3, "append").abort().unwrap(), None),
@@ -239,9 +239,9 @@ fn aborted_run_cannot_be_committed() {
 #[test]
 fn abort_stops_already_prepared_commit() {
     let (scene, run) = (Scene::new(), id(1));
-    let (folder, seen) = (scene.folder(), scene.folder().manifest().unwrap());
+    let (dir, seen) = (scene.dir(), scene.dir().manifest().unwrap());
     scene.run(1, "create").abort().unwrap();
-    assert!(folder.replace_manifest(&seen, &seen.manifest, &run).unwrap_err().to_string().contains("was aborted"));
+    assert!(dir.replace_manifest(&seen, &seen.manifest, &run).unwrap_err().to_string().contains("was aborted"));
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn writer_keeps_files_of_live_run() {
 #[test]
 fn writer_removes_files_of_abandoned_runs() {
     let scene = Scene::new();
-    drop(scene.folder().claim(&id(1)).unwrap());
+    drop(scene.dir().claim(&id(1)).unwrap());
     (1..4).for_each(|run| drop(scene.stage(run, &["a"])));
     File::open(scene.at(&staged_path(&path(2, "a")))).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     scene.run(4, "create").check().unwrap();

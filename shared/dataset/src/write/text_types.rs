@@ -4,9 +4,9 @@
 //! are read if the types conflict.
 
 use super::DatasetWriter;
+use crate::dir::layout::staged_path;
+use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
-use crate::folder::layout::staged_path;
-use crate::folder::{DatasetRun, Manifest};
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::common_text_type;
 use quipu_calc::table::{InferOptions, infer};
@@ -48,7 +48,7 @@ impl DatasetWriter {
     /// Returns whether the first rows of a run's files, staged or published, are seen to have a value in `column`.
     fn has_values(&self, run: &DatasetRun, column: &str, options: InferOptions) -> bool {
         for file in run.files.iter().filter(|file| file.rows > 0).take(FILES_READ_MAX) {
-            let read = |path: &str| infer(self.folder.open_run_file(path)?, options).ok();
+            let read = |path: &str| infer(self.dir.open_run_file(path)?, options).ok();
             let Some(head) = read(&staged_path(&file.path)).or_else(|| read(&file.path)) else { continue };
             let index = head.schema.columns.iter().position(|own| same_name(&own.name, column));
             if index.is_some_and(|index| !head.empty.contains(&index)) {

@@ -29,7 +29,7 @@ pub(super) struct GroupMemory {
 
 /// The cgroups that can limit a process's memory, from its own up to the root.
 pub(super) struct ControlGroups {
-    folders: Vec<PathBuf>,
+    dirs: Vec<PathBuf>,
     files: &'static GroupFiles,
 }
 
@@ -54,22 +54,22 @@ impl ControlGroups {
         // In a container the group's path may be the host's, and the mount begins at the container's group.
         let path = Path::new(&group.pathname).strip_prefix(&mount.root).unwrap_or(Path::new(""));
         let names: PathBuf = path.components().filter(|part| matches!(part, Component::Normal(_))).collect();
-        let folders = names.ancestors().map(|part| mount.mount_point.join(part)).collect();
-        Some(Self { folders, files })
+        let dirs = names.ancestors().map(|part| mount.mount_point.join(part)).collect();
+        Some(Self { dirs, files })
     }
 
     /// Returns the directory of the process's own group.
     pub fn own(&self) -> Option<&Path> {
-        self.folders.first().map(PathBuf::as_path)
+        self.dirs.first().map(PathBuf::as_path)
     }
 
     /// Returns the percentage of time in which the process's own group waits for a CPU, if that group is a container or
     /// has a CPU quota. Otherwise it competes with the whole host, whose pressure applies.
     pub fn cpu_pressure(&self, read: impl Fn(&Path) -> Option<String>) -> Option<f32> {
-        let has_quota = |folder: &PathBuf| read(&folder.join("cpu.max")).is_some_and(|max| !max.starts_with("max"));
+        let has_quota = |dir: &PathBuf| read(&dir.join("cpu.max")).is_some_and(|max| !max.starts_with("max"));
         // Of all groups, only the host's root lacks this file. So a mount that has it shows a container.
-        let is_container = read(&self.folders.last()?.join("cgroup.type")).is_some();
-        if !is_container && !self.folders.iter().any(has_quota) {
+        let is_container = read(&self.dirs.last()?.join("cgroup.type")).is_some();
+        if !is_container && !self.dirs.iter().any(has_quota) {
             return None;
         }
         let text = read(&self.own()?.join("cpu.pressure"))?;
@@ -79,16 +79,17 @@ impl ControlGroups {
     /// Returns the tightest limits. `read` returns the contents of a file, if it exists.
     pub fn memory(&self, read: impl Fn(&Path) -> Option<String>) -> GroupMemory {
         let mut tightest = GroupMemory::default();
-        for folder in &self.folders {
-            let number = |file: &str| read(&folder.join(file))?.trim().parse::<u64>().ok();
+        for dir in &self.dirs {
+            let number = |file: &str| read(&dir.join(file))?.trim().parse::<u64>().ok();
             // An unlimited group has "max", or a number larger than any real memory.
             let Some(limit) = self.files.limits.iter().filter_map(|file| number(file)).min() else { continue };
-            let stat = read(&folder.join("memory.stat")).unwrap_or_default();
-            let of_stat =
+            let stat = read(&dir.join("memory.stat")).unwrap_or_default();
+            let stat_value =
                 |key: &str| stat.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok());
-            let used = number(self.files.used).unwrap_or(0).saturating_sub(of_stat(self.files.droppable).unwrap_or(0));
+            let used =
+                number(self.files.used).unwrap_or(0).saturating_sub(stat_value(self.files.droppable).unwrap_or(0));
             // In version 1, this key also covers the groups outside the container.
-            let limit = of_stat("hierarchical_memory_limit").map_or(limit, |outer: u64| outer.min(limit));
+            let limit = stat_value("hierarchical_memory_limit").map_or(limit, |outer: u64| outer.min(limit));
             let least = |known: Option<u64>, new: u64| Some(known.map_or(new, |known| known.min(new)));
             tightest.limit_bytes = least(tightest.limit_bytes, limit);
             tightest.available_bytes = least(tightest.available_bytes, limit.saturating_sub(used));

@@ -129,7 +129,7 @@ impl Dialer {
         // The certificate is checked against the cluster's authorities, and its name with the preface, so the server's
         // name is not needed here.
         let mut stream = self.connector.connect(ServerName::IpAddress(address.ip().into()), stream).await?;
-        let channel = Channel::of_client(stream.get_ref().1)?;
+        let channel = Channel::from_client(stream.get_ref().1)?;
         let name = read_preface(&mut stream, Side::Server, &channel, &self.trust).await?;
         if name.role() != Role::Master {
             return Err(HandshakeError::WrongRole(name.to_string(), Role::Master));

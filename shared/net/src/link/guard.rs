@@ -242,12 +242,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedRead<S> {
             return self.gate.fail(ErrorKind::TimedOut, "the peer did not authenticate in time");
         }
         let mut bytes = [0; PREAUTH_READ_BYTES];
-        let room = budget.min(out.remaining()).min(PREAUTH_READ_BYTES);
-        if room == 0 {
+        let capacity = budget.min(out.remaining()).min(PREAUTH_READ_BYTES);
+        if capacity == 0 {
             // With the budget used up, the stream waits for `authenticate`, `close` or the deadline.
             return Poll::Pending;
         }
-        let mut small = ReadBuf::new(&mut bytes[..room]);
+        let mut small = ReadBuf::new(&mut bytes[..capacity]);
         match Pin::new(&mut self.stream).poll_read(cx, &mut small) {
             Poll::Ready(Ok(())) => {
                 out.put_slice(small.filled());

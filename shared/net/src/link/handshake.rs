@@ -94,14 +94,14 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    pub(super) fn of_server(tls: &rustls::ServerConnection) -> Result<Self, HandshakeError> {
+    pub(super) fn from_server(tls: &rustls::ServerConnection) -> Result<Self, HandshakeError> {
         Self::new(tls.peer_certificates(), |proof, token| {
             tls.export_keying_material(proof, EXPORTER_LABEL, Some(b"proof"))?;
             tls.export_keying_material(token, EXPORTER_LABEL, Some(b"session")).map(drop)
         })
     }
 
-    pub(super) fn of_client(tls: &rustls::ClientConnection) -> Result<Self, HandshakeError> {
+    pub(super) fn from_client(tls: &rustls::ClientConnection) -> Result<Self, HandshakeError> {
         Self::new(tls.peer_certificates(), |proof, token| {
             tls.export_keying_material(proof, EXPORTER_LABEL, Some(b"proof"))?;
             tls.export_keying_material(token, EXPORTER_LABEL, Some(b"session")).map(drop)
@@ -113,7 +113,7 @@ impl Channel {
         export: impl FnOnce(&mut [u8; 32], &mut SessionToken) -> Result<(), rustls::Error>,
     ) -> Result<Self, HandshakeError> {
         let leaf = certificates.and_then(<[_]>::first).ok_or(HandshakeError::NoCertificate)?;
-        let (certified, joined) = (CertificateNames::of(leaf), JoinedWorker::of(leaf));
+        let (certified, joined) = (CertificateNames::from_certificate(leaf), JoinedWorker::from_certificate(leaf));
         let mut channel = Self { proof: [0; 32], token: [0; 16], certified, joined };
         export(&mut channel.proof, &mut channel.token)?;
         Ok(channel)

@@ -86,7 +86,8 @@ pub enum JoinRefusal {
     #[error("there are {0} joined workers already (limits.joined_workers_max)")]
     Full(u32),
     #[error("the master can't answer now: {0}")]
-    Trouble(String),
+    #[serde(rename = "Trouble")]
+    Unavailable(String),
     #[error("the master is a follower, and the leader is at {0}")]
     NotLeader(SocketAddr),
 }
@@ -94,7 +95,7 @@ pub enum JoinRefusal {
 impl JoinRefusal {
     /// Whether the same request may be granted later.
     fn is_passing(&self) -> bool {
-        matches!(self, Self::Trouble(_) | Self::NotLeader(_))
+        matches!(self, Self::Unavailable(_) | Self::NotLeader(_))
     }
 }
 
@@ -160,7 +161,7 @@ pub(super) async fn answer(
     };
     let decided = decided.map_err(|refusal| match (refusal, leader) {
         // A follower may not have replicated a new token yet.
-        (JoinRefusal::Trouble(_) | JoinRefusal::BadToken, Some(leader)) => JoinRefusal::NotLeader(leader),
+        (JoinRefusal::Unavailable(_) | JoinRefusal::BadToken, Some(leader)) => JoinRefusal::NotLeader(leader),
         (refusal, _) => refusal,
     });
     let signed = decided.and_then(|worker| {
@@ -168,7 +169,7 @@ pub(super) async fn answer(
         trust
             .sign_worker(&asked.request, &worker, SystemTime::now(), life)
             .map(|signed| (worker, signed))
-            .map_err(|error| JoinRefusal::Trouble(error.to_string()))
+            .map_err(|error| JoinRefusal::Unavailable(error.to_string()))
     });
     match signed {
         Ok((worker, (certificate, authorities))) => {

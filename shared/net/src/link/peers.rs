@@ -45,7 +45,7 @@ impl PeerChannel {
     {
         let mut stream = begun.into_stream(Arc::clone(&self.server)).await?;
         let name = async {
-            let channel = Channel::of_server(stream.get_ref().1)?;
+            let channel = Channel::from_server(stream.get_ref().1)?;
             write_preface(&mut stream, Side::Server, &channel, &self.trust).await?;
             self.check_role(read_preface(&mut stream, Side::Client, &channel, &self.trust).await?)
         };
@@ -61,7 +61,7 @@ impl PeerChannel {
         let name = ServerName::IpAddress(address.ip().into());
         let mut stream = TlsConnector::from(Arc::clone(&self.client)).connect(name, stream).await?;
         let name = async {
-            let channel = Channel::of_client(stream.get_ref().1)?;
+            let channel = Channel::from_client(stream.get_ref().1)?;
             let name = self.check_role(read_preface(&mut stream, Side::Server, &channel, &self.trust).await?)?;
             write_preface(&mut stream, Side::Client, &channel, &self.trust).await?;
             Ok::<_, HandshakeError>(name)

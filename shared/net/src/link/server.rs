@@ -6,7 +6,7 @@ use super::hub::{self, Hub};
 use super::join::{self, WorkerRegistry};
 use super::node::Node;
 use super::{LinkError, MasterLink};
-use crate::log_pace::LogRateLimiter;
+use crate::log_rate::LogRateLimiter;
 use crate::tasks;
 use crate::trust::proof::Side;
 use crate::trust::tls::JOIN_PROTOCOL;
@@ -133,14 +133,14 @@ impl Acceptance {
         if is_for_certificate && let Some((registry, tls)) = &self.joining {
             let mut stream = start.into_stream(Arc::clone(tls)).await?;
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let certified = certificate.and_then(JoinedWorker::of);
+            let certified = certificate.and_then(JoinedWorker::from_certificate);
             return join::answer(&mut stream, certified, &self.trust, &**registry, (self.leader)()).await;
         }
         let mut stream = start.into_stream(Arc::clone(&self.tls)).await?;
-        let channel = Channel::of_server(stream.get_ref().1)?;
+        let channel = Channel::from_server(stream.get_ref().1)?;
         write_preface(&mut stream, Side::Server, &channel, &self.trust).await?;
-        let told = (self.status)();
-        write_status(&mut stream, told).await?;
+        let announced = (self.status)();
+        write_status(&mut stream, announced).await?;
         let name = read_preface(&mut stream, Side::Client, &channel, &self.trust).await?;
         if name.role() != Role::Worker {
             return Err(HandshakeError::WrongRole(name.to_string(), Role::Worker));
@@ -153,7 +153,7 @@ impl Acceptance {
         let admission = self.hub.admit(&name, channel.token, joined.clone())?;
         // Check again: a revocation since the first check found no session to close.
         self.check_member(joined.as_ref())?;
-        if (self.status)() != told {
+        if (self.status)() != announced {
             return Err(HandshakeError::LeaderChanged);
         }
         stream.get_mut().1.set_buffer_limit(Some(super::TLS_BUFFER_BYTES));

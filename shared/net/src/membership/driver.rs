@@ -78,7 +78,7 @@ enum Envelope<'a> {
     Knock(Peer),
     /// Notifies a member that it is suspected, so that it can refute that.
     Suspicion {
-        of: Peer,
+        suspect: Peer,
         incarnation: Incarnation,
         by: Peer,
     },
@@ -345,8 +345,8 @@ impl Driver {
                 self.settle(now, result);
             }
             Envelope::Knock(peer) => self.answer(now, from, &peer),
-            Envelope::Suspicion { of, incarnation, by } => {
-                if of == *self.protocol.identity() && by.member.gossip != of.member.gossip {
+            Envelope::Suspicion { suspect, incarnation, by } => {
+                if suspect == *self.protocol.identity() && by.member.gossip != suspect.member.gossip {
                     self.refute(now, incarnation, by);
                 }
             }
@@ -400,14 +400,14 @@ impl Driver {
             if seed != me.member.gossip {
                 if self.reported.is_empty() {
                     // Send this first, so that a receiver that can't open the knock can report this node's cluster id.
-                    self.tell_relative(now, seed, true);
+                    self.send_to_relative(now, seed, true);
                 }
                 self.send(now, seed, &Envelope::Knock(me.clone()));
             }
         }
     }
 
-    fn tell_relative(&mut self, now: Now, to: SocketAddr, wants_answer: bool) {
+    fn send_to_relative(&mut self, now: Now, to: SocketAddr, wants_answer: bool) {
         let Some(relatives) = &mut self.relatives else { return };
         let message = RelativeMessage { cluster_id: relatives.cluster_id.clone(), wants_answer };
         if let Ok(message) = postcard::to_stdvec(&message) {
@@ -422,7 +422,7 @@ impl Driver {
             Ok(Some(message)) => match postcard::from_bytes::<RelativeMessage>(&message) {
                 Ok(message) if message.cluster_id != relatives.cluster_id => {
                     if message.wants_answer {
-                        self.tell_relative(now, from, false);
+                        self.send_to_relative(now, from, false);
                     }
                     Some(message.cluster_id)
                 }
@@ -504,7 +504,7 @@ impl Driver {
             return;
         }
         let by = self.protocol.identity().clone();
-        self.send(now, suspect.member.gossip, &Envelope::Suspicion { of: suspect.clone(), incarnation, by });
+        self.send(now, suspect.member.gossip, &Envelope::Suspicion { suspect: suspect.clone(), incarnation, by });
         let due = now.mono + self.timing.suspicion / (APPEALS + 1);
         self.schedule(due, TimerTask::Appeal { suspect, incarnation, left: left - 1 });
     }

@@ -254,12 +254,12 @@ impl GossipHandle {
 
     /// Calls the callback for each member and each change, until gossip ends. `None` means that the full member list follows.
     /// It comes first, and again whenever the caller fell behind.
-    pub async fn follow(&self, mut tell: impl FnMut(Option<MemberEvent>)) {
+    pub async fn follow(&self, mut on_event: impl FnMut(Option<MemberEvent>)) {
         loop {
             let mut events = self.events();
-            tell(None);
+            on_event(None);
             while let Some(event) = events.recv().await {
-                tell(Some(event));
+                on_event(Some(event));
             }
             // The stream ends when gossip stops or this task falls behind. In the second case, subscribe again.
             tokio::select! {

@@ -267,7 +267,7 @@ impl Sealer {
         chunk: Vec<u8>,
     ) -> Result<Option<Vec<u8>>, SealError> {
         if !self.partials.contains_key(&id) {
-            self.make_room(now, id.0);
+            self.evict_partials(now, id.0);
             self.partial_order.push_back(id);
             let partial = Partial { fragments: vec![None; fragments], missing: fragments, born: now.mono };
             self.partials.insert(id, partial);
@@ -286,7 +286,7 @@ impl Sealer {
     }
 
     /// Drops messages that have waited too long, and the oldest one if a limit is reached.
-    fn make_room(&mut self, now: Now, session: [u8; 16]) {
+    fn evict_partials(&mut self, now: Now, session: [u8; 16]) {
         let oldest = now.mono.saturating_sub(PARTIAL_TTL);
         let expired = |id| self.partials.get(id).is_none_or(|partial: &Partial| partial.born < oldest);
         for _ in 0..self.partial_order.iter().take_while(|id| expired(id)).count() {
@@ -323,7 +323,7 @@ impl Window {
     }
 
     fn is_new(&self, counter: u64) -> bool {
-        let (word, bit) = Self::place(counter);
+        let (word, bit) = Self::bit_position(counter);
         counter > self.newest || (self.newest - counter < WINDOW && self.bits[word] & bit == 0)
     }
 
@@ -337,18 +337,18 @@ impl Window {
                 self.bits.fill(0);
             } else {
                 for skipped in self.newest + 1..=counter {
-                    let (word, bit) = Self::place(skipped);
+                    let (word, bit) = Self::bit_position(skipped);
                     self.bits[word] &= !bit;
                 }
             }
             self.newest = counter;
         }
-        let (word, bit) = Self::place(counter);
+        let (word, bit) = Self::bit_position(counter);
         self.bits[word] |= bit;
         Ok(())
     }
 
-    fn place(counter: u64) -> (usize, u64) {
+    fn bit_position(counter: u64) -> (usize, u64) {
         (((counter % WINDOW) / 64) as usize, 1 << (counter % 64))
     }
 }

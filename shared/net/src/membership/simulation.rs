@@ -665,10 +665,10 @@ fn clock_skew_is_reported_on_both_sides() {
             assert_eq!(node.unwrap().as_str(), "worker-2");
             assert!((skew_ms - off_ms).abs() < 100, "{skew_ms}");
         }
-        let told = network.events(2, Duration::ZERO).any(
+        let is_reported = network.events(2, Duration::ZERO).any(
             |event| matches!(event, MemberEvent::ClockSkew { node: Some(node), .. } if node.as_str() == "worker-0"),
         );
-        assert!(told, "the node with the wrong clock reported no skew");
+        assert!(is_reported, "the node with the wrong clock reported no skew");
         assert_eq!(network.nodes[0].driver.members().count(), 1);
     }
 }

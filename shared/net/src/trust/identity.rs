@@ -125,7 +125,7 @@ impl NodeTrust {
                 certify(authority.sign_node(name.as_str(), now)?, &provider)?
             }
             CertificateSource::Own(own) => certify_own(&own.files, &provider, now)?,
-            // Only `of_joined` creates this source.
+            // Only `for_joined_worker` creates this source.
             CertificateSource::Master => {
                 return Err(NodeKeyError::new("a node's certificate", "it holds no secret").into());
             }
@@ -139,7 +139,7 @@ impl NodeTrust {
     }
 
     /// Creates the trust of a worker that joined without the secret, under the node id in its certificate.
-    pub fn of_joined(credentials: &WorkerCredentials, boot_id: Uuid) -> Result<Self, TrustError> {
+    pub fn for_joined_worker(credentials: &WorkerCredentials, boot_id: Uuid) -> Result<Self, TrustError> {
         let provider = crypto_provider();
         let mut roots = RootCertStore::empty();
         for authority in &credentials.authorities {
@@ -166,7 +166,9 @@ impl NodeTrust {
     /// derived authority.
     pub fn fingerprint(&self) -> Option<Fingerprint> {
         match &self.source {
-            CertificateSource::Derived { authority, .. } => Some(Fingerprint::of(authority.certificate())),
+            CertificateSource::Derived { authority, .. } => {
+                Some(Fingerprint::from_certificate(authority.certificate()))
+            }
             CertificateSource::Own(_) | CertificateSource::Master => None,
         }
     }
@@ -200,10 +202,10 @@ impl NodeTrust {
     /// Reports an operator's certificate with the wrong name at startup, rather than at the first refused connection.
     fn check_own_name(&self) -> Result<(), TrustError> {
         let current = self.link.current();
-        let names = current
-            .cert
-            .first()
-            .map_or_else(|| CertificateNames::of(&CertificateDer::from(&[][..])), CertificateNames::of);
+        let names = current.cert.first().map_or_else(
+            || CertificateNames::from_certificate(&CertificateDer::from(&[][..])),
+            CertificateNames::from_certificate,
+        );
         if self.accepts_name(&names, &self.name) {
             return Ok(());
         }
@@ -250,11 +252,11 @@ impl NodeTrust {
     /// Warns about certificates that expire soon, and checks hourly whether one is due for renewal. Never returns. The
     /// node must spawn this after creating all its certificates.
     pub async fn keep_renewed(self: Arc<Self>) {
-        let mut told = HashMap::new();
+        let mut warned = HashMap::new();
         loop {
             for CertificateLife { certificate, days_left, .. } in self.ends_soon(SystemTime::now()) {
                 let days_left = days_left.floor();
-                if told.insert(certificate, days_left) != Some(days_left) {
+                if warned.insert(certificate, days_left) != Some(days_left) {
                     tracing::warn!(certificate, days_left, "certificate expires soon; write a new one to its file");
                 }
             }

@@ -31,7 +31,7 @@ const JOINED_LABEL: &str = "joined";
 pub struct Fingerprint([u8; 32]);
 
 impl Fingerprint {
-    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         Self(Sha256::digest(certificate).into())
     }
 }
@@ -124,7 +124,7 @@ impl JoinedWorker {
     }
 
     /// Reads the identity from a verified certificate. Returns `None` for a node that holds the secret.
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let names = parsed.subject_alternative_name().ok()??;
         let [GeneralName::DNSName(name)] = names.value.general_names[..] else { return None };
@@ -195,7 +195,7 @@ impl WorkerCredentials {
             what: "the certificate of a joined worker".to_owned(),
             problem: problem.to_owned(),
         };
-        let worker = JoinedWorker::of(&certificate).ok_or_else(|| fail("it names no joined worker"))?;
+        let worker = JoinedWorker::from_certificate(&certificate).ok_or_else(|| fail("it names no joined worker"))?;
         let (_, parsed) = X509Certificate::from_der(&certificate).map_err(|_| fail("it can't be parsed"))?;
         let at = |time: x509_parser::time::ASN1Time| {
             UNIX_EPOCH + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or(0))

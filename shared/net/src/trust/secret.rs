@@ -170,16 +170,16 @@ impl ClusterSecret {
         }
         let secret = Self::generate()?;
         let io = |source| SecretError::Io { doing: "create", path: path.to_owned(), source };
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io)?;
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io)?;
         let name = format!(".{}.new", uuid::Uuid::new_v4().simple());
-        let fresh = folder.join(name);
+        let fresh = dir.join(name);
         let linked = secret.write_new(&fresh).and_then(|()| std::fs::hard_link(&fresh, path));
         let removed = std::fs::remove_file(&fresh);
         match linked {
             Ok(()) => {
                 removed.map_err(io)?;
-                File::open(folder).and_then(|folder| folder.sync_all()).map_err(io)?;
+                File::open(dir).and_then(|dir| dir.sync_all()).map_err(io)?;
                 Ok(secret)
             }
             // Another process won the race, so its secret is the cluster's.
@@ -278,15 +278,15 @@ pub fn read_guarded(path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretError> {
 
 /// Atomically writes or replaces a secret file, with mode 0600.
 pub(super) fn write_guarded(path: &Path, text: &[u8]) -> Result<(), SecretError> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let fresh = folder.join(format!(".{}.new", uuid::Uuid::new_v4().simple()));
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let fresh = dir.join(format!(".{}.new", uuid::Uuid::new_v4().simple()));
     let write = || {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?;
         file.write_all(text)?;
         file.sync_all()?;
         std::fs::rename(&fresh, path)?;
-        File::open(folder)?.sync_all()
+        File::open(dir)?.sync_all()
     };
     write().map_err(|source| {
         // The temporary file may not exist.
@@ -307,9 +307,9 @@ pub fn random_token(prefix: &str) -> Result<Zeroizing<String>, SecretError> {
 
 /// Whether systemd guards this file (`LoadCredential=`). It gives the service's user access by an access control list,
 /// whose mask appears as the group's permissions.
-fn is_credential(path: &Path, folder: Option<&OsStr>) -> bool {
+fn is_credential(path: &Path, dir: Option<&OsStr>) -> bool {
     let plain = path.components().all(|part| part != Component::ParentDir);
-    plain && folder.map(Path::new).is_some_and(|folder| folder.is_absolute() && path.starts_with(folder))
+    plain && dir.map(Path::new).is_some_and(|dir| dir.is_absolute() && path.starts_with(dir))
 }
 
 /// Refuses a secret file that other users can access.
@@ -394,10 +394,10 @@ mod tests {
 
     #[test]
     fn credentials_are_confined_to_directory() {
-        let folder = Some(OsStr::new("/run/credentials/quipu.service"));
-        assert!(is_credential(Path::new("/run/credentials/quipu.service/secret"), folder));
-        assert!(!is_credential(Path::new("/run/credentials/quipu.service/../secret"), folder));
-        assert!(!is_credential(Path::new("/etc/quipu/secret"), folder));
+        let dir = Some(OsStr::new("/run/credentials/quipu.service"));
+        assert!(is_credential(Path::new("/run/credentials/quipu.service/secret"), dir));
+        assert!(!is_credential(Path::new("/run/credentials/quipu.service/../secret"), dir));
+        assert!(!is_credential(Path::new("/etc/quipu/secret"), dir));
         assert!(!is_credential(Path::new("/etc/quipu/secret"), None));
         assert!(!is_credential(Path::new("secret"), Some(OsStr::new(""))));
     }

@@ -32,8 +32,8 @@ fn trust(secret: &ClusterSecret, role: Role, now: SystemTime) -> NodeTrust {
     NodeTrust::new(secret, "test", name(role), &Pki::Derived, now).unwrap()
 }
 
-fn write(folder: &Path, file: &str, text: &str, mode: u32) -> PathBuf {
-    let path = folder.join(file);
+fn write(dir: &Path, file: &str, text: &str, mode: u32) -> PathBuf {
+    let path = dir.join(file);
     std::fs::write(&path, text).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
     path
@@ -73,9 +73,9 @@ fn handshake(
 
 #[test]
 fn secret_file_may_hold_several_secrets() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let text = format!("# a comment\n\n  {}  \r\n{}=\n", *secret(1).to_line(), *secret(2).to_line());
-    let read = ClusterSecret::read(&write(folder.path(), "s", &text, 0o600)).unwrap();
+    let read = ClusterSecret::read(&write(dir.path(), "s", &text, 0o600)).unwrap();
     assert_eq!(read.count(), 2);
     assert_eq!(read.derive("c", INFO_GOSSIP), secret(1).derive("c", INFO_GOSSIP));
     assert_eq!(read.gossip_keys("c")[1], secret(2).gossip_keys("c")[0]);
@@ -83,15 +83,15 @@ fn secret_file_may_hold_several_secrets() {
 
 #[test]
 fn wide_mode_is_refused_with_its_fix() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // 0640 is left out: it is accepted if root owns the file, as when root runs the tests.
     for mode in [0o644, 0o604, 0o660, 0o601] {
-        let path = write(folder.path(), &format!("s{mode}"), &secret(1).to_line(), mode);
+        let path = write(dir.path(), &format!("s{mode}"), &secret(1).to_line(), mode);
         let error = ClusterSecret::read(&path).unwrap_err();
         assert!(matches!(error, SecretError::ModeTooWide { .. }), "{error}");
         assert!(error.to_string().contains(&format!("chmod 600 {}", path.display())), "{error}");
     }
-    let path = write(folder.path(), "narrow", &secret(1).to_line(), 0o400);
+    let path = write(dir.path(), "narrow", &secret(1).to_line(), 0o400);
     assert!(ClusterSecret::read(&path).is_ok());
 }
 
@@ -121,8 +121,8 @@ fn debug_output_shows_no_secret() {
 
 #[test]
 fn missing_secret_file_is_created_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("deep/state/secret");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("deep/state/secret");
     let threads: Vec<_> = (0..8)
         .map(|_| {
             let path = path.clone();
@@ -139,11 +139,11 @@ fn missing_secret_file_is_created_once() {
 
 #[test]
 fn unreadable_file_is_not_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = write(folder.path(), "s", "garbage", 0o600);
+    let dir = tempfile::tempdir().unwrap();
+    let path = write(dir.path(), "s", "garbage", 0o600);
     assert!(matches!(ClusterSecret::load_or_create(&path), Err(SecretError::Line { line: 1, .. })));
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "garbage");
-    let missing = ClusterSecret::read(&folder.path().join("none")).unwrap_err();
+    let missing = ClusterSecret::read(&dir.path().join("none")).unwrap_err();
     assert!(matches!(missing, SecretError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound));
 }
 
@@ -204,9 +204,9 @@ fn node_certificates_serve_both_link_ends() {
     let (client, server) =
         handshake(worker.link_client_config().unwrap(), master.link_server_config().unwrap(), "ignored").unwrap();
     assert_eq!(server.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
-    let seen = CertificateNames::of(&server.peer_certificates().unwrap()[0]);
+    let seen = CertificateNames::from_certificate(&server.peer_certificates().unwrap()[0]);
     assert!(master.accepts_name(&seen, worker.name()) && !master.accepts_name(&seen, master.name()));
-    let seen = CertificateNames::of(&client.peer_certificates().unwrap()[0]);
+    let seen = CertificateNames::from_certificate(&client.peer_certificates().unwrap()[0]);
     assert!(worker.accepts_name(&seen, master.name()) && !worker.accepts_name(&seen, &name(Role::Master)));
 }
 
@@ -332,8 +332,8 @@ fn http_certificate_covers_only_its_hosts() {
 #[test]
 fn http_can_use_separate_certificate() {
     let now = SystemTime::now();
-    let folder = tempfile::tempdir().unwrap();
-    let own = own_files(folder.path(), &["calc.example"]);
+    let dir = tempfile::tempdir().unwrap();
+    let own = own_files(dir.path(), &["calc.example"]);
     let master = trust(&secret(1), Role::Master, now);
     let server = master.http_server_config(&[], Some(&own.files), now).unwrap();
     let client =
@@ -342,7 +342,7 @@ fn http_can_use_separate_certificate() {
     // Use a fresh client, because one that has connected before would resume its session.
     let before = client(&own);
     assert!(!master.renew_if_due(now).unwrap(), "unchanged files");
-    let renewed = own_files(folder.path(), &["calc.example"]);
+    let renewed = own_files(dir.path(), &["calc.example"]);
     assert!(master.renew_if_due(now).unwrap());
     handshake(client(&renewed), server.clone(), "calc.example").unwrap();
     assert!(handshake(before, server, "calc.example").is_err(), "another authority has signed the new one");
@@ -351,7 +351,7 @@ fn http_can_use_separate_certificate() {
 }
 
 /// Writes a new custom authority and a certificate with these names to files.
-fn own_files(folder: &Path, dns: &[&str]) -> OwnCertificate {
+fn own_files(dir: &Path, dns: &[&str]) -> OwnCertificate {
     let hosts: Vec<String> = dns.iter().map(|&host| host.to_owned()).collect();
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(hosts).unwrap();
@@ -364,18 +364,18 @@ fn own_files(folder: &Path, dns: &[&str]) -> OwnCertificate {
     let certificate = params.signed_by(&key, &rcgen::Issuer::from_params(&ca, &ca_key)).unwrap();
     OwnCertificate {
         files: CertificateFiles {
-            certificate: write(folder, "cert.pem", &certificate.pem(), 0o644),
-            key: write(folder, "key.pem", &key.serialize_pem(), 0o600),
+            certificate: write(dir, "cert.pem", &certificate.pem(), 0o644),
+            key: write(dir, "key.pem", &key.serialize_pem(), 0o600),
             accept_expired: false,
         },
-        authorities: write(folder, "ca.pem", &ca_pem, 0o644),
+        authorities: write(dir, "ca.pem", &ca_pem, 0o644),
     }
 }
 
 #[test]
 fn own_certificates_replace_derived_authority() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = own_files(folder.path(), &["worker-7.example", "localhost"]);
+    let dir = tempfile::tempdir().unwrap();
+    let files = own_files(dir.path(), &["worker-7.example", "localhost"]);
     let now = SystemTime::now();
     let own_name = node_name(Role::Worker, &NodeId::try_from("worker-7".to_owned()).unwrap(), Uuid::new_v4());
     let own = NodeTrust::new(&secret(1), "test", own_name, &Pki::Own(files.clone()), now).unwrap();
@@ -393,14 +393,14 @@ fn own_certificates_replace_derived_authority() {
     std::fs::write(&files.files.certificate, "torn").unwrap();
     assert!(own.renew_if_due(now).is_err());
     link(&own, &own).unwrap();
-    own_files(folder.path(), &["worker-7.example"]);
+    own_files(dir.path(), &["worker-7.example"]);
     assert!(own.renew_if_due(now).unwrap(), "replaced files");
 }
 
 #[test]
 fn expired_certificate_needs_opt_in() {
-    let folder = tempfile::tempdir().unwrap();
-    let OwnCertificate { files, .. } = own_files(folder.path(), &["calc.example"]);
+    let dir = tempfile::tempdir().unwrap();
+    let OwnCertificate { files, .. } = own_files(dir.path(), &["calc.example"]);
     let (now, master) = (SystemTime::now(), trust(&secret(1), Role::Master, SystemTime::now()));
     let after_its_end = SystemTime::UNIX_EPOCH + Duration::from_secs(4_000 * 366 * 86_400);
     let refused = master.http_server_config(&[], Some(&files), after_its_end).unwrap_err().to_string();
@@ -416,8 +416,8 @@ fn expired_certificate_needs_opt_in() {
 
 #[test]
 fn misnamed_certificate_fails_at_startup() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = own_files(folder.path(), &["worker-8.example"]);
+    let dir = tempfile::tempdir().unwrap();
+    let files = own_files(dir.path(), &["worker-8.example"]);
     let own_name = node_name(Role::Worker, &NodeId::try_from("worker-7".to_owned()).unwrap(), Uuid::new_v4());
     let error = NodeTrust::new(&secret(1), "test", own_name, &Pki::Own(files), SystemTime::now()).unwrap_err();
     assert!(matches!(error, TrustError::Tls { .. }));
@@ -457,10 +457,10 @@ fn malformed_node_names_are_rejected() {
 #[test]
 fn own_certificate_matches_by_first_label() {
     let names = |dns: &[&str]| {
-        let folder = tempfile::tempdir().unwrap();
-        let files = own_files(folder.path(), dns);
+        let dir = tempfile::tempdir().unwrap();
+        let files = own_files(dir.path(), dns);
         let pem = std::fs::read(files.files.certificate).unwrap();
-        CertificateNames::of(
+        CertificateNames::from_certificate(
             &<rustls_pki_types::CertificateDer<'_> as rustls_pki_types::pem::PemObject>::from_pem_slice(&pem).unwrap(),
         )
     };

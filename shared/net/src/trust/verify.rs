@@ -100,7 +100,7 @@ pub struct CertificateNames(Vec<String>);
 
 impl CertificateNames {
     /// Reads the names of a verified certificate; empty if it has none.
-    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Self(Vec::new()) };
         let Ok(Some(names)) = parsed.subject_alternative_name() else { return Self(Vec::new()) };
         let dns = names.value.general_names.iter().filter_map(|name| match name {
@@ -161,11 +161,11 @@ fn authority_of_master(
     end_entity: &CertificateDer<'_>,
     chain: &[CertificateDer<'_>],
 ) -> Result<Arc<RootCertStore>, rustls::Error> {
-    let authority = chain.iter().find(|certificate| Fingerprint::of(certificate) == wanted);
+    let authority = chain.iter().find(|certificate| Fingerprint::from_certificate(certificate) == wanted);
     let mut roots = RootCertStore::empty();
     roots.add(authority.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned())?;
     // Only a holder of the secret can sign a master's name.
-    if !CertificateNames::of(end_entity).is_of_a_master() {
+    if !CertificateNames::from_certificate(end_entity).is_of_a_master() {
         return Err(CertificateError::ApplicationVerificationFailure.into());
     }
     Ok(Arc::new(roots))

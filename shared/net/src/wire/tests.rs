@@ -202,8 +202,8 @@ fn commands() -> Vec<WorkerCommand> {
     ];
     commands.push(open_job(JobSpec::new(JobKind::Eval { formulas: Vec::new() })));
     commands.push(WorkerCommand::CloseJob { job: JobId(300) });
-    let (path, folder) = ("/t".into(), Some("/".into()));
-    let range = FileRange { path, folder, version: None, offset: 1, len: 300, records_after: [2, 3] };
+    let (path, dir) = ("/t".into(), Some("/".into()));
+    let range = FileRange { path, dir, version: None, offset: 1, len: 300, records_after: [2, 3] };
     let (node, address): (NodeId, _) = ("worker-1".to_owned().try_into().unwrap(), ([10, 0, 0, 1], 300).into());
     let name = crate::trust::node_name(quipu_spec::ids::Role::Worker, &node, STORE);
     let ticket = KEY.issue(&name, &Default::default(), JobId(300), 1);

@@ -4,7 +4,7 @@
 //! provides the context [`LOCAL`], and holds a lock on its file while it runs.
 
 use super::{Config, ConfigError, ConfigSources};
-use crate::private::own_folder;
+use crate::private::own_dir;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,18 +16,18 @@ pub const LOCAL: &str = "local";
 pub(super) const CONTEXT_VARIABLE: &str = "QUIPU_CONTEXT";
 /// Maximum length of a context's name, which is also a file name.
 const NAME_CHARS_MAX: usize = 64;
-const ENDING: &str = "toml";
+const EXTENSION: &str = "toml";
 
 /// The contexts of a user.
 #[derive(Clone, Debug)]
 pub struct Contexts {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Contexts {
     /// Returns the user's contexts, or `None` if the user has no home directory.
-    pub fn of(surroundings: &ConfigSources) -> Option<Self> {
-        surroundings.user_folder().map(|folder| Self { folder: folder.join("contexts") })
+    pub fn from_sources(config_sources: &ConfigSources) -> Option<Self> {
+        config_sources.user_dir().map(|dir| Self { dir: dir.join("contexts") })
     }
 
     /// Whether `name` is a valid context name: letters, digits, `-`, `_` and `.`, without a leading dot.
@@ -37,11 +37,11 @@ impl Contexts {
     }
 
     pub(super) fn file(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{name}.{ENDING}"))
+        self.dir.join(format!("{name}.{EXTENSION}"))
     }
 
     fn chosen(&self) -> PathBuf {
-        self.folder.join("in-use")
+        self.dir.join("in-use")
     }
 
     /// Returns the name of the current context.
@@ -52,11 +52,11 @@ impl Contexts {
 
     /// Returns the sorted names of all contexts. Omits [`LOCAL`] if its cluster has stopped.
     pub fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let name = |entry: fs::DirEntry| {
             let path = entry.path();
             let name = path.file_stem()?.to_str()?.to_owned();
-            (path.extension()? == ENDING && Self::is_name(&name)).then_some(name)
+            (path.extension()? == EXTENSION && Self::is_name(&name)).then_some(name)
         };
         let mut names: Vec<String> = entries.filter_map(name).filter(|name| self.is_there(name)).collect();
         names.sort_unstable();
@@ -73,7 +73,7 @@ impl Contexts {
 
     /// Creates or replaces a context with the connection settings of `config`.
     pub fn save(&self, name: &str, config: &Config) -> io::Result<()> {
-        own_folder(&self.folder, |_| true)?;
+        own_dir(&self.dir, |_| true)?;
         let path = self.file(name);
         // Replace the file atomically, because another command may be reading it.
         let new = path.with_extension("new");
@@ -85,7 +85,7 @@ impl Contexts {
     /// Saves the context of `quipu up`, which lasts until the returned file is closed. Returns `None` if another local
     /// cluster holds the name.
     pub fn hold_local(&self, config: &Config) -> io::Result<Option<File>> {
-        own_folder(&self.folder, |_| true)?;
+        own_dir(&self.dir, |_| true)?;
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(self.file(LOCAL))?;
         if file.try_lock().is_err() {
             return Ok(None);
@@ -99,7 +99,7 @@ impl Contexts {
     pub fn choose(&self, name: Option<&str>) -> io::Result<()> {
         match name {
             Some(name) => {
-                own_folder(&self.folder, |_| true)?;
+                own_dir(&self.dir, |_| true)?;
                 fs::write(self.chosen(), format!("{name}\n"))
             }
             None => match fs::remove_file(self.chosen()) {
@@ -115,8 +115,8 @@ impl Contexts {
         if self.in_use().as_deref() == Some(name) { self.choose(None) } else { Ok(()) }
     }
 
-    pub(super) fn unknown(&self, name: &str, place: &str) -> ConfigError {
-        ConfigError::UnknownContext { name: name.into(), place: place.into(), known: self.names() }
+    pub(super) fn unknown(&self, name: &str, origin: &str) -> ConfigError {
+        ConfigError::UnknownContext { name: name.into(), origin: origin.into(), known: self.names() }
     }
 }
 

@@ -34,19 +34,19 @@ const SECRET_VARIABLES: [(&str, &str); 2] =
 
 /// Returns the settings in the environment as (variable, key, text).
 pub(super) fn variables(
-    surroundings: &ConfigSources,
+    config_sources: &ConfigSources,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<(String, String, String)>, ConfigError> {
     for (variable, instead) in SECRET_VARIABLES {
-        if surroundings.variable(variable).is_some() {
+        if config_sources.variable(variable).is_some() {
             return Err(ConfigError::SecretInEnvironment { variable, instead });
         }
     }
     let mut found: Vec<(String, String, String)> = Vec::new();
-    for name in surroundings.environment.keys().filter(|name| {
+    for name in config_sources.environment.keys().filter(|name| {
         name.starts_with(PREFIX) && ![FILE_VARIABLE, PROFILE_VARIABLE, CONTEXT_VARIABLE].contains(&name.as_str())
     }) {
-        let Some(text) = surroundings.variable(name) else { continue };
+        let Some(text) = config_sources.variable(name) else { continue };
         let short = VARIABLES.iter().find(|(variable, _)| variable == name).map(|(_, key)| (*key).to_owned());
         let key = short.or_else(|| {
             let (section, key) = name.strip_prefix(PREFIX)?.split_once("__")?;
@@ -57,7 +57,7 @@ pub(super) fn variables(
             Some(key) if key.split_once('.').is_some_and(|key| RETIRED_KEYS.contains(&key)) => {}
             Some(key) => {
                 let nearest = nearest(&key, KNOWN_KEYS.keys().map(String::as_str));
-                return Err(ConfigError::UnknownKey { key, place: name.clone(), nearest });
+                return Err(ConfigError::UnknownKey { key, origin: name.clone(), nearest });
             }
             // Only warn, because other programs set such variables too, as Kubernetes does for a service named quipu.
             None => {

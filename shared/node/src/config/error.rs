@@ -14,32 +14,32 @@ pub enum ConfigError {
         problem: String,
     },
     /// A key that does not exist.
-    #[error("{place}: unknown key {key}; {}", suggestion(nearest.as_deref()))]
+    #[error("{origin}: unknown key {key}; {}", suggestion(nearest.as_deref()))]
     UnknownKey {
         key: String,
         /// The file, variable or flag.
-        place: String,
+        origin: String,
         /// The most similar known key.
         nearest: Option<String>,
     },
     /// A value of the wrong type or outside its range.
-    #[error("{place}: {key} is invalid: {problem}")]
+    #[error("{origin}: {key} is invalid: {problem}")]
     BadValue {
         key: String,
         /// The file, variable or flag.
-        place: String,
+        origin: String,
         /// The problem, and a correct example.
         problem: String,
     },
-    #[error("{place}: there is no profile {name:?}; there are {}", known.join(", "))]
+    #[error("{origin}: there is no profile {name:?}; there are {}", known.join(", "))]
     UnknownProfile {
         name: String,
         /// The variable or flag.
-        place: String,
+        origin: String,
         /// The defined profiles.
         known: Vec<String>,
     },
-    #[error("{place}: there is no context {name:?}; {}", if known.is_empty() {
+    #[error("{origin}: there is no context {name:?}; {}", if known.is_empty() {
         "`quipu context add` creates one, and `quipu context use --none` selects none".into()
     } else {
         format!("the contexts are: {}; `quipu context use` chooses another one, or --none", known.join(", "))
@@ -47,7 +47,7 @@ pub enum ConfigError {
     UnknownContext {
         name: String,
         /// The variable, flag or file.
-        place: String,
+        origin: String,
         known: Vec<String>,
     },
     /// The variable contains a secret, not the name of its file.

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 const DEFAULT_SOURCE: &str = "default";
 const FILE_NAME: &str = "quipu.toml";
 /// Directory of the system-wide configuration file.
-const SYSTEM_FOLDER: &str = "/etc/quipu";
+const SYSTEM_DIR: &str = "/etc/quipu";
 
 /// Keys whose values are paths. In a file, a relative path is resolved against that file's directory, because the
 /// working directory of a service is arbitrary.
@@ -95,19 +95,19 @@ impl Overrides {
 #[derive(Clone, Debug)]
 pub struct ConfigSources {
     /// The directory of `./quipu.toml`.
-    pub working_folder: PathBuf,
+    pub working_dir: PathBuf,
     pub environment: BTreeMap<String, String>,
-    pub system_folder: PathBuf,
+    pub system_dir: PathBuf,
 }
 
 impl ConfigSources {
     /// Returns the sources of the current process.
-    pub fn of_process() -> Self {
+    pub fn from_process() -> Self {
         let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
         Self {
-            working_folder: PathBuf::from("."),
+            working_dir: PathBuf::from("."),
             environment: std::env::vars_os().filter_map(text).collect(),
-            system_folder: PathBuf::from(SYSTEM_FOLDER),
+            system_dir: PathBuf::from(SYSTEM_DIR),
         }
     }
 
@@ -117,9 +117,9 @@ impl ConfigSources {
     }
 
     /// Returns the directory of the user's configuration file.
-    pub(super) fn user_folder(&self) -> Option<PathBuf> {
+    pub(super) fn user_dir(&self) -> Option<PathBuf> {
         match (self.variable("XDG_CONFIG_HOME"), self.variable("HOME")) {
-            (Some(folder), _) => Some(PathBuf::from(folder).join("quipu")),
+            (Some(dir), _) => Some(PathBuf::from(dir).join("quipu")),
             (None, Some(home)) => Some(PathBuf::from(home).join(".config/quipu")),
             (None, None) => None,
         }
@@ -127,8 +127,8 @@ impl ConfigSources {
 
     /// Returns the files to search, lowest precedence first.
     fn files(&self) -> Vec<PathBuf> {
-        let folders = [Some(self.system_folder.clone()), self.user_folder(), Some(self.working_folder.clone())];
-        folders.into_iter().flatten().map(|folder| folder.join(FILE_NAME)).collect()
+        let dirs = [Some(self.system_dir.clone()), self.user_dir(), Some(self.working_dir.clone())];
+        dirs.into_iter().flatten().map(|dir| dir.join(FILE_NAME)).collect()
     }
 }
 
@@ -176,27 +176,28 @@ impl Loaded {
 impl Config {
     /// Reads all layers and validates the result. Fails if a file can't be read, a key is unknown or a value is
     /// invalid; the exit code is 78 in each case.
-    pub fn load(surroundings: &ConfigSources, overrides: &Overrides) -> Result<Loaded, ConfigError> {
+    pub fn load(config_sources: &ConfigSources, overrides: &Overrides) -> Result<Loaded, ConfigError> {
         let mut figment = Figment::new();
-        let of_variable = || surroundings.variable(PROFILE_VARIABLE).map(|name| (name.to_owned(), PROFILE_VARIABLE));
-        let chosen = overrides.profile.clone().map(|name| (name, "--profile")).or_else(of_variable);
+        let from_variable =
+            || config_sources.variable(PROFILE_VARIABLE).map(|name| (name.to_owned(), PROFILE_VARIABLE));
+        let chosen = overrides.profile.clone().map(|name| (name, "--profile")).or_else(from_variable);
         let profile = chosen.as_ref().map(|(name, _)| name.as_str());
         for (key, value) in profile.map(built_in).unwrap_or_default() {
             figment =
                 figment.merge(Layer::new(&format!("profile {}", profile.unwrap_or_default()), nested(key, value)));
         }
         let mut profiles: Vec<String> = BUILT_IN.map(String::from).into();
-        let explicit = overrides.file.clone().or_else(|| surroundings.variable(FILE_VARIABLE).map(PathBuf::from));
+        let explicit = overrides.file.clone().or_else(|| config_sources.variable(FILE_VARIABLE).map(PathBuf::from));
         let files = match &explicit {
             Some(file) => vec![file.clone()],
-            None => surroundings.files(),
+            None => config_sources.files(),
         };
         for file in files.clone() {
             match std::fs::read_to_string(&file) {
                 Ok(text) => {
-                    let (base, of_profiles) = file_layers(&file, &text)?;
+                    let (base, profile_layers) = file_layers(&file, &text)?;
                     figment = figment.merge(base);
-                    for (name, layer) in of_profiles {
+                    for (name, layer) in profile_layers {
                         if profile == Some(name.as_str()) {
                             figment = figment.merge(layer);
                         }
@@ -207,32 +208,32 @@ impl Config {
                 Err(source) => return Err(ConfigError::Read { path: file, source }),
             }
         }
-        if let Some((name, place)) = &chosen
+        if let Some((name, origin)) = &chosen
             && !profiles.contains(name)
         {
             profiles.sort_unstable();
             profiles.dedup();
-            return Err(ConfigError::UnknownProfile { name: name.clone(), place: (*place).into(), known: profiles });
+            return Err(ConfigError::UnknownProfile { name: name.clone(), origin: (*origin).into(), known: profiles });
         }
         let mut warnings = Vec::new();
-        let variables = variables(surroundings, &mut warnings)?;
+        let variables = variables(config_sources, &mut warnings)?;
         let mut given = variables.iter().map(|(_, key, _)| key).chain(overrides.values.iter().map(|(_, key, _)| key));
         let is_given = given.any(|key| key == "client.cluster");
         let has_cluster = is_given || matches!(figment.extract_inner("client.cluster"), Ok(Some::<String>(_)));
-        let context = chosen_context(surroundings, overrides, is_given, has_cluster)?;
+        let context = chosen_context(config_sources, overrides, is_given, has_cluster)?;
         if let Some(Chosen { layer, is_flag: false, .. }) = &context {
             figment = figment.merge(layer);
         }
         for (name, key, text) in variables {
             let value = from_text(&key, &text, KNOWN_KEYS.get(&generic(&key)))
-                .map_err(|problem| ConfigError::BadValue { key: key.clone(), place: name.clone(), problem })?;
+                .map_err(|problem| ConfigError::BadValue { key: key.clone(), origin: name.clone(), problem })?;
             figment = figment.merge(Layer::new(&name, nested(&key, value)));
         }
         if let Some(Chosen { layer, is_flag: true, .. }) = &context {
             figment = figment.merge(layer);
         }
         for (flag, key, value) in &overrides.values {
-            let bad = |problem| ConfigError::BadValue { key: key.clone(), place: flag.clone(), problem };
+            let bad = |problem| ConfigError::BadValue { key: key.clone(), origin: flag.clone(), problem };
             let layer = Layer::new(flag, nested(key, value.clone().map_err(bad)?));
             refuse_unknown(&layer)?;
             figment = figment.merge(layer);
@@ -242,7 +243,7 @@ impl Config {
         let profile = profile.map(str::to_owned);
         let context = context.map(|context| context.name);
         let mut loaded = Loaded { config, sources, warnings, profile, context, files };
-        super::otel::apply(surroundings, &mut loaded);
+        super::otel::apply(config_sources, &mut loaded);
         Ok(loaded)
     }
 }
@@ -257,8 +258,8 @@ fn resolve(layers: Figment) -> Result<(Config, BTreeMap<String, String>), Config
     let config: Config = figment.extract().map_err(|error| bad_value(&error))?;
     let source = |key: &str| Some(figment.get_metadata(given.find_ref(key)?.tag())?.name.to_string());
     config.validate().map_err(|InvalidSetting { key, problem }| {
-        let place = source(&key).unwrap_or_else(|| DEFAULT_SOURCE.into());
-        ConfigError::BadValue { place, key, problem }
+        let origin = source(&key).unwrap_or_else(|| DEFAULT_SOURCE.into());
+        ConfigError::BadValue { origin, key, problem }
     })?;
     let sources = leaves(&config).into_keys().filter_map(|key| source(&key).map(|source| (key, source))).collect();
     Ok((config, sources))
@@ -275,7 +276,7 @@ struct Chosen {
 /// Selects the context from the flag, the variable, the current context or the local one, in that order. An explicitly
 /// given cluster overrides all but the flag, because the context's token is not meant for that cluster.
 fn chosen_context(
-    surroundings: &ConfigSources,
+    config_sources: &ConfigSources,
     overrides: &Overrides,
     is_given: bool,
     has_cluster: bool,
@@ -283,19 +284,19 @@ fn chosen_context(
     if overrides.contexts == ContextUse::Never {
         return Ok(None);
     }
-    let Some(contexts) = Contexts::of(surroundings) else { return Ok(None) };
-    let of_variable = || surroundings.variable(CONTEXT_VARIABLE).map(|name| (name.to_owned(), CONTEXT_VARIABLE));
+    let Some(contexts) = Contexts::from_sources(config_sources) else { return Ok(None) };
+    let from_variable = || config_sources.variable(CONTEXT_VARIABLE).map(|name| (name.to_owned(), CONTEXT_VARIABLE));
     let in_use = || contexts.in_use().map(|name| (name, "quipu context use"));
     let is_local = || !has_cluster && overrides.contexts == ContextUse::OrLocal && contexts.is_there(context::LOCAL);
     let local = || is_local().then(|| (context::LOCAL.to_owned(), "quipu up"));
     let chosen = match &overrides.context {
         Some(name) => Some((name.clone(), "--context")),
         None if is_given => None,
-        None => of_variable().or_else(in_use).or_else(local),
+        None => from_variable().or_else(in_use).or_else(local),
     };
-    let Some((name, place)) = chosen else { return Ok(None) };
+    let Some((name, origin)) = chosen else { return Ok(None) };
     if !Contexts::is_name(&name) || !contexts.is_there(&name) {
-        return Err(contexts.unknown(&name, place));
+        return Err(contexts.unknown(&name, origin));
     }
     let path = contexts.file(&name);
     let text = std::fs::read_to_string(&path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
@@ -309,25 +310,25 @@ fn chosen_context(
             values.entry(member.into()).or_insert(default);
         }
     }
-    layer.place = format!("context {name}");
-    Ok(Some(Chosen { name, layer, is_flag: place == "--context" }))
+    layer.origin = format!("context {name}");
+    Ok(Some(Chosen { name, layer, is_flag: origin == "--context" }))
 }
 
 /// The values of one source.
 struct Layer {
-    place: String,
+    origin: String,
     values: Dict,
 }
 
 impl Layer {
-    fn new(place: &str, values: Dict) -> Self {
-        Self { place: place.to_owned(), values }
+    fn new(origin: &str, values: Dict) -> Self {
+        Self { origin: origin.to_owned(), values }
     }
 }
 
 impl Provider for Layer {
     fn metadata(&self) -> Metadata {
-        Metadata::named(self.place.clone())
+        Metadata::named(self.origin.clone())
     }
 
     fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
@@ -343,21 +344,21 @@ fn file_layers(path: &Path, text: &str) -> Result<(Layer, Vec<(String, Layer)>),
         .map_err(|error| ConfigError::Syntax { path: path.to_owned(), problem: error.kind.to_string() })?
         .remove(&Profile::Default)
         .unwrap_or_default();
-    let place = path.display().to_string();
-    let bad = |problem| ConfigError::BadValue { key: super::profile::PROFILES.into(), place: place.clone(), problem };
+    let origin = path.display().to_string();
+    let bad = |problem| ConfigError::BadValue { key: super::profile::PROFILES.into(), origin: origin.clone(), problem };
     let profiles = take_profiles(&mut values).map_err(|error| bad(error.to_string()))?;
-    let layer = |place: String, mut values: Dict| {
+    let layer = |origin: String, mut values: Dict| {
         remove_retired(&mut values);
         start_paths_at(path.parent().unwrap_or(Path::new("")), &mut values);
-        let layer = Layer::new(&place, values);
+        let layer = Layer::new(&origin, values);
         refuse_unknown(&layer).map(|()| layer)
     };
     let profiles = profiles.into_iter().map(|(name, values)| {
-        let layer = layer(format!("{place} [profiles.{name}]"), values)?;
+        let layer = layer(format!("{origin} [profiles.{name}]"), values)?;
         Ok((name, layer))
     });
     let profiles = profiles.collect::<Result<_, ConfigError>>()?;
-    Ok((layer(place.clone(), values)?, profiles))
+    Ok((layer(origin.clone(), values)?, profiles))
 }
 
 fn remove_retired(values: &mut Dict) {
@@ -369,13 +370,13 @@ fn remove_retired(values: &mut Dict) {
 }
 
 /// Resolves relative paths against the directory of their configuration file.
-fn start_paths_at(folder: &Path, values: &mut Dict) {
+fn start_paths_at(dir: &Path, values: &mut Dict) {
     for key in PATH_KEYS {
         let Some((section, name)) = key.split_once('.') else { continue };
         if let Some(Value::Dict(_, section)) = values.get_mut(section)
             && let Some(Value::String(_, file)) = section.get_mut(name)
         {
-            *file = folder.join(file.as_str()).to_string_lossy().into_owned();
+            *file = dir.join(file.as_str()).to_string_lossy().into_owned();
         }
     }
 }
@@ -386,7 +387,7 @@ fn refuse_unknown(layer: &Layer) -> Result<(), ConfigError> {
         let path = generic(&key);
         let is_section =
             KNOWN_KEYS.keys().any(|known| known.strip_prefix(path.as_str()).is_some_and(|rest| rest.starts_with('.')));
-        let place = layer.place.clone();
+        let origin = layer.origin.clone();
         match value {
             _ if KNOWN_KEYS.contains_key(&path) => {}
             Value::Dict(_, inner) if is_section => {
@@ -394,11 +395,11 @@ fn refuse_unknown(layer: &Layer) -> Result<(), ConfigError> {
             }
             _ if is_section => {
                 let problem = format!("it is a section; write its keys under [{key}]");
-                return Err(ConfigError::BadValue { key, place, problem });
+                return Err(ConfigError::BadValue { key, origin, problem });
             }
             _ => {
                 let nearest = nearest(&key, KNOWN_KEYS.keys().map(String::as_str));
-                return Err(ConfigError::UnknownKey { key, place, nearest });
+                return Err(ConfigError::UnknownKey { key, origin, nearest });
             }
         }
     }
@@ -431,8 +432,8 @@ fn from_text(key: &str, text: &str, default: Option<&serde_json::Value>) -> Resu
 }
 
 fn bad_value(error: &figment::Error) -> ConfigError {
-    let place = error.metadata.as_ref().map_or_else(|| "configuration".into(), |found| found.name.to_string());
-    ConfigError::BadValue { key: error.path.join("."), place, problem: error.kind.to_string() }
+    let origin = error.metadata.as_ref().map_or_else(|| "configuration".into(), |found| found.name.to_string());
+    ConfigError::BadValue { key: error.path.join("."), origin, problem: error.kind.to_string() }
 }
 
 fn nested(key: &str, value: Value) -> Dict {

@@ -26,7 +26,7 @@ pub use network::{InvalidNetwork, Network};
 pub use reload::{Change, changes, is_live};
 pub use validate::{SLOTS_MAX, WEIGHT_MAX};
 
-use crate::files::SharedFolders;
+use crate::files::SharedDirs;
 use address::{listen_address, optional_address};
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::TierChoice;
@@ -83,15 +83,27 @@ pub struct Config {
 
 impl Config {
     /// Returns the directories whose tables this node may open by path, across all namespaces.
-    pub fn shared_folders(&self) -> SharedFolders {
+    pub fn shared_dirs(&self) -> SharedDirs {
         let own = self.namespaces.values().filter_map(|quota| quota.shared_paths.as_ref()).flatten();
-        SharedFolders::Below(self.cluster.shared_paths.iter().chain(own).cloned().collect())
+        SharedDirs::Below(self.cluster.shared_paths.iter().chain(own).cloned().collect())
     }
 
     /// Returns the directories in which this worker may write datasets, across all namespaces.
-    pub fn output_folders(&self) -> SharedFolders {
+    pub fn output_dirs(&self) -> SharedDirs {
         let own = self.namespaces.values().filter_map(|quota| quota.output_paths.as_ref()).flatten();
-        SharedFolders::Below(self.cluster.output_paths.iter().chain(own).cloned().collect())
+        SharedDirs::Below(self.cluster.output_paths.iter().chain(own).cloned().collect())
+    }
+
+    /// The released name of [`Self::shared_dirs`].
+    #[doc(hidden)]
+    pub fn shared_folders(&self) -> SharedDirs {
+        self.shared_dirs()
+    }
+
+    /// The released name of [`Self::output_dirs`].
+    #[doc(hidden)]
+    pub fn output_folders(&self) -> SharedDirs {
+        self.output_dirs()
     }
 }
 

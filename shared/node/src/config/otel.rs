@@ -12,11 +12,11 @@ const SAMPLER: &str = "OTEL_TRACES_SAMPLER";
 const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
 
 /// Applies the variables. They override files, and yield to flags and to Quipu's own variables.
-pub(super) fn apply(surroundings: &ConfigSources, loaded: &mut Loaded) {
+pub(super) fn apply(config_sources: &ConfigSources, loaded: &mut Loaded) {
     let Loaded { config, sources, warnings, .. } = loaded;
     let is_own = |key: &str| sources.get(key).is_some_and(|from| from.starts_with("QUIPU_") || from.starts_with("--"));
     let (has_own_endpoint, has_own_ratio) = (is_own(ENDPOINT), is_own(RATIO));
-    let mut variables = Variables { surroundings, warnings };
+    let mut variables = Variables { config_sources, warnings };
     let telemetry = &mut config.telemetry;
     if !has_own_endpoint && let Some(name) = variables.set_endpoint(telemetry) {
         sources.insert(ENDPOINT.into(), name);
@@ -28,19 +28,19 @@ pub(super) fn apply(surroundings: &ConfigSources, loaded: &mut Loaded) {
 }
 
 struct Variables<'a> {
-    surroundings: &'a ConfigSources,
+    config_sources: &'a ConfigSources,
     warnings: &'a mut Vec<String>,
 }
 
 impl<'a> Variables<'a> {
     fn lowercase(&self, name: &str) -> Option<String> {
-        self.surroundings.variable(name).map(|value| value.trim().to_ascii_lowercase())
+        self.config_sources.variable(name).map(|value| value.trim().to_ascii_lowercase())
     }
 
     /// Returns the variable and value of an exporter option. The variable for traces overrides the general one.
-    fn of_exporter(&self, option: &str) -> Option<(String, &'a str)> {
+    fn exporter_option(&self, option: &str) -> Option<(String, &'a str)> {
         let names = ["TRACES_", ""].map(|signal| format!("OTEL_EXPORTER_OTLP_{signal}{option}"));
-        names.into_iter().find_map(|name| self.surroundings.variable(&name).map(|value| (name, value.trim())))
+        names.into_iter().find_map(|name| self.config_sources.variable(&name).map(|value| (name, value.trim())))
     }
 
     /// Sets or clears the endpoint. Returns the name of the variable responsible, if any.
@@ -49,7 +49,7 @@ impl<'a> Variables<'a> {
             telemetry.otlp_endpoint = None;
             return Some("OTEL_SDK_DISABLED".into());
         }
-        let endpoint = self.of_exporter("ENDPOINT");
+        let endpoint = self.exporter_option("ENDPOINT");
         if let Some(exporters) = self.lowercase(EXPORTER)
             && !exporters.split(',').any(|exporter| exporter.trim() == "otlp")
         {
@@ -60,9 +60,9 @@ impl<'a> Variables<'a> {
             return Some(EXPORTER.into());
         }
         let (name, url) = endpoint?;
-        let is_insecure = self.of_exporter("INSECURE").is_some_and(|(_, value)| value.eq_ignore_ascii_case("true"));
+        let is_insecure = self.exporter_option("INSECURE").is_some_and(|(_, value)| value.eq_ignore_ascii_case("true"));
         let url = if is_insecure && !url.contains("://") { format!("http://{url}") } else { url.to_owned() };
-        let problem = match self.of_exporter("PROTOCOL") {
+        let problem = match self.exporter_option("PROTOCOL") {
             Some((name, protocol)) if !protocol.eq_ignore_ascii_case("grpc") => format!("{name} is {protocol}"),
             _ if url.starts_with("https:") => "it needs TLS".into(),
             // The value is not repeated, because it may contain a password.

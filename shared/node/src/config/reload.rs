@@ -63,7 +63,7 @@ pub fn is_live(key: &str) -> bool {
 /// Returns the changes that affect a node of this role.
 pub fn changes(role: Role, before: &Config, after: &Config) -> Vec<Change> {
     let (before, after) = (leaves(before), leaves(after));
-    let others = OTHERS.iter().find(|(of, _)| *of == role).map_or(&[][..], |(_, sections)| *sections);
+    let others = OTHERS.iter().find(|(owner, _)| *owner == role).map_or(&[][..], |(_, sections)| *sections);
     let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let text = |value: Option<&serde_json::Value>| match value {
         None | Some(serde_json::Value::Null) => String::new(),
@@ -108,8 +108,8 @@ mod tests {
         after.cluster.id = "other".into();
         let quota = NamespaceQuota { rows_per_s_max: Some(9), ..NamespaceQuota::default() };
         after.namespaces.insert("ci".parse().unwrap(), quota);
-        let of = |role| changes(role, &before, &after);
-        let keys = |role| of(role).into_iter().map(|change| (change.key, change.is_live)).collect::<Vec<_>>();
+        let changes_for = |role| changes(role, &before, &after);
+        let keys = |role| changes_for(role).into_iter().map(|change| (change.key, change.is_live)).collect::<Vec<_>>();
         let master = keys(Role::Master);
         for expected in [
             ("cluster.id", false),
@@ -121,7 +121,8 @@ mod tests {
         }
         assert!(!master.iter().any(|(key, _)| key.starts_with("worker.")), "{master:?}");
         assert_eq!(keys(Role::Worker), [("cluster.id".to_owned(), false), ("worker.slots".to_owned(), false)]);
-        let placement = of(Role::Master).into_iter().find(|change| change.key == "scheduler.placement").unwrap();
+        let placement =
+            changes_for(Role::Master).into_iter().find(|change| change.key == "scheduler.placement").unwrap();
         assert_eq!((placement.before.as_str(), placement.after.as_str()), ("\"least-loaded\"", "\"round-robin\""));
         assert_eq!(changes(Role::Master, &before, &before), []);
     }

@@ -6,23 +6,23 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-struct Place {
-    folder: tempfile::TempDir,
+struct Fixture {
+    dir: tempfile::TempDir,
     environment: BTreeMap<String, String>,
 }
 
-impl Place {
+impl Fixture {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for name in ["system", "user/quipu", "project"] {
-            std::fs::create_dir_all(folder.path().join(name)).unwrap();
+            std::fs::create_dir_all(dir.path().join(name)).unwrap();
         }
-        let user = folder.path().join("user").display().to_string();
-        Self { folder, environment: BTreeMap::from([("XDG_CONFIG_HOME".into(), user)]) }
+        let user = dir.path().join("user").display().to_string();
+        Self { dir, environment: BTreeMap::from([("XDG_CONFIG_HOME".into(), user)]) }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn file(self, name: &str, text: &str) -> Self {
@@ -35,20 +35,20 @@ impl Place {
         self
     }
 
-    fn surroundings(&self) -> ConfigSources {
+    fn config_sources(&self) -> ConfigSources {
         ConfigSources {
-            working_folder: self.path("project"),
+            working_dir: self.path("project"),
             environment: self.environment.clone(),
-            system_folder: self.path("system"),
+            system_dir: self.path("system"),
         }
     }
 
     fn contexts(&self) -> Contexts {
-        Contexts::of(&self.surroundings()).unwrap()
+        Contexts::from_sources(&self.config_sources()).unwrap()
     }
 
     fn load_with(&self, overrides: &Overrides) -> Result<Loaded, ConfigError> {
-        Config::load(&self.surroundings(), overrides)
+        Config::load(&self.config_sources(), overrides)
     }
 
     /// Returns the cluster, token file, namespace and context name that a command would use.
@@ -70,9 +70,9 @@ impl Place {
 
 #[test]
 fn quotas_are_keyed_by_namespace() {
-    let with = |text: &str| Place::new().file("project/quipu.toml", text);
-    let place = with("[namespaces.team-a]\njobs_pending_max = 7\nfunctions = \"math\"\n");
-    let loaded = place.variable("QUIPU_NAMESPACES__CI__ROWS_PER_S_MAX", "5").load().unwrap();
+    let with = |text: &str| Fixture::new().file("project/quipu.toml", text);
+    let fixture = with("[namespaces.team-a]\njobs_pending_max = 7\nfunctions = \"math\"\n");
+    let loaded = fixture.variable("QUIPU_NAMESPACES__CI__ROWS_PER_S_MAX", "5").load().unwrap();
     let quota = &loaded.config.namespaces[&"team-a".parse().unwrap()];
     assert_eq!((quota.jobs_pending_max, quota.rows_per_s_max), (Some(7), None));
     assert!(loaded.sources["namespaces.team-a.jobs_pending_max"].ends_with("quipu.toml"));
@@ -86,7 +86,7 @@ fn quotas_are_keyed_by_namespace() {
 
 #[test]
 fn no_layers_give_defaults() {
-    let loaded = Place::new().load().unwrap();
+    let loaded = Fixture::new().load().unwrap();
     assert_eq!(loaded.config, Config::default());
     assert!(loaded.show().iter().all(|line| line.source == "default"), "{:?}", loaded.sources);
     assert_eq!(loaded.config.validate(), Ok(()));
@@ -95,17 +95,17 @@ fn no_layers_give_defaults() {
 
 #[test]
 fn highest_layer_is_value_source() {
-    let mut place = Place::new()
+    let mut fixture = Fixture::new()
         .file(
             "system/quipu.toml",
             "[log]\nlevel='error'\nformat='json'\n[cluster]\nid='system'\n[worker]\nslots=1\nzone='s'",
         )
         .file("user/quipu/quipu.toml", "[cluster]\nid='user'\n[worker]\nslots=2\nzone='u'\n[log]\nlevel='warn'")
         .file("project/quipu.toml", "[worker]\nslots=3\nzone='p'\n[log]\nlevel='info'");
-    place = place.variable("QUIPU_SLOTS", "4").variable("QUIPU_LOG_LEVEL", "debug");
+    fixture = fixture.variable("QUIPU_SLOTS", "4").variable("QUIPU_LOG_LEVEL", "debug");
     let mut overrides = Overrides::new();
     overrides.set("--slots", "worker.slots", Some(5_u32)).set("--zone", "worker.zone", None::<String>);
-    let loaded = place.load_with(&overrides).unwrap();
+    let loaded = fixture.load_with(&overrides).unwrap();
     let config = &loaded.config;
     assert_eq!((config.worker.slots, config.worker.zone.as_str()), (5, "p"));
     assert_eq!((config.log.level.as_str(), config.log.format), ("debug", LogFormat::Json));
@@ -113,9 +113,9 @@ fn highest_layer_is_value_source() {
     let source = |key: &str| loaded.source(key);
     assert_eq!(source("worker.slots"), "--slots");
     assert_eq!(source("log.level"), "QUIPU_LOG_LEVEL");
-    assert_eq!(Path::new(source("worker.zone")), place.path("project/quipu.toml"));
-    assert_eq!(Path::new(source("cluster.id")), place.path("user/quipu/quipu.toml"));
-    assert_eq!(Path::new(source("log.format")), place.path("system/quipu.toml"));
+    assert_eq!(Path::new(source("worker.zone")), fixture.path("project/quipu.toml"));
+    assert_eq!(Path::new(source("cluster.id")), fixture.path("user/quipu/quipu.toml"));
+    assert_eq!(Path::new(source("log.format")), fixture.path("system/quipu.toml"));
     assert_eq!(source("scheduler.lease_ttl_ms"), "default");
 }
 
@@ -155,11 +155,11 @@ fn environment_can_set_every_key() {
         ("telemetry.otlp_endpoint", "http://127.0.0.1:9"),
         ("telemetry.sample_ratio", "0.5"),
     ]);
-    let mut place = Place::new();
-    for (key, default) in Place::new().load().unwrap().show().into_iter().map(|shown| (shown.key, shown.value)) {
+    let mut fixture = Fixture::new();
+    for (key, default) in Fixture::new().load().unwrap().show().into_iter().map(|shown| (shown.key, shown.value)) {
         // `master.expect` conflicts with `master.join`, so it is tested alone.
         if key == "master.expect" {
-            let alone = Place::new().variable("QUIPU_MASTER__EXPECT", "3").load().unwrap();
+            let alone = Fixture::new().variable("QUIPU_MASTER__EXPECT", "3").load().unwrap();
             assert_eq!(alone.config.master.expect, Some(3));
             continue;
         }
@@ -171,9 +171,9 @@ fn environment_can_set_every_key() {
             || percent
             || key.starts_with("limits.formula.");
         let number = if small { "7" } else { fallback };
-        place = place.variable(&name, values.get(key.as_str()).copied().unwrap_or(number));
+        fixture = fixture.variable(&name, values.get(key.as_str()).copied().unwrap_or(number));
     }
-    let loaded = place.load().unwrap();
+    let loaded = fixture.load().unwrap();
     let mut set = loaded.show().into_iter().filter(|line| line.key != "master.expect");
     assert!(set.all(|line| line.source.starts_with("QUIPU_")), "{:?}", loaded.sources);
     assert_eq!(loaded.config.gossip.seeds, ["a:1", "b:2"]);
@@ -183,20 +183,20 @@ fn environment_can_set_every_key() {
 
 #[test]
 fn numeric_text_stays_text() {
-    let loaded = Place::new().variable("QUIPU_CLUSTER_ID", "007").variable("QUIPU_DATA_DIR", "1").load().unwrap();
+    let loaded = Fixture::new().variable("QUIPU_CLUSTER_ID", "007").variable("QUIPU_DATA_DIR", "1").load().unwrap();
     assert_eq!(loaded.config.cluster.id, "007");
     assert_eq!(loaded.config.cluster.data_dir, Some(PathBuf::from("1")));
 }
 
 #[test]
 fn short_variables_set_their_keys() {
-    let place = Place::new()
+    let fixture = Fixture::new()
         .variable("QUIPU_CLUSTER", "https://m.example")
         .variable("QUIPU_SECRET_FILE", "/s")
         .variable("QUIPU_TOKEN_FILE", "/t")
         .variable("QUIPU_CA_FILE", "/c")
         .variable("QUIPU_LOG_FORMAT", "json");
-    let config = place.load().unwrap().config;
+    let config = fixture.load().unwrap().config;
     assert_eq!(config.client.cluster.as_deref(), Some("https://m.example"));
     assert_eq!(config.cluster.secret_file, Some("/s".into()));
     assert_eq!((config.client.token_file, config.client.ca_file), (Some("/t".into()), Some("/c".into())));
@@ -205,34 +205,34 @@ fn short_variables_set_their_keys() {
 
 #[test]
 fn empty_variable_counts_as_unset() {
-    let place = Place::new().variable("QUIPU_CLUSTER", "").variable("QUIPU_SLOTS", "").variable("QUIPU_CONFIG", "");
-    assert_eq!(place.load().unwrap().config, Config::default());
+    let fixture = Fixture::new().variable("QUIPU_CLUSTER", "").variable("QUIPU_SLOTS", "").variable("QUIPU_CONFIG", "");
+    assert_eq!(fixture.load().unwrap().config, Config::default());
 }
 
 #[test]
 fn unknown_key_error_suggests_nearest() {
-    let place = Place::new().file("project/quipu.toml", "[worker]\nslot = 3");
-    let error = place.error();
+    let fixture = Fixture::new().file("project/quipu.toml", "[worker]\nslot = 3");
+    let error = fixture.error();
     assert!(error.contains("quipu.toml") && error.contains("worker.slot;"), "{error}");
     assert!(error.contains("did you mean worker.slots?"), "{error}");
-    let error = Place::new().file("user/quipu/quipu.toml", "[wurker]\nslots = 3").error();
+    let error = Fixture::new().file("user/quipu/quipu.toml", "[wurker]\nslots = 3").error();
     assert!(error.contains("unknown key wurker; did you mean worker?"), "{error}");
-    let error = Place::new().file("user/quipu/quipu.toml", "worker = 3").error();
+    let error = Fixture::new().file("user/quipu/quipu.toml", "worker = 3").error();
     assert!(error.contains("worker is invalid: it is a section"), "{error}");
-    let error = Place::new().variable("QUIPU_WORKER__SLOTZ", "3").error();
+    let error = Fixture::new().variable("QUIPU_WORKER__SLOTZ", "3").error();
     assert!(error.contains("QUIPU_WORKER__SLOTZ") && error.contains("did you mean worker.slots?"), "{error}");
     let mut overrides = Overrides::new();
     overrides.set("--x", "worker.x", Some(1));
-    assert!(matches!(Place::new().load_with(&overrides), Err(ConfigError::UnknownKey { .. })));
+    assert!(matches!(Fixture::new().load_with(&overrides), Err(ConfigError::UnknownKey { .. })));
 }
 
 #[test]
 fn unknown_short_variable_only_warns() {
-    let place = Place::new()
+    let fixture = Fixture::new()
         .variable("QUIPU_CLUSTR", "https://m.example")
         .variable("QUIPU_SERVICE_HOST", "10.0.0.1")
         .variable("QUIPU_PORT_7402_TCP_ADDR", "10.0.0.1");
-    let loaded = place.load().unwrap();
+    let loaded = fixture.load().unwrap();
     assert_eq!(loaded.config, Config::default());
     assert_eq!(loaded.warnings, ["environment variable QUIPU_CLUSTR is not known; did you mean QUIPU_CLUSTER?"]);
 }
@@ -281,72 +281,73 @@ fn invalid_value_error_is_actionable() {
         ("[log]\nformat = 'xml'", "log.format", "json"),
     ];
     for (text, key, remedy) in cases {
-        let error = Place::new().file("project/quipu.toml", text).error();
+        let error = Fixture::new().file("project/quipu.toml", text).error();
         for part in [key, "project/quipu.toml", remedy] {
             assert!(error.contains(part), "{text:?} gave {error:?}, without {part:?}");
         }
     }
-    let error = Place::new().variable("QUIPU_SLOTS", "many").error();
+    let error = Fixture::new().variable("QUIPU_SLOTS", "many").error();
     assert_eq!(error, "QUIPU_SLOTS: worker.slots is invalid: \"many\" is not a whole number");
 }
 
 #[test]
 fn bad_file_is_named_in_error() {
-    let error = Place::new().file("project/quipu.toml", "[worker\nslots = 3").error();
+    let error = Fixture::new().file("project/quipu.toml", "[worker\nslots = 3").error();
     assert!(error.contains("quipu.toml") && error.contains("line 1"), "{error}");
-    let place = Place::new();
-    std::fs::create_dir(place.path("project/quipu.toml")).unwrap();
-    assert!(matches!(place.load(), Err(ConfigError::Read { .. })));
+    let fixture = Fixture::new();
+    std::fs::create_dir(fixture.path("project/quipu.toml")).unwrap();
+    assert!(matches!(fixture.load(), Err(ConfigError::Read { .. })));
 }
 
 #[test]
 fn explicit_file_replaces_search() {
-    let place =
-        Place::new().file("project/quipu.toml", "[worker]\nslots = 3").file("other.toml", "[worker]\nzone = 'o'");
+    let fixture =
+        Fixture::new().file("project/quipu.toml", "[worker]\nslots = 3").file("other.toml", "[worker]\nzone = 'o'");
     let mut overrides = Overrides::new();
-    overrides.file(Some(place.path("other.toml")));
-    let config = place.load_with(&overrides).unwrap().config;
+    overrides.file(Some(fixture.path("other.toml")));
+    let config = fixture.load_with(&overrides).unwrap().config;
     assert_eq!((config.worker.slots, config.worker.zone.as_str()), (0, "o"));
-    let other = place.path("other.toml").display().to_string();
-    let place = place.variable("QUIPU_CONFIG", &other);
-    assert_eq!(place.load().unwrap().config.worker.zone, "o");
-    overrides.file(Some(place.path("missing.toml")));
-    assert!(matches!(place.load_with(&overrides), Err(ConfigError::Read { .. })));
+    let other = fixture.path("other.toml").display().to_string();
+    let fixture = fixture.variable("QUIPU_CONFIG", &other);
+    assert_eq!(fixture.load().unwrap().config.worker.zone, "o");
+    overrides.file(Some(fixture.path("missing.toml")));
+    assert!(matches!(fixture.load_with(&overrides), Err(ConfigError::Read { .. })));
 }
 
 #[test]
 fn paths_are_relative_to_their_file() {
-    let place = Place::new()
+    let fixture = Fixture::new()
         .file("system/quipu.toml", "[cluster]\nsecret_file = 'secret'\ntls_ca = '/abs/ca.pem'")
         .variable("QUIPU_TOKEN_FILE", "token");
-    let config = place.load().unwrap().config;
-    assert_eq!(config.cluster.secret_file, Some(place.path("system/secret")));
+    let config = fixture.load().unwrap().config;
+    assert_eq!(config.cluster.secret_file, Some(fixture.path("system/secret")));
     assert_eq!(config.cluster.tls_ca, Some("/abs/ca.pem".into()));
     assert_eq!(config.client.token_file, Some("token".into()));
 }
 
 #[test]
 fn own_variables_override_otel_variables() {
-    let place = Place::new().file("project/quipu.toml", "[telemetry]\notlp_endpoint = 'http://file:1'");
-    let place =
-        place.variable("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:1").variable("QUIPU_TELEMETRY__SAMPLE_RATIO", "0.25");
-    let loaded = place.load().unwrap();
+    let fixture = Fixture::new().file("project/quipu.toml", "[telemetry]\notlp_endpoint = 'http://file:1'");
+    let fixture = fixture
+        .variable("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:1")
+        .variable("QUIPU_TELEMETRY__SAMPLE_RATIO", "0.25");
+    let loaded = fixture.load().unwrap();
     assert_eq!(loaded.config.telemetry.otlp_endpoint.as_deref(), Some("http://all:1"));
     assert_eq!(loaded.sources["telemetry.otlp_endpoint"], "OTEL_EXPORTER_OTLP_ENDPOINT");
     assert_eq!(loaded.config.telemetry.sample_ratio, 0.25);
-    let place = Place::new().variable("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:1");
-    let place = place.variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://traces:1");
-    assert_eq!(place.load().unwrap().config.telemetry.otlp_endpoint.as_deref(), Some("http://traces:1"));
-    let place = place.variable("QUIPU_OTLP_ENDPOINT", "http://ours:1");
-    assert_eq!(place.load().unwrap().config.telemetry.otlp_endpoint.as_deref(), Some("http://ours:1"));
+    let fixture = Fixture::new().variable("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:1");
+    let fixture = fixture.variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://traces:1");
+    assert_eq!(fixture.load().unwrap().config.telemetry.otlp_endpoint.as_deref(), Some("http://traces:1"));
+    let fixture = fixture.variable("QUIPU_OTLP_ENDPOINT", "http://ours:1");
+    assert_eq!(fixture.load().unwrap().config.telemetry.otlp_endpoint.as_deref(), Some("http://ours:1"));
 }
 
 const OTEL_ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
 /// Loads a configuration with a usable standard endpoint, and then these variables.
 fn with_collector(variables: &[(&str, &str)]) -> Loaded {
-    let place = Place::new().variable(OTEL_ENDPOINT, "http://all:1");
-    variables.iter().fold(place, |place, (name, value)| place.variable(name, value)).load().unwrap()
+    let fixture = Fixture::new().variable(OTEL_ENDPOINT, "http://all:1");
+    variables.iter().fold(fixture, |fixture, (name, value)| fixture.variable(name, value)).load().unwrap()
 }
 
 #[test]
@@ -401,14 +402,14 @@ fn otel_sampler_sets_sample_ratio() {
 #[test]
 fn secret_in_environment_is_refused() {
     for (name, instead) in [("QUIPU_SECRET", "QUIPU_SECRET_FILE"), ("QUIPU_TOKEN", "QUIPU_TOKEN_FILE")] {
-        let error = Place::new().variable(name, "hunter2").error();
+        let error = Fixture::new().variable(name, "hunter2").error();
         assert!(error.contains(instead) && !error.contains("hunter2"), "{error}");
     }
 }
 
 #[test]
 fn show_lists_every_key_once_in_order() {
-    let loaded = Place::new().variable("QUIPU_SLOTS", "4").load().unwrap();
+    let loaded = Fixture::new().variable("QUIPU_SLOTS", "4").load().unwrap();
     let shown = loaded.show();
     assert!(shown.is_sorted_by(|a, b| a.key < b.key));
     assert_eq!(shown.len(), super::keys::leaves(&loaded.config).len());
@@ -422,7 +423,7 @@ fn show_lists_every_key_once_in_order() {
 #[test]
 fn advertised_port_is_optional() {
     let advertised =
-        |text: &str| Place::new().variable("QUIPU_ADVERTISE", text).load().unwrap().config.gossip.advertise_address();
+        |text: &str| Fixture::new().variable("QUIPU_ADVERTISE", text).load().unwrap().config.gossip.advertise_address();
     assert_eq!(advertised("10.0.0.7"), Some(SocketAddr::from(([10, 0, 0, 7], 0))));
     assert_eq!(advertised("10.0.0.7:7400"), Some(SocketAddr::from(([10, 0, 0, 7], 7400))));
     assert_eq!(advertised("::1").map(|address| address.is_ipv6()), Some(true));
@@ -433,57 +434,59 @@ fn advertised_port_is_optional() {
 
 #[test]
 fn profile_ranks_just_above_its_file() {
-    let place = Place::new()
+    let fixture = Fixture::new()
         .file("system/quipu.toml", "[worker]\nslots = 1\nzone = 's'\n[profiles.prod.worker]\nslots = 2\nzone = 'p'")
         .file("project/quipu.toml", "[worker]\nzone = 'mine'\n[profiles.lab.cluster]\nsecret_file = 'lab'");
     let with = |name: &str| {
         let mut overrides = Overrides::new();
         overrides.profile(Some(name.into()));
-        place.load_with(&overrides)
+        fixture.load_with(&overrides)
     };
-    let plain = place.load().unwrap();
+    let plain = fixture.load().unwrap();
     assert_eq!((plain.config.worker.slots, plain.config.cluster.strict, plain.profile), (1, false, None));
     let prod = with("prod").unwrap();
     assert_eq!(
         (prod.config.worker.slots, prod.config.worker.zone.as_str(), prod.config.cluster.strict),
         (2, "mine", true)
     );
-    assert_eq!(prod.sources["worker.slots"], format!("{} [profiles.prod]", place.path("system/quipu.toml").display()));
+    assert_eq!(
+        prod.sources["worker.slots"],
+        format!("{} [profiles.prod]", fixture.path("system/quipu.toml").display())
+    );
     assert_eq!((prod.sources["cluster.strict"].as_str(), prod.profile.as_deref()), ("profile prod", Some("prod")));
     assert!(with("dev").unwrap().config.log.level.contains("debug"));
     let lab = with("lab").unwrap();
-    assert_eq!(lab.config.cluster.secret_file, Some(place.path("project/lab")), "relative to its file");
+    assert_eq!(lab.config.cluster.secret_file, Some(fixture.path("project/lab")), "relative to its file");
     let error = with("stage").unwrap_err().to_string();
     assert_eq!(error, "--profile: there is no profile \"stage\"; there are dev, lab, prod");
 }
 
 #[test]
 fn ambiguous_zones_are_refused() {
-    let problem = |text: &str| Place::new().file("system/quipu.toml", text).error();
+    let problem = |text: &str| Fixture::new().file("system/quipu.toml", text).error();
     assert!(problem("[master]\nzone = 'eu west'").contains("without spaces"));
     assert!(problem("[cluster]\ndata_zones = ['s3://a=eu', 's3://a=us']").contains("names a prefix twice"));
 }
 
 #[test]
 fn unsafe_shared_paths_are_refused() {
-    let problem = |text: &str| Place::new().file("system/quipu.toml", text).error();
-    for folder in ["tables", "/srv/../etc", "/"] {
-        let error = problem(&format!("[cluster]\nshared_paths = ['{folder}']"));
+    let problem = |text: &str| Fixture::new().file("system/quipu.toml", text).error();
+    for dir in ["tables", "/srv/../etc", "/"] {
+        let error = problem(&format!("[cluster]\nshared_paths = ['{dir}']"));
         assert!(error.contains("cluster.shared_paths") && error.contains("such as /srv/tables"), "{error}");
     }
-    for folder in ["/srv", "/srv/quipu", "/srv/quipu/uploads"] {
-        let error =
-            problem(&format!("[cluster]\ndata_dir = '/srv/quipu'\n[namespaces.a]\nshared_paths = ['{folder}']"));
+    for dir in ["/srv", "/srv/quipu", "/srv/quipu/uploads"] {
+        let error = problem(&format!("[cluster]\ndata_dir = '/srv/quipu'\n[namespaces.a]\nshared_paths = ['{dir}']"));
         assert!(error.contains("namespaces.a.shared_paths") && error.contains("holds \"/srv/quipu\""), "{error}");
     }
 }
 
 #[test]
 fn environment_overrides_profile() {
-    let place = Place::new().variable("QUIPU_PROFILE", "prod").variable("QUIPU_CLUSTER__STRICT", "0");
-    let loaded = place.load().unwrap();
+    let fixture = Fixture::new().variable("QUIPU_PROFILE", "prod").variable("QUIPU_CLUSTER__STRICT", "0");
+    let loaded = fixture.load().unwrap();
     assert_eq!((loaded.config.cluster.strict, loaded.profile.as_deref()), (false, Some("prod")));
-    let error = Place::new().variable("QUIPU_PROFILE", "nope").error();
+    let error = Fixture::new().variable("QUIPU_PROFILE", "nope").error();
     assert_eq!(error, "QUIPU_PROFILE: there is no profile \"nope\"; there are dev, prod");
 }
 
@@ -499,8 +502,8 @@ fn every_config_key_is_documented() {
         })
         .collect();
     let is_described = |line: &&String| {
-        let found: Vec<&str> = page.lines().filter(|of_page| of_page.starts_with(line.as_str())).collect();
-        found.len() == 1 && found.iter().all(|of_page| of_page.len() > line.len() + 10)
+        let found: Vec<&str> = page.lines().filter(|page_line| page_line.starts_with(line.as_str())).collect();
+        found.len() == 1 && found.iter().all(|page_line| page_line.len() > line.len() + 10)
     };
     let missing: Vec<&str> = lines.iter().filter(|line| !is_described(line)).map(String::as_str).collect();
     assert!(missing.is_empty(), "docs/CONFIG.md needs lines that begin like this and go on:\n{}", missing.join("\n"));
@@ -530,29 +533,32 @@ fn config(cluster: &str, token: Option<&str>) -> Config {
 #[test]
 fn context_inherits_no_credentials() {
     let text = "[client]\ncluster = \"https://file\"\ntoken_file = \"/file.token\"\nnamespace = \"file\"\n";
-    let mut place = Place::new().file("project/quipu.toml", text);
+    let mut fixture = Fixture::new().file("project/quipu.toml", text);
     let some = |texts: [&str; 4]| texts.map(|text| Some(text.to_owned()).filter(|text| !text.is_empty()));
-    let contexts = place.contexts();
+    let contexts = fixture.contexts();
     contexts.save("a", &config("https://a", None)).unwrap();
     contexts.save("b", &config("https://b", Some("/b.token"))).unwrap();
     assert_eq!(contexts.names(), ["a", "b"]);
-    let chosen = |place: &Place, name| place.cluster(&mut Overrides::new(), ContextUse::Chosen, name);
-    let of_file = some(["https://file", "/file.token", "file", ""]);
-    assert_eq!(chosen(&place, None), of_file);
-    assert_eq!(chosen(&place, Some("a")), some(["https://a", "", "", "a"]));
+    let chosen = |fixture: &Fixture, name| fixture.cluster(&mut Overrides::new(), ContextUse::Chosen, name);
+    let from_file = some(["https://file", "/file.token", "file", ""]);
+    assert_eq!(chosen(&fixture, None), from_file);
+    assert_eq!(chosen(&fixture, Some("a")), some(["https://a", "", "", "a"]));
     contexts.choose(Some("b")).unwrap();
-    assert_eq!(chosen(&place, None), some(["https://b", "/b.token", "", "b"]));
-    assert_eq!(place.cluster(&mut Overrides::new(), ContextUse::Never, None), of_file, "nodes have no context");
+    assert_eq!(chosen(&fixture, None), some(["https://b", "/b.token", "", "b"]));
+    assert_eq!(fixture.cluster(&mut Overrides::new(), ContextUse::Never, None), from_file, "nodes have no context");
     // An explicitly given cluster disables the context, unless `--context` selects it.
     let mut given = Overrides::new();
     given.set("--cluster", "client.cluster", Some("https://flag"));
-    assert_eq!(place.cluster(&mut given, ContextUse::Chosen, None), some(["https://flag", "/file.token", "file", ""]));
-    place = place.variable("QUIPU_CLUSTER", "https://variable");
-    assert_eq!(chosen(&place, None), some(["https://variable", "/file.token", "file", ""]));
-    assert_eq!(chosen(&place, Some("a")), some(["https://a", "", "", "a"]));
+    assert_eq!(
+        fixture.cluster(&mut given, ContextUse::Chosen, None),
+        some(["https://flag", "/file.token", "file", ""])
+    );
+    fixture = fixture.variable("QUIPU_CLUSTER", "https://variable");
+    assert_eq!(chosen(&fixture, None), some(["https://variable", "/file.token", "file", ""]));
+    assert_eq!(chosen(&fixture, Some("a")), some(["https://a", "", "", "a"]));
     contexts.remove("b").unwrap();
     assert_eq!((contexts.names(), contexts.in_use()), (vec!["a".to_owned()], None));
-    let error = place.load_with(Overrides::new().context(ContextUse::Chosen, Some("b".into()))).unwrap_err();
+    let error = fixture.load_with(Overrides::new().context(ContextUse::Chosen, Some("b".into()))).unwrap_err();
     assert_eq!(
         error.to_string(),
         "--context: there is no context \"b\"; the contexts are: a; `quipu context use` chooses another one, or --none"
@@ -561,9 +567,9 @@ fn context_inherits_no_credentials() {
 
 #[test]
 fn local_context_ends_with_its_cluster() {
-    let place = Place::new();
-    let (contexts, none) = (place.contexts(), [None, None, None, None]);
-    let cluster = |contexts| place.cluster(&mut Overrides::new(), contexts, None);
+    let fixture = Fixture::new();
+    let (contexts, none) = (fixture.contexts(), [None, None, None, None]);
+    let cluster = |contexts| fixture.cluster(&mut Overrides::new(), contexts, None);
     assert_eq!(cluster(ContextUse::OrLocal), none);
     let held = contexts.hold_local(&config("https://first", None)).unwrap().expect("the name is free");
     assert!(contexts.hold_local(&config("https://second", None)).unwrap().is_none(), "the first keeps the name");
@@ -575,12 +581,12 @@ fn local_context_ends_with_its_cluster() {
 
 #[test]
 fn retired_key_is_ignored_in_file() {
-    let place = Place::new().file("project/quipu.toml", "[limits]\nsessions_max = 5\nlabels_max = 3\n");
-    assert_eq!(place.load_with(&Overrides::new()).unwrap().config.limits.labels_max, 3);
+    let fixture = Fixture::new().file("project/quipu.toml", "[limits]\nsessions_max = 5\nlabels_max = 3\n");
+    assert_eq!(fixture.load_with(&Overrides::new()).unwrap().config.limits.labels_max, 3);
 }
 
 #[test]
 fn retired_key_is_ignored_in_environment() {
-    let place = Place::new().variable("QUIPU_LIMITS__SESSIONS_MAX", "5");
-    assert_eq!(place.load_with(&Overrides::new()).unwrap().config, Config::default());
+    let fixture = Fixture::new().variable("QUIPU_LIMITS__SESSIONS_MAX", "5");
+    assert_eq!(fixture.load_with(&Overrides::new()).unwrap().config, Config::default());
 }

@@ -124,8 +124,8 @@ impl Config {
             require(is_weight, &format!("namespaces.{name}.weight"), || format!("must be 1 to {WEIGHT_MAX}"))?;
             let is_part = quota.verify_permille.is_none_or(|permille| permille <= 1_000);
             require(is_part, &format!("namespaces.{name}.verify_permille"), || "must be 0 to 1000".into())?;
-            let folders = quota.shared_paths.iter().flatten();
-            self.check_shared_paths(&format!("namespaces.{name}.shared_paths"), folders)?;
+            let dirs = quota.shared_paths.iter().flatten();
+            self.check_shared_paths(&format!("namespaces.{name}.shared_paths"), dirs)?;
             self.check_shared_paths(&format!("namespaces.{name}.output_paths"), quota.output_paths.iter().flatten())?;
             check_prefixes(&format!("namespaces.{name}.shared_urls"), quota.shared_urls.iter().flatten())?;
             check_prefixes(&format!("namespaces.{name}.output_urls"), quota.output_urls.iter().flatten())?;
@@ -145,18 +145,18 @@ impl Config {
 
     /// Checks that directories are safe to share: every user who may submit jobs can read or write the files below
     /// them.
-    fn check_shared_paths<'a>(&self, key: &str, mut folders: impl Iterator<Item = &'a PathBuf>) -> Checked {
+    fn check_shared_paths<'a>(&self, key: &str, mut dirs: impl Iterator<Item = &'a PathBuf>) -> Checked {
         let own = [&self.cluster.secret_file, &self.cluster.data_dir, &self.cluster.tls_key, &self.master.http_key];
-        folders.try_for_each(|folder| {
-            let mut parts = folder.components();
+        dirs.try_for_each(|dir| {
+            let mut parts = dir.components();
             let is_plain =
                 parts.next() == Some(Component::RootDir) && parts.all(|part| matches!(part, Component::Normal(_)));
-            require(is_plain && folder.parent().is_some(), key, || {
-                format!("{folder:?} is not an absolute directory path without .., such as /srv/tables")
+            require(is_plain && dir.parent().is_some(), key, || {
+                format!("{dir:?} is not an absolute directory path without .., such as /srv/tables")
             })?;
-            let met = own.into_iter().flatten().find(|own| own.starts_with(folder) || folder.starts_with(own));
+            let met = own.into_iter().flatten().find(|own| own.starts_with(dir) || dir.starts_with(own));
             met.map_or(Ok(()), |met| {
-                invalid(key, format!("{folder:?} holds {met:?} or is within it, which no job may access"))
+                invalid(key, format!("{dir:?} holds {met:?} or is within it, which no job may access"))
             })
         })
     }
@@ -177,8 +177,8 @@ impl Config {
             format!("must be a name of 1 to {CLUSTER_ID_BYTES_MAX} bytes")
         })?;
         let both = self.cluster.tls_cert.is_some() == self.cluster.tls_key.is_some();
-        let lonely = if self.cluster.tls_cert.is_some() { "cluster.tls_cert" } else { "cluster.tls_key" };
-        require(both, lonely, || "tls_cert and tls_key belong together; set both or neither".into())?;
+        let given_key = if self.cluster.tls_cert.is_some() { "cluster.tls_cert" } else { "cluster.tls_key" };
+        require(both, given_key, || "tls_cert and tls_key belong together; set both or neither".into())?;
         self.check_shared_paths("cluster.shared_paths", self.cluster.shared_paths.iter())?;
         let is_origin = |origin: &str| {
             let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
@@ -201,8 +201,8 @@ impl Config {
             return invalid("master.webhook_hosts", problem);
         }
         let both = self.master.http_cert.is_some() == self.master.http_key.is_some();
-        let lonely = if self.master.http_cert.is_some() { "master.http_cert" } else { "master.http_key" };
-        require(both, lonely, || "http_cert and http_key belong together; set both or neither".into())
+        let given_key = if self.master.http_cert.is_some() { "master.http_cert" } else { "master.http_key" };
+        require(both, given_key, || "http_cert and http_key belong together; set both or neither".into())
     }
 }
 

@@ -21,6 +21,6 @@ impl Config {
         let inputs = self.cluster.shared_urls.iter().chain(inputs).cloned().collect();
         let outputs = namespaces.values().filter_map(|quota| quota.output_urls.as_ref()).flatten();
         let outputs = self.cluster.output_urls.iter().chain(outputs).cloned().collect();
-        ObjectStores::of_node(&self.limits, [inputs, outputs], self.cluster.shared_networks.clone())
+        ObjectStores::for_node(&self.limits, [inputs, outputs], self.cluster.shared_networks.clone())
     }
 }

@@ -16,7 +16,7 @@ const ENTRIES: [(&str, &str, &str); 4] = [
 ];
 /// The maximum number of matching directories that are listed one by one. If more match, one recursive listing takes
 /// fewer requests.
-const FOLDERS_MAX: usize = 16;
+const DIRS_MAX: usize = 16;
 
 /// An entry of a listing.
 #[derive(Clone, Debug)]
@@ -74,21 +74,21 @@ struct Listing {
 
 impl Listing {
     /// Adds the wanted objects whose keys begin with `prefix`. A shallow listing returns the wanted subdirectories
-    /// without entering them, and ends once there are more than [`FOLDERS_MAX`].
+    /// without entering them, and ends once there are more than [`DIRS_MAX`].
     async fn add(&mut self, prefix: &str, is_shallow: bool) -> Result<Vec<String>, ObjectError> {
         let unreadable = UnreadableKeys::default();
         let mut options = PaginatedListOptions { delimiter: is_shallow.then(|| "/".into()), ..Default::default() };
         options.extensions.insert(unreadable.clone());
-        let mut folders = Vec::new();
-        while self.found.len() < self.count_max && folders.len() <= FOLDERS_MAX {
+        let mut dirs = Vec::new();
+        while self.found.len() < self.count_max && dirs.len() <= DIRS_MAX {
             let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
             let page = self.store.list_paginated(prefix, options.clone()).await?;
             let wanted_url = |key: &str| Some(format!("{}/{key}", self.root)).filter(|url| (self.is_wanted)(url));
             if let Some(key) = unreadable.take().into_iter().find(|key| wanted_url(key).is_some()) {
                 return Err(ObjectError::UnreadableKey(key));
             }
-            let prefixes = page.result.common_prefixes.iter().filter(|folder| wanted_url(folder.as_ref()).is_some());
-            folders.extend(prefixes.map(|folder| format!("{folder}/")));
+            let prefixes = page.result.common_prefixes.iter().filter(|dir| wanted_url(dir.as_ref()).is_some());
+            dirs.extend(prefixes.map(|dir| format!("{dir}/")));
             for meta in page.result.objects {
                 if let Some(url) = wanted_url(meta.location.as_ref()) {
                     let modified_ms = meta.last_modified.timestamp_millis();
@@ -101,7 +101,7 @@ impl Listing {
             }
         }
         self.found.truncate(self.count_max);
-        Ok(folders)
+        Ok(dirs)
     }
 }
 
@@ -127,13 +127,13 @@ impl ObjectStores {
         let start = format!("{}{separator}{stem}", url.key);
         let is_shallow = scope.is_shallow;
         wait(prefix, async move {
-            let mut folders = listing.add(&start, is_shallow).await?;
-            if folders.len() > FOLDERS_MAX {
+            let mut dirs = listing.add(&start, is_shallow).await?;
+            if dirs.len() > DIRS_MAX {
                 listing.found.clear();
-                folders = vec![start];
+                dirs = vec![start];
             }
-            for folder in folders {
-                listing.add(&folder, false).await?;
+            for dir in dirs {
+                listing.add(&dir, false).await?;
             }
             Ok(listing.found)
         })

@@ -40,7 +40,7 @@ use transport::{Connector, ObjectRead};
 /// The time for which a server may stay silent before a request fails.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time without a response after which a warning is logged.
-const WAIT_TOLD_AFTER: Duration = Duration::from_secs(5);
+const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// The runtime for all requests of the process. It is separate, so that threads of any other runtime may block on it.
@@ -83,7 +83,7 @@ struct Client {
 }
 
 impl Client {
-    fn of_bucket<S: ObjectStore + PaginatedListStore>(store: S) -> Self {
+    fn for_bucket<S: ObjectStore + PaginatedListStore>(store: S) -> Self {
         let store = Arc::new(store);
         Self {
             lister: Some(Arc::clone(&store) as _),
@@ -105,7 +105,7 @@ impl fmt::Debug for ObjectStores {
 /// The stores of a node that may access no URL.
 impl Default for ObjectStores {
     fn default() -> Self {
-        Self::of_node(&LimitsConfig::default(), Default::default(), Vec::new())
+        Self::for_node(&LimitsConfig::default(), Default::default(), Vec::new())
     }
 }
 
@@ -115,7 +115,7 @@ fn pinned(url: String, meta: ObjectMeta) -> PinnedObject {
 
 impl ObjectStores {
     /// Creates unrestricted stores, for a command and its embedded cluster, which act with the user's rights.
-    pub fn of_user(limits: &LimitsConfig) -> Self {
+    pub fn for_user(limits: &LimitsConfig) -> Self {
         let (retry_for, cache_bytes) = (Duration::from_millis(limits.object_retry_ms), limits.object_cache_bytes_max);
         let (cache, clients) = Default::default();
         Self {
@@ -131,9 +131,9 @@ impl ObjectStores {
 
     /// Creates the stores of a node, which acts for tenants. `prefixes` holds the prefixes that it may read, and those
     /// that it may write.
-    pub fn of_node(limits: &LimitsConfig, prefixes: [Vec<String>; 2], networks: Vec<Network>) -> Self {
+    pub fn for_node(limits: &LimitsConfig, prefixes: [Vec<String>; 2], networks: Vec<Network>) -> Self {
         let [inputs, outputs] = prefixes.map(SharedUrls::Below);
-        Self { inputs, outputs, networks: Some(networks), ..Self::of_user(limits) }
+        Self { inputs, outputs, networks: Some(networks), ..Self::for_user(limits) }
     }
 
     /// Returns the same stores for a tenant that may read only `inputs`. They share their connections.
@@ -168,15 +168,15 @@ impl ObjectStores {
                 let is_r2 = aws::endpoint(&builder).is_some_and(|url| url.contains(".r2.cloudflarestorage.com"));
                 let store = builder.clone().build()?;
                 let unsigned = aws::UnsignedUploads::new(builder, &store).map(Arc::new);
-                Client { needs_equal_parts: is_r2, unsigned, ..Client::of_bucket(store) }
+                Client { needs_equal_parts: is_r2, unsigned, ..Client::for_bucket(store) }
             }
             Some(("gs", _)) => {
                 let builder = GoogleCloudStorageBuilder::from_env().with_http_connector(Connector::default());
-                Client::of_bucket(builder.with_url(root).with_retry(retry).build()?)
+                Client::for_bucket(builder.with_url(root).with_retry(retry).build()?)
             }
             Some(("az", _)) => {
                 let builder = MicrosoftAzureBuilder::from_env().with_http_connector(Connector::default());
-                Client::of_bucket(builder.with_url(root).with_retry(retry).build()?)
+                Client::for_bucket(builder.with_url(root).with_retry(retry).build()?)
             }
             _ => {
                 let guard = self.networks.clone().map(web::GuardedWeb);
@@ -248,7 +248,7 @@ fn wait<T: Send + 'static>(
     let runtime = RUNTIME.as_ref().map_err(|error| ObjectError::Unavailable(error.to_string()))?;
     let (sender, answer) = mpsc::sync_channel(1);
     runtime.spawn(async move { drop(sender.send(request.await)) });
-    let answered = answer.recv_timeout(WAIT_TOLD_AFTER).or_else(|_| {
+    let answered = answer.recv_timeout(WAIT_LOGGED_AFTER).or_else(|_| {
         tracing::warn!(url, "waiting for object storage that is slow, throttling or unreachable");
         answer.recv()
     });

@@ -44,7 +44,7 @@ pub(super) fn word_of(body: &str, name: &str) -> Option<String> {
     xml::text_of(body, name).filter(|text| (1..=64).contains(&text.len()) && is_word(text))
 }
 
-fn of_response(status: &str, body: &str) -> ObjectError {
+fn from_response(status: &str, body: &str) -> ObjectError {
     let code = word_of(body, "Code");
     let reason = code.as_ref().map_or_else(|| status.to_owned(), |code| format!("{status} ({code})"));
     let region = word_of(body, "Region");
@@ -83,7 +83,7 @@ impl From<object_store::Error> for ObjectError {
             return Self::NoCredentials(format!("neither the environment nor this machine has any; {remedy}"));
         }
         let cause = cause.to_string();
-        let answered = response(&cause).map(|(status, body)| (status, of_response(status, body)));
+        let answered = response(&cause).map(|(status, body)| (status, from_response(status, body)));
         match (&error, answered) {
             // A web server's 405 arrives as `NotFound`, and Azure's 409 for an archived blob as `AlreadyExists`.
             (_, Some((status, reason))) if status.starts_with("405") || matches!(reason, Self::Denied(_)) => reason,
@@ -92,7 +92,7 @@ impl From<object_store::Error> for ObjectError {
             (E::NotSupported { .. }, _) => Self::NoRanges,
             (E::NotImplemented { .. }, _) => Self::NoConditions,
             (_, Some((_, reason))) => reason,
-            (E::PermissionDenied { .. } | E::Unauthenticated { .. }, None) => of_response("403 Forbidden", ""),
+            (E::PermissionDenied { .. } | E::Unauthenticated { .. }, None) => from_response("403 Forbidden", ""),
             (_, None) => {
                 let reason: String =
                     cause.chars().take_while(|c| !"?<{\n".contains(*c)).take(REASON_CHARS_MAX).collect();
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn only_error_code_of_body_is_reported() {
         let body = "<Error><Code>InvalidArgument</Code><Message>hush</Message><Token-0>hush</Token-0></Error>";
-        let message = of_response("400 Bad Request", body).to_string();
+        let message = from_response("400 Bad Request", body).to_string();
         assert_eq!(message, "unexpected response from object storage: 400 Bad Request (InvalidArgument)");
     }
 }

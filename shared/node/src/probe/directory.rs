@@ -1,7 +1,7 @@
 //! Probes the directory of a dataset, which may not exist yet. As for writes, no link is followed.
 
 use super::{MANIFEST, PRIVATE_DIRECTORY, file_problem, io_problem, mounts};
-use crate::files::{SharedFileError, SharedFolders, open_beneath, revalidate};
+use crate::files::{SharedDirs, SharedFileError, open_beneath, revalidate};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
@@ -15,13 +15,13 @@ const NEIGHBOURS_MAX: usize = 32;
 const MARK_TRIES: u32 = 3;
 
 /// Returns the path of a mark.
-pub(super) fn mark_path(folder: &str, levels_up: u32, name: &str) -> Option<PathBuf> {
-    Some(Path::new(folder).join(PRIVATE_DIRECTORY).ancestors().nth(levels_up as usize)?.join(name))
+pub(super) fn mark_path(dir: &str, levels_up: u32, name: &str) -> Option<PathBuf> {
+    Some(Path::new(dir).join(PRIVATE_DIRECTORY).ancestors().nth(levels_up as usize)?.join(name))
 }
 
 /// The deepest existing directory on the path to a dataset's `_quipu/`.
 pub(super) struct OutputDirectory<'a> {
-    folder: &'a str,
+    dir: &'a str,
     root_path: &'a Path,
     root: File,
     path: PathBuf,
@@ -30,12 +30,12 @@ pub(super) struct OutputDirectory<'a> {
 }
 
 impl<'a> OutputDirectory<'a> {
-    pub(super) fn open(allowed: &'a SharedFolders, folder: &'a str) -> Result<Self, StorageProblem> {
-        let root_path = allowed.folder_of(Path::new(folder));
+    pub(super) fn open(allowed: &'a SharedDirs, dir: &'a str) -> Result<Self, StorageProblem> {
+        let root_path = allowed.dir_of(Path::new(dir));
         let root_path = root_path.map_err(|error| file_problem(error, "cluster.output_paths"))?;
         let root_path = root_path.unwrap_or(Path::new("/"));
         let root = File::open(root_path).map_err(io_problem)?;
-        let private = Path::new(folder).join(PRIVATE_DIRECTORY);
+        let private = Path::new(dir).join(PRIVATE_DIRECTORY);
         let below = Vec::from_iter(private.ancestors().map_while(|path| path.strip_prefix(root_path).ok()));
         let mut deepest = Err(Errno::ENOENT);
         for (levels_up, path) in below.into_iter().enumerate().rev() {
@@ -54,23 +54,19 @@ impl<'a> OutputDirectory<'a> {
         }
         let (directory, path, levels_up) = deepest.map_err(|errno| match errno {
             Errno::EXDEV | Errno::ELOOP => {
-                let link = SharedFileError::OutputLink { path: folder.into(), folder: root_path.display().to_string() };
+                let link = SharedFileError::OutputLink { path: dir.into(), dir: root_path.display().to_string() };
                 StorageProblem::Link(link.to_string())
             }
             errno => io_problem(errno.into()),
         })?;
-        Ok(Self { folder, root_path, root, path, directory, levels_up })
+        Ok(Self { dir, root_path, root, path, directory, levels_up })
     }
 
     /// Creates a mark, and returns its `levels_up` and its mount.
-    pub(super) fn create_mark(
-        allowed: &SharedFolders,
-        folder: &str,
-        name: &str,
-    ) -> Result<(u32, Mount), StorageProblem> {
+    pub(super) fn create_mark(allowed: &SharedDirs, dir: &str, name: &str) -> Result<(u32, Mount), StorageProblem> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         for _ in 0..MARK_TRIES {
-            let deepest = OutputDirectory::open(allowed, folder)?;
+            let deepest = OutputDirectory::open(allowed, dir)?;
             let mount = deepest.mount()?;
             match openat(&deepest.directory, name, flags, Mode::from_bits_truncate(0o644)) {
                 Err(Errno::ENOENT) => {}
@@ -87,19 +83,19 @@ impl<'a> OutputDirectory<'a> {
     }
 
     pub(super) fn has_mark(&self, levels_up: u32, name: &str) -> bool {
-        mark_path(self.folder, levels_up, name).is_some_and(|path| self.exists(&path))
+        mark_path(self.dir, levels_up, name).is_some_and(|path| self.exists(&path))
     }
 
     /// Returns whether a file of the dataset's `_quipu/` exists, by its path in the dataset.
     pub(super) fn has(&self, path: &str) -> bool {
-        self.levels_up == 0 && self.exists(&Path::new(self.folder).join(path))
+        self.levels_up == 0 && self.exists(&Path::new(self.dir).join(path))
     }
 
     pub(super) fn content(&self) -> StorageContent {
         if self.has(MANIFEST) {
             return StorageContent::Dataset;
         }
-        let parent = Path::new(self.folder).ancestors().nth(self.levels_up.saturating_sub(1).max(1) as usize);
+        let parent = Path::new(self.dir).ancestors().nth(self.levels_up.saturating_sub(1).max(1) as usize);
         // Datasets on another file system say nothing about this one.
         let is_on_mount = |parent: &&Path| self.mount().is_ok_and(|mount| parent.starts_with(mount.point));
         let parent = parent.filter(|parent| parent.starts_with(self.root_path)).filter(is_on_mount);

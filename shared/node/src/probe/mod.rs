@@ -8,7 +8,7 @@ mod tests;
 
 pub use prober::Prober;
 
-use crate::files::{SharedFileError, SharedFolders};
+use crate::files::{SharedDirs, SharedFileError};
 use crate::objects::{ListScope, ObjectError, ObjectStores, ObjectUrl, bucket_mount, is_url};
 use directory::OutputDirectory;
 use quipu_spec::job::FileVersion;
@@ -37,8 +37,8 @@ fn mark_name(probe: ProbeId, number: u64) -> String {
 /// The storage that a node may probe. Its methods block.
 #[derive(Clone, Debug)]
 pub struct ProbedStorage {
-    pub inputs: SharedFolders,
-    pub outputs: SharedFolders,
+    pub inputs: SharedDirs,
+    pub outputs: SharedDirs,
     pub stores: Arc<ObjectStores>,
     /// False on a master, which has checked the job's URLs against those of its namespace.
     pub checks_urls: bool,
@@ -69,76 +69,76 @@ impl ProbedStorage {
     }
 
     /// Returns the mount that holds a dataset, or will.
-    pub fn mount(&self, folder: &str) -> Result<Mount, StorageProblem> {
-        if is_url(folder) {
-            bucket_mount(folder).map_err(object_problem)
+    pub fn mount(&self, dir: &str) -> Result<Mount, StorageProblem> {
+        if is_url(dir) {
+            bucket_mount(dir).map_err(object_problem)
         } else {
-            OutputDirectory::open(&self.outputs, folder)?.mount()
+            OutputDirectory::open(&self.outputs, dir)?.mount()
         }
     }
 
     /// Returns whether a mark is in the bucket that this node reaches now.
-    pub fn has_bucket_mark(&self, folder: &str, probe: ProbeId, number: u64) -> Result<bool, StorageProblem> {
-        self.stores.outputs.check(folder, "cluster.output_urls").map_err(object_problem)?;
-        match self.stores.head(&format!("{folder}{PRIVATE_DIRECTORY}{}", mark_name(probe, number))) {
+    pub fn has_bucket_mark(&self, dir: &str, probe: ProbeId, number: u64) -> Result<bool, StorageProblem> {
+        self.stores.outputs.check(dir, "cluster.output_urls").map_err(object_problem)?;
+        match self.stores.head(&format!("{dir}{PRIVATE_DIRECTORY}{}", mark_name(probe, number))) {
             Err(ObjectError::NotFound) => Ok(false),
             found => found.map(|_| true).map_err(object_problem),
         }
     }
 
     /// Fails if this node cannot create a file in a dataset.
-    pub fn check_writable(&self, folder: &str) -> Result<(), StorageProblem> {
+    pub fn check_writable(&self, dir: &str) -> Result<(), StorageProblem> {
         let (probe, number) = (ProbeId(rand::random()), 0);
-        let (levels_up, _) = self.mark(folder, probe, number)?;
-        self.unmark(folder, probe, ProbeMark { levels_up, number });
+        let (levels_up, _) = self.mark(dir, probe, number)?;
+        self.unmark(dir, probe, ProbeMark { levels_up, number });
         Ok(())
     }
 
     /// Creates a mark, and returns its `levels_up` and its mount.
-    fn mark(&self, folder: &str, probe: ProbeId, number: u64) -> Result<(u32, Mount), StorageProblem> {
+    fn mark(&self, dir: &str, probe: ProbeId, number: u64) -> Result<(u32, Mount), StorageProblem> {
         let name = mark_name(probe, number);
-        if !is_url(folder) {
-            return OutputDirectory::create_mark(&self.outputs, folder, &name);
+        if !is_url(dir) {
+            return OutputDirectory::create_mark(&self.outputs, dir, &name);
         }
-        self.stores.outputs.check(folder, "cluster.output_urls").map_err(object_problem)?;
-        let staged = self.stores.stage(&format!("{folder}{PRIVATE_DIRECTORY}{name}"), io::empty());
+        self.stores.outputs.check(dir, "cluster.output_urls").map_err(object_problem)?;
+        let staged = self.stores.stage(&format!("{dir}{PRIVATE_DIRECTORY}{name}"), io::empty());
         let staged = staged.map_err(|error| error.downcast().map_or_else(io_problem, object_problem))?;
         staged.finish().map_err(object_problem)?;
-        Ok((0, self.mount(folder)?))
+        Ok((0, self.mount(dir)?))
     }
 
     /// Removes a mark. A leftover mark is empty and hidden, so errors are ignored.
-    fn unmark(&self, folder: &str, probe: ProbeId, mark: ProbeMark) {
+    fn unmark(&self, dir: &str, probe: ProbeId, mark: ProbeMark) {
         let name = mark_name(probe, mark.number);
-        if is_url(folder) {
-            let _ = self.stores.delete(&format!("{folder}{PRIVATE_DIRECTORY}{name}"));
-        } else if let Some(path) = directory::mark_path(folder, mark.levels_up, &name) {
+        if is_url(dir) {
+            let _ = self.stores.delete(&format!("{dir}{PRIVATE_DIRECTORY}{name}"));
+        } else if let Some(path) = directory::mark_path(dir, mark.levels_up, &name) {
             let _ = self.outputs.remove(&path);
         }
     }
 
-    fn remove_accept_file(&self, folder: &str) {
+    fn remove_accept_file(&self, dir: &str) {
         // Errors are ignored, because several workers remove the same file.
-        let path = format!("{folder}{ACCEPT_FILE}");
-        if is_url(folder) { drop(self.stores.delete(&path)) } else { drop(self.outputs.remove(path.as_ref())) }
+        let path = format!("{dir}{ACCEPT_FILE}");
+        if is_url(dir) { drop(self.stores.delete(&path)) } else { drop(self.outputs.remove(path.as_ref())) }
     }
 
     fn look(
         &self,
-        folder: &str,
+        dir: &str,
         probe: ProbeId,
         marks: &[ProbeMark],
         own: Option<ProbeMark>,
     ) -> Result<ProbeFindings, StorageProblem> {
-        if is_url(folder) {
-            return self.look_in_bucket(folder, probe, marks, own).map_err(object_problem);
+        if is_url(dir) {
+            return self.look_in_bucket(dir, probe, marks, own).map_err(object_problem);
         }
-        let directory = OutputDirectory::open(&self.outputs, folder)?;
+        let directory = OutputDirectory::open(&self.outputs, dir)?;
         let mount = directory.mount()?;
         let seen = seen(marks, own, |mark| directory.has_mark(mark.levels_up, &mark_name(probe, mark.number)));
         let (content, is_accepted) = (directory.content(), directory.has(ACCEPT_FILE));
         // All findings must come from the mount that they name.
-        if self.mount(folder)? != mount {
+        if self.mount(dir)? != mount {
             return Err(StorageProblem::Remounted);
         }
         Ok(ProbeFindings { seen, mount, content, is_accepted })
@@ -146,25 +146,25 @@ impl ProbedStorage {
 
     fn look_in_bucket(
         &self,
-        folder: &str,
+        dir: &str,
         probe: ProbeId,
         marks: &[ProbeMark],
         own: Option<ProbeMark>,
     ) -> Result<ProbeFindings, ObjectError> {
         if self.checks_urls {
-            self.stores.outputs.check(folder, "cluster.output_urls")?;
+            self.stores.outputs.check(dir, "cluster.output_urls")?;
         }
-        let exists = |path: &str| match self.stores.head(&format!("{folder}{path}")) {
+        let exists = |path: &str| match self.stores.head(&format!("{dir}{path}")) {
             Err(ObjectError::NotFound) => Ok(false),
             found => found.map(|_| true),
         };
         let scope = ListScope { stem: mark_prefix(probe), is_shallow: true };
-        let private = format!("{folder}{PRIVATE_DIRECTORY}");
+        let private = format!("{dir}{PRIVATE_DIRECTORY}");
         let listed = self.stores.list_within(&private, &scope, usize::MAX, Box::new(|_| true))?;
         let names = BTreeSet::from_iter(listed.iter().filter_map(|at| at.object.url.rsplit('/').next()));
         Ok(ProbeFindings {
             seen: seen(marks, own, |mark| names.contains(mark_name(probe, mark.number).as_str())),
-            mount: bucket_mount(folder)?,
+            mount: bucket_mount(dir)?,
             content: if exists(MANIFEST)? { StorageContent::Dataset } else { StorageContent::Nothing },
             is_accepted: exists(ACCEPT_FILE)?,
         })
@@ -175,7 +175,7 @@ impl ProbedStorage {
         if is_url(path) {
             return ObjectUrl::parse(path).map(|url| url.root).unwrap_or_default();
         }
-        let root = [&self.outputs, &self.inputs].into_iter().find_map(|all| all.folder_of(Path::new(path)).ok()?);
+        let root = [&self.outputs, &self.inputs].into_iter().find_map(|all| all.dir_of(Path::new(path)).ok()?);
         root.map(|root| root.display().to_string()).unwrap_or_default()
     }
 }

@@ -4,11 +4,11 @@ use std::fs;
 const PROBE: ProbeId = ProbeId(7);
 
 fn storage(root: &Path) -> ProbedStorage {
-    let folders = SharedFolders::Below(vec![root.into()]);
-    ProbedStorage { inputs: folders.clone(), outputs: folders, stores: Arc::default(), checks_urls: true }
+    let dirs = SharedDirs::Below(vec![root.into()]);
+    ProbedStorage { inputs: dirs.clone(), outputs: dirs, stores: Arc::default(), checks_urls: true }
 }
 
-fn folder(root: &Path, path: &str) -> String {
+fn dir(root: &Path, path: &str) -> String {
     format!("{}/{path}/", root.display())
 }
 
@@ -20,7 +20,7 @@ fn commit(root: &Path, dataset: &str) {
 #[test]
 fn probe_leaves_nothing_behind() {
     let root = tempfile::tempdir().unwrap();
-    storage(root.path()).check_writable(&folder(root.path(), "a/b")).unwrap();
+    storage(root.path()).check_writable(&dir(root.path(), "a/b")).unwrap();
     assert_eq!(fs::read_dir(&root).unwrap().count(), 0);
 }
 
@@ -28,19 +28,19 @@ fn probe_leaves_nothing_behind() {
 fn dataset_is_marked_in_private_directory() {
     let root = tempfile::tempdir().unwrap();
     commit(root.path(), "a");
-    let levels_up = |path| storage(root.path()).mark(&folder(root.path(), path), PROBE, 1).unwrap().0;
+    let levels_up = |path| storage(root.path()).mark(&dir(root.path(), path), PROBE, 1).unwrap().0;
     assert_eq!([levels_up("a"), levels_up("b/c")], [0, 3]);
 }
 
 #[test]
 fn only_first_mark_owner_sees_all_marks() {
     let root = tempfile::tempdir().unwrap();
-    let (storage, folder) = (storage(root.path()), folder(root.path(), "a"));
+    let (storage, dir) = (storage(root.path()), dir(root.path(), "a"));
     let marks = [1, 2, 3].map(|number| ProbeMark { levels_up: 2, number });
     for number in [2, 3] {
-        storage.mark(&folder, PROBE, number).unwrap();
+        storage.mark(&dir, PROBE, number).unwrap();
     }
-    let seen = |own| storage.look(&folder, PROBE, &marks, own).unwrap().seen;
+    let seen = |own| storage.look(&dir, PROBE, &marks, own).unwrap().seen;
     assert_eq!(seen(Some(marks[1])), marks[1..]);
     assert_eq!(seen(Some(marks[2])), [marks[1]]);
     assert_eq!(seen(None), [marks[1]]);
@@ -49,7 +49,7 @@ fn only_first_mark_owner_sees_all_marks() {
 #[test]
 fn datasets_are_found_at_or_beside_path() {
     let root = tempfile::tempdir().unwrap();
-    let content = |path| storage(root.path()).look(&folder(root.path(), path), PROBE, &[], None).unwrap().content;
+    let content = |path| storage(root.path()).look(&dir(root.path(), path), PROBE, &[], None).unwrap().content;
     assert_eq!(content("a"), StorageContent::Nothing);
     commit(root.path(), "a");
     assert_eq!(content("a"), StorageContent::Dataset);
@@ -59,7 +59,7 @@ fn datasets_are_found_at_or_beside_path() {
 #[test]
 fn creating_dataset_keeps_mount() {
     let root = tempfile::tempdir().unwrap();
-    let mount = || storage(root.path()).mount(&folder(root.path(), "a/b")).unwrap();
+    let mount = || storage(root.path()).mount(&dir(root.path(), "a/b")).unwrap();
     let before = mount();
     commit(root.path(), "a/b");
     assert_eq!(mount(), before);
@@ -70,9 +70,8 @@ fn output_problems_are_distinguished() {
     let root = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(".", root.path().join("link")).unwrap();
     fs::write(root.path().join("file"), "").unwrap();
-    let problem = |allowed: &str, path| {
-        storage(&root.path().join(allowed)).check_writable(&folder(root.path(), path)).unwrap_err()
-    };
+    let problem =
+        |allowed: &str, path| storage(&root.path().join(allowed)).check_writable(&dir(root.path(), path)).unwrap_err();
     assert!(matches!(problem("", "link/a"), StorageProblem::Link(_)));
     assert!(matches!(problem("", "file/a"), StorageProblem::BadPath(_)));
     assert!(matches!(problem("gone", "other"), StorageProblem::NotConfigured(_)));

@@ -77,27 +77,27 @@ mod tests {
 
     #[test]
     fn rotation_drops_oldest_file() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("quipu.log");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("quipu.log");
         let mut log = LogFile::open(&path, 10).expect("opens");
         for line in 0..20 {
             writeln!(log, "line {line:02}").expect("written");
         }
-        let text = |name: &str| fs::read_to_string(folder.path().join(name)).expect(name);
+        let text = |name: &str| fs::read_to_string(dir.path().join(name)).expect(name);
         assert_eq!(
             [text("quipu.log"), text("quipu.log.1"), text("quipu.log.4")],
             ["line 19\n", "line 18\n", "line 15\n"]
         );
-        assert_eq!(fs::read_dir(folder.path()).expect("a directory").count(), 5);
+        assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 5);
         // If the directory is removed, rotation fails, but writing must not panic.
-        fs::remove_dir_all(folder.path()).expect("removed");
+        fs::remove_dir_all(dir.path()).expect("removed");
         writeln!(log, "line 20").expect("written");
     }
 
     #[test]
     fn reopen_replaces_moved_file() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let (path, moved) = (folder.path().join("log"), folder.path().join("moved"));
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (path, moved) = (dir.path().join("log"), dir.path().join("moved"));
         let mut log = LogFile::open(&path, 0).expect("opens");
         rename(&path, &moved).expect("moved");
         writeln!(log, "old").expect("written");

@@ -8,7 +8,7 @@ use quipu_api::service::ServiceError;
 use quipu_master_store::command::Command;
 use quipu_master_store::record::MountRecord;
 use quipu_net::wire::{Lease, WorkerCommand};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::probe::{ProbedStorage, Prober};
 use quipu_scheduler::SchedulerEvent;
 use quipu_scheduler::storage::{ProbedNode, StorageChecks, StorageEffect, StorageEvent, TICK_MS};
@@ -30,10 +30,8 @@ impl CheckedStorage {
     pub fn new(ctx: &Context, recorded: Vec<MountRecord>) -> Self {
         let used = recorded.into_iter().map(Into::into).collect();
         let roots = match &ctx.args.opener.admission.get().output_folders {
-            SharedFolders::Below(roots) => {
-                roots.iter().map(|root| normalized_folder(&root.to_string_lossy())).collect()
-            }
-            SharedFolders::Any => Vec::new(),
+            SharedDirs::Below(roots) => roots.iter().map(|root| normalized_folder(&root.to_string_lossy())).collect(),
+            SharedDirs::Any => Vec::new(),
         };
         Self {
             checks: StorageChecks::new(rand::random(), used, roots),
@@ -124,7 +122,7 @@ impl DispatcherState {
     fn own_storage(&self) -> ProbedStorage {
         let admission = self.ctx.args.opener.admission.get();
         let (mut inputs, mut outputs) = (admission.folders.clone(), admission.output_folders.clone());
-        if let (SharedFolders::Below(inputs), SharedFolders::Below(outputs)) = (&mut inputs, &mut outputs) {
+        if let (SharedDirs::Below(inputs), SharedDirs::Below(outputs)) = (&mut inputs, &mut outputs) {
             for quota in admission.namespaces.values() {
                 inputs.extend(quota.shared_paths.iter().flatten().cloned());
                 outputs.extend(quota.output_paths.iter().flatten().cloned());

@@ -29,7 +29,7 @@ use quipu_master_store::sequencer::Sequencer;
 use quipu_master_store::{Layout, Opened};
 use quipu_net::wire::{Hello, Lease, Payload, ShardInput, ShardOutput, WorkerCommand, WorkerEvent};
 use quipu_node::config::LimitsConfig;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::live::Live;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
@@ -146,7 +146,7 @@ impl Bench {
         let opened = Opened::on_disk(folder.path()).expect("opens").through(through);
         let store = opened.start(Arc::new(move |changes| table.apply(changes))).expect("starts").through(ordered);
         let layout = Layout::new(folder.path());
-        let admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedFolders::Below(Vec::new()));
+        let admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedDirs::Below(Vec::new()));
         let opener = JobOpener {
             store: Arc::new(store),
             admission: Live::new(admission),

@@ -8,7 +8,7 @@ use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
 use quipu_master_store::Opened;
 use quipu_node::config::LimitsConfig;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,8 +20,8 @@ async fn start(folder: &std::path::Path) -> (SocketAddr, LocalMaster) {
     let limits =
         LimitsConfig { rows_max: u64::MAX, tokens_max: 10_000, jobs_pending_max: 100_000, ..Default::default() };
     let stores =
-        quipu_node::objects::ObjectStores::of_node(&limits, [Vec::new(), vec!["s3://lake/out".into()]], Vec::new());
-    let mut admission = Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any);
+        quipu_node::objects::ObjectStores::for_node(&limits, [Vec::new(), vec!["s3://lake/out".into()]], Vec::new());
+    let mut admission = Admission::new(&limits, &BTreeMap::new(), SharedDirs::Any);
     admission.stores = stores.into();
     admission.tokens = Arc::new(TokenTable::new(Vec::new(), 10_000, 10_000));
     let args = LocalMasterArgs { store: Opened::on_disk(folder).unwrap(), ..LocalMasterArgs::in_memory(admission) };

@@ -6,7 +6,7 @@ use crate::http::{HttpConfig, HttpError, serve};
 use quipu_api::service::{ErrorKind, NodeState, Place};
 use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::ids::JobId;
 use quipu_test_master::{TestMaster, error, eval_spec};
 use std::sync::Arc;
@@ -138,7 +138,7 @@ async fn invalid_requests_return_problem_documents() {
 
 #[tokio::test]
 async fn backup_needs_data_directory() {
-    let admission = Admission::new(&Default::default(), &Default::default(), SharedFolders::Any);
+    let admission = Admission::new(&Default::default(), &Default::default(), SharedDirs::Any);
     let (_master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await.unwrap();
     let config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
     let (address, _) = serve(config, Arc::new(service), std::future::pending()).await.unwrap();

@@ -219,7 +219,7 @@ fn frames_are_found_across_any_split() {
     let bytes = [frame(TAG_NODE, 3), frame(0x0a, 300), frame(TAG_NODE, 0), frame(TAG_NODE, 9), frame(0x1a, 1)].concat();
     for step in 1..=bytes.len() {
         let mut walk = FrameWalk::default();
-        let ended: usize = bytes.chunks(step).map(|piece| walk.advance(piece)).sum();
+        let ended: usize = bytes.chunks(step).map(|chunk| walk.advance(chunk)).sum();
         assert_eq!(ended, 2, "in chunks of {step} bytes");
     }
 }

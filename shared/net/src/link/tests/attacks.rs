@@ -75,7 +75,7 @@ fn name_message(name: &str) -> Auth {
     Auth { name: Some(name), ..Auth::default() }
 }
 
-async fn tell<S: AsyncWrite + Unpin>(stream: &mut S, auth: Auth) -> io::Result<()> {
+async fn send_auth<S: AsyncWrite + Unpin>(stream: &mut S, auth: Auth) -> io::Result<()> {
     let bytes = Network { auth: Some(auth) }.encode_to_vec();
     stream.write_u64(bytes.len() as u64).await?;
     stream.write_all(&bytes).await?;
@@ -84,7 +84,7 @@ async fn tell<S: AsyncWrite + Unpin>(stream: &mut S, auth: Auth) -> io::Result<(
 
 /// Announces `name`, and returns the node server's challenge.
 pub(super) async fn challenge<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, name: &str) -> io::Result<Challenge> {
-    tell(stream, name_message(name)).await?;
+    send_auth(stream, name_message(name)).await?;
     loop {
         let mut bytes = vec![0; stream.read_u64().await? as usize];
         stream.read_exact(&mut bytes).await?;
@@ -119,7 +119,7 @@ pub(super) async fn link_tls(cluster: &Cluster, trust: &NodeTrust) -> io::Result
 /// Connects with a valid cluster identity, and stops before ractor_cluster's handshake.
 pub(super) async fn insider(cluster: &Cluster, trust: &NodeTrust) -> TlsStream<TcpStream> {
     let mut stream = link_tls(cluster, trust).await.unwrap();
-    let channel = Channel::of_client(stream.get_ref().1).unwrap();
+    let channel = Channel::from_client(stream.get_ref().1).unwrap();
     let master = within("the preface", read_preface(&mut stream, Side::Server, &channel, trust)).await.unwrap();
     assert_eq!(master, cluster.name);
     read_status(&mut stream).await.unwrap();
@@ -186,7 +186,7 @@ async fn preface_refuses_uncertified_name() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let (certified, announced) = (cluster.worker_trust(), cluster.worker_trust());
     let mut stream = link_tls(&cluster, &certified).await.unwrap();
-    let channel = Channel::of_client(stream.get_ref().1).unwrap();
+    let channel = Channel::from_client(stream.get_ref().1).unwrap();
     read_preface(&mut stream, Side::Server, &channel, &certified).await.unwrap();
     write_preface(&mut stream, Side::Client, &channel, &announced).await.unwrap();
     closed(&mut stream).await;
@@ -206,7 +206,7 @@ async fn node_server_refuses_uncertified_name() {
     digest.update(asked.challenge.to_be_bytes());
     digest.update(b"quipu/v1/link");
     let reply = Reply { challenge: 1, digest: digest.finalize().to_vec() };
-    tell(&mut stream, Auth { reply: Some(reply), ..Auth::default() }).await.unwrap();
+    send_auth(&mut stream, Auth { reply: Some(reply), ..Auth::default() }).await.unwrap();
     closed(&mut stream).await;
     until("the count", || cluster.master.stats().impostors == 1).await;
     assert_eq!(cluster.master.stats().peers, 0);
@@ -223,7 +223,7 @@ async fn master_does_not_link_to_master() {
 }
 
 /// Writes a certificate for one name from a custom authority, for use with `Pki::Own`.
-fn own_certificate(folder: &Path, dns: &str) -> OwnCertificate {
+fn own_certificate(dir: &Path, dns: &str) -> OwnCertificate {
     let ca_key = rcgen::KeyPair::generate().unwrap();
     let mut ca = rcgen::CertificateParams::default();
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -234,11 +234,11 @@ fn own_certificate(folder: &Path, dns: &str) -> OwnCertificate {
     let certificate = params.signed_by(&key, &rcgen::Issuer::from_params(&ca, &ca_key)).unwrap();
     let files = OwnCertificate {
         files: CertificateFiles {
-            certificate: folder.join("certificate.pem"),
-            key: folder.join("key.pem"),
+            certificate: dir.join("certificate.pem"),
+            key: dir.join("key.pem"),
             accept_expired: false,
         },
-        authorities: folder.join("authorities.pem"),
+        authorities: dir.join("authorities.pem"),
     };
     std::fs::write(&files.files.certificate, certificate.pem()).unwrap();
     std::fs::write(&files.files.key, key.serialize_pem()).unwrap();
@@ -250,8 +250,8 @@ fn own_certificate(folder: &Path, dns: &str) -> OwnCertificate {
 // A custom authority may issue certificates to parties outside this cluster, which lack the secret.
 #[tokio::test]
 async fn certificate_without_secret_fails_proof() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = own_certificate(folder.path(), "seven.example");
+    let dir = tempfile::tempdir().unwrap();
+    let files = own_certificate(dir.path(), "seven.example");
     let id = NodeId::try_from("seven".to_owned()).unwrap();
     let make = |secret: &ClusterSecret, role| {
         let name = node_name(role, &id, Uuid::new_v4());
@@ -268,8 +268,8 @@ async fn certificate_without_secret_fails_proof() {
         let name = ServerName::try_from("ignored").unwrap();
         let (server, client) = tokio::join!(acceptor.accept(near), connector.connect(name, far));
         let (mut server, mut client) = (server.unwrap(), client.unwrap());
-        let at_server = Channel::of_server(server.get_ref().1).unwrap();
-        let at_client = Channel::of_client(client.get_ref().1).unwrap();
+        let at_server = Channel::from_server(server.get_ref().1).unwrap();
+        let at_client = Channel::from_client(client.get_ref().1).unwrap();
         assert_eq!(at_server.token, at_client.token);
         write_preface(&mut client, Side::Client, &at_client, &worker).await.unwrap();
         let read = read_preface(&mut server, Side::Client, &at_server, &master).await;
@@ -285,7 +285,7 @@ async fn certificate_without_secret_fails_proof() {
 async fn bad_prefaces_give_specific_errors() {
     let secret = ClusterSecret::generate().unwrap();
     let trust = trust_of(&secret, node_name(Role::Worker, &NodeId::random(Role::Worker), Uuid::new_v4()));
-    let certified = crate::trust::CertificateNames::of(&trust.link_identity().current().cert[0]);
+    let certified = crate::trust::CertificateNames::from_certificate(&trust.link_identity().current().cert[0]);
     let channel = Channel { proof: [0; 32], token: [0; 16], certified, joined: None };
     let mut good = Vec::new();
     write_preface(&mut good, Side::Server, &channel, &trust).await.unwrap();
@@ -318,8 +318,8 @@ async fn node_server_listener_refuses_everything() {
     let trust = cluster.worker_trust();
     let mut stream = insider(&cluster, &trust).await;
     // The challenge reveals the listener's port.
-    let told = within("the challenge", challenge(&mut stream, &cluster_name(trust.name()))).await.unwrap();
-    let port: u16 = told.connection_string.rsplit(':').next().unwrap().parse().unwrap();
+    let received = within("the challenge", challenge(&mut stream, &cluster_name(trust.name()))).await.unwrap();
+    let port: u16 = received.connection_string.rsplit(':').next().unwrap().parse().unwrap();
     let inner: SocketAddr = ([127, 0, 0, 1], port).into();
 
     let mut plain = tcp(inner).await;

@@ -26,7 +26,7 @@ async fn join_as(cluster: &Cluster, token: &JoinToken, id: &str) -> Result<Worke
 }
 
 fn trust_of(credentials: &WorkerCredentials) -> Arc<NodeTrust> {
-    Arc::new(NodeTrust::of_joined(credentials, Uuid::new_v4()).unwrap())
+    Arc::new(NodeTrust::for_joined_worker(credentials, Uuid::new_v4()).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,7 +55,7 @@ async fn master_of_another_authority_gets_no_token() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let foreign = ClusterSecret::generate().unwrap().ca_pem("test").unwrap();
     let foreign = rustls_pki_types::pem::PemObject::from_pem_slice(foreign.as_bytes()).unwrap();
-    let token = JoinToken { authority: Fingerprint::of(&foreign), ..cluster.join_token(1) };
+    let token = JoinToken { authority: Fingerprint::from_certificate(&foreign), ..cluster.join_token(1) };
     let address = [cluster.address().to_string()];
     let wanted = node("guest");
     tokio::select! {
@@ -81,7 +81,7 @@ async fn joined_worker_cannot_impersonate_others() {
     ];
     for (refused, other) in others.into_iter().enumerate() {
         let mut stream = link_tls(&cluster, &trust).await.unwrap();
-        let channel = Channel::of_client(stream.get_ref().1).unwrap();
+        let channel = Channel::from_client(stream.get_ref().1).unwrap();
         within("the preface", read_preface(&mut stream, Side::Server, &channel, &trust)).await.unwrap();
         // The worker presents its own certificate, but its preface names another node.
         let posing = trust.posing_as(other);
@@ -183,10 +183,10 @@ fn certificate_identifies_joined_worker() {
     for id in ["a", "worker-a", &"z".repeat(64)] {
         let signed =
             authority.sign_worker(&request.der, &worker(id), SystemTime::now(), Duration::from_secs(60)).unwrap();
-        assert_eq!(JoinedWorker::of(&signed), Some(worker(id)));
+        assert_eq!(JoinedWorker::from_certificate(&signed), Some(worker(id)));
     }
     let own = authority.sign_node("worker-a", SystemTime::now()).unwrap();
-    assert_eq!(JoinedWorker::of(&own.certificate), None);
+    assert_eq!(JoinedWorker::from_certificate(&own.certificate), None);
     assert!(authority.sign_worker(b"no request", &worker("a"), SystemTime::now(), Duration::ZERO).is_err());
 }
 
@@ -195,7 +195,7 @@ fn join_token_text_round_trips() {
     let foreign = ClusterSecret::generate().unwrap().ca_pem("test").unwrap();
     let authority = rustls_pki_types::pem::PemObject::from_pem_slice(foreign.as_bytes()).unwrap();
     let secret = JoinToken::new_secret().unwrap();
-    let token = JoinToken { id: TokenId(7), authority: Fingerprint::of(&authority), secret };
+    let token = JoinToken { id: TokenId(7), authority: Fingerprint::from_certificate(&authority), secret };
     let text = token.to_text();
     let read = JoinToken::parse(&format!(" {}\n", *text)).unwrap();
     assert_eq!((read.id, read.authority, &read.secret), (token.id, token.authority, &token.secret));

@@ -64,7 +64,7 @@ async fn workers_learn_of_leader_change_quickly() {
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (mut peer, _) = cluster.connected().await;
     cluster.round_trip(peer, 1).await;
-    for (leads, told) in [(Some(7), 7), (None, 0), (Some(9), 9)] {
+    for (leads, expected) in [(Some(7), 7), (None, 0), (Some(9), 9)] {
         *cluster.leads.lock() = leads;
         let begun = Instant::now();
         cluster.master.close_all();
@@ -72,7 +72,7 @@ async fn workers_learn_of_leader_change_quickly() {
         (peer, _) = cluster.connected().await;
         match cluster.event().await {
             LinkEvent::Frame { message: WorkerEvent::ShardProgressed { rows_done, .. }, .. } => {
-                assert_eq!(rows_done, told);
+                assert_eq!(rows_done, expected);
             }
             other => panic!("expected the status that the worker received, got {other:?}"),
         }

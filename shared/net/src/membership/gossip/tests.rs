@@ -90,9 +90,9 @@ async fn foreign_nodes_are_reported_as_strangers() {
         from: node.local_addr(),
         cluster_id: cluster_id.map(ToOwned::to_owned),
     };
-    let mut told = b.events();
+    let mut reports = b.events();
     assert_eq!(next(&mut events).await, stranger(&b, Some("other")));
-    assert_eq!(next(&mut told).await, stranger(&a, Some("test")));
+    assert_eq!(next(&mut reports).await, stranger(&a, Some("test")));
     let mut foreign = config("c", &[a.local_addr()]);
     (foreign.keys, foreign.relative_keys) = (vec![[9; 32]], vec![[19; 32]]);
     let c = Gossip::start(foreign).await.unwrap();
@@ -114,12 +114,12 @@ async fn announcement_is_not_seen_as_restart() {
         assert_eq!((changed.identity.store, changed.identity.leads), (store, leads));
         assert!(b.members().contains(&changed));
     }
-    let told = async {
+    let reports = async {
         while !c.members().contains(&a.me()) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(DEADLINE, told).await.unwrap();
+    tokio::time::timeout(DEADLINE, reports).await.unwrap();
     // The node is still a member afterwards.
     let member = a.me();
     a.leave().await;

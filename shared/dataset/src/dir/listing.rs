@@ -1,7 +1,7 @@
 //! Lists the files of a dataset's directory.
 
-use super::DatasetFolder;
-use super::layout::{MANIFEST, PRIVATE_FOLDER, is_final_path, is_hidden};
+use super::DatasetDir;
+use super::layout::{MANIFEST, PRIVATE_DIR, is_final_path, is_hidden};
 use crate::error::DatasetError;
 use quipu_node::files::revalidate;
 use quipu_node::objects::{ListScope, ObjectError, is_url};
@@ -29,7 +29,7 @@ impl Selection {
     /// Returns whether a relative path is selected.
     fn takes(self, path: &str) -> bool {
         match self {
-            Self::Private => directory_of(path) == PRIVATE_FOLDER,
+            Self::Private => directory_of(path) == PRIVATE_DIR,
             Self::Published => is_final_path(path),
             Self::Visible => !path.strip_suffix(MANIFEST).unwrap_or(path).split('/').any(is_hidden),
         }
@@ -41,7 +41,7 @@ impl Selection {
             _ if entry.depth() == 0 || !entry.file_type().is_dir() => true,
             Self::Private => false,
             Self::Published => name.contains('='),
-            Self::Visible => !is_hidden(&name) || (entry.depth() > 1 && name == PRIVATE_FOLDER.trim_end_matches('/')),
+            Self::Visible => !is_hidden(&name) || (entry.depth() > 1 && name == PRIVATE_DIR.trim_end_matches('/')),
         }
     }
 }
@@ -62,7 +62,7 @@ impl StoredFile {
     }
 }
 
-impl DatasetFolder {
+impl DatasetDir {
     /// Lists files in any order. A missing directory has none.
     pub(crate) fn list(&self, selection: Selection) -> Result<Vec<StoredFile>, DatasetError> {
         self.list_within(selection, &ListScope::default())
@@ -70,7 +70,7 @@ impl DatasetFolder {
 
     /// Like [`Self::list`], but an object store is asked only for the keys within `scope`.
     pub(super) fn list_within(&self, selection: Selection, scope: &ListScope) -> Result<Vec<StoredFile>, DatasetError> {
-        let start = self.at(if selection == Selection::Private { PRIVATE_FOLDER } else { "" });
+        let start = self.at(if selection == Selection::Private { PRIVATE_DIR } else { "" });
         let count_max = if selection == Selection::Visible { VISIBLE_FILES_MAX } else { usize::MAX };
         if !is_url(&start) {
             return self.walk(selection, count_max).map_err(|error| DatasetError::read(&start, error));
@@ -92,10 +92,10 @@ impl DatasetFolder {
 
     /// Lists the private or published files of a tenant's input, without leaving its directories.
     fn walk_input(&self, selection: Selection) -> io::Result<Vec<StoredFile>> {
-        let start = if selection == Selection::Private { PRIVATE_FOLDER } else { "" };
+        let start = if selection == Selection::Private { PRIVATE_DIR } else { "" };
         let (mut files, mut pending, mut entries_left) = (Vec::new(), vec![start.to_owned()], INPUT_ENTRIES_MAX);
         while let Some(directory) = pending.pop() {
-            let entries = match self.folders.read_dir(&self.local_path(&directory)?, entries_left) {
+            let entries = match self.dirs.read_dir(&self.local_path(&directory)?, entries_left) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 entries => entries?,
             };
@@ -123,7 +123,7 @@ impl DatasetFolder {
 
     fn walk(&self, selection: Selection, count_max: usize) -> io::Result<Vec<StoredFile>> {
         let root = self.local_path("")?;
-        let start = if selection == Selection::Private { root.join(PRIVATE_FOLDER) } else { root.clone() };
+        let start = if selection == Selection::Private { root.join(PRIVATE_DIR) } else { root.clone() };
         if self.is_input && self.is_confined() {
             return self.walk_input(selection);
         }

@@ -18,9 +18,9 @@ pub(crate) use manifest::{DatasetRun, Manifest};
 
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
-use layout::{LOCK, MANIFEST, PRIVATE_FOLDER, abort_marker, absolute, is_run_path, private_path};
+use layout::{LOCK, MANIFEST, PRIVATE_DIR, abort_marker, absolute, is_run_path, private_path};
 use quipu_node::config::LimitsConfig;
-use quipu_node::files::{SharedFileError, SharedFolders, revalidate};
+use quipu_node::files::{SharedDirs, SharedFileError, revalidate};
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
 use quipu_spec::dataset::{DatasetSink, run_id};
 use std::fs::{self, File, TryLockError};
@@ -64,19 +64,19 @@ pub(crate) fn back_off(failed: u32) {
 
 /// A local directory or object store prefix that holds a dataset. Its methods block.
 #[derive(Clone)]
-pub struct DatasetFolder {
+pub struct DatasetDir {
     /// A path or URL with a trailing slash, or empty.
     pub root: String,
     pub(crate) stores: Arc<ObjectStores>,
     /// The directories to which local paths are confined.
-    pub(crate) folders: SharedFolders,
+    pub(crate) dirs: SharedDirs,
     /// Whether the manifest in an object store is written without a condition.
     pub(crate) is_unconditional: bool,
     /// Whether the dataset is an input, whose path may have symbolic links that stay within the shared directories.
     pub(crate) is_input: bool,
 }
 
-impl DatasetFolder {
+impl DatasetDir {
     /// Refers to the dataset at a path or URL.
     ///
     /// # Errors
@@ -86,31 +86,31 @@ impl DatasetFolder {
             return Err(DatasetError::options("the name of the directory is empty"));
         }
         let root = format!("{}/", location.trim_end_matches('/'));
-        Ok(Self::of_user(&root, &Arc::new(ObjectStores::of_user(limits))))
+        Ok(Self::for_user(&root, &Arc::new(ObjectStores::for_user(limits))))
     }
 
-    pub(crate) fn of_user(root: &str, stores: &Arc<ObjectStores>) -> Self {
+    pub(crate) fn for_user(root: &str, stores: &Arc<ObjectStores>) -> Self {
         Self {
             root: root.to_owned(),
             stores: Arc::clone(stores),
-            folders: SharedFolders::Any,
+            dirs: SharedDirs::Any,
             is_unconditional: false,
             is_input: false,
         }
     }
 
     /// Refers to a dataset that is read within `storage`.
-    pub(crate) fn of_reader(root: &str, storage: &SharedStorage) -> Self {
-        Self { folders: storage.folders.clone(), is_input: true, ..Self::of_user(root, &storage.stores) }
+    pub(crate) fn for_reader(root: &str, storage: &SharedStorage) -> Self {
+        Self { dirs: storage.folders.clone(), is_input: true, ..Self::for_user(root, &storage.stores) }
     }
 
     /// Refers to the dataset of a job, if this worker may write to its URL. Local paths are checked at each access.
-    pub(crate) fn of_worker(sink: &DatasetSink, storage: &SharedStorage) -> Result<Self, DatasetError> {
+    pub(crate) fn for_worker(sink: &DatasetSink, storage: &SharedStorage) -> Result<Self, DatasetError> {
         if is_url(&sink.folder) {
             let allowed = storage.stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
             allowed.map_err(|error| DatasetError::object(&sink.folder, error))?;
         }
-        Ok(Self { folders: storage.output_folders.clone(), ..Self::of_user(&sink.folder, &storage.stores) })
+        Ok(Self { dirs: storage.output_folders.clone(), ..Self::for_user(&sink.folder, &storage.stores) })
     }
 
     /// Returns whether a run was ever committed here.
@@ -120,7 +120,7 @@ impl DatasetFolder {
 
     /// Returns whether this process is a node that acts for a tenant.
     pub(crate) fn is_confined(&self) -> bool {
-        self.folders != SharedFolders::Any
+        self.dirs != SharedDirs::Any
     }
 
     pub(crate) fn at(&self, path: &str) -> String {
@@ -135,15 +135,15 @@ impl DatasetFolder {
     fn on_disk<T>(
         &self,
         path: &str,
-        operation: impl FnOnce(&SharedFolders, &Path) -> Result<T, SharedFileError>,
+        operation: impl FnOnce(&SharedDirs, &Path) -> Result<T, SharedFileError>,
     ) -> io::Result<T> {
-        Ok(operation(&self.folders, &self.local_path(path)?)?)
+        Ok(operation(&self.dirs, &self.local_path(path)?)?)
     }
 
     /// Creates the local `_quipu/`, and returns its device.
     fn prepare_private_directory(&self) -> Result<u64, DatasetError> {
-        let device = self.on_disk(MANIFEST, |folders, path| folders.prepare_directory_of(path));
-        device.map_err(|error| DatasetError::write(&self.at(PRIVATE_FOLDER), error))
+        let device = self.on_disk(MANIFEST, |dirs, path| dirs.prepare_directory_of(path));
+        device.map_err(|error| DatasetError::write(&self.at(PRIVATE_DIR), error))
     }
 
     /// Writes a file of a run, which appears complete or not at all.
@@ -153,7 +153,7 @@ impl DatasetFolder {
             self.stores.put(&whole, bytes)
         } else {
             let temporary = self.local_path(&private_path(run, &format!("{}.tmp", Uuid::new_v4())));
-            temporary.and_then(|temporary| self.on_disk(path, |folders, path| folders.write(path, &temporary, bytes)))
+            temporary.and_then(|temporary| self.on_disk(path, |dirs, path| dirs.write(path, &temporary, bytes)))
         };
         written.map_err(|error| DatasetError::write(&whole, error))
     }
@@ -163,7 +163,7 @@ impl DatasetFolder {
         if is_url(&self.root) {
             return self.put(path, &[], "");
         }
-        let marker = self.on_disk(path, |folders, path| folders.open_lock(path));
+        let marker = self.on_disk(path, |dirs, path| dirs.open_lock(path));
         marker.map(drop).map_err(|error| DatasetError::write(&self.at(path), error))
     }
 
@@ -190,7 +190,7 @@ impl DatasetFolder {
         if is_url(&whole) {
             return self.stores.delete(&whole).map_err(|error| DatasetError::object(&whole, error));
         }
-        match self.on_disk(path, |folders, path| folders.remove(path)) {
+        match self.on_disk(path, |dirs, path| dirs.remove(path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DatasetError::write(&whole, error)),
             _ => Ok(()),
         }
@@ -213,14 +213,14 @@ impl DatasetFolder {
     /// Reads the current version of a small local file, bypassing the caches of a network file system.
     fn read_local(&self, path: &str) -> io::Result<Option<Vec<u8>>> {
         let path = self.local_path(path)?;
-        self.folders.folder_of(&path)?;
+        self.dirs.dir_of(&path)?;
         let read = || {
             revalidate(&path);
             if !self.is_confined() {
                 return fs::read(&path);
             }
             let mut bytes = Vec::new();
-            let file = if self.is_input { self.folders.open(None, &path) } else { self.folders.open_output(&path) };
+            let file = if self.is_input { self.dirs.open(None, &path) } else { self.dirs.open_output(&path) };
             file?.take(WORKER_MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
             Ok(bytes)
         };
@@ -242,7 +242,7 @@ impl DatasetFolder {
             return Some(Box::new(self.stores.download(&self.at(path)).ok()?));
         }
         let path = self.local_path(path).ok()?;
-        let file = if self.is_confined() { self.folders.open_output(&path).ok()? } else { File::open(&path).ok()? };
+        let file = if self.is_confined() { self.dirs.open_output(&path).ok()? } else { File::open(&path).ok()? };
         Some(Box::new(file))
     }
 
@@ -250,7 +250,7 @@ impl DatasetFolder {
     /// lock for ever.
     fn lock(&self) -> Result<Option<File>, DatasetError> {
         let failure = |error| DatasetError::write(&self.at(LOCK), error);
-        let lock = self.on_disk(LOCK, |folders, path| folders.open_lock(path)).map_err(failure)?;
+        let lock = self.on_disk(LOCK, |dirs, path| dirs.open_lock(path)).map_err(failure)?;
         match if self.is_confined() { lock.try_lock() } else { lock.lock().map_err(TryLockError::Error) } {
             Ok(()) => Ok(Some(lock)),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -343,11 +343,11 @@ impl DatasetFolder {
             if is_url(&root) {
                 self.stores.outputs.check(above, "").is_ok()
             } else {
-                self.folders.folder_of(Path::new(above)).is_ok()
+                self.dirs.dir_of(Path::new(above)).is_ok()
             }
         };
         let above = root.trim_end_matches('/').rmatch_indices('/').map(|(slash, _)| &root[..=slash]);
-        let folder = |above: &str| (Self { root: above.to_owned(), ..self.clone() }, root[above.len()..].to_owned());
-        above.take_while(is_allowed).map(folder).collect()
+        let dir = |above: &str| (Self { root: above.to_owned(), ..self.clone() }, root[above.len()..].to_owned());
+        above.take_while(is_allowed).map(dir).collect()
     }
 }

@@ -7,20 +7,20 @@ use quipu_node::objects::is_url;
 use quipu_spec::dataset::{NO_VALUE, directory_of, run_of};
 
 /// The subdirectory of a dataset that holds its manifest and the uncommitted files of runs. Readers skip it by its name.
-pub const PRIVATE_FOLDER: &str = "_quipu/";
+pub const PRIVATE_DIR: &str = "_quipu/";
 pub(crate) const MANIFEST: &str = "_quipu/manifest.json";
 pub(super) const LOCK: &str = "_quipu/lock";
 
 /// Returns the path of a run's private file, relative to its dataset. The file is removed once the run has ended.
 pub fn private_path(run: &str, name: &str) -> String {
-    format!("{PRIVATE_FOLDER}quipu-{run}-{name}")
+    format!("{PRIVATE_DIR}quipu-{run}-{name}")
 }
 
 /// Returns the path at which a file is staged until its run is committed. Both paths are relative to the dataset.
 pub fn staged_path(path: &str) -> String {
     // The files of a run have different names, whatever their partitions.
     let name = &path[directory_of(path).len()..];
-    format!("{PRIVATE_FOLDER}{}.staged", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
+    format!("{PRIVATE_DIR}{}.staged", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
 
 /// Returns the path of the empty file that forbids a run's commit until the manifest records the abort.
@@ -35,27 +35,27 @@ pub(crate) fn commit_marker(run: &str) -> String {
 
 /// Returns the directories that may be the root of this file's dataset, innermost first, each with a trailing slash.
 /// Empty if the file was not written by a run.
-pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
-    run_of(path).map_or_else(Vec::new, |_| enclosing_folders(directory_of(path)))
+pub(crate) fn dataset_dirs(path: &str) -> Vec<&str> {
+    run_of(path).map_or_else(Vec::new, |_| enclosing_dirs(directory_of(path)))
 }
 
 /// Returns a directory and those above it of which it may be a partition, innermost first.
-pub(crate) fn enclosing_folders(folder: &str) -> Vec<&str> {
+pub(crate) fn enclosing_dirs(dir: &str) -> Vec<&str> {
     fn outer(inner: &str) -> Option<&str> {
         let (outer, name) = inner.split_at(directory_of(inner).len());
-        (name.contains('=') || name == PRIVATE_FOLDER).then_some(outer)
+        (name.contains('=') || name == PRIVATE_DIR).then_some(outer)
     }
-    std::iter::successors(Some(folder), |inner| outer(inner)).collect()
+    std::iter::successors(Some(dir), |inner| outer(inner)).collect()
 }
 
 /// Returns whether a run could have written a path, which is relative to its dataset. Manifests and workers are untrusted.
 pub(crate) fn is_run_path(path: &str) -> bool {
-    dataset_folders(path).contains(&"")
+    dataset_dirs(path).contains(&"")
 }
 
 /// Returns whether a relative path can be the final one of a run's file.
 pub(crate) fn is_final_path(path: &str) -> bool {
-    is_run_path(path) && !path.split_inclusive('/').any(|name| name == PRIVATE_FOLDER)
+    is_run_path(path) && !path.split_inclusive('/').any(|name| name == PRIVATE_DIR)
 }
 
 /// Returns whether readers skip a file or directory of this name.

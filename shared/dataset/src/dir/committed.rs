@@ -1,10 +1,10 @@
 //! Manifest lookups for readers: which files are committed, in which version, and with which types.
 
-use super::layout::{absolute, dataset_folders};
-use super::{DatasetFolder, Manifest};
+use super::layout::{absolute, dataset_dirs};
+use super::{DatasetDir, Manifest};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::{DatasetRead, run_of};
 use quipu_spec::job::ColumnType;
@@ -24,12 +24,12 @@ pub struct DatasetVersion {
 
 impl DatasetVersion {
     /// Returns whether this is the dataset at a path or URL, however that is spelled.
-    pub(crate) fn is_of(&self, root: &str, folders: &SharedFolders) -> bool {
+    pub(crate) fn is_of(&self, root: &str, dirs: &SharedDirs) -> bool {
         if is_url(root) {
             return ObjectUrl::parse(root).is_ok_and(|url| ObjectUrl::parse(&self.root).is_ok_and(|own| own == url));
         }
         let identity =
-            |root: &str| folders.metadata(root.as_ref()).ok().map(|directory| (directory.dev(), directory.ino()));
+            |root: &str| dirs.metadata(root.as_ref()).ok().map(|directory| (directory.dev(), directory.ino()));
         identity(root).is_some_and(|other| identity(&self.root) == Some(other))
     }
 
@@ -37,9 +37,9 @@ impl DatasetVersion {
     pub fn oldest_read<'v>(
         versions: impl Iterator<Item = &'v Self>,
         root: &str,
-        folders: &SharedFolders,
+        dirs: &SharedDirs,
     ) -> Option<DatasetRead> {
-        let own = versions.filter(|version| version.is_of(root, folders));
+        let own = versions.filter(|version| version.is_of(root, dirs));
         own.min_by_key(|version| version.read_at).map(Self::as_read)
     }
 
@@ -70,44 +70,44 @@ struct KnownDataset {
 /// Looks up whether files are committed. It reads each manifest once, so its answers are of one version of each dataset.
 pub(crate) struct CommittedFiles {
     storage: SharedStorage,
-    by_folder: HashMap<String, Option<KnownDataset>>,
+    by_dir: HashMap<String, Option<KnownDataset>>,
     /// The datasets in which files were found.
     used: HashSet<String>,
 }
 
 impl CommittedFiles {
     pub(crate) fn new(stores: &Arc<ObjectStores>) -> Self {
-        let (folders, output_folders) = (SharedFolders::Any, SharedFolders::Any);
-        Self::within(&SharedStorage { folders, output_folders, stores: Arc::clone(stores) })
+        let (inputs, outputs) = (SharedDirs::Any, SharedDirs::Any);
+        Self::within(&SharedStorage { folders: inputs, output_folders: outputs, stores: Arc::clone(stores) })
     }
 
     /// Creates a lookup that ignores datasets outside `storage`.
     pub(crate) fn within(storage: &SharedStorage) -> Self {
-        Self { storage: storage.clone(), by_folder: HashMap::new(), used: HashSet::new() }
+        Self { storage: storage.clone(), by_dir: HashMap::new(), used: HashSet::new() }
     }
 
     /// Returns the relative paths in the manifest of an absolute directory, or `None` without a dataset.
-    pub(crate) fn of(&mut self, root: &str) -> Result<Option<&BTreeSet<String>>, DatasetError> {
-        if !self.by_folder.contains_key(root) {
+    pub(crate) fn paths_in(&mut self, root: &str) -> Result<Option<&BTreeSet<String>>, DatasetError> {
+        if !self.by_dir.contains_key(root) {
             if self.storage.is_confined() && self.storage.check_input(root).is_err() {
                 return Ok(None);
             }
-            let manifest = DatasetFolder::of_reader(root, &self.storage).manifest()?.manifest;
+            let manifest = DatasetDir::for_reader(root, &self.storage).manifest()?.manifest;
             let known = manifest.has_dataset().then(|| KnownDataset {
                 paths: manifest.paths().map(Into::into).collect(),
                 manifest,
                 read_at: Instant::now(),
             });
-            self.by_folder.insert(root.to_owned(), known);
+            self.by_dir.insert(root.to_owned(), known);
         }
-        Ok(self.by_folder[root].as_ref().map(|known| &known.paths))
+        Ok(self.by_dir[root].as_ref().map(|known| &known.paths))
     }
 
     /// Returns whether a manifest lists the file, or `None` without a dataset.
     pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
         let (path, mut found) = (absolute(path), None);
-        for root in dataset_folders(&path).into_iter().rev() {
-            found = self.of(root)?.map(|paths| paths.contains(&path[root.len()..])).or(found);
+        for root in dataset_dirs(&path).into_iter().rev() {
+            found = self.paths_in(root)?.map(|paths| paths.contains(&path[root.len()..])).or(found);
             if found == Some(true) {
                 if !self.used.contains(root) {
                     self.used.insert(root.to_owned());
@@ -128,7 +128,7 @@ impl CommittedFiles {
     }
 
     fn used(&self) -> impl Iterator<Item = (&String, &KnownDataset)> {
-        self.used.iter().filter_map(|root| Some((root, self.by_folder.get(root)?.as_ref()?)))
+        self.used.iter().filter_map(|root| Some((root, self.by_dir.get(root)?.as_ref()?)))
     }
 
     /// Returns the versions of the datasets in which [`Self::has`] has found files.

@@ -6,7 +6,7 @@
 
 use super::layout::{MANIFEST, abort_marker, commit_marker, private_path};
 use super::publish::{FileFailures, Leftovers};
-use super::{COMMIT_TRIES_MAX, CommittedFiles, DatasetFolder, Manifest, Selection, StoredFile, back_off};
+use super::{COMMIT_TRIES_MAX, CommittedFiles, DatasetDir, Manifest, Selection, StoredFile, back_off};
 use crate::error::DatasetError;
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::run_of;
@@ -40,7 +40,7 @@ fn first_error(failures: FileFailures) -> Result<(), DatasetError> {
     failures.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
 }
 
-/// The files that [`DatasetFolder::clean`] removes.
+/// The files that [`DatasetDir::clean`] removes.
 #[derive(Default)]
 struct AbandonedFiles {
     /// Relative paths.
@@ -51,7 +51,7 @@ struct AbandonedFiles {
     other_runs: Vec<String>,
 }
 
-impl DatasetFolder {
+impl DatasetDir {
     /// Returns the files that no manifest lists: those of runs that have ended, and of runs that have written nothing for
     /// `older_than`. Each begins with `root`.
     pub fn abandoned_files(
@@ -164,7 +164,7 @@ impl DatasetFolder {
             return false;
         }
         let Some(path) = self.owner_path(run) else { return false };
-        self.on_disk(&path, |folders, path| folders.open_output(path)).is_ok_and(|file| file.try_lock_shared().is_ok())
+        self.on_disk(&path, |dirs, path| dirs.open_output(path)).is_ok_and(|file| file.try_lock_shared().is_ok())
     }
 
     /// Takes a lock that shows other processes on this machine that a run is alive. Returns `None` if locking is
@@ -175,7 +175,7 @@ impl DatasetFolder {
         }
         self.prepare_private_directory()?;
         let Some(path) = self.owner_path(run) else { return Ok(None) };
-        let file = self.on_disk(&path, |folders, path| folders.open_lock(path));
+        let file = self.on_disk(&path, |dirs, path| dirs.open_lock(path));
         let file = file.map_err(|error| DatasetError::write(&self.at(&path), error))?;
         Ok(file.lock().is_ok().then_some(file))
     }

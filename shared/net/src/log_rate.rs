@@ -43,11 +43,11 @@ mod tests {
 
     #[test]
     fn next_line_counts_suppressed_lines() {
-        let pace = LogRateLimiter::new(2);
+        let limiter = LogRateLimiter::new(2);
         let now = Instant::now();
-        let passed: Vec<_> = (0..2_000).filter_map(|_| pace.pass(now)).collect();
+        let passed: Vec<_> = (0..2_000).filter_map(|_| limiter.pass(now)).collect();
         assert_eq!(passed, [0, 0]);
         let later = now + Duration::from_secs(1);
-        assert_eq!([pace.pass(later), pace.pass(later), pace.pass(later)], [Some(1_998), Some(0), None]);
+        assert_eq!([limiter.pass(later), limiter.pass(later), limiter.pass(later)], [Some(1_998), Some(0), None]);
     }
 }

@@ -4,7 +4,7 @@
 //! file of an ended run is not listed.
 
 use super::layout::{abort_marker, is_final_path, is_run_path, staged_path};
-use super::{DatasetFolder, Manifest, Selection, StoredFile};
+use super::{DatasetDir, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::dataset::in_parallel;
@@ -56,7 +56,7 @@ impl<'m> Leftovers<'m> {
     }
 }
 
-impl DatasetFolder {
+impl DatasetDir {
     /// Completes all commits and aborts so far. `fenced` are further runs that can never be committed. `replaced` are paths that
     /// an earlier manifest had; they may be behind a symbolic link, which listings do not follow.
     pub(crate) fn reconcile(&self, fenced: &[String], replaced: &[&str]) -> Result<FileFailures, DatasetError> {
@@ -99,7 +99,7 @@ impl DatasetFolder {
         }
         let staging = self.prepare_private_directory()?;
         for (directory, path) in one_per_directory(files) {
-            let device = self.on_disk(path, |folders, path| folders.prepare_directory_of(path));
+            let device = self.on_disk(path, |dirs, path| dirs.prepare_directory_of(path));
             let failure = |error| DatasetError::write(&self.at(directory), error);
             if device.map_err(failure)? != staging {
                 return Err(failure(io::ErrorKind::CrossesDevices.into()));
@@ -128,7 +128,7 @@ impl DatasetFolder {
         let mut failures = FileFailures::new();
         for DatasetFile { path, .. } in files {
             let from = self.local_path(&staged_path(path));
-            let renamed = from.and_then(|from| self.on_disk(path, |folders, to| folders.rename(&from, to)));
+            let renamed = from.and_then(|from| self.on_disk(path, |dirs, to| dirs.rename(&from, to)));
             if let Err(error) = renamed
                 && error.kind() != io::ErrorKind::NotFound
             {
@@ -136,7 +136,7 @@ impl DatasetFolder {
             }
         }
         for (directory, path) in one_per_directory(files) {
-            if let Err(error) = self.on_disk(path, |folders, path| folders.sync_directory_of(path)) {
+            if let Err(error) = self.on_disk(path, |dirs, path| dirs.sync_directory_of(path)) {
                 failures.push((path.to_owned(), DatasetError::write(&self.at(directory), error)));
             }
         }
