@@ -70,7 +70,7 @@ impl ClientOptions {
             .context(contexts, self.context.clone())
             .file(self.config.clone());
         command_overrides(&mut overrides);
-        let sources = Sources { config_sources: ConfigSources::of_process(), overrides };
+        let sources = Sources { config_sources: ConfigSources::from_process(), overrides };
         let loaded = sources.load().map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         Ok((sources, loaded))
     }

@@ -172,9 +172,9 @@ mod tests {
 
     fn reloader(dir: &Path) -> ConfigReloader {
         let config_sources = ConfigSources {
-            working_folder: dir.to_owned(),
+            working_dir: dir.to_owned(),
             environment: BTreeMap::new(),
-            system_folder: dir.join("system"),
+            system_dir: dir.join("system"),
         };
         let sources = Sources { config_sources, overrides: Overrides::new() };
         let loaded = sources.load().expect("a valid configuration");

@@ -6,7 +6,7 @@ use super::table_index::{IndexProgress, PulledShard, TableIndex, TableLocation, 
 use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
 use quipu_calc::table::{TableError, TableFile};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectError, ObjectStores};
 use quipu_spec::dataset::{ByteRanges, Dataset, PartLocation, TablePart};
 use std::io;
@@ -177,14 +177,14 @@ pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option
 #[derive(Debug)]
 pub struct AdmittedParts {
     /// The shared directories of the job's namespace.
-    dirs: SharedFolders,
+    dirs: SharedDirs,
     stores: Arc<ObjectStores>,
     upload: Option<Arc<TableFile>>,
 }
 
 impl AdmittedParts {
     pub fn new(
-        dirs: SharedFolders,
+        dirs: SharedDirs,
         stores: Arc<ObjectStores>,
         upload: Option<TableLocation>,
     ) -> Result<Self, ServiceError> {
@@ -209,7 +209,7 @@ impl PartOpener for AdmittedParts {
 
     fn dir(&self, part: &TablePart) -> Option<String> {
         let PartLocation::Shared { path, .. } = &part.place else { return None };
-        Some(self.dirs.folder_of(Path::new(path)).ok()??.to_str()?.to_owned())
+        Some(self.dirs.dir_of(Path::new(path)).ok()??.to_str()?.to_owned())
     }
 }
 

@@ -15,7 +15,7 @@ use quipu_master_access::webhook_hosts::WebhookHosts;
 use quipu_master_eval::library::LibraryTable;
 use quipu_master_stages::graph::WindowPlan;
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::ObjectStores;
 use quipu_plan::check_sources;
 use quipu_scheduler::JobPlan;
@@ -53,9 +53,9 @@ pub struct Admission {
     pub tokens: Arc<TokenTable>,
     /// The directories in which a `map` may read a file by path, unless its namespace has its own. On a cluster only
     /// the operator may allow this, since nodes can read files that the tenant cannot.
-    pub dirs: SharedFolders,
+    pub dirs: SharedDirs,
     /// Where workers may write datasets, unless the namespace has directories of its own.
-    pub output_dirs: SharedFolders,
+    pub output_dirs: SharedDirs,
     /// The object stores, with the URLs that jobs may read and write.
     pub stores: Arc<ObjectStores>,
     /// The hosts that webhooks may notify of a job's end.
@@ -112,14 +112,14 @@ impl AdmittedJob {
 
 impl Admission {
     /// Creates an admission check from the limits and the quotas of the configured namespaces.
-    pub fn new(limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>, dirs: SharedFolders) -> Self {
+    pub fn new(limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>, dirs: SharedDirs) -> Self {
         let (limits, namespaces) = (limits.clone(), namespaces.clone());
         let (tokens, webhooks, library) = (Arc::default(), Arc::default(), Arc::default());
         Self {
             limits,
             namespaces,
             tokens,
-            output_dirs: if dirs == SharedFolders::Any { SharedFolders::Any } else { SharedFolders::Below(Vec::new()) },
+            output_dirs: if dirs == SharedDirs::Any { SharedDirs::Any } else { SharedDirs::Below(Vec::new()) },
             dirs,
             stores: Arc::default(),
             webhooks,
@@ -364,7 +364,7 @@ mod tests {
         let admission = Admission::new(
             &LimitsConfig::default(),
             &[(Namespace::default(), quota)].into(),
-            SharedFolders::Below(Vec::new()),
+            SharedDirs::Below(Vec::new()),
         );
         let mut spec: JobSpec = serde_json::from_str(
             r#"{"kind":{"sweep":{"formula":"math::sqrt(4.0) + x","name":"y",
@@ -379,7 +379,7 @@ mod tests {
     fn called_cluster_functions_are_added() {
         let admission = |functions: &[&str]| Admission {
             library: Arc::new(LibraryTable::new(functions.iter().map(ToString::to_string).collect(), Vec::new())),
-            ..Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any)
+            ..Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedDirs::Any)
         };
         let sweep = r#"{"kind":{"sweep":{"formula":"f(x) + h(x)","name":"y",
             "axes":[{"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]}},
@@ -399,7 +399,7 @@ mod tests {
     fn dependency_limit_applies_only_to_new_jobs() {
         let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");
         spec.queue.after = (1..=3).map(|job| Dependency { job: JobId(job), on: Default::default() }).collect();
-        let mut admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any);
+        let mut admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedDirs::Any);
         assert!(admission.admit_new(&mut spec).is_ok());
         admission.limits.dependencies_max = 2;
         let refused = admission.admit_new(&mut spec).map(drop).expect_err("too many dependencies");
@@ -410,7 +410,7 @@ mod tests {
 
     #[test]
     fn fixed_variables_are_bounded() {
-        let admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Below(Vec::new()));
+        let admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedDirs::Below(Vec::new()));
         let admit = |bindings: Vec<(String, Scalar)>| {
             let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");
             spec.bindings = bindings;

@@ -102,7 +102,7 @@ impl Admission {
 mod tests {
     use super::*;
     use quipu_node::config::{LimitsConfig, NamespaceQuota};
-    use quipu_node::files::SharedFolders;
+    use quipu_node::files::SharedDirs;
     use quipu_spec::ids::TokenId;
 
     #[test]
@@ -110,7 +110,7 @@ mod tests {
         let name: Namespace = "a".parse().expect("a name");
         let quota = NamespaceQuota { jobs_pending_max: Some(3), ..NamespaceQuota::default() };
         let limits = LimitsConfig { jobs_pending_max: 4, ..LimitsConfig::default() };
-        let admission = Admission::new(&limits, &[(name.clone(), quota)].into(), SharedFolders::Below(Vec::new()));
+        let admission = Admission::new(&limits, &[(name.clone(), quota)].into(), SharedDirs::Below(Vec::new()));
         let mut index = Index::new(1_000);
         let opener = Opener::Token(TokenId(1));
         let ask = |index: &mut Index, name: &Namespace, count| {

@@ -6,7 +6,7 @@ use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::ShardColumns;
 use quipu_calc::windows::WindowPass;
 use quipu_master_stages::graph::{RUNS_MAX, WindowPlan};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_scheduler::{JobPlan, Verification};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::dataset::{DatasetSink, FILE_ROWS};
@@ -65,7 +65,7 @@ impl Admission {
             let shard_rows_max = plan.shard_rows_max.min(rows.max(1).next_multiple_of(plan.granule));
             return JobPlan { shard_rows_max, initial_rows: plan.initial_rows.min(shard_rows_max), ..plan };
         }
-        if self.dirs == SharedFolders::Any || !spec.reads_shared_file() {
+        if self.dirs == SharedDirs::Any || !spec.reads_shared_file() {
             return plan;
         }
         // A cluster's master only leases and records the shards of such jobs, so the shards are long. A worker can

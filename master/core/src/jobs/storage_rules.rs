@@ -4,7 +4,7 @@ use super::admission::{Admission, NAME_BYTES_MAX};
 use quipu_api::service::{Code, NamespaceStorage, ServiceError};
 use quipu_calc::table::columnar::Codec;
 use quipu_master_input::table_index::shared_file_error;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{SharedUrls, is_url};
 use quipu_plan::TableAccess;
 use quipu_spec::access::Namespace;
@@ -78,7 +78,7 @@ impl Admission {
             urls.check(location, "cluster.output_urls, or those of the namespace").map_err(|error| error.to_string())
         } else {
             let own = quota.and_then(|quota| quota.output_paths.clone());
-            let dirs = own.map_or_else(|| self.output_dirs.clone(), SharedFolders::Below);
+            let dirs = own.map_or_else(|| self.output_dirs.clone(), SharedDirs::Below);
             dirs.folder_of(Path::new(location)).map(drop).map_err(|_| {
                 format!(
                     "{location:.300} is not below a directory in cluster.output_paths, or in those of the namespace"
@@ -91,8 +91,8 @@ impl Admission {
     /// Returns the directories and URLs that are configured for a namespace.
     pub(crate) fn storage_of(&self, namespace: &Namespace) -> NamespaceStorage {
         let own = self.namespaces.get(namespace).cloned().unwrap_or_default();
-        let paths = |own: Option<Vec<PathBuf>>, all: &SharedFolders| {
-            let all = if let SharedFolders::Below(all) = all { &all[..] } else { &[] };
+        let paths = |own: Option<Vec<PathBuf>>, all: &SharedDirs| {
+            let all = if let SharedDirs::Below(all) = all { &all[..] } else { &[] };
             own.as_deref().unwrap_or(all).iter().map(|path| path.display().to_string()).collect()
         };
         let urls = |own: Option<Vec<String>>, all: &SharedUrls| {
@@ -111,9 +111,9 @@ impl Admission {
         own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below)
     }
 
-    pub(crate) fn dirs_of(&self, namespace: &Namespace) -> SharedFolders {
+    pub(crate) fn dirs_of(&self, namespace: &Namespace) -> SharedDirs {
         let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
-        own.map_or_else(|| self.dirs.clone(), SharedFolders::Below)
+        own.map_or_else(|| self.dirs.clone(), SharedDirs::Below)
     }
 
     /// Returns the allowed directory below which a table must be opened. Fails if the namespace may not read the path.

@@ -20,7 +20,7 @@ use quipu_master_store::memory::HeldKind;
 use quipu_master_store::record::{JobFacts, RecheckRecord};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::spec_json::SpecJson;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::dataset::run_id;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{JobKind, JobSpec, ResultFormat};
@@ -76,7 +76,7 @@ impl JobOpener {
                 let key_identity =
                     request.idempotency_key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
                 // An embedded cluster's process holds a lock under the run id that it has chosen, so that id must stay.
-                let is_claimed = admission.dirs == SharedFolders::Any
+                let is_claimed = admission.dirs == SharedDirs::Any
                     && !is_retry
                     && key_identity.as_deref() == Some(identity_of(&sink.run));
                 if !is_claimed {
