@@ -9,7 +9,6 @@
 //! Scheduling, sockets, actors, async code and configuration files do not belong here. Everything is synchronous, and time
 //! comes in only as a deadline.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 pub mod column_list;

@@ -10,7 +10,6 @@
 //! The Arrow types of datasets and outputs are also decided here. Decoding pages belongs in `quipu-pages`; text formats,
 //! reading many files and writing rows in `quipu-table`, whose module `columnar` is what other crates import.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod cells;

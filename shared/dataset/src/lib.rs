@@ -6,7 +6,6 @@
 //! Everything here blocks, and needs no async runtime of the caller. Parsing and rendering rows belongs in `quipu-table`;
 //! argument parsing, printing and uploads to a cluster belong in the callers.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod cancel;

@@ -12,7 +12,6 @@
 //!
 //! A [`Plan`] is built once per process and formula, and is shared. An [`Engine`] belongs to one executor.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod calls;

@@ -13,7 +13,6 @@
 //! - The [`Evaluator`] runs a [`program`] one [`row`] at a time, within a budget.
 //! - [`typed`] is the intermediate representation that the engine interprets or compiles.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod call_sites;

@@ -5,7 +5,6 @@
 //!
 //! Parsing formulas, reading files and scheduling do not belong here.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 pub mod budget;

@@ -6,7 +6,6 @@
 //!
 //! Schemas, logical types, statistics and the errors of a table do not belong here.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod buffers;

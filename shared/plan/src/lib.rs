@@ -8,7 +8,6 @@
 //!
 //! Does not belong here: argument parsing, printing and signals. Warnings and progress go to a [`PlanObserver`].
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod advice;

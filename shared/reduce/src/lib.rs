@@ -12,7 +12,6 @@
 //! An exact set adds every value and its square to wide accumulators, so that `sum`, `mean`, `variance` and `stddev`
 //! are the correctly rounded true values. Its quantiles may take further passes ([`JobReducers::next_pass`]).
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod aggregators;

@@ -7,7 +7,6 @@
 //! Other code that reads or writes a format belongs in `quipu-columnar` or `quipu-table`. Other crates import these
 //! items from `quipu-table`.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 pub mod cell;

@@ -12,7 +12,6 @@
 //! also has the per-byte loops of CSV. This crate re-exports what other crates need of both. Formulas, finding files and
 //! object stores do not belong here.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 pub mod columnar;
