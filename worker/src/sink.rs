@@ -172,7 +172,7 @@ impl<'a> ShardWriter<'a> {
         let Self { sink, storage, .. } = *self;
         self.check_cancelled()?;
         self.has_written = true;
-        let whole = format!("{}{path}", sink.dataset.dir);
+        let whole = format!("{}{path}", sink.dataset.folder);
         if is_url(&whole) {
             return put_object(&storage.stores, &whole, bytes);
         }
@@ -182,7 +182,7 @@ impl<'a> ShardWriter<'a> {
         // The previous file is usually on the disk by now, so this one can reuse its pages.
         self.staged.last().into_iter().for_each(StagedFile::release_pages);
         let temporary =
-            format!("{}{}", sink.dataset.dir, private_path(&sink.dataset.run, &format!("{}.tmp", Uuid::new_v4())));
+            format!("{}{}", sink.dataset.folder, private_path(&sink.dataset.run, &format!("{}.tmp", Uuid::new_v4())));
         let staged = storage.output_folders.stage(whole.as_ref(), temporary.as_ref(), bytes);
         self.staged.push(staged.map_err(|error| write_failure(sink, error))?);
         Ok(())
@@ -215,7 +215,7 @@ fn write_failure(sink: &JobSink, error: SharedFileError) -> AttemptFailure {
     match error {
         SharedFileError::Off { .. } | SharedFileError::Outside { .. } => final_failure(
             Code::UrlNotAllowed,
-            format!("{} is not below a directory in cluster.output_paths of a worker", sink.dataset.dir),
+            format!("{} is not below a directory in cluster.output_paths of a worker", sink.dataset.folder),
         ),
         SharedFileError::Io { error, path } => {
             // Another attempt may find free space, but will have the same permissions.
@@ -232,7 +232,7 @@ fn write_failure(sink: &JobSink, error: SharedFileError) -> AttemptFailure {
 
 /// Opens a file that a worker has written, by its path in the dataset.
 pub(crate) fn open(sink: &JobSink, storage: &SharedStorage, path: &str) -> io::Result<Arc<dyn ByteRanges>> {
-    let whole = format!("{}{path}", sink.dataset.dir);
+    let whole = format!("{}{path}", sink.dataset.folder);
     if is_url(&whole) {
         storage.stores.outputs.check(&whole, OUTPUT_URLS)?;
         return Ok(storage.stores.open(&storage.stores.head(&whole)?));

@@ -34,7 +34,7 @@ pub(crate) fn guarded(
     }
     let own = probed(storage);
     let sink = task.job.sink.get().filter(|sink| !sink.only_compares);
-    let dir = sink.map(|sink| normalized_dir(&sink.dataset.dir));
+    let dir = sink.map(|sink| normalized_dir(&sink.dataset.folder));
     let output_fault = |problem| AttemptFailure::storage(StorageFault::Output(problem));
     let (stage, proof) = (Stage::from_id(task.lease.job), task.proof.as_deref());
     let check_mount = || match dir.as_ref().map(|dir| own.mount(dir)).transpose() {

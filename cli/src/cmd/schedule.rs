@@ -295,7 +295,7 @@ fn show(format: Format, view: &ScheduleView, out: &mut dyn Write) -> io::Result<
                     CommitMode::OverwritePartitions => "overwrite partitions",
                     CommitMode::Create | CommitMode::Overwrite => "overwrite",
                 };
-                ("output", format!("{} ({mode})", sink.dir))
+                ("output", format!("{} ({mode})", sink.folder))
             });
             let earlier = Vec::from_iter(view.spec.after.iter().map(|other| format!("schedule {other}")));
             let after = (!earlier.is_empty()).then(|| ("after", earlier.join(", ")));

@@ -49,7 +49,7 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.ended_at.is_none()
     }
 
@@ -59,13 +59,13 @@ impl Attempt {
     }
 
     /// Estimates the running time of an attempt whose worker reported none. It is at most the age of the lease.
-    pub fn ran_us(&self, now: Millis) -> u64 {
+    pub(crate) fn ran_us(&self, now: Millis) -> u64 {
         let expected_us = self.cost.charged_us / self.cost.slots;
         self.running_us(now).max(expected_us).min(now.saturating_sub(self.granted_at) * 1_000)
     }
 
     /// Returns whether `end` counts as a death of the shard. A shard cannot have killed an attempt that never arrived.
-    pub fn counts_as_death(&self, end: AttemptEnd) -> bool {
+    pub(crate) fn counts_as_death(&self, end: AttemptEnd) -> bool {
         match end {
             AttemptEnd::Failed | AttemptEnd::Lost => true,
             AttemptEnd::Expired => self.accepted,
@@ -83,12 +83,12 @@ pub(super) struct Attempts {
 
 impl Attempts {
     /// Returns an id that was never used in this epoch.
-    pub fn next_id(&mut self) -> AttemptId {
+    pub(crate) fn next_id(&mut self) -> AttemptId {
         self.last += 1;
         AttemptId(self.last)
     }
 
-    pub fn insert(
+    pub(crate) fn insert(
         &mut self,
         lease: Lease,
         to: (WorkerId, NodeKey),
@@ -117,16 +117,16 @@ impl Attempts {
         self.table.insert(lease.attempt, attempt);
     }
 
-    pub fn get(&self, id: AttemptId) -> Option<&Attempt> {
+    pub(crate) fn get(&self, id: AttemptId) -> Option<&Attempt> {
         self.table.get(&id)
     }
 
-    pub fn find(&self, lease: &Lease) -> Option<&Attempt> {
+    pub(crate) fn find(&self, lease: &Lease) -> Option<&Attempt> {
         self.table.get(&lease.attempt).filter(|attempt| attempt.lease == *lease)
     }
 
     /// Renews an attempt on a message from its worker. Returns false if the worker has no such attempt.
-    pub fn renew(&mut self, worker: WorkerId, lease: &Lease, progress: Option<u64>, now: Millis) -> bool {
+    pub(crate) fn renew(&mut self, worker: WorkerId, lease: &Lease, progress: Option<u64>, now: Millis) -> bool {
         let found = self.table.get_mut(&lease.attempt);
         let Some(attempt) = found.filter(|attempt| attempt.lease == *lease && attempt.worker == worker) else {
             return false;
@@ -141,7 +141,7 @@ impl Attempts {
     }
 
     /// Charges the group for the time by which a running attempt has exceeded its estimate.
-    pub fn charge_running(&mut self, id: AttemptId, groups: &mut Groups, now: Millis) {
+    pub(crate) fn charge_running(&mut self, id: AttemptId, groups: &mut Groups, now: Millis) {
         let Some(attempt) = self.table.get_mut(&id) else { return };
         let charged_us = attempt.running_us(now) * attempt.cost.slots;
         if charged_us > attempt.cost.charged_us {
@@ -151,14 +151,14 @@ impl Attempts {
     }
 
     /// Removes an attempt that its worker has reported, or whose worker is gone.
-    pub fn remove(&mut self, id: AttemptId, context: &mut SchedulerContext) -> Option<Attempt> {
+    pub(crate) fn remove(&mut self, id: AttemptId, context: &mut SchedulerContext) -> Option<Attempt> {
         let attempt = self.table.remove(&id)?;
         context.timers.remove(attempt.timer_at, TimerKey::Attempt(id));
         Some(attempt)
     }
 
     /// Ends the lease of a live attempt and tells its worker, which has to answer.
-    pub fn end(&mut self, id: AttemptId, end: AttemptEnd, context: &mut SchedulerContext) {
+    pub(crate) fn end(&mut self, id: AttemptId, end: AttemptEnd, context: &mut SchedulerContext) {
         let Some(attempt) = self.table.get_mut(&id) else { return };
         self.counts.end(attempt, end);
         attempt.ended_at = Some(context.now);
@@ -167,7 +167,7 @@ impl Attempts {
     }
 
     /// Asks the worker of an ended attempt for its answer, now and again after each `lease_ttl_ms`.
-    pub fn ask_to_stop(&mut self, id: AttemptId, context: &mut SchedulerContext) {
+    pub(crate) fn ask_to_stop(&mut self, id: AttemptId, context: &mut SchedulerContext) {
         let Some(attempt) = self.table.get_mut(&id) else { return };
         attempt.timer_at = context.now + context.config.settings.lease_ttl_ms;
         context.timers.insert(attempt.timer_at, TimerKey::Attempt(id));
@@ -175,7 +175,7 @@ impl Attempts {
     }
 
     /// Sets the time at which a live attempt is checked again.
-    pub fn check_at(&mut self, id: AttemptId, at: Millis, context: &mut SchedulerContext) {
+    pub(crate) fn check_at(&mut self, id: AttemptId, at: Millis, context: &mut SchedulerContext) {
         let Some(attempt) = self.table.get_mut(&id) else { return };
         attempt.timer_at = at;
         context.timers.insert(at, TimerKey::Attempt(id));

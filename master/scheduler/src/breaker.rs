@@ -53,10 +53,10 @@ impl Default for Breaker {
 }
 
 impl Breaker {
-    pub const CLOSED: Self = Self { circuit: Circuit::Closed, failures: 0, openings: 0, is_distrusted: false };
+    pub(crate) const CLOSED: Self = Self { circuit: Circuit::Closed, failures: 0, openings: 0, is_distrusted: false };
 
     /// Returns the time until the breaker half-opens, or 0 if it is not open.
-    pub fn open_ms(&self, now: Millis) -> Millis {
+    pub(crate) fn open_ms(&self, now: Millis) -> Millis {
         match self.circuit {
             Circuit::Open { until, .. } => until.saturating_sub(now),
             _ => 0,
@@ -64,28 +64,28 @@ impl Breaker {
     }
 
     /// Returns whether the node may get work.
-    pub fn lets_through(&self) -> bool {
+    pub(crate) fn lets_through(&self) -> bool {
         matches!(self.circuit, Circuit::Closed | Circuit::HalfOpen { probe: None, .. })
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.circuit == Circuit::Closed
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         matches!(self.circuit, Circuit::Open { .. })
     }
 
-    pub fn is_half_open(&self) -> bool {
+    pub(crate) fn is_half_open(&self) -> bool {
         matches!(self.circuit, Circuit::HalfOpen { .. })
     }
 
     /// Returns whether the breaker is in its initial state, and so need not be kept.
-    pub fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain(&self) -> bool {
         self.is_closed() && self.failures == 0
     }
 
-    pub fn state(&self) -> BreakerState {
+    pub(crate) fn state(&self) -> BreakerState {
         match self.circuit {
             Circuit::Closed => BreakerState::Closed,
             Circuit::Open { .. } => BreakerState::Open,
@@ -95,7 +95,7 @@ impl Breaker {
 
     /// Counts a failure. A closed breaker opens at the failure limit. A half-open one opens immediately, unless the
     /// attempt was leased before it half-opened.
-    pub fn fail(&mut self, leased_at: Millis, now: Millis, config: &SchedulerConfig) {
+    pub(crate) fn fail(&mut self, leased_at: Millis, now: Millis, config: &SchedulerConfig) {
         self.failures = self.failures.saturating_add(1);
         if matches!(self.circuit, Circuit::HalfOpen { since, .. } if since <= leased_at) {
             self.open(now, config);
@@ -105,21 +105,21 @@ impl Breaker {
 
     /// Closes the breaker after a completion, unless it is open for a wrong result: completing an earlier lease does
     /// not restore trust.
-    pub fn complete(&mut self) {
+    pub(crate) fn complete(&mut self) {
         if !(self.is_open() && self.is_distrusted) {
             *self = Self::CLOSED;
         }
     }
 
     /// Opens the breaker for the maximum time, because the node's results cannot be trusted.
-    pub fn distrust(&mut self, now: Millis, config: &SchedulerConfig) {
+    pub(crate) fn distrust(&mut self, now: Millis, config: &SchedulerConfig) {
         self.openings = self.openings.max(DOUBLINGS_MAX);
         self.is_distrusted = true;
         self.open(now, config);
     }
 
     /// Opens a closed breaker that has reached the failure limit, which may have changed.
-    pub fn judge(&mut self, now: Millis, config: &SchedulerConfig) {
+    pub(crate) fn judge(&mut self, now: Millis, config: &SchedulerConfig) {
         if self.is_closed() && self.failures >= config.settings.breaker_failures {
             self.open(now, config);
         }

@@ -32,26 +32,26 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    pub fn insert(&mut self, at: Millis, key: TimerKey) {
+    pub(crate) fn insert(&mut self, at: Millis, key: TimerKey) {
         self.due.insert((at, key));
     }
 
-    pub fn remove(&mut self, at: Millis, key: TimerKey) {
+    pub(crate) fn remove(&mut self, at: Millis, key: TimerKey) {
         self.due.remove(&(at, key));
     }
 
-    pub fn first_at(&self) -> Option<Millis> {
+    pub(crate) fn first_at(&self) -> Option<Millis> {
         self.due.first().map(|&(at, _)| at)
     }
 
-    pub fn pop_due(&mut self, now: Millis) -> Option<TimerKey> {
+    pub(crate) fn pop_due(&mut self, now: Millis) -> Option<TimerKey> {
         let &(at, key) = self.due.first().filter(|(at, _)| *at <= now)?;
         self.due.remove(&(at, key));
         Some(key)
     }
 
     /// Records that the shell's timer has fired.
-    pub fn disarm(&mut self) {
+    pub(crate) fn disarm(&mut self) {
         self.armed_at = None;
     }
 
@@ -76,17 +76,17 @@ pub(super) struct SchedulerContext {
 }
 
 impl SchedulerContext {
-    pub fn new(config: SchedulerConfig) -> Self {
+    pub(crate) fn new(config: SchedulerConfig) -> Self {
         Self { now: 0, config, timers: Timers::default(), effects: Vec::new() }
     }
 
-    pub fn emit(&mut self, effect: Effect) {
+    pub(crate) fn emit(&mut self, effect: Effect) {
         self.effects.push(effect);
     }
 
     /// Arms the shell's timer for the first of the timers, or for `other_at` if that is earlier. An armed timer that is
     /// early enough stays.
-    pub fn arm_timer(&mut self, other_at: Option<Millis>) {
+    pub(crate) fn arm_timer(&mut self, other_at: Option<Millis>) {
         let Some(at) = self.timers.first_at().into_iter().chain(other_at).min() else { return };
         if self.timers.armed_at.is_none_or(|armed_at| at < armed_at) {
             self.timers.armed_at = Some(at);

@@ -225,20 +225,20 @@ impl Groups {
     }
 
     /// Counts a new job in the group `name`, and returns the group's key.
-    pub fn enter(&mut self, name: &Arc<str>) -> GroupKey {
+    pub(crate) fn enter(&mut self, name: &Arc<str>) -> GroupKey {
         let key = self.key(name);
         self.change(key, |group| group.jobs += 1);
         key
     }
 
-    pub fn leave(&mut self, key: GroupKey, job: JobId, leasable: Leasable) {
+    pub(crate) fn leave(&mut self, key: GroupKey, job: JobId, leasable: Leasable) {
         self.queue(key, job, leasable, Leasable::default());
         self.change(key, |group| group.jobs -= 1);
         self.forget_unused();
     }
 
     /// Updates the group's queues after a change in what a job can lease.
-    pub fn queue(&mut self, key: GroupKey, job: JobId, before: Leasable, now: Leasable) {
+    pub(crate) fn queue(&mut self, key: GroupKey, job: JobId, before: Leasable, now: Leasable) {
         self.change(key, |group| {
             if let Some(key) = before.ready {
                 group.ready.remove(&(key, job));
@@ -266,12 +266,12 @@ impl Groups {
 
     /// Returns the next job of each ready group, in the order in which groups are served. A job that `may_be_overtaken`
     /// is followed by the next one of its group.
-    pub fn next_ready(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
+    pub(crate) fn next_ready(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
         self.next_of(&self.ready, may_be_overtaken)
     }
 
     /// Returns the jobs of [`Self::next_ready`] whose groups have nothing running.
-    pub fn next_unserved(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
+    pub(crate) fn next_unserved(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
         self.next_of(&self.unserved, may_be_overtaken)
     }
 
@@ -290,7 +290,7 @@ impl Groups {
     }
 
     /// Returns the work that is served before a job of this priority that has something to lease.
-    pub fn ahead_of(&self, key: GroupKey, priority: i8) -> Ahead {
+    pub(crate) fn ahead_of(&self, key: GroupKey, priority: i8) -> Ahead {
         let Some(group) = self.groups.get(&key) else { return Ahead::default() };
         let first_equal = ((Reverse(priority), 0), JobId(0));
         let equal = group.ready.range(first_equal..).take_while(|((own, _), _)| *own == Reverse(priority));
@@ -307,18 +307,18 @@ impl Groups {
     }
 
     /// Returns whether a shard of this group may be leased ahead of the fair order.
-    pub fn may_lead(&self, key: GroupKey) -> bool {
+    pub(crate) fn may_lead(&self, key: GroupKey) -> bool {
         !self.waits(key) && self.pass(key) <= self.lead()
     }
 
     /// Returns the job whose shard in quarantine is leased next.
-    pub fn next_quarantined(&self) -> Option<JobId> {
+    pub(crate) fn next_quarantined(&self) -> Option<JobId> {
         let (_, key) = self.quarantined.first().filter(|(pass, _)| *pass <= self.lead())?;
         self.groups.get(key)?.quarantines.first().map(|&(_, job)| job)
     }
 
     /// Charges a new attempt to its group.
-    pub fn begin_attempt(&mut self, cost: &AttemptCost) {
+    pub(crate) fn begin_attempt(&mut self, cost: &AttemptCost) {
         // Advance the pass at which new groups start. The served group is the first ready one, unless the shard is
         // quarantined.
         let served = self.ready.first().map_or(u64::MAX, |&(pass, _)| pass).min(self.pass(cost.group));
@@ -331,7 +331,7 @@ impl Groups {
     }
 
     /// Replaces the time charged for an attempt by `busy_us`.
-    pub fn correct(&mut self, cost: &AttemptCost, busy_us: u64) {
+    pub(crate) fn correct(&mut self, cost: &AttemptCost, busy_us: u64) {
         self.change(cost.group, |group| {
             let owed = group.share_of(busy_us.max(cost.least_us));
             group.pass = (group.pass + owed).saturating_sub(group.share_of(cost.charged_us));
@@ -339,29 +339,29 @@ impl Groups {
     }
 
     /// Charges the final running time of an attempt, and removes it from its group's count.
-    pub fn end_attempt(&mut self, cost: &AttemptCost, ran_us: u64) {
+    pub(crate) fn end_attempt(&mut self, cost: &AttemptCost, ran_us: u64) {
         self.correct(cost, ran_us.saturating_mul(cost.slots));
         self.change(cost.group, |group| group.attempts -= 1);
     }
 
     /// Returns a group's executor time divided by its weight.
-    pub fn pass(&self, key: GroupKey) -> u64 {
+    pub(crate) fn pass(&self, key: GroupKey) -> u64 {
         self.groups.get(&key).map_or(0, |group| group.pass)
     }
 
-    pub fn weight(&self, key: GroupKey) -> u32 {
+    pub(crate) fn weight(&self, key: GroupKey) -> u32 {
         self.groups.get(&key).map_or(GroupTerms::default().weight, |group| group.weight)
     }
 
     // Failures.
 
     /// Counts a failed attempt of an open shard against `node`.
-    pub fn add_failure(&mut self, key: GroupKey, node: NodeKey) {
+    pub(crate) fn add_failure(&mut self, key: GroupKey, node: NodeKey) {
         self.change(key, |group| *group.failures.entry(node).or_default() += 1);
     }
 
     /// Removes a failure counted by `add_failure`, once its shard is no longer open.
-    pub fn forget_failure(&mut self, key: GroupKey, node: NodeKey) {
+    pub(crate) fn forget_failure(&mut self, key: GroupKey, node: NodeKey) {
         self.change(key, |group| {
             if let Some(count) = group.failures.get_mut(&node) {
                 *count -= 1;
@@ -371,7 +371,7 @@ impl Groups {
     }
 
     /// Returns the nodes with at least `failures_min` failed attempts of the group's open shards.
-    pub fn failed_on(&self, key: GroupKey, failures_min: u32) -> Vec<NodeKey> {
+    pub(crate) fn failed_on(&self, key: GroupKey, failures_min: u32) -> Vec<NodeKey> {
         let failures = self.groups.get(&key).into_iter().flat_map(|group| &group.failures);
         failures.filter(|(_, count)| **count >= failures_min).map(|(&node, _)| node).collect()
     }
@@ -379,25 +379,25 @@ impl Groups {
     // Rates.
 
     /// Returns whether the group's rate limit has suspended its jobs.
-    pub fn waits(&self, key: GroupKey) -> bool {
+    pub(crate) fn waits(&self, key: GroupKey) -> bool {
         self.waits_until(key).is_some()
     }
 
-    pub fn waits_until(&self, key: GroupKey) -> Option<Millis> {
+    pub(crate) fn waits_until(&self, key: GroupKey) -> Option<Millis> {
         self.groups.get(&key).and_then(|group| group.waits_until)
     }
 
     /// Returns the maximum rows per shard under the group's rate limit, or `u64::MAX` without one.
-    pub fn shard_rows_max(&self, key: GroupKey) -> u64 {
+    pub(crate) fn shard_rows_max(&self, key: GroupKey) -> u64 {
         self.rows_per_s(key).map_or(u64::MAX, |rows_per_s| rows_per_s.saturating_mul(BUCKET_MS) / 1_000)
     }
 
-    pub fn rows_per_s(&self, key: GroupKey) -> Option<u64> {
+    pub(crate) fn rows_per_s(&self, key: GroupKey) -> Option<u64> {
         self.groups.get(&key).and_then(|group| group.bucket.as_ref()).map(|bucket| bucket.rows_per_s)
     }
 
     /// Takes the rows of a lease from the group's bucket, and suspends the group if that empties it.
-    pub fn take_rows(&mut self, key: GroupKey, rows: u64, context: &mut SchedulerContext) {
+    pub(crate) fn take_rows(&mut self, key: GroupKey, rows: u64, context: &mut SchedulerContext) {
         let Some(group) = self.groups.get_mut(&key) else { return };
         let Some(bucket) = &mut group.bucket else { return };
         bucket.fill(context.now);
@@ -418,7 +418,7 @@ impl Groups {
     }
 
     /// Resumes a suspended group whose timer has fired, unless it is still in debt.
-    pub fn resume(&mut self, key: GroupKey, context: &mut SchedulerContext) {
+    pub(crate) fn resume(&mut self, key: GroupKey, context: &mut SchedulerContext) {
         let mut is_in_debt = false;
         self.change(key, |group| {
             group.waits_until = None;
@@ -433,7 +433,7 @@ impl Groups {
     }
 
     /// Changes a group's terms. A debt carries over, and savings are capped at the new bucket's capacity.
-    pub fn change_terms(&mut self, name: &Arc<str>, terms: GroupTerms, context: &mut SchedulerContext) {
+    pub(crate) fn change_terms(&mut self, name: &Arc<str>, terms: GroupTerms, context: &mut SchedulerContext) {
         let key = self.key(name);
         let mut is_in_debt = false;
         self.change(key, |group| {

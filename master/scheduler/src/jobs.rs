@@ -46,7 +46,7 @@ pub(super) enum ShardState {
 }
 
 impl ShardState {
-    pub fn attempts(&self) -> impl Iterator<Item = AttemptId> + use<> {
+    pub(crate) fn attempts(&self) -> impl Iterator<Item = AttemptId> + use<> {
         let (first, second) = match *self {
             Self::Queued | Self::Paused { .. } | Self::Quarantined | Self::Unconfirmed => (None, None),
             Self::Leased { attempt, .. } => (Some(attempt), None),
@@ -96,7 +96,7 @@ pub(super) struct ShardResult {
 }
 
 impl Shard {
-    pub fn end_row(&self) -> u64 {
+    pub(crate) fn end_row(&self) -> u64 {
         self.first_row + self.rows
     }
 }
@@ -217,7 +217,7 @@ impl Job {
     }
 
     /// Returns the number of known rows that are not cut, including those above a failed row.
-    pub fn uncut_rows(&self) -> u64 {
+    pub(crate) fn uncut_rows(&self) -> u64 {
         self.rows_known.saturating_sub(self.cursor).saturating_sub(self.taken_ahead_rows)
     }
 
@@ -226,7 +226,7 @@ impl Job {
         self.rows_known.min(self.failing.unwrap_or(u64::MAX))
     }
 
-    pub fn outcome(&self) -> Option<JobOutcome> {
+    pub(crate) fn outcome(&self) -> Option<JobOutcome> {
         if !self.shards.is_empty() || self.cursor < self.end_row() {
             return None;
         }
@@ -266,7 +266,7 @@ impl Job {
     }
 
     /// Returns whether the job can lease a shard that is not quarantined.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         // Ranges are disjoint, so if the lowest queued shard ends beyond the window, all do.
         !self.is_disputed
             && !self.plan.is_paused
@@ -274,13 +274,13 @@ impl Job {
     }
 
     /// Returns the queued shard to lease next, if any.
-    pub fn next_queued(&self) -> Option<&Shard> {
+    pub(crate) fn next_queued(&self) -> Option<&Shard> {
         self.queued.first().filter(|&&row| self.is_open(row)).and_then(|row| self.shards.get(row))
     }
 
     /// Returns the first row of the shard to lease to `node`, if the caller fixed the job's shards. Prefers a shard
     /// that the node has not run before.
-    pub fn next_cut(&self, node: NodeKey) -> Option<u64> {
+    pub(crate) fn next_cut(&self, node: NodeKey) -> Option<u64> {
         if !self.is_cut {
             return None;
         }
@@ -291,13 +291,13 @@ impl Job {
     }
 
     /// Returns the quarantined shard to lease next, if any.
-    pub fn next_quarantined(&self) -> Option<&Shard> {
+    pub(crate) fn next_quarantined(&self) -> Option<&Shard> {
         let may_lease = |&&row: &&u64| !self.plan.is_paused && self.is_open(row);
         self.quarantined.first().filter(may_lease).and_then(|row| self.shards.get(row))
     }
 
     /// Returns the first row of the shard to lease next. Cuts one for `worker` if none is queued.
-    pub fn next_shard(&mut self, config: &SchedulerConfig, worker: WorkerId, slots: u64, rows_max: u64) -> Option<u64> {
+    pub(crate) fn next_shard(&mut self, config: &SchedulerConfig, worker: WorkerId, slots: u64, rows_max: u64) -> Option<u64> {
         if let Some(shard) = self.next_queued() {
             return Some(shard.first_row);
         }
@@ -342,7 +342,7 @@ impl Job {
 
     /// Opens a new shard for the rows that the result of a shard does not cover. Shards that are cut later are no
     /// larger than the covered part.
-    pub fn open_rest(&mut self, shard: &Shard, covered: u64) {
+    pub(crate) fn open_rest(&mut self, shard: &Shard, covered: u64) {
         self.open(shard.first_row + covered, shard.rows - covered);
         let granule = self.plan.granule;
         self.plan.shard_rows_max = (covered / granule * granule).max(granule).min(self.plan.shard_rows_max);
@@ -350,7 +350,7 @@ impl Job {
 
     /// Opens a shard for the rows of an attempt from an older epoch. Returns false if the rows are not whole granules,
     /// or are already taken.
-    pub fn adopt(&mut self, first_row: u64, rows: u64) -> bool {
+    pub(crate) fn adopt(&mut self, first_row: u64, rows: u64) -> bool {
         if rows == 0 {
             return false;
         }
@@ -369,36 +369,36 @@ impl Job {
         true
     }
 
-    pub fn shard_at(&self, first_row: u64) -> Option<&Shard> {
+    pub(crate) fn shard_at(&self, first_row: u64) -> Option<&Shard> {
         self.shards.get(&first_row)
     }
 
-    pub fn shard_at_mut(&mut self, first_row: u64) -> Option<&mut Shard> {
+    pub(crate) fn shard_at_mut(&mut self, first_row: u64) -> Option<&mut Shard> {
         self.shards.get_mut(&first_row)
     }
 
-    pub fn shard(&self, id: ShardId) -> Option<&Shard> {
+    pub(crate) fn shard(&self, id: ShardId) -> Option<&Shard> {
         self.first_row_of.get(&id).and_then(|first_row| self.shards.get(first_row))
     }
 
-    pub fn shards(&self) -> impl Iterator<Item = &Shard> {
+    pub(crate) fn shards(&self) -> impl Iterator<Item = &Shard> {
         self.shards.values()
     }
 
-    pub fn quarantined(&self) -> impl Iterator<Item = &Shard> {
+    pub(crate) fn quarantined(&self) -> impl Iterator<Item = &Shard> {
         self.quarantined.iter().filter_map(|row| self.shards.get(row))
     }
 
-    pub fn queued_count(&self) -> usize {
+    pub(crate) fn queued_count(&self) -> usize {
         self.queued.len()
     }
 
-    pub fn quarantined_count(&self) -> usize {
+    pub(crate) fn quarantined_count(&self) -> usize {
         self.quarantined.len()
     }
 
     /// Returns the numbers of open shards with and without a live attempt.
-    pub fn leased_and_waiting(&self) -> (u64, u64) {
+    pub(crate) fn leased_and_waiting(&self) -> (u64, u64) {
         let leased = self.leased - self.speculated;
         (leased, self.shards.len() as u64 - leased)
     }
@@ -418,16 +418,16 @@ impl Job {
         above
     }
 
-    pub fn rows_per_us(&self, worker: WorkerId) -> Option<f64> {
+    pub(crate) fn rows_per_us(&self, worker: WorkerId) -> Option<f64> {
         self.rates.get(&worker).map(|rate| rate.rows_per_us)
     }
 
-    pub fn has_rate(&self) -> bool {
+    pub(crate) fn has_rate(&self) -> bool {
         self.rate.is_some()
     }
 
     /// Adds the measurement of a completed shard. `worker` is `None` if the worker has disconnected.
-    pub fn measure(&mut self, worker: Option<WorkerId>, rows: u64, busy_us: u64) {
+    pub(crate) fn measure(&mut self, worker: Option<WorkerId>, rows: u64, busy_us: u64) {
         self.shards_done += 1;
         self.rows_done += rows;
         Rate::measure(&mut self.rate, rows, busy_us);
@@ -439,16 +439,16 @@ impl Job {
         }
     }
 
-    pub fn forget_worker(&mut self, worker: WorkerId) {
+    pub(crate) fn forget_worker(&mut self, worker: WorkerId) {
         self.rates.remove(&worker);
     }
 
-    pub fn measured_workers(&self) -> impl Iterator<Item = WorkerId> {
+    pub(crate) fn measured_workers(&self) -> impl Iterator<Item = WorkerId> {
         self.rates.keys().copied()
     }
 
     /// Returns the expected time of `rows` rows on `worker`, in microseconds.
-    pub fn expected_us(&self, rows: u64, worker: WorkerId, config: &SchedulerConfig) -> u64 {
+    pub(crate) fn expected_us(&self, rows: u64, worker: WorkerId, config: &SchedulerConfig) -> u64 {
         let rate = self.rates.get(&worker).or(self.rate.as_ref());
         rate.map_or(config.settings.shard_target_ms * 1_000, |rate| rate.us_for(rows))
     }
@@ -487,19 +487,19 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    pub fn get(&self, id: JobId) -> Option<&Job> {
+    pub(crate) fn get(&self, id: JobId) -> Option<&Job> {
         self.table.get(&id)
     }
 
-    pub fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
+    pub(crate) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
         self.table.get_mut(&id)
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
 
-    pub fn contains(&self, id: JobId) -> bool {
+    pub(crate) fn contains(&self, id: JobId) -> bool {
         self.table.contains_key(&id)
     }
 
@@ -508,7 +508,7 @@ impl Jobs {
         self.table.iter().map(|(&id, job)| (id, job))
     }
 
-    pub fn insert(
+    pub(crate) fn insert(
         &mut self,
         id: JobId,
         plan: JobPlan,
@@ -525,7 +525,7 @@ impl Jobs {
     }
 
     /// Pauses or resumes a job, or changes its priority. The caller must update its group with [`Self::refresh`].
-    pub fn change(&mut self, id: JobId, priority: i8, is_paused: bool) {
+    pub(crate) fn change(&mut self, id: JobId, priority: i8, is_paused: bool) {
         let Some(job) = self.table.get_mut(&id) else { return };
         (job.plan.priority, job.plan.is_paused) = (priority, is_paused);
         for shard in job.shards.values().filter(|shard| shard.state == ShardState::Unconfirmed) {
@@ -538,7 +538,7 @@ impl Jobs {
     }
 
     /// Removes a job from every index. Its live attempts are left to the caller.
-    pub fn remove(&mut self, id: JobId, groups: &mut Groups, context: &mut SchedulerContext) -> Option<Job> {
+    pub(crate) fn remove(&mut self, id: JobId, groups: &mut Groups, context: &mut SchedulerContext) -> Option<Job> {
         let job = self.table.remove(&id)?;
         for shard in job.shards.values() {
             self.leave_indices(id, shard, context);
@@ -551,7 +551,7 @@ impl Jobs {
     }
 
     /// Removes an open shard, done or no longer needed. Its live attempts are left to the caller.
-    pub fn remove_shard(&mut self, id: JobId, first_row: u64, context: &mut SchedulerContext) -> Option<Shard> {
+    pub(crate) fn remove_shard(&mut self, id: JobId, first_row: u64, context: &mut SchedulerContext) -> Option<Shard> {
         let job = self.table.get_mut(&id)?;
         let shard = job.shards.remove(&first_row)?;
         job.first_row_of.remove(&shard.id);
@@ -564,7 +564,7 @@ impl Jobs {
     }
 
     /// Notes a failed row and removes the open shards above it.
-    pub fn fail_row(&mut self, id: JobId, row: u64, context: &mut SchedulerContext) -> Vec<Shard> {
+    pub(crate) fn fail_row(&mut self, id: JobId, row: u64, context: &mut SchedulerContext) -> Vec<Shard> {
         let above = self.table.get_mut(&id).map(|job| job.fail_row(row)).unwrap_or_default();
         let removed = above.into_iter().filter_map(|first_row| self.remove_shard(id, first_row, context)).collect();
         if let Some(job) = self.table.get_mut(&id) {
@@ -622,7 +622,7 @@ impl Jobs {
     }
 
     /// Adds a live attempt to a shard, its first or its second.
-    pub fn lease_shard(
+    pub(crate) fn lease_shard(
         &mut self,
         id: JobId,
         first_row: u64,
@@ -642,7 +642,7 @@ impl Jobs {
     }
 
     /// Makes `attempt` the shard's only live attempt, and restarts the shard's straggler timeout.
-    pub fn watch_shard(
+    pub(crate) fn watch_shard(
         &mut self,
         id: JobId,
         first_row: u64,
@@ -658,7 +658,7 @@ impl Jobs {
 
     /// Applies a job's first measured rate to the shards that were leased without one, and so with the shortest
     /// timeout.
-    pub fn postpone_stragglers(&mut self, id: JobId, context: &mut SchedulerContext) {
+    pub(crate) fn postpone_stragglers(&mut self, id: JobId, context: &mut SchedulerContext) {
         let Some(job) = self.table.get(&id) else { return };
         let postponed = Vec::from_iter(job.shards.values().filter_map(|shard| {
             let ShardState::Leased { attempt, straggler_at: Some(at) } = shard.state else { return None };
@@ -672,14 +672,14 @@ impl Jobs {
     }
 
     /// Pauses a shard without a live attempt after a failure.
-    pub fn pause_shard(&mut self, id: JobId, first_row: u64, context: &mut SchedulerContext) {
+    pub(crate) fn pause_shard(&mut self, id: JobId, first_row: u64, context: &mut SchedulerContext) {
         let Some(shard) = self.table.get(&id).and_then(|job| job.shards.get(&first_row)) else { return };
         let until = context.now + retry_pause_ms(&context.config, id, shard);
         self.set_state(id, first_row, ShardState::Paused { until }, context);
     }
 
     /// Queues a shard without a live attempt, or puts it into quarantine.
-    pub fn queue_shard(&mut self, id: JobId, first_row: u64, context: &mut SchedulerContext) {
+    pub(crate) fn queue_shard(&mut self, id: JobId, first_row: u64, context: &mut SchedulerContext) {
         let Some(shard) = self.table.get(&id).and_then(|job| job.shards.get(&first_row)) else { return };
         let is_suspected = shard.deaths >= context.config.quarantine_deaths;
         let next = if is_suspected {
@@ -693,7 +693,7 @@ impl Jobs {
     }
 
     /// Stores an unconfirmed result of a shard. Other running attempts of the shard continue.
-    pub fn await_result(&mut self, id: JobId, first_row: u64, result: ShardResult, context: &mut SchedulerContext) {
+    pub(crate) fn await_result(&mut self, id: JobId, first_row: u64, result: ShardResult, context: &mut SchedulerContext) {
         let Some(shard) = self.table.get_mut(&id).and_then(|job| job.shards.get_mut(&first_row)) else { return };
         shard.results.push(result);
         let is_over = |state: ShardState| state.attempts().all(|attempt| attempt == result.attempt);
@@ -705,12 +705,12 @@ impl Jobs {
     }
 
     /// Returns the shards that wait for a second or third result.
-    pub fn unconfirmed(&self) -> impl Iterator<Item = (JobId, u64)> {
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = (JobId, u64)> {
         self.unconfirmed.iter().copied()
     }
 
     /// Updates the queues of a job's group with what the job can lease now.
-    pub fn refresh(&mut self, id: JobId, groups: &mut Groups) {
+    pub(crate) fn refresh(&mut self, id: JobId, groups: &mut Groups) {
         let Some(job) = self.table.get_mut(&id) else { return };
         let priority = Reverse(job.plan.priority);
         let now = Leasable {
@@ -724,12 +724,12 @@ impl Jobs {
     }
 
     /// Returns the time at which the next shard becomes a straggler.
-    pub fn first_straggler_at(&self) -> Option<Millis> {
+    pub(crate) fn first_straggler_at(&self) -> Option<Millis> {
         self.stragglers.first().map(|&(at, ..)| at)
     }
 
     /// Removes and returns a due straggler. Prefers the group with the lowest pass, then the highest priority.
-    pub fn pop_straggler(&mut self, now: Millis, groups: &Groups) -> Option<(JobId, u64)> {
+    pub(crate) fn pop_straggler(&mut self, now: Millis, groups: &Groups) -> Option<(JobId, u64)> {
         let due = self.stragglers.iter().take_while(|(at, ..)| *at <= now).take(STRAGGLERS_COMPARED_MAX);
         let order = |&(at, id, first_row): &Straggler| {
             let job = self.table.get(&id);

@@ -18,20 +18,20 @@ pub(super) struct WorkerPool<'a> {
 }
 
 impl<'a> WorkerPool<'a> {
-    pub fn new(workers: &'a Workers, admitted: Option<&'a BTreeSet<WorkerId>>) -> Self {
+    pub(crate) fn new(workers: &'a Workers, admitted: Option<&'a BTreeSet<WorkerId>>) -> Self {
         let mut pool = Self { workers, admitted, excluded: Vec::new(), ignores_strain: false };
         pool.ignores_strain = admitted.is_some() && !pool.has_eligible();
         pool
     }
 
     /// Excludes `nodes`, unless no eligible worker would remain.
-    pub fn avoiding(self, nodes: &[NodeKey]) -> Self {
+    pub(crate) fn avoiding(self, nodes: &[NodeKey]) -> Self {
         let smaller = self.without(nodes);
         if nodes.is_empty() || smaller.has_eligible() { smaller } else { self }
     }
 
     /// Excludes the nodes on which a shard has failed, if another worker can take the shard, even a busy one.
-    pub fn retrying(self, failed_on: &[NodeKey]) -> Self {
+    pub(crate) fn retrying(self, failed_on: &[NodeKey]) -> Self {
         if failed_on.is_empty() {
             return self;
         }
@@ -43,7 +43,7 @@ impl<'a> WorkerPool<'a> {
     }
 
     /// Admits workers under host pressure too, if the shard has failed on all others.
-    pub fn preferring_other_than(mut self, failed_on: &[NodeKey]) -> Self {
+    pub(crate) fn preferring_other_than(mut self, failed_on: &[NodeKey]) -> Self {
         if !self.without(failed_on).has_eligible() {
             self.ignores_strain |= Self { ignores_strain: true, ..self.without(failed_on) }.has_eligible();
         }
@@ -54,11 +54,11 @@ impl<'a> WorkerPool<'a> {
         Self { excluded: [&self.excluded[..], nodes].concat(), ..*self }
     }
 
-    pub fn contains(&self, id: WorkerId, worker: &Worker) -> bool {
+    pub(crate) fn contains(&self, id: WorkerId, worker: &Worker) -> bool {
         self.admitted.is_none_or(|admitted| admitted.contains(&id)) && !self.excluded.contains(&worker.node)
     }
 
-    pub fn members(&self) -> impl Iterator<Item = (WorkerId, &'a Worker)> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = (WorkerId, &'a Worker)> {
         let workers = self.workers;
         let all = self.admitted.is_none().then(|| workers.iter()).into_iter().flatten();
         let admitted = self.admitted.into_iter().flatten().filter_map(move |&id| Some((id, workers.get(id)?)));
@@ -69,17 +69,17 @@ impl<'a> WorkerPool<'a> {
         self.has_eligible_where(|_| true)
     }
 
-    pub fn has_eligible_where(&self, is_wanted: impl Fn(NodeKey) -> bool) -> bool {
+    pub(crate) fn has_eligible_where(&self, is_wanted: impl Fn(NodeKey) -> bool) -> bool {
         self.members().any(|(id, worker)| is_wanted(worker.node) && self.is_eligible(id, worker))
     }
 
     /// Returns whether a worker will get work of this pool sooner or later.
-    pub fn is_eligible(&self, id: WorkerId, worker: &Worker) -> bool {
+    pub(crate) fn is_eligible(&self, id: WorkerId, worker: &Worker) -> bool {
         self.contains(id, worker) && self.workers.is_available(worker) && self.tolerates(worker)
     }
 
     /// Returns whether a member may get work now, regardless of its load.
-    pub fn is_willing(&self, worker: &Worker) -> bool {
+    pub(crate) fn is_willing(&self, worker: &Worker) -> bool {
         self.workers.takes_leases(worker) && self.tolerates(worker)
     }
 
@@ -88,7 +88,7 @@ impl<'a> WorkerPool<'a> {
     }
 
     /// Returns the workers with a free credit, least loaded first.
-    pub fn free(&self) -> impl Iterator<Item = (WorkerId, &'a Worker)> {
+    pub(crate) fn free(&self) -> impl Iterator<Item = (WorkerId, &'a Worker)> {
         let mut spared = Vec::new();
         if self.ignores_strain {
             spared.extend(self.members().filter(|&(id, worker)| {
@@ -108,7 +108,7 @@ impl<'a> WorkerPool<'a> {
     /// is idle. Order of preference: a node where the shard has not failed, a worker without recent failures, an idle
     /// or already reserved worker. Other open shards have failed on the `suspects`. Returns `None` if the best choice
     /// must not be given work now.
-    pub fn for_quarantined(&self, failed_on: &[NodeKey], suspects: &[NodeKey]) -> Option<WorkerId> {
+    pub(crate) fn for_quarantined(&self, failed_on: &[NodeKey], suspects: &[NodeKey]) -> Option<WorkerId> {
         let breaker = |worker: &Worker| self.workers.breaker(worker);
         let failures = |worker: &Worker| failed_on.iter().filter(|node| **node == worker.node).count();
         let has_failed =

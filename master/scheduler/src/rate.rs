@@ -18,18 +18,18 @@ pub(super) struct Rate {
 }
 
 impl Rate {
-    pub fn first(rows: u64, busy_us: u64) -> Self {
+    pub(crate) fn first(rows: u64, busy_us: u64) -> Self {
         Self { rows_per_us: rows as f64 / busy_us.max(1) as f64, proven_rows: rows }
     }
 
-    pub fn update(&mut self, rows: u64, busy_us: u64) {
+    pub(crate) fn update(&mut self, rows: u64, busy_us: u64) {
         let newest = rows as f64 / busy_us.max(1) as f64;
         self.rows_per_us += RATE_WEIGHT * (newest - self.rows_per_us);
         self.proven_rows = self.proven_rows.max(rows);
     }
 
     /// Adds a measurement to `rate`, or initialises it with the first one.
-    pub fn measure(rate: &mut Option<Self>, rows: u64, busy_us: u64) {
+    pub(crate) fn measure(rate: &mut Option<Self>, rows: u64, busy_us: u64) {
         match rate {
             Some(rate) => rate.update(rows, busy_us),
             None => *rate = Some(Self::first(rows, busy_us)),
@@ -42,7 +42,7 @@ impl Rate {
     }
 
     /// Returns the microseconds needed for `rows` rows, saturating.
-    pub fn us_for(&self, rows: u64) -> u64 {
+    pub(crate) fn us_for(&self, rows: u64) -> u64 {
         (rows as f64 / self.rows_per_us.max(f64::MIN_POSITIVE)) as u64
     }
 }

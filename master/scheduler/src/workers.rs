@@ -116,11 +116,11 @@ impl Worker {
     }
 
     /// Returns whether the worker will get work, now or later.
-    pub fn is_present(&self) -> bool {
+    pub(crate) fn is_present(&self) -> bool {
         !self.draining && !self.suspect
     }
 
-    pub fn has_free_credit(&self) -> bool {
+    pub(crate) fn has_free_credit(&self) -> bool {
         self.held.len() < self.credits as usize
     }
 
@@ -129,12 +129,12 @@ impl Worker {
         (self.has_free_credit() || has_spare()).then(|| (!self.has_free_credit(), self.load_permille()))
     }
 
-    pub fn has_idle_slot(&self) -> bool {
+    pub(crate) fn has_idle_slot(&self) -> bool {
         self.load_permille() < LOAD_FULL_PERMILLE
     }
 
     /// Returns the leases per thousand slots. Below 1,000, a slot is idle.
-    pub fn load_permille(&self) -> u64 {
+    pub(crate) fn load_permille(&self) -> u64 {
         self.held.len() as u64 * 1_000 / u64::from(self.facts.slots)
     }
 }
@@ -156,7 +156,7 @@ pub(super) struct Census {
 }
 
 impl Census {
-    pub fn new(worker: &Worker, breaker: &Breaker) -> Self {
+    pub(crate) fn new(worker: &Worker, breaker: &Breaker) -> Self {
         let (present, slots) = (worker.is_present(), u64::from(worker.facts.slots));
         let if_present = |count: u64| if present { count } else { 0 };
         Self {
@@ -178,7 +178,7 @@ impl Census {
         self.present_held = change(self.present_held, part.present_held);
     }
 
-    pub fn add(&mut self, part: Self) {
+    pub(crate) fn add(&mut self, part: Self) {
         self.change(|mine, theirs| mine + theirs, part);
     }
 
@@ -220,61 +220,61 @@ impl Default for Workers {
 }
 
 impl Workers {
-    pub fn get(&self, id: WorkerId) -> Option<&Worker> {
+    pub(crate) fn get(&self, id: WorkerId) -> Option<&Worker> {
         self.table.get(&id)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (WorkerId, &Worker)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (WorkerId, &Worker)> {
         self.table.iter().map(|(&id, worker)| (id, worker))
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
 
-    pub fn free(&self) -> impl Iterator<Item = (WorkerId, &Worker)> {
+    pub(crate) fn free(&self) -> impl Iterator<Item = (WorkerId, &Worker)> {
         let free = self.free.iter().take_while(|((is_full, _), _)| !is_full);
         free.inspect(|_| visit()).filter_map(|(_, id)| Some((*id, self.table.get(id)?)))
     }
 
-    pub fn has_free_worker(&self) -> bool {
+    pub(crate) fn has_free_worker(&self) -> bool {
         self.free.first().is_some_and(|((is_full, _), _)| !is_full)
     }
 
     /// Returns whether no worker has a free credit, but some worker has a spare one.
-    pub fn is_only_spare_left(&self) -> bool {
+    pub(crate) fn is_only_spare_left(&self) -> bool {
         self.free.first().is_some_and(|((is_full, _), _)| *is_full)
     }
 
     /// Returns the first worker with a free or spare credit that satisfies `may_be`.
-    pub fn with_spare_credit(&self, may_be: impl Fn(WorkerId, &Worker) -> bool) -> Option<WorkerId> {
+    pub(crate) fn with_spare_credit(&self, may_be: impl Fn(WorkerId, &Worker) -> bool) -> Option<WorkerId> {
         let is_fit = |id: &WorkerId| self.get(*id).is_some_and(|worker| may_be(*id, worker));
         self.free.iter().map(|&(_, id)| id).find(is_fit)
     }
 
     /// Returns whether a worker that may get work has an idle executor.
-    pub fn has_idle_slot(&self) -> bool {
+    pub(crate) fn has_idle_slot(&self) -> bool {
         self.free.first().is_some_and(|&((is_full, load), _)| !is_full && load < LOAD_FULL_PERMILLE)
     }
 
     /// Returns a worker with an idle slot that satisfies `may_be`.
-    pub fn idle_where(&self, may_be: impl Fn(WorkerId, &Worker) -> bool) -> Option<WorkerId> {
+    pub(crate) fn idle_where(&self, may_be: impl Fn(WorkerId, &Worker) -> bool) -> Option<WorkerId> {
         let idle = self.free.iter().take_while(|&&((is_full, load), _)| !is_full && load < LOAD_FULL_PERMILLE);
         idle.map(|&(_, worker)| worker).find(|&id| self.get(id).is_some_and(|worker| may_be(id, worker)))
     }
 
-    pub fn breaker(&self, worker: &Worker) -> &Breaker {
+    pub(crate) fn breaker(&self, worker: &Worker) -> &Breaker {
         const CLOSED: &Breaker = &Breaker::CLOSED;
         self.nodes.get(&worker.node).map_or(CLOSED, |node| &node.breaker)
     }
 
     /// Returns whether a worker may get work, regardless of its load.
-    pub fn is_willing(&self, worker: &Worker) -> bool {
+    pub(crate) fn is_willing(&self, worker: &Worker) -> bool {
         self.takes_leases(worker) && !self.is_spared(worker)
     }
 
     /// Returns whether a worker may get work, regardless of its load and of its host's pressure.
-    pub fn takes_leases(&self, worker: &Worker) -> bool {
+    pub(crate) fn takes_leases(&self, worker: &Worker) -> bool {
         worker.is_present()
             && worker.exclusive.is_none()
             && worker.backoff_until.is_none()
@@ -282,22 +282,22 @@ impl Workers {
     }
 
     /// Returns whether a worker can eventually get work, regardless of its host's pressure.
-    pub fn is_available(&self, worker: &Worker) -> bool {
+    pub(crate) fn is_available(&self, worker: &Worker) -> bool {
         worker.is_present() && !self.breaker(worker).is_open()
     }
 
     /// Returns whether a worker gets no work that a healthy one can do, because its host is under pressure.
-    pub fn is_spared(&self, worker: &Worker) -> bool {
+    pub(crate) fn is_spared(&self, worker: &Worker) -> bool {
         worker.strained && !self.strain_ignored
     }
 
-    pub fn is_strain_ignored(&self) -> bool {
+    pub(crate) fn is_strain_ignored(&self) -> bool {
         self.strain_ignored
     }
 
     // Joining and leaving.
 
-    pub fn join(&mut self, id: WorkerId, facts: WorkerFacts, context: &mut SchedulerContext) {
+    pub(crate) fn join(&mut self, id: WorkerId, facts: WorkerFacts, context: &mut SchedulerContext) {
         let worker = Worker::new(context.now, facts, &context.config);
         let key = worker.node;
         self.table.insert(id, worker);
@@ -317,7 +317,7 @@ impl Workers {
     }
 
     /// Removes a worker from every index. Its attempts, and the jobs that know its rate, are left to the caller.
-    pub fn remove(&mut self, id: WorkerId, context: &mut SchedulerContext) -> Option<Worker> {
+    pub(crate) fn remove(&mut self, id: WorkerId, context: &mut SchedulerContext) -> Option<Worker> {
         let worker = self.table.remove(&id)?;
         self.census.subtract(worker.part);
         if let Some(key) = worker.free_key {
@@ -353,14 +353,14 @@ impl Workers {
         }
     }
 
-    pub fn drain(&mut self, id: WorkerId) {
+    pub(crate) fn drain(&mut self, id: WorkerId) {
         self.change(id, |worker| worker.draining = true);
     }
 
     // Reports from workers.
 
     /// Records a message from the worker about one of its attempts.
-    pub fn hear(&mut self, id: WorkerId, now: Millis) {
+    pub(crate) fn hear(&mut self, id: WorkerId, now: Millis) {
         if let Some(worker) = self.table.get_mut(&id) {
             worker.heard_at = now;
         }
@@ -368,20 +368,20 @@ impl Workers {
     }
 
     /// Clears the worker's `suspect` flag. Does not renew its queued leases, which may never have arrived.
-    pub fn trust_again(&mut self, id: WorkerId) {
+    pub(crate) fn trust_again(&mut self, id: WorkerId) {
         if self.table.get_mut(&id).is_some_and(|worker| std::mem::take(&mut worker.suspect)) {
             self.refresh(id);
         }
     }
 
     /// Marks a worker as suspect after a lease expired. Returns false if it was already suspect, draining or gone.
-    pub fn suspect(&mut self, id: WorkerId) -> bool {
+    pub(crate) fn suspect(&mut self, id: WorkerId) -> bool {
         let is_new = self.table.get(&id).is_some_and(|worker| worker.is_present());
         self.change(id, |worker| worker.suspect = true);
         is_new
     }
 
-    pub fn see_host(&mut self, id: WorkerId, host: HostLoad, config: &SchedulerConfig) {
+    pub(crate) fn see_host(&mut self, id: WorkerId, host: HostLoad, config: &SchedulerConfig) {
         self.change(id, |worker| {
             worker.host = host;
             worker.strained = config.is_strained_by(&host);
@@ -389,7 +389,7 @@ impl Workers {
     }
 
     /// Suspends leasing to a worker that has rejected a lease, with exponential backoff.
-    pub fn back_off(&mut self, id: WorkerId, context: &mut SchedulerContext) {
+    pub(crate) fn back_off(&mut self, id: WorkerId, context: &mut SchedulerContext) {
         let Some(worker) = self.table.get_mut(&id) else { return };
         let config = &context.config;
         let pause_ms = (config.reject_backoff_ms << worker.rejections.min(16)).min(config.reject_backoff_max_ms);
@@ -402,18 +402,18 @@ impl Workers {
         self.refresh(id);
     }
 
-    pub fn end_backoff(&mut self, id: WorkerId) {
+    pub(crate) fn end_backoff(&mut self, id: WorkerId) {
         self.change(id, |worker| worker.backoff_until = None);
     }
 
-    pub fn has_accepted(&mut self, id: WorkerId) {
+    pub(crate) fn has_accepted(&mut self, id: WorkerId) {
         if let Some(worker) = self.table.get_mut(&id) {
             worker.rejections = 0;
         }
     }
 
     /// Records a completed shard. Returns false if the worker is gone.
-    pub fn has_completed(
+    pub(crate) fn has_completed(
         &mut self,
         id: WorkerId,
         job: JobId,
@@ -432,7 +432,7 @@ impl Workers {
     }
 
     /// Removes an ended job from those that store a rate for this worker.
-    pub fn forget_job(&mut self, id: WorkerId, job: JobId) {
+    pub(crate) fn forget_job(&mut self, id: WorkerId, job: JobId) {
         if let Some(worker) = self.table.get_mut(&id) {
             worker.measured.remove(&job);
         }
@@ -440,7 +440,7 @@ impl Workers {
 
     // Credits.
 
-    pub fn take_credit(&mut self, id: WorkerId, attempt: AttemptId) {
+    pub(crate) fn take_credit(&mut self, id: WorkerId, attempt: AttemptId) {
         let Some(worker) = self.table.get_mut(&id) else { return };
         worker.held.insert(attempt);
         worker.last_granted = attempt;
@@ -456,7 +456,7 @@ impl Workers {
         self.refresh(id);
     }
 
-    pub fn give_back(&mut self, attempt: &Attempt) {
+    pub(crate) fn give_back(&mut self, attempt: &Attempt) {
         let id = attempt.lease.attempt;
         if let Some(worker) = self.table.get_mut(&attempt.worker) {
             worker.held.remove(&id);
@@ -472,25 +472,25 @@ impl Workers {
     }
 
     /// Gives the worker no other work while it holds `attempt`.
-    pub fn make_exclusive(&mut self, id: WorkerId, attempt: AttemptId) {
+    pub(crate) fn make_exclusive(&mut self, id: WorkerId, attempt: AttemptId) {
         self.change(id, |worker| worker.exclusive = Some(attempt));
     }
 
     /// Keeps a worker free of new shards until it is empty.
-    pub fn reserve(&mut self, id: WorkerId) {
+    pub(crate) fn reserve(&mut self, id: WorkerId) {
         let before = self.reserved.replace(id);
         for worker in before.into_iter().chain([id]) {
             self.refresh(worker);
         }
     }
 
-    pub fn release_reserved(&mut self) {
+    pub(crate) fn release_reserved(&mut self) {
         if let Some(worker) = self.reserved.take() {
             self.refresh(worker);
         }
     }
 
-    pub fn reserved(&self) -> Option<WorkerId> {
+    pub(crate) fn reserved(&self) -> Option<WorkerId> {
         self.reserved
     }
 
@@ -498,18 +498,18 @@ impl Workers {
 
     /// Counts a failure against a node. `leased_at` is the time of the failed attempt's lease, or the current time if
     /// the node itself failed.
-    pub fn has_failed(&mut self, node: NodeKey, leased_at: Millis, context: &mut SchedulerContext) {
+    pub(crate) fn has_failed(&mut self, node: NodeKey, leased_at: Millis, context: &mut SchedulerContext) {
         self.nodes.entry(node).or_default();
         self.change_breaker(node, context, |breaker, context| breaker.fail(leased_at, context.now, &context.config));
         self.forget_node(node, context);
     }
 
     /// Opens the breaker of a node whose result differs from another node's.
-    pub fn distrust(&mut self, node: NodeKey, context: &mut SchedulerContext) {
+    pub(crate) fn distrust(&mut self, node: NodeKey, context: &mut SchedulerContext) {
         self.change_breaker(node, context, |breaker, context| breaker.distrust(context.now, &context.config));
     }
 
-    pub fn half_open(&mut self, node: NodeKey, context: &mut SchedulerContext) {
+    pub(crate) fn half_open(&mut self, node: NodeKey, context: &mut SchedulerContext) {
         self.change_breaker(node, context, |breaker, context| {
             if breaker.is_open() {
                 breaker.circuit = Circuit::HalfOpen { since: context.now, probe: None };
@@ -547,7 +547,7 @@ impl Workers {
 
     // Rules that span all workers.
 
-    pub fn reconfigure(&mut self, context: &mut SchedulerContext) {
+    pub(crate) fn reconfigure(&mut self, context: &mut SchedulerContext) {
         for worker in self.table.values_mut() {
             worker.strained = context.config.is_strained_by(&worker.host);
         }
@@ -560,7 +560,7 @@ impl Workers {
     }
 
     /// Ensures that at least one present worker may get work. Called after each event, before anything is leased.
-    pub fn keep_live(&mut self, context: &mut SchedulerContext) {
+    pub(crate) fn keep_live(&mut self, context: &mut SchedulerContext) {
         if self.census.present > 0 && self.census.open == self.census.present {
             let opened_at = |worker: &Worker| match self.breaker(worker).circuit {
                 Circuit::Open { since, .. } if worker.is_present() => Some(since),
@@ -613,7 +613,7 @@ impl Workers {
 
     // Queries for display.
 
-    pub fn load(&self, id: WorkerId) -> Option<WorkerLoad> {
+    pub(crate) fn load(&self, id: WorkerId) -> Option<WorkerLoad> {
         self.table.get(&id).map(|worker| WorkerLoad {
             slots: worker.facts.slots,
             credits: worker.credits,
@@ -625,7 +625,7 @@ impl Workers {
         })
     }
 
-    pub fn measured_jobs(worker: &Worker) -> impl Iterator<Item = JobId> {
+    pub(crate) fn measured_jobs(worker: &Worker) -> impl Iterator<Item = JobId> {
         worker.measured.iter().copied()
     }
 }

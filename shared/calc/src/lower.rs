@@ -174,7 +174,7 @@ fn sources(query: &Query) -> Option<Box<JobSources>> {
 fn set_output(spec: &mut JobSpec, output: &QueryOutput) {
     let QueryOutput { directory, mode, partition_by, file_rows, compression, unsafe_commit } = output.clone();
     let dir = if directory.ends_with('/') { directory } else { directory + "/" };
-    spec.sink = Some(DatasetSink { dir, run: String::new(), partition_by, file_rows, compression });
+    spec.sink = Some(DatasetSink { folder: dir, run: String::new(), partition_by, file_rows, compression });
     spec.commit = Some(DatasetCommit { mode, unsafe_commit, ..DatasetCommit::default() });
 }
 

@@ -106,11 +106,11 @@ impl DatasetDir {
 
     /// Refers to the dataset of a job, if this worker may write to its URL. Local paths are checked at each access.
     pub(crate) fn for_worker(sink: &DatasetSink, storage: &SharedStorage) -> Result<Self, DatasetError> {
-        if is_url(&sink.dir) {
-            let allowed = storage.stores.outputs.check(&sink.dir, "cluster.output_urls of a worker");
-            allowed.map_err(|error| DatasetError::object(&sink.dir, error))?;
+        if is_url(&sink.folder) {
+            let allowed = storage.stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
+            allowed.map_err(|error| DatasetError::object(&sink.folder, error))?;
         }
-        Ok(Self { dirs: storage.output_folders.clone(), ..Self::for_user(&sink.dir, &storage.stores) })
+        Ok(Self { dirs: storage.output_folders.clone(), ..Self::for_user(&sink.folder, &storage.stores) })
     }
 
     /// Returns whether a run was ever committed here.

@@ -316,9 +316,9 @@ fn change_case(info: &FunctionInfo, argument: &Value, meter: &Meter, change: fn(
     const GROWTH_MAX: usize = 3;
     const CHUNK_BYTES: usize = 4096;
     let subject = string(info, argument)?;
-    if meter.admit_bytes(GROWTH_MAX * if subject.is_ascii() { subject.len() } else { subject.len()).is_err() {
+    if meter.admit_bytes(GROWTH_MAX * subject.len()).is_err() {
         // Only the final sigma depends on its context, and both lowercase sigmas take two bytes.
-        let (mut rest, mut bytes) = (subject, 0) };
+        let (mut rest, mut bytes) = (subject, 0);
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(rest.floor_char_boundary(CHUNK_BYTES));
             (rest, bytes) = (later, bytes + change(chunk).len());

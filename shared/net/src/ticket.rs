@@ -49,13 +49,13 @@ pub(crate) struct TicketGate {
 
 impl TicketGate {
     /// Invalidates all tickets, and returns the key for new ones.
-    pub fn rotate(&mut self) -> TicketKey {
+    pub(crate) fn rotate(&mut self) -> TicketKey {
         self.redeemed.clear();
         self.key.insert(TicketKey(rand::random())).clone()
     }
 
     /// Whether the ticket was issued to `reader`, and has not been used on another connection.
-    pub fn admits(&mut self, ticket: &RunTicket, reader: &NodeName, connection: u64) -> bool {
+    pub(crate) fn admits(&mut self, ticket: &RunTicket, reader: &NodeName, connection: u64) -> bool {
         let Some(key) = &self.key else { return false };
         // Comparing BLAKE3 hashes takes constant time.
         if blake3::Hash::from(key.issue(reader, &ticket.namespace, ticket.job, ticket.serial).mac) != ticket.mac {

@@ -45,7 +45,7 @@ pub(crate) enum WireDecodeError {
 pub(crate) struct Wire<T>(pub Result<T, WireDecodeError>);
 
 impl<T> Wire<T> {
-    pub fn new(value: T) -> Self {
+    pub(crate) fn new(value: T) -> Self {
         Self(Ok(value))
     }
 }

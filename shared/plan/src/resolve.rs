@@ -93,7 +93,7 @@ impl TableOpener {
     pub(crate) fn fit_sink(&self, spec: &mut JobSpec, tables: &JobTables) {
         let (Some(sink), dirs) = (&spec.sink, &self.storage.folders) else { return };
         if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
-            spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.dir, dirs);
+            spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, dirs);
         }
         spec.copied_group_rows = copied_group_rows(spec, dirs, &self.limits.formula);
     }

@@ -34,7 +34,7 @@ struct Halves {
 /// The decimal section of a partial. It comes after the main section, and only if the column has decimals.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DecimalsRepr {
-    #[serde(deserialize_with = "bounded_places")]
+    #[serde(deserialize_with = "bounded_sums")]
     pub(super) sums: Vec<(u8, i128, i128)>,
     pub(super) count: u64,
     pub(super) lowest: Option<Decimal>,

@@ -86,8 +86,7 @@ pub struct PinnedObject {
 #[serde(deny_unknown_fields)]
 pub struct DatasetSink {
     /// The directory's absolute path or URL, with a trailing slash. An operator must allow it.
-    #[serde(rename = "folder")]
-    pub dir: String,
+    pub folder: String,
     /// The run id: 32 hexadecimal digits that are part of each file's name and unique to the job. If a worker commits,
     /// omit it: the master chooses one.
     #[serde(default)]

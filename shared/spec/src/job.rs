@@ -255,7 +255,7 @@ impl JobSpec {
     /// Returns `output_read` or its default, if the job overwrites a dataset.
     pub fn overwritten_read(&self) -> Option<DatasetRead> {
         self.commit.filter(|commit| commit.mode.replaces_rows())?;
-        self.output_read.clone().or_else(|| DatasetRead::from_job(self, &self.sink.as_ref()?.dir))
+        self.output_read.clone().or_else(|| DatasetRead::from_job(self, &self.sink.as_ref()?.folder))
     }
 
     /// Returns whether the job reduces its rows.

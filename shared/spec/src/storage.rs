@@ -41,7 +41,7 @@ impl StorageNeeds {
             }
             _ => Vec::new(),
         };
-        Self { inputs, output: spec.sink.as_ref().map(|sink| normalized_dir(&sink.dir)) }
+        Self { inputs, output: spec.sink.as_ref().map(|sink| normalized_dir(&sink.folder)) }
     }
 }
 

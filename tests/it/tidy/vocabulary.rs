@@ -97,9 +97,9 @@ fn source_has_no_banned_words_or_idioms() {
 #[test]
 fn banned_text_is_found() {
     for text in [
-        "struct SharedDirs;",
+        "struct SharedFolders;",
         "const PIECE_BYTES: u8 = 0;",
-        "// NoMaster reads it.",
+        "// Nobody reads it.",
         "let untold = 0;",
         "use std::sync::PoisonError;",
         "pub fn of(text: &str) {}",

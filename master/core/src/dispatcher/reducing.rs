@@ -97,7 +97,7 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
         Some(u64::MAX)
     };
     let groups_max = if spec.reduces() { ctx.args.formula_limits.groups_max as u64 } else { u64::MAX };
-    let prefers_few_files = spec.reduces() && spec.sink.as_ref().is_some_and(|sink| is_url(&sink.dir));
+    let prefers_few_files = spec.reduces() && spec.sink.as_ref().is_some_and(|sink| is_url(&sink.folder));
     let input = MergeInput::new(groups_max).serial(spec.merges_serially()).few_files(prefers_few_files);
     let mut runs = entry.admitted.workers_merge().then_some(input);
     tasks::spawn_blocking(move || {

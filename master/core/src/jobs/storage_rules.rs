@@ -37,7 +37,7 @@ impl Admission {
 
     /// Refuses a sink that the namespace may not write to, or that does not fit its job.
     pub(super) fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
-        self.check_output(&spec.queue.namespace, &sink.dir)?;
+        self.check_output(&spec.queue.namespace, &sink.folder)?;
         let has_rows = !matches!(spec.kind, JobKind::Eval { .. });
         let has_run = sink.run.len() == 32 && sink.run.bytes().all(|digit| digit.is_ascii_hexdigit());
         let gets_run = sink.run.is_empty() && spec.worker_commits();
@@ -45,7 +45,7 @@ impl Admission {
             "takes the rows or groups of a map, sweep or sample as parquet, csv or ndjson".into()
         } else if spec.reduces() && spec.by.is_empty() {
             "takes rows or groups, and --reduce without --by has one result".into()
-        } else if !sink.dir.ends_with('/') || sink.dir.starts_with("http") {
+        } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
             "is a shared directory or one in object storage, with a trailing slash".into()
         } else if !has_run && !gets_run {
             "has a run of 32 hexadecimal digits".into()

@@ -1,6 +1,6 @@
 //! The master's service for the state and progress of jobs.
 
-use super::watching::Watching;
+use super::watching::WatchState;
 use super::{MasterService, changes};
 use crate::errors::{store_error, unknown_job};
 use async_trait::async_trait;
@@ -36,7 +36,7 @@ impl StatusService for MasterService {
     }
 
     async fn watch(&self, job: JobId) -> Result<BoxStream<'static, JobView>, ServiceError> {
-        let begin = Watching::new(self.clone(), job, self.view(job)?);
+        let begin = WatchState::new(self.clone(), job, self.view(job)?);
         Ok(stream::unfold(begin, |mut watching| async move {
             let view = watching.next().await?;
             Some((view, watching))

@@ -15,7 +15,7 @@ const WATCH_PERIOD: Duration = Duration::from_millis(100);
 const TOTALS_WATCH_PERIOD: Duration = Duration::from_millis(500);
 
 /// The state of a stream of a job's views. The job has an entry only while it is served.
-pub(super) struct Watching {
+pub(super) struct WatchState {
     service: MasterService,
     job: JobId,
     first: Option<JobView>,
@@ -23,7 +23,7 @@ pub(super) struct Watching {
     ended: bool,
 }
 
-impl Watching {
+impl WatchState {
     pub(super) fn new(service: MasterService, job: JobId, first: JobView) -> Self {
         Self { service, job, first: Some(first), entry: None, ended: false }
     }

@@ -72,7 +72,7 @@ pub(super) struct ProbeContext {
 }
 
 impl ProbeContext {
-    pub fn new(seed: u64, used: Vec<UsedMount>) -> Self {
+    pub(super) fn new(seed: u64, used: Vec<UsedMount>) -> Self {
         let (workers, silent, changed, effects) = Default::default();
         let history = MountHistory::new(used);
         Self {
@@ -89,45 +89,45 @@ impl ProbeContext {
         }
     }
 
-    pub fn add_worker(&mut self, worker: WorkerId, node: NodeId) {
+    pub(super) fn add_worker(&mut self, worker: WorkerId, node: NodeId) {
         self.workers.insert(worker, ProbedWorker { node, joined_at: self.now });
     }
 
-    pub fn remove_worker(&mut self, worker: WorkerId) -> bool {
+    pub(super) fn remove_worker(&mut self, worker: WorkerId) -> bool {
         self.silent.remove(&worker);
         self.workers.remove(&worker).is_some()
     }
 
     /// Notes an answer. Returns false if it is from a worker that is not connected.
-    pub fn hear(&mut self, from: ProbedNode) -> bool {
+    pub(super) fn hear(&mut self, from: ProbedNode) -> bool {
         let ProbedNode::Worker(worker) = from else { return true };
         self.silent.remove(&worker);
         self.workers.contains_key(&worker)
     }
 
-    pub fn next_check(&mut self) -> CheckId {
+    pub(super) fn next_check(&mut self) -> CheckId {
         self.checks_started += 1;
         CheckId(self.checks_started)
     }
 
-    pub fn probe_id(&self, check: CheckId, round: u64) -> ProbeId {
+    pub(super) fn probe_id(&self, check: CheckId, round: u64) -> ProbeId {
         ProbeId(self.seed ^ ((check.0 << ROUND_BITS) | (round % (1 << ROUND_BITS))))
     }
 
-    pub fn check_of(&self, probe: ProbeId) -> CheckId {
+    pub(super) fn check_of(&self, probe: ProbeId) -> CheckId {
         CheckId((probe.0 ^ self.seed) >> ROUND_BITS)
     }
 
-    pub fn send(&mut self, to: ProbedNode, probe: ProbeId, request: ProbeRequest) {
+    pub(super) fn send(&mut self, to: ProbedNode, probe: ProbeId, request: ProbeRequest) {
         self.effects.push(StorageEffect::Probe { to, probe, request });
     }
 
-    pub fn schedule(&mut self, event: SchedulerEvent) {
+    pub(super) fn schedule(&mut self, event: SchedulerEvent) {
         self.effects.push(StorageEffect::Schedule(event));
     }
 
     /// Names a node in a message.
-    pub fn name(&self, node: ProbedNode) -> String {
+    pub(super) fn name(&self, node: ProbedNode) -> String {
         let ProbedNode::Worker(worker) = node else { return "the master".to_owned() };
         self.workers.get(&worker).map_or_else(|| "a lost worker".to_owned(), |worker| format!("worker {}", worker.node))
     }
@@ -145,11 +145,11 @@ pub(super) struct CheckFailure {
 }
 
 impl CheckFailure {
-    pub fn new(path: &str, problem: StorageProblem) -> Self {
+    pub(super) fn new(path: &str, problem: StorageProblem) -> Self {
         Self { path: path.to_owned(), problem, is_silent: false, is_shown: true }
     }
 
-    pub fn silent(path: &str) -> Self {
+    pub(super) fn silent(path: &str) -> Self {
         Self { is_silent: true, ..Self::new(path, StorageProblem::Unresponsive) }
     }
 }
@@ -167,16 +167,16 @@ pub(super) struct Verdicts {
 }
 
 impl Verdicts {
-    pub fn has_passed(&self, worker: WorkerId) -> bool {
+    pub(super) fn has_passed(&self, worker: WorkerId) -> bool {
         self.passed.contains_key(&worker)
     }
 
-    pub fn pass(&mut self, worker: WorkerId, mount: Option<Mount>, context: &mut ProbeContext) {
+    pub(super) fn pass(&mut self, worker: WorkerId, mount: Option<Mount>, context: &mut ProbeContext) {
         self.forget(worker, context);
         self.passed.insert(worker, mount);
     }
 
-    pub fn fail(&mut self, worker: WorkerId, finding: CheckFailure, context: &mut ProbeContext) {
+    pub(super) fn fail(&mut self, worker: WorkerId, finding: CheckFailure, context: &mut ProbeContext) {
         if self.faults.get(&worker) != Some(&finding) {
             self.forget(worker, context);
             self.faults.insert(worker, finding);
@@ -185,18 +185,18 @@ impl Verdicts {
         self.retry_later(context);
     }
 
-    pub fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
+    pub(super) fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
         self.passed.remove(&worker);
         context.have_faults_changed |= self.faults.remove(&worker).is_some();
         context.changed.push(worker);
     }
 
-    pub fn retry_later(&mut self, context: &ProbeContext) {
+    pub(super) fn retry_later(&mut self, context: &ProbeContext) {
         self.retry_at.get_or_insert(context.now + (RETRY_MS << self.retries.min(16)).min(RETRY_MAX_MS));
     }
 
     /// Returns true, once, when it is time to repeat the check.
-    pub fn take_retry(&mut self, context: &ProbeContext) -> bool {
+    pub(super) fn take_retry(&mut self, context: &ProbeContext) -> bool {
         let is_due = self.retry_at.take_if(|at| *at <= context.now).is_some();
         self.retries += u32::from(is_due);
         is_due

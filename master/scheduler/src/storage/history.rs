@@ -30,11 +30,11 @@ fn overlaps(used: &UsedMount, dir: &str, mount: &Mount) -> bool {
 }
 
 impl MountHistory {
-    pub fn new(used: Vec<UsedMount>) -> Self {
+    pub(super) fn new(used: Vec<UsedMount>) -> Self {
         Self(used)
     }
 
-    pub fn standing(&self, dir: &str, mount: &Mount) -> Standing {
+    pub(super) fn standing(&self, dir: &str, mount: &Mount) -> Standing {
         let overlapping = || self.0.iter().filter(|used| overlaps(used, dir, mount));
         let Some(deepest) = overlapping().map(|used| &used.mount.point).max_by_key(|point| point.len()) else {
             return Standing::Unknown;
@@ -51,7 +51,7 @@ impl MountHistory {
     }
 
     /// Notes that a dataset is written on these mounts of one storage. Returns the list if it has changed.
-    pub fn record(&mut self, dir: &str, mounts: Vec<&Mount>) -> Option<Vec<UsedMount>> {
+    pub(super) fn record(&mut self, dir: &str, mounts: Vec<&Mount>) -> Option<Vec<UsedMount>> {
         let before = self.0.clone();
         if !mounts.iter().any(|mount| self.standing(dir, mount) == Standing::Known) {
             // The storage is new, so drop the records of the mount that it replaces. Keep the records of datasets

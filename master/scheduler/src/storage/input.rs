@@ -32,7 +32,7 @@ fn may_be_change(problem: &StorageProblem) -> bool {
 }
 
 impl InputCheck {
-    pub fn start(id: CheckId, sample: Vec<PinnedInput>, context: &mut ProbeContext) -> Self {
+    pub(super) fn start(id: CheckId, sample: Vec<PinnedInput>, context: &mut ProbeContext) -> Self {
         let (suspects, asked, error, verdicts) = Default::default();
         let mut check = Self { id, sample, suspects, asked, error, verdicts };
         for worker in Vec::from_iter(context.workers.keys().copied()) {
@@ -41,19 +41,19 @@ impl InputCheck {
         check
     }
 
-    pub fn path(&self) -> &str {
+    pub(super) fn path(&self) -> &str {
         self.sample.first().map_or("", PinnedInput::path)
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.asked.is_empty() && self.verdicts.faults.is_empty()
     }
 
-    pub fn take_error(&mut self) -> Option<(Code, String)> {
+    pub(super) fn take_error(&mut self) -> Option<(Code, String)> {
         self.error.take()
     }
 
-    pub fn ask(&mut self, worker: WorkerId, context: &mut ProbeContext) {
+    pub(super) fn ask(&mut self, worker: WorkerId, context: &mut ProbeContext) {
         let others = self.sample.iter().filter(|input| !self.suspects.contains(input));
         let inputs = self.suspects.iter().chain(others).cloned().collect();
         self.send(ProbedNode::Worker(worker), inputs, context);
@@ -64,14 +64,14 @@ impl InputCheck {
         context.send(to, context.probe_id(self.id, 0), ProbeRequest::Read(inputs));
     }
 
-    pub fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
+    pub(super) fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
         self.asked.remove(&ProbedNode::Worker(worker));
         self.verdicts.forget(worker, context);
     }
 
     /// Handles a probe's answer, or an attempt's fault. A late answer is harmless, because each shard checks what it
     /// reads.
-    pub fn answered(
+    pub(super) fn answered(
         &mut self,
         from: ProbedNode,
         fault: Option<(PinnedInput, StorageProblem)>,
@@ -116,7 +116,7 @@ impl InputCheck {
         };
     }
 
-    pub fn tick(&mut self, context: &mut ProbeContext) {
+    pub(super) fn tick(&mut self, context: &mut ProbeContext) {
         let now = context.now;
         let overdue = self.asked.iter().filter(|(_, at)| **at + ANSWER_TIMEOUT_MS <= now).map(|(node, _)| *node);
         for node in Vec::from_iter(overdue) {

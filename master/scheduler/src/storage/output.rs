@@ -125,13 +125,13 @@ pub(super) struct OutputCheck {
 }
 
 impl OutputCheck {
-    pub fn start(id: CheckId, dir: String, context: &mut ProbeContext) -> Self {
+    pub(super) fn start(id: CheckId, dir: String, context: &mut ProbeContext) -> Self {
         Self::new(id, dir.clone(), dir, true, context)
     }
 
     /// Checks a configured directory without a job. Reports faults only on evidence that the directory itself is
     /// shared, since it may just contain shared mounts.
-    pub fn survey(id: CheckId, root: String, context: &mut ProbeContext) -> Self {
+    pub(super) fn survey(id: CheckId, root: String, context: &mut ProbeContext) -> Self {
         Self::new(id, format!("{root}{SURVEY_DATASET}"), root, false, context)
     }
 
@@ -155,12 +155,12 @@ impl OutputCheck {
         check
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.round.is_none() && self.verdicts.retry_at.is_none()
     }
 
     /// Starts a round now, or after the current one.
-    pub fn repeat(&mut self, context: &mut ProbeContext) {
+    pub(super) fn repeat(&mut self, context: &mut ProbeContext) {
         self.is_outdated = self.round.is_some();
         if self.is_outdated || context.workers.is_empty() {
             return;
@@ -177,22 +177,22 @@ impl OutputCheck {
     }
 
     /// Returns the round in which a worker has made the mark that identifies its bucket.
-    pub fn proof_of(&self, worker: WorkerId) -> Option<ProbeId> {
+    pub(super) fn proof_of(&self, worker: WorkerId) -> Option<ProbeId> {
         self.proofs.get(&worker).copied()
     }
 
-    pub fn commit_due(&mut self, context: &mut ProbeContext) {
+    pub(super) fn commit_due(&mut self, context: &mut ProbeContext) {
         if is_bucket(&self.dir) && self.last_started_at + BUCKET_PROOF_MS <= context.now {
             self.renew(context);
         }
     }
 
-    pub fn files_lost(&mut self, context: &mut ProbeContext) {
+    pub(super) fn files_lost(&mut self, context: &mut ProbeContext) {
         self.needs_second_node = is_bucket(&self.dir);
         self.renew(context);
     }
 
-    pub fn job_ended(&mut self, context: &mut ProbeContext) {
+    pub(super) fn job_ended(&mut self, context: &mut ProbeContext) {
         (self.has_job, self.needs_second_node) = (false, false);
         self.proofs.clear();
         self.remove_unused_marks(context);
@@ -216,13 +216,13 @@ impl OutputCheck {
         }
     }
 
-    pub fn abandon_round(&mut self, context: &mut ProbeContext) {
+    pub(super) fn abandon_round(&mut self, context: &mut ProbeContext) {
         if let Some(round) = self.round.take() {
             round.clean(false, context);
         }
     }
 
-    pub fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
+    pub(super) fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
         self.verdicts.forget(worker, context);
         // Grouping the other workers into one view may depend on this worker's report, so restart the round.
         if self.round.as_ref().is_some_and(|round| round.workers.contains(&worker)) {
@@ -231,11 +231,11 @@ impl OutputCheck {
         }
     }
 
-    pub fn attempt_failed(&mut self, worker: WorkerId, problem: StorageProblem, context: &mut ProbeContext) {
+    pub(super) fn attempt_failed(&mut self, worker: WorkerId, problem: StorageProblem, context: &mut ProbeContext) {
         self.verdicts.fail(worker, CheckFailure::new(&self.path, problem), context);
     }
 
-    pub fn answered(&mut self, from: ProbedNode, probe: ProbeId, answer: ProbeAnswer, context: &mut ProbeContext) {
+    pub(super) fn answered(&mut self, from: ProbedNode, probe: ProbeId, answer: ProbeAnswer, context: &mut ProbeContext) {
         let Some(round) = self.round.as_mut().filter(|round| round.probe == probe) else { return };
         let matches_phase = matches!(answer, ProbeAnswer::Mark(_)) == (round.phase == RoundPhase::Mark);
         if !matches_phase || !round.pending.remove(&from) {
@@ -272,7 +272,7 @@ impl OutputCheck {
         self.advance(context);
     }
 
-    pub fn tick(&mut self, context: &mut ProbeContext) {
+    pub(super) fn tick(&mut self, context: &mut ProbeContext) {
         if self.round.is_some() {
             self.advance(context);
         } else if self.verdicts.take_retry(context) {

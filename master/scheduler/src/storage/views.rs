@@ -54,12 +54,12 @@ impl SharedView {
     }
 
     /// Returns whether the view has evidence of shared storage: several nodes, or more than an empty directory.
-    pub fn has_evidence(&self) -> bool {
+    pub(super) fn has_evidence(&self) -> bool {
         self.nodes.len() > 1 || self.rank() > Default::default()
     }
 
     /// Returns whether the view cannot be the empty mount point of one host.
-    pub fn is_certain(&self) -> bool {
+    pub(super) fn is_certain(&self) -> bool {
         self.nodes.len() > 1 && self.rank() > Default::default()
     }
 }
@@ -81,7 +81,7 @@ pub(super) struct Views {
 }
 
 impl Views {
-    pub fn new(
+    pub(super) fn new(
         dir: &str,
         marks: &BTreeMap<WorkerId, ProbeMark>,
         reports: &BTreeMap<ProbedNode, ProbeFindings>,
@@ -116,13 +116,13 @@ impl Views {
     /// Returns whether to probe the master too. That is unnecessary if several workers agree on a recorded mount, or on
     /// a bucket, for which the master may have no credentials. A lone worker is never trusted, because two stores may
     /// share an endpoint name.
-    pub fn need_witness(&self, context: &ProbeContext) -> bool {
+    pub(super) fn need_witness(&self, context: &ProbeContext) -> bool {
         let is_settled =
             matches!(&self.views[..], [only] if only.nodes.len() > 1 && (only.is_known() || self.is_bucket));
         !is_settled && (!self.is_bucket || context.buckets_unreachable_until <= context.now)
     }
 
-    pub fn choose(&self, context: &ProbeContext) -> ViewChoice<'_> {
+    pub(super) fn choose(&self, context: &ProbeContext) -> ViewChoice<'_> {
         let order = |view: &SharedView| (view.rank(), view.nodes.len());
         let Some(best) = self.views.iter().max_by_key(|view| order(view)) else { return ViewChoice::Undecided };
         let size = best.nodes.len();
@@ -154,7 +154,7 @@ impl Views {
     }
 
     /// Returns why a node that has answered may not write.
-    pub fn problem(&self, node: ProbedNode, choice: ViewChoice<'_>, context: &ProbeContext) -> Option<StorageProblem> {
+    pub(super) fn problem(&self, node: ProbedNode, choice: ViewChoice<'_>, context: &ProbeContext) -> Option<StorageProblem> {
         let (own, others): (Vec<_>, Vec<_>) = self.views.iter().partition(|view| view.nodes.contains(&node));
         let others = match choice {
             ViewChoice::Chosen(view) if view.nodes.contains(&node) => return None,

@@ -171,7 +171,7 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
             @if !spec.sort.is_empty() { (setting("Sort", sort_keys(&spec.sort))) }
             @if let Some(limit) = spec.limit { (setting("Limit", html! { (format::count(limit)) })) }
             @if let Some(sink) = &spec.sink {
-                (setting("Output", html! { code { (sink.dir) } }))
+                (setting("Output", html! { code { (sink.folder) } }))
                 @if !sink.partition_by.is_empty() { (setting("Partitioned by", html! { code { (sink.partition_by.join(", ")) } })) }
             }
             @if !spec.reduces() || spec.sink.is_some() { (setting("Format", html! { (format_name(spec)) })) }

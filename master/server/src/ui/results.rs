@@ -49,7 +49,7 @@ impl PreviewPlan {
         let keys = (is_sweep || is_grouped).then(|| ChartKeys::from_spec(spec));
         let delimiter =
             Some(csv_delimiter(spec)).filter(|delimiter| view.format == ResultFormat::Csv && *delimiter != b',');
-        let directory = spec.sink.as_ref().map(|sink| sink.dir.clone());
+        let directory = spec.sink.as_ref().map(|sink| sink.folder.clone());
         Self { keys, is_grouped, directory, estimates: Estimates::new(&view.estimates), delimiter }
     }
 }

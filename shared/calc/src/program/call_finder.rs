@@ -2,7 +2,7 @@
 
 use super::totals::{TotalsPass, candidate, total_type};
 use super::windows::{WindowCall, WindowFunction};
-use crate::dir::CompileError;
+use crate::error::CompileError;
 use crate::names::{name_table, named_formulas, unnamed_formulas};
 use crate::ordering::{formula_of, generated, variable_named, window_order};
 use crate::result_list::with_complete_groups;

@@ -7,7 +7,7 @@ use super::formulas::{FormulaSet, FormulaStage, PlanReads};
 use super::sheet::ValueSource;
 use super::supplied::{Supplied, SupplyRun};
 use super::{RunControl, guard};
-use crate::dir::StepError;
+use crate::error::StepError;
 use quipu_engine::{Engine, no_column};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;

@@ -20,7 +20,7 @@ impl WriteOptions {
     fn set_sink(&self, spec: &mut JobSpec, dir: &str, mode: CommitMode, codec: Option<Codec>, run: &str) {
         let codec = Codec::NAMES.into_iter().find(|(_, known)| Some(*known) == codec);
         spec.sink = Some(DatasetSink {
-            dir: dir.to_owned(),
+            folder: dir.to_owned(),
             run: run.to_owned(),
             partition_by: self.partition_by.clone(),
             file_rows: self.file_rows,
@@ -112,7 +112,7 @@ impl WorkerRun {
         let DatasetCommit { mode, unsafe_commit, .. } = spec.commit.unwrap_or_default();
         let partition_by = sink.partition_by.clone();
         let options = WriteOptions { partition_by, direct: true, unsafe_commit, ..WriteOptions::default() };
-        let (location, stores) = (sink.dir.clone(), Arc::clone(&storage.stores));
+        let (location, stores) = (sink.folder.clone(), Arc::clone(&storage.stores));
         let target = OutputTarget { location, options, mode, read: None, key: None, stores, limits: limits.clone() };
         let codec = sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy);
         let mut writer = DatasetWriter::new(target, JobSpec { sort: Vec::new(), ..spec.clone() }, codec);

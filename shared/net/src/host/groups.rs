@@ -35,7 +35,7 @@ pub(super) struct ControlGroups {
 
 impl ControlGroups {
     /// Finds the groups from the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`.
-    pub fn find(groups: &str, mounts: &str) -> Option<Self> {
+    pub(super) fn find(groups: &str, mounts: &str) -> Option<Self> {
         let groups = ProcessCGroups::from_buf_read(groups.as_bytes()).ok()?.0;
         let mounts = MountInfos::from_buf_read(mounts.as_bytes()).ok()?.0;
         let has_memory = |group: &&ProcessCGroup| group.controllers.iter().any(|name| name == "memory");
@@ -59,13 +59,13 @@ impl ControlGroups {
     }
 
     /// Returns the directory of the process's own group.
-    pub fn own(&self) -> Option<&Path> {
+    pub(super) fn own(&self) -> Option<&Path> {
         self.dirs.first().map(PathBuf::as_path)
     }
 
     /// Returns the percentage of time in which the process's own group waits for a CPU, if that group is a container or
     /// has a CPU quota. Otherwise it competes with the whole host, whose pressure applies.
-    pub fn cpu_pressure(&self, read: impl Fn(&Path) -> Option<String>) -> Option<f32> {
+    pub(super) fn cpu_pressure(&self, read: impl Fn(&Path) -> Option<String>) -> Option<f32> {
         let has_quota = |dir: &PathBuf| read(&dir.join("cpu.max")).is_some_and(|max| !max.starts_with("max"));
         // Of all groups, only the host's root lacks this file. So a mount that has it shows a container.
         let is_container = read(&self.dirs.last()?.join("cgroup.type")).is_some();
@@ -77,7 +77,7 @@ impl ControlGroups {
     }
 
     /// Returns the tightest limits. `read` returns the contents of a file, if it exists.
-    pub fn memory(&self, read: impl Fn(&Path) -> Option<String>) -> GroupMemory {
+    pub(super) fn memory(&self, read: impl Fn(&Path) -> Option<String>) -> GroupMemory {
         let mut tightest = GroupMemory::default();
         for dir in &self.dirs {
             let number = |file: &str| read(&dir.join(file))?.trim().parse::<u64>().ok();

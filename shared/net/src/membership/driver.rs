@@ -61,7 +61,7 @@ const APPEALS: u32 = 4;
 const GOODBYES: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub(super) struct Timing {
     /// Time between two probes, each of a different member.
     pub period: Duration,
     /// How long a suspect has to answer before it is declared down.
@@ -98,7 +98,7 @@ fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Erro
 
 /// A channel to nodes with the same secret but another cluster id. They can't read each other's gossip, so they report
 /// the mismatch under keys that they all share.
-pub struct Relatives {
+pub(super) struct Relatives {
     /// This node's cluster id.
     pub cluster_id: String,
     pub sealer: Sealer,
@@ -122,7 +122,7 @@ enum TimerTask {
 
 type Protocol = Foca<Peer, PostcardCodec, StdRng, NoCustomBroadcast>;
 
-pub struct Driver {
+pub(super) struct Driver {
     timing: Timing,
     protocol: Protocol,
     runtime: AccumulatingRuntime<Peer>,
@@ -164,7 +164,7 @@ pub struct Driver {
 impl Driver {
     /// Creates a node that knows no other members yet. `sealer` must have a fresh session; `seed` determines which
     /// members are probed.
-    pub fn new(now: Now, me: Member, timing: Timing, sealer: Sealer, seed: u64) -> Self {
+    pub(super) fn new(now: Now, me: Member, timing: Timing, sealer: Sealer, seed: u64) -> Self {
         let protocol = Foca::new(Peer::new(me), foca_config(timing, 1), StdRng::seed_from_u64(seed), PostcardCodec);
         Self {
             timing,
@@ -200,26 +200,27 @@ impl Driver {
     }
 
     /// Lets the node talk to nodes with the same secret but another cluster id.
-    pub fn with_relatives(self, relatives: Relatives) -> Self {
+    pub(super) fn with_relatives(self, relatives: Relatives) -> Self {
         Self { relatives: Some(relatives), ..self }
     }
 
     /// Returns this node as others see it. Its generation is raised if the cluster knew a later one.
-    pub fn me(&self) -> &Member {
+    pub(super) fn me(&self) -> &Member {
         &self.protocol.identity().member
     }
 
     /// Returns all other members, ordered by name.
-    pub fn members(&self) -> impl Iterator<Item = &Member> {
+    #[cfg(test)]
+    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
         self.reported.values()
     }
 
-    pub fn stats(&self) -> DriverStats {
+    pub(super) fn stats(&self) -> DriverStats {
         DriverStats { seal: self.sealer.stats(), ..self.stats }
     }
 
     /// Counts the members by state, in linear time.
-    pub fn member_counts(&self) -> MemberCounts {
+    pub(super) fn member_counts(&self) -> MemberCounts {
         let mut counts = MemberCounts::default();
         for member in self.protocol.iter_membership_state() {
             match member.state() {
@@ -232,7 +233,7 @@ impl Driver {
     }
 
     /// Replaces the addresses that this node joins through, and asks them at once.
-    pub fn set_seeds(&mut self, now: Now, seeds: Vec<SocketAddr>) {
+    pub(super) fn set_seeds(&mut self, now: Now, seeds: Vec<SocketAddr>) {
         self.notice_pause(now);
         self.seeds = seeds;
         self.seeds_due = now.mono;
@@ -240,7 +241,7 @@ impl Driver {
     }
 
     /// Sets whether this worker is linked to a leader.
-    pub fn set_linked(&mut self, now: Now, is_linked: bool) {
+    pub(super) fn set_linked(&mut self, now: Now, is_linked: bool) {
         let has_lost_link = std::mem::replace(&mut self.is_linked, is_linked) && !is_linked;
         if has_lost_link && let Some(observer) = &mut self.observer {
             observer.start_search(now.mono);
@@ -249,7 +250,7 @@ impl Driver {
     }
 
     /// Handles a datagram from the network, which may contain anything.
-    pub fn handle_datagram(&mut self, now: Now, from: SocketAddr, datagram: &mut [u8]) {
+    pub(super) fn handle_datagram(&mut self, now: Now, from: SocketAddr, datagram: &mut [u8]) {
         self.notice_pause(now);
         if self.left {
             return;
@@ -264,7 +265,7 @@ impl Driver {
         }
     }
 
-    pub fn handle_timeout(&mut self, now: Now) {
+    pub(super) fn handle_timeout(&mut self, now: Now) {
         self.notice_pause(now);
         if self.left {
             return;
@@ -295,7 +296,7 @@ impl Driver {
 
     /// Returns when to call [`Self::handle_timeout`]. For a member that is at most a period away, so that a pause of
     /// the process is noticed. An observer sends no probes, and sleeps until it has to knock.
-    pub fn next_timeout(&self) -> Duration {
+    pub(super) fn next_timeout(&self) -> Duration {
         let protocol = self.timers.first_key_value().map(|(key, _)| key.0);
         let tick = self.observer.is_none().then_some(self.tick_due);
         [protocol, self.cautious_until, tick].into_iter().flatten().fold(self.seeds_due, Duration::min)
@@ -303,7 +304,7 @@ impl Driver {
 
     /// Tells others that this node leaves. Afterwards the driver ignores all input; send the datagrams that
     /// [`Self::poll_datagram`] still has.
-    pub fn leave(&mut self, now: Now) {
+    pub(super) fn leave(&mut self, now: Now) {
         if self.left {
             return;
         }
@@ -324,11 +325,11 @@ impl Driver {
         self.timers.clear();
     }
 
-    pub fn poll_datagram(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
+    pub(super) fn poll_datagram(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
         self.outbox.pop_front()
     }
 
-    pub fn poll_event(&mut self) -> Option<MemberEvent> {
+    pub(super) fn poll_event(&mut self) -> Option<MemberEvent> {
         self.events.pop_front()
     }
 
@@ -477,7 +478,7 @@ impl Driver {
     }
 
     /// Announces this node's store, and the term in which it leads.
-    pub fn announce(&mut self, now: Now, store: Option<Uuid>, leads: Option<u64>) {
+    pub(super) fn announce(&mut self, now: Now, store: Option<Uuid>, leads: Option<u64>) {
         let mut me = self.protocol.identity().clone();
         let said = &mut me.member.identity;
         if self.left || (said.store, said.leads) == (store, leads) {

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Maximum size of the gossip group. Each seed admits workers until it knows this many members; masters always join.
-pub const GROUP_SIZE: usize = 64;
+pub(super) const GROUP_SIZE: usize = 64;
 /// How long an admitted worker's membership is reserved.
 const RESERVATION: Duration = Duration::from_secs(10);
 /// A searching observer forgets a master that no answer has listed for this long.

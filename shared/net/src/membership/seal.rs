@@ -15,20 +15,20 @@ use std::time::Duration;
 
 /// Largest datagram: IPv6's minimum MTU (1,280) minus the IPv6 (40) and UDP (8) headers, so no path fragments or drops
 /// it.
-pub const DATAGRAM_BYTES_MAX: usize = 1232;
+pub(super) const DATAGRAM_BYTES_MAX: usize = 1232;
 /// Largest message. Twice what the driver sends, so that a newer driver may send more.
-pub const MESSAGE_BYTES_MAX: usize = 16 * 1024;
+pub(super) const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// Bytes that sealing adds to each datagram.
-pub const OVERHEAD_BYTES: usize = HEADER_BYTES + INNER_BYTES + TAG_BYTES;
+pub(super) const OVERHEAD_BYTES: usize = HEADER_BYTES + INNER_BYTES + TAG_BYTES;
 /// How far the sender's clock may be off. The replay window must remember datagrams for this long; older ones are
 /// stale.
-pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+pub(super) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// Maximum sessions tracked against replay; about 300 bytes each. Datagrams of further nodes are refused.
-pub const SESSIONS_MAX: usize = 8192;
+pub(super) const SESSIONS_MAX: usize = 8192;
 /// Maximum incomplete messages. With [`MESSAGE_BYTES_MAX`] this bounds reassembly at 4 MiB.
-pub const PARTIALS_MAX: usize = 256;
+pub(super) const PARTIALS_MAX: usize = 256;
 /// Maximum incomplete messages of one session, so that one sender can't evict all others.
-pub const PARTIALS_PER_SESSION_MAX: usize = 16;
+pub(super) const PARTIALS_PER_SESSION_MAX: usize = 16;
 /// How long an incomplete message waits for its missing fragments.
 const PARTIAL_TTL: Duration = Duration::from_secs(3);
 /// Size of the replay window: how many datagrams of one session may be reordered.
@@ -45,7 +45,7 @@ const FRAGMENTS_MAX: usize = MESSAGE_BYTES_MAX.div_ceil(CHUNK_BYTES);
 
 /// Why a datagram was not opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SealError {
+pub(super) enum SealError {
     /// Wrong length, magic or version.
     Format,
     /// Sealed with a key that is not on the list (another cluster, or a rotation that has not reached this node).
@@ -91,7 +91,7 @@ pub struct SealStats {
 }
 
 /// Seals messages into datagrams and opens datagrams into messages.
-pub struct Sealer {
+pub(super) struct Sealer {
     keys: Vec<SealKey>,
     session: [u8; 16],
     counter: u64,
@@ -119,7 +119,7 @@ struct Partial {
 impl Sealer {
     /// Creates a sealer. The first key seals, and any key opens; without keys, nothing is sealed or opened. `session`
     /// must be random and new for every start of a process.
-    pub fn new(keys: &[[u8; 32]], session: [u8; 16]) -> Self {
+    pub(super) fn new(keys: &[[u8; 32]], session: [u8; 16]) -> Self {
         let keys = keys
             .iter()
             .map(|key| SealKey { id: blake3::derive_key("quipu/v1/gossip-key-id", key)[0], aead: AeadKey::new(key) })
@@ -136,12 +136,12 @@ impl Sealer {
         }
     }
 
-    pub fn stats(&self) -> SealStats {
+    pub(super) fn stats(&self) -> SealStats {
         self.stats
     }
 
     /// Seals a message into one or more datagrams; none if it is larger than [`MESSAGE_BYTES_MAX`].
-    pub fn seal(&mut self, now: Now, message: &[u8]) -> Vec<Vec<u8>> {
+    pub(super) fn seal(&mut self, now: Now, message: &[u8]) -> Vec<Vec<u8>> {
         let key = if message.len() <= MESSAGE_BYTES_MAX { self.keys.first() } else { None };
         let Some(key) = key else {
             self.stats.full += 1;
@@ -175,7 +175,7 @@ impl Sealer {
     }
 
     /// Opens a datagram in place. Returns the message that it completes, or `None` while fragments are missing.
-    pub fn open(&mut self, now: Now, datagram: &mut [u8]) -> Result<Option<Vec<u8>>, SealError> {
+    pub(super) fn open(&mut self, now: Now, datagram: &mut [u8]) -> Result<Option<Vec<u8>>, SealError> {
         let opened = self.try_open(now, datagram);
         let counter = match &opened {
             Ok(_) => &mut self.stats.opened,

@@ -18,9 +18,9 @@ const PKCS8_ED25519_PREFIX: [u8; 16] =
 /// Serial number of every derived authority: it must not vary between nodes.
 const CA_SERIAL: u8 = 1;
 /// A certificate is valid from this long before its creation, for peers whose clocks are behind.
-pub const VALID_BEFORE: Duration = Duration::from_secs(60 * 60);
+pub(super) const VALID_BEFORE: Duration = Duration::from_secs(60 * 60);
 /// A certificate is valid for this long after its creation.
-pub const VALID_AFTER: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub(super) const VALID_AFTER: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// An error in creating a key or certificate. It names what could not be created.
 #[derive(Debug, thiserror::Error)]

@@ -144,7 +144,7 @@ impl JoinedWorker {
 }
 
 /// A key that has no certificate yet, and the request for one.
-pub struct CertificateRequest {
+pub(crate) struct CertificateRequest {
     key: KeyPair,
     /// PKCS #10, DER.
     pub der: Vec<u8>,
@@ -152,7 +152,7 @@ pub struct CertificateRequest {
 
 impl CertificateRequest {
     /// Generates a key pair and its signing request.
-    pub fn new() -> Result<Self, NodeKeyError> {
+    pub(crate) fn new() -> Result<Self, NodeKeyError> {
         let fail = |error: rcgen::Error| NodeKeyError::new("a certificate request", error);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(fail)?;
         // The request has no names, because the master assigns them all.
@@ -162,7 +162,7 @@ impl CertificateRequest {
 
     /// Combines the key with the signed certificate and the master's authorities. Fails if the certificate is not that
     /// of a joined worker.
-    pub fn granted(self, certificate: Vec<u8>, authorities: Vec<Vec<u8>>) -> Result<WorkerCredentials, TrustError> {
+    pub(crate) fn granted(self, certificate: Vec<u8>, authorities: Vec<Vec<u8>>) -> Result<WorkerCredentials, TrustError> {
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.serialize_der()));
         let authorities = authorities.into_iter().map(CertificateDer::from).collect();
         WorkerCredentials::new(key, CertificateDer::from(certificate), authorities)

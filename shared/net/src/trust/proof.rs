@@ -9,16 +9,16 @@ use super::secret::{ClusterSecret, INFO_LINK_PROOF};
 use std::fmt;
 use zeroize::Zeroize;
 
-pub const PROOF_BYTES: usize = 32;
+pub(crate) const PROOF_BYTES: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub(crate) enum Side {
     Server,
     Client,
 }
 
 #[derive(Clone)]
-pub struct SecretProof {
+pub(crate) struct SecretProof {
     keys: Vec<[u8; 32]>,
 }
 
@@ -35,7 +35,7 @@ impl Drop for SecretProof {
 }
 
 impl SecretProof {
-    pub fn new(secret: &ClusterSecret, cluster_id: &str) -> Self {
+    pub(crate) fn new(secret: &ClusterSecret, cluster_id: &str) -> Self {
         Self { keys: secret.derive_all(cluster_id, INFO_LINK_PROOF) }
     }
 
@@ -44,12 +44,12 @@ impl SecretProof {
         Self { keys: Vec::new() }
     }
 
-    pub fn make(&self, side: Side, channel: &[u8; 32], node_name: &str) -> Vec<[u8; PROOF_BYTES]> {
+    pub(crate) fn make(&self, side: Side, channel: &[u8; 32], node_name: &str) -> Vec<[u8; PROOF_BYTES]> {
         self.keys.iter().map(|key| *mac(key, side, channel, node_name).as_bytes()).collect()
     }
 
     /// Whether one of the peer's proofs is valid.
-    pub fn check(&self, side: Side, channel: &[u8; 32], node_name: &str, proofs: &[[u8; PROOF_BYTES]]) -> bool {
+    pub(crate) fn check(&self, side: Side, channel: &[u8; 32], node_name: &str, proofs: &[[u8; PROOF_BYTES]]) -> bool {
         let mut good = false;
         for key in &self.keys {
             let expected = mac(key, side, channel, node_name);

@@ -17,9 +17,9 @@ use subtle::{Choice, ConstantTimeEq};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 /// Bytes of a secret: a full HKDF-SHA256 key, so that it can't be guessed.
-pub const SECRET_BYTES: usize = 32;
+pub(crate) const SECRET_BYTES: usize = 32;
 /// Maximum secrets in one file. A rotation needs two, so more than this is a mistake.
-pub const SECRETS_MAX: usize = 8;
+pub(crate) const SECRETS_MAX: usize = 8;
 /// Longest secret file that is read; a valid one has a few short lines and comments.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The environment variable that names a systemd service's credentials directory.
@@ -30,7 +30,7 @@ const MODE_OTHERS: u32 = 0o077;
 const MODE_GROUP_READS: u32 = 0o040;
 
 /// HKDF info of the keys that seal gossip.
-pub const INFO_GOSSIP: &str = "quipu/v1/gossip";
+pub(crate) const INFO_GOSSIP: &str = "quipu/v1/gossip";
 /// HKDF info of the keys with which nodes that share a secret report differing cluster ids.
 const INFO_RELATIVES: &str = "quipu/v1/relatives";
 /// HKDF info of the mark that identifies a token with the same secret but another cluster id.
@@ -38,15 +38,15 @@ const INFO_TOKEN_MARK: &str = "quipu/v1/http-token-mark";
 /// Length of a token's mark in bytes. The mark grants no rights.
 const TOKEN_MARK_BYTES: usize = 9;
 /// HKDF info of the certificate authority's seed.
-pub const INFO_CA: &str = "quipu/v1/ca";
+pub(crate) const INFO_CA: &str = "quipu/v1/ca";
 /// HKDF info of the HTTP bearer token.
-pub const INFO_HTTP_TOKEN: &str = "quipu/v1/http-token";
+pub(crate) const INFO_HTTP_TOKEN: &str = "quipu/v1/http-token";
 /// HKDF info prefix of the keys that sign webhook requests. The namespace is appended.
 const INFO_WEBHOOK: &str = "quipu/v1/webhook/";
 /// HKDF info of the keys that seal browsers' sessions.
 const INFO_SESSION: &str = "quipu/v1/session";
 /// HKDF info of the key that proves the secret on the link.
-pub const INFO_LINK_PROOF: &str = "quipu/v1/link-proof";
+pub(crate) const INFO_LINK_PROOF: &str = "quipu/v1/link-proof";
 
 /// base64url; padding is neither written nor required, and accepted where another tool wrote it.
 pub(super) const BASE64URL: GeneralPurpose = GeneralPurpose::new(

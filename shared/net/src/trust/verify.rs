@@ -15,7 +15,7 @@ use uuid::Uuid;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// Longest node name: a role, a node id, a boot id and two hyphens.
-pub const NODE_NAME_BYTES_MAX: usize = 6 + 1 + 64 + 1 + UUID_CHARS;
+pub(crate) const NODE_NAME_BYTES_MAX: usize = 6 + 1 + 64 + 1 + UUID_CHARS;
 /// Characters of a UUID with hyphens.
 const UUID_CHARS: usize = 36;
 
@@ -96,11 +96,11 @@ pub fn is_signed_by(authorities_pem: &[u8], bytes: &[u8], signature: &[u8]) -> b
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertificateNames(Vec<String>);
+pub(crate) struct CertificateNames(Vec<String>);
 
 impl CertificateNames {
     /// Reads the names of a verified certificate; empty if it has none.
-    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Self(Vec::new()) };
         let Ok(Some(names)) = parsed.subject_alternative_name() else { return Self(Vec::new()) };
         let dns = names.value.general_names.iter().filter_map(|name| match name {
@@ -111,18 +111,18 @@ impl CertificateNames {
     }
 
     /// Whether the certificate was made for exactly this start of this node, as those of a derived authority are.
-    pub fn is_exactly(&self, name: &NodeName) -> bool {
+    pub(crate) fn is_exactly(&self, name: &NodeName) -> bool {
         self.0 == [name.as_str()]
     }
 
     /// Whether the certificate was made for a master that holds the secret.
-    pub fn is_of_a_master(&self) -> bool {
+    pub(crate) fn is_of_a_master(&self) -> bool {
         matches!(&self.0[..], [name] if NodeName::parse(name).is_ok_and(|name| name.role() == Role::Master))
     }
 
     /// Returns whether the first label of any name is this node's id, with or without its role. The operator's
     /// authority can't know the boot id.
-    pub fn begins_with(&self, name: &NodeName) -> bool {
+    pub(crate) fn begins_with(&self, name: &NodeName) -> bool {
         let with_role = name.without_boot();
         let bare = with_role.split_once('-').map_or(with_role, |(_, id)| id);
         self.0

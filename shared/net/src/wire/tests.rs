@@ -238,7 +238,7 @@ fn commands() -> Vec<WorkerCommand> {
         WorkerCommand::WriteFiles {
             job: JobId(300),
             sink: Box::new(DatasetSink {
-                dir: "f".into(),
+                folder: "f".into(),
                 run: "r".into(),
                 partition_by: vec!["p".into()],
                 file_rows: Some(300),

@@ -134,11 +134,9 @@ impl Config {
         self.check_shared_paths("cluster.output_paths", self.cluster.output_paths.iter())?;
         check_prefixes("cluster.output_urls", self.cluster.output_urls.iter())?;
         check_telemetry(&self.telemetry)?;
-        let level = tracing_subscriber::EnvFilter::try_new(&self.log.level).map_err(|error| {
-            (
-                "log.level".to_owned(),
-                format!("{error}; use error, warn, info, debug, trace or off, or info,quipu_master=debug"),
-            )
+        let level = tracing_subscriber::EnvFilter::try_new(&self.log.level).map_err(|error| InvalidSetting {
+            key: "log.level".to_owned(),
+            problem: format!("{error}; use error, warn, info, debug, trace or off, or info,quipu_master=debug"),
         });
         level.map(|_| ())
     }

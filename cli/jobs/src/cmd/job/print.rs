@@ -90,7 +90,7 @@ pub fn job(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let warnings = detail.map_or(&[][..], |detail| &detail.warnings);
-    let output = detail.and_then(|detail| Some(detail.spec.sink.as_ref()?.dir.clone()));
+    let output = detail.and_then(|detail| Some(detail.spec.sink.as_ref()?.folder.clone()));
     if format != Format::Table {
         return if format == Format::Json {
             let mut document = serde_json::to_value(job)?;

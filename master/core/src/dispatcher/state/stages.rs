@@ -83,7 +83,7 @@ impl DispatcherState {
             }
             let mut plan = JobPlan { priority, is_paused: is_paused || self.is_waiting(entry.id, stage), ..plan };
             plan.verification.permille = if stage == Stage::Commit { 0 } else { self.verified_permille(entry) };
-            if stage == Stage::Commit && entry.admitted.spec.sink.as_ref().is_some_and(|sink| is_url(&sink.dir)) {
+            if stage == Stage::Commit && entry.admitted.spec.sink.as_ref().is_some_and(|sink| is_url(&sink.folder)) {
                 plan.straggler_min_ms = OBJECT_COMMIT_STRAGGLER_MS;
             }
             // An earlier step may have failed the job.

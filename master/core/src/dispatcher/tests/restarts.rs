@@ -30,7 +30,7 @@ async fn recorded_output_survives_restart() {
     let reservation = results.reserve(output.len() as u64).expect("disk space");
     let (stored, record) = results.put(output.clone(), reservation).expect("stored");
     let StoredRows::Spooled { offset, .. } = stored else { panic!("{stored:?}") };
-    let (epoch, location) = (lease.epoch, Some(PlaceRecord { offset }));
+    let (epoch, spool) = (lease.epoch, Some(SpoolRecord { offset }));
     let completion = Completion {
         job,
         epoch,
@@ -41,7 +41,7 @@ async fn recorded_output_survives_restart() {
         errors: Vec::new(),
         output: record,
         made_by: None,
-        place: location,
+        spool,
     };
     let recorded = bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
     assert_eq!(recorded, [CommandOutcome::Done]);
