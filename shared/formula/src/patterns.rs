@@ -84,7 +84,7 @@ fn pattern(info: &FunctionInfo, text: &str, meter: &Meter) -> Result<Rc<Pattern>
             None => (text.to_owned(), Pattern::compile(text).map(Rc::new)),
         };
         if kept.len() == PATTERNS_KEPT {
-            kept.remove(0);
+            drop(kept.remove(0));
         }
         let compiled = entry.1.clone();
         kept.push(entry);

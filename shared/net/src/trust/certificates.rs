@@ -93,7 +93,7 @@ impl CertifiedIdentity {
         Self { current: RwLock::new(Current { key: Arc::new(key), made_at }) }
     }
 
-    pub(super) fn current(&self) -> Arc<CertifiedKey> {
+    pub(crate) fn current(&self) -> Arc<CertifiedKey> {
         self.current.read().key.clone()
     }
 

@@ -19,7 +19,7 @@ pub(super) struct LogFile {
 
 impl LogFile {
     /// Opens and locks the file. Fails if it can't be written, or another process is logging to it.
-    pub fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         // Other errors are ignored, so that logging works on file systems without locks.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
@@ -29,7 +29,7 @@ impl LogFile {
     }
 
     /// Opens the file that is now at `path`.
-    pub fn reopen(&mut self) -> io::Result<()> {
+    pub(super) fn reopen(&mut self) -> io::Result<()> {
         // Release our lock first, because `path` may still be the same file.
         let _ = self.file.unlock();
         *self = Self::open(&self.path, self.bytes_max)?;
