@@ -34,14 +34,14 @@ pub struct MountRecord {
 }
 
 impl From<UsedMount> for MountRecord {
-    fn from(UsedMount { dir: folder: dir, mount: Mount { point, source, is_network } }: UsedMount) -> Self {
+    fn from(UsedMount { dir, mount: Mount { point, source, is_network } }: UsedMount) -> Self {
         Self { dir, point, source, is_network }
     }
 }
 
 impl From<MountRecord> for UsedMount {
     fn from(MountRecord { dir, point, source, is_network }: MountRecord) -> Self {
-        Self { dir: folder: dir, mount: Mount { point, source, is_network } }
+        Self { dir, mount: Mount { point, source, is_network } }
     }
 }
 

@@ -54,13 +54,13 @@ impl LocalTable {
 
     /// The released name of [`Self::spans`].
     #[doc(hidden)]
-    pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<Pieces>, DatasetError> {
+    pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<PartSlices>, DatasetError> {
         self.spans(rows)
     }
 
     /// The released name of [`Self::position_of`].
     #[doc(hidden)]
-    pub fn place_of(&self, row: u64) -> Option<RowPlace> {
+    pub fn place_of(&self, row: u64) -> Option<RowLocation> {
         self.position_of(row)
     }
 

@@ -288,7 +288,7 @@ fn fill(sampler: &Sampler, stream: Stream, words: Words<'_>, len: usize, column:
         }
         Sampler::Exponential { rate } => exponential(words, len, *rate, floats(column)),
         Sampler::Bernoulli { p } => {
-            in_chunks(words, len, booleans(column), |_, words, chunk| bernoulli(words, chunk, *p))
+            in_chunks(words, len, booleans(column), |_, words, chunk| bernoulli(words, chunk, *p));
         }
         Sampler::Integer { lo, span } => {
             each(words, len, ints(column), |i, word| lo.wrapping_add(below(stream, *span, i, word) as i64));
