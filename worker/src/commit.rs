@@ -17,14 +17,14 @@ fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFa
 }
 
 /// Fails a job before it writes files that could not be committed.
-pub(crate) fn check(job: &OpenJob, storage: &SharedStorage) -> Result<(), AttemptFailure> {
+pub(crate) fn check(job: &OpenJob, first_row: u64, storage: &SharedStorage) -> Result<(), AttemptFailure> {
     if !job.spec.worker_commits() {
         return Ok(());
     }
     // The other executors wait for the result, instead of sending the same requests.
     let mut has_passed = job.sink_checked.lock();
     if !*has_passed {
-        run_of(job, storage)?.check()?;
+        run_of(job, storage)?.check_before_shard(first_row)?;
         *has_passed = true;
     }
     Ok(())

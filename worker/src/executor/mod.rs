@@ -140,7 +140,7 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
         Ok(run(task, other, rows.clone(), input, &windows::lookups(reader, &rows)?, args)?)
     };
     let run = |rows: Range<u64>| run_as(rows, None);
-    commit::check(&task.job, storage)?;
+    commit::check(&task.job, task.first_row, storage)?;
     if let Some(Stage::Window(level, _)) = stage {
         return windows::keep_arguments(reader, level, run(rows)?);
     }

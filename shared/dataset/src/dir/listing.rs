@@ -68,6 +68,16 @@ impl DatasetDir {
         self.list_within(selection, &ListScope::default())
     }
 
+    /// Like [`Self::list`], for a dataset with the partition columns `partition_by`. If there are none, an object store is
+    /// asked for one directory at a time, so that it does not send the staged files too.
+    pub(crate) fn list_data(
+        &self,
+        selection: Selection,
+        partition_by: &[String],
+    ) -> Result<Vec<StoredFile>, DatasetError> {
+        self.list_within(selection, &ListScope { stem: String::new(), is_shallow: partition_by.is_empty() })
+    }
+
     /// Like [`Self::list`], but an object store is asked only for the keys within `scope`.
     pub(super) fn list_within(&self, selection: Selection, scope: &ListScope) -> Result<Vec<StoredFile>, DatasetError> {
         let start = self.at(if selection == Selection::Private { PRIVATE_DIR } else { "" });
@@ -75,8 +85,11 @@ impl DatasetDir {
         if !is_url(&start) {
             return self.walk(selection, count_max).map_err(|error| DatasetError::read(&start, error));
         }
-        let root = self.root.clone();
-        let is_wanted = move |url: &str| url.strip_prefix(&root).is_some_and(|path| selection.takes(path));
+        let (root, is_shallow) = (self.root.clone(), scope.is_shallow);
+        // A shallow listing also asks about subdirectories. An earlier run may have had partitions.
+        let is_partition = move |path: &str| is_shallow && path.contains('=') && !path.contains('/');
+        let is_wanted =
+            move |url: &str| url.strip_prefix(&root).is_some_and(|path| selection.takes(path) || is_partition(path));
         let listed = match self.stores.list_within(&start, scope, count_max, Box::new(is_wanted)) {
             Err(ObjectError::UnreadableKey(_)) if selection == Selection::Visible => Vec::new(),
             listed => listed.map_err(|error| DatasetError::object(&start, error))?,
@@ -87,7 +100,7 @@ impl DatasetDir {
             modified: SystemTime::UNIX_EPOCH + Duration::from_millis(listed.modified_ms.max(0).unsigned_abs()),
             object: Some(listed.object),
         });
-        Ok(files.collect())
+        Ok(files.filter(|file| selection.takes(&file.path)).collect())
     }
 
     /// Lists the private or published files of a tenant's input, without leaving its directories.

@@ -65,7 +65,7 @@ impl DatasetDir {
         // Staged files go first, so that a slow publisher of a replaced run finds none after the second listing.
         let private = self.list(Selection::Private)?;
         let mut failures = self.remove_all(&leftovers.among(&private));
-        let published = self.list(Selection::Published)?;
+        let published = self.list_data(Selection::Published, &manifest.partition_by)?;
         // Old rows disappear before new ones appear, so other readers never see both.
         let mut old = BTreeSet::from_iter(leftovers.among(&published));
         old.extend(replaced.iter().copied().filter(|path| !leftovers.kept.contains(*path)));

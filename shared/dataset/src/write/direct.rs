@@ -131,8 +131,15 @@ impl WorkerRun {
         self.0.check().map(drop)
     }
 
+    /// Runs [`Self::check`] before a worker's first shard, which begins at `first_row`. In an object store, only the job's
+    /// first shard lists the directory, to fail early; the commit lists it again.
+    pub fn check_before_shard(mut self, first_row: u64) -> Result<(), DatasetError> {
+        self.0.lists_other_files = first_row == 0 || !is_url(&self.0.dir.root);
+        self.check()
+    }
+
     /// Repeats [`Self::check`] before the commit of `file_list`. In an object store it omits what the commit checks itself, if
-    /// the writer of a file has passed the whole check.
+    /// the writer of a file has passed [`Self::check_before_shard`].
     pub fn recheck(&self, file_list: &[u8]) -> Result<(), DatasetError> {
         let mut shards =
             serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok);

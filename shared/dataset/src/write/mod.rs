@@ -230,6 +230,8 @@ pub struct DatasetWriter {
     may_count: bool,
     /// Whether other attempts may commit the same files.
     is_on_worker: bool,
+    /// Whether the check of overlaps looks for files that are not part of the dataset.
+    lists_other_files: bool,
     is_repeat: bool,
     /// Whether the target is a local directory that did not exist before the run.
     is_new_directory: bool,
@@ -268,6 +270,7 @@ impl DatasetWriter {
             owner: None,
             may_count: false,
             is_on_worker: false,
+            lists_other_files: true,
             is_repeat: false,
         }
     }

@@ -64,7 +64,7 @@ impl DatasetWriter {
         let is_worker = self.dir.is_confined();
         let mut overlaps = Vec::from_iter(self.enclosing_dataset(manifest));
         // Other files cause only warnings for an append, and a worker cannot show warnings.
-        if !(is_worker && self.mode == CommitMode::Append) {
+        if self.lists_other_files && !(is_worker && self.mode == CommitMode::Append) {
             overlaps.extend(self.other_files(manifest)?);
         }
         match overlaps.iter().find(|overlap| self.refuses(overlap)) {
@@ -107,7 +107,8 @@ impl DatasetWriter {
 
     /// Returns the worst overlap with tables below the directory that its manifest does not know.
     fn other_files(&self, earlier: &Manifest) -> Result<Option<Overlap>, DatasetError> {
-        let (files, ended) = (self.dir.list(Selection::Visible)?, earlier.ended_runs());
+        let files = self.dir.list_data(Selection::Visible, &self.splitter.partition_by)?;
+        let ended = earlier.ended_runs();
         let is_own = |file: &StoredFile| is_final_path(&file.path) && file.run().is_some_and(|run| ended.contains(run));
         if files.iter().all(|file| file.path == MANIFEST || is_own(file)) {
             return Ok(None);
