@@ -20,7 +20,7 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
 const IDLE_PERIODS: u64 = 5;
 
 #[derive(Clone)]
-pub struct AgentArgs {
+pub(crate) struct AgentArgs {
     pub identity: WorkerIdentity,
     /// Whether the master is in this process.
     pub embedded: bool,
@@ -35,9 +35,9 @@ pub struct AgentArgs {
     pub left: watch::Sender<bool>,
 }
 
-pub struct Agent;
+pub(crate) struct Agent;
 
-pub struct AgentState {
+pub(crate) struct AgentState {
     core: WorkerCore,
     exchange: Arc<RunExchange>,
     storage: ProbedStorage,

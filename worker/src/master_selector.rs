@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Choice {
+pub(crate) enum Choice {
     Serve(PeerId),
     /// Only masters of other stores are linked. Wait until this time for a master of the served store to return.
     WaitUntil(Instant),
@@ -20,7 +20,7 @@ pub enum Choice {
 }
 
 #[derive(Debug)]
-pub struct MasterSelector {
+pub(crate) struct MasterSelector {
     /// How long to wait for a master of the served store before switching to another store.
     time_limit: Duration,
     served: Option<LinkedMaster>,
@@ -28,32 +28,32 @@ pub struct MasterSelector {
 }
 
 impl MasterSelector {
-    pub fn new(time_limit: Duration) -> Self {
+    pub(crate) fn new(time_limit: Duration) -> Self {
         Self { time_limit, served: None, left_at: None }
     }
 
     /// Returns the master that is served, or was served last.
-    pub fn served(&self) -> Option<LinkedMaster> {
+    pub(crate) fn served(&self) -> Option<LinkedMaster> {
         self.served
     }
 
-    pub fn serves(&mut self, master: LinkedMaster) {
+    pub(crate) fn serves(&mut self, master: LinkedMaster) {
         (self.served, self.left_at) = (Some(master), None);
     }
 
-    pub fn lost(&mut self, now: Instant) {
+    pub(crate) fn lost(&mut self, now: Instant) {
         self.left_at = Some(now);
     }
 
     /// Returns whether the served master is deposed: another master of its store leads in a later term.
-    pub fn is_deposed(&self, linked: &BTreeMap<PeerId, LinkedMaster>) -> bool {
+    pub(crate) fn is_deposed(&self, linked: &BTreeMap<PeerId, LinkedMaster>) -> bool {
         self.served.is_some_and(|served| {
             linked.values().any(|master| master.store == served.store && master.leads > served.leads)
         })
     }
 
     /// Chooses a linked master while there is no current one.
-    pub fn choose(&self, now: Instant, linked: &BTreeMap<PeerId, LinkedMaster>) -> Choice {
+    pub(crate) fn choose(&self, now: Instant, linked: &BTreeMap<PeerId, LinkedMaster>) -> Choice {
         let leading = |wanted: &dyn Fn(&LinkedMaster) -> bool| {
             let leaders = linked.iter().filter(|(_, master)| master.leads.is_some() && wanted(master));
             leaders.max_by_key(|(peer, master)| (master.leads, Reverse(**peer))).map(|(peer, _)| *peer)

@@ -9,7 +9,7 @@ const DEBT_MAX: Duration = Duration::from_secs(60);
 
 /// A limit in units per second, with a burst of one second's units.
 #[derive(Debug)]
-pub struct UnitRate {
+pub(crate) struct UnitRate {
     begun: Instant,
     /// Nanoseconds in which the budget regains one unit.
     interval_ns: u64,
@@ -20,18 +20,18 @@ pub struct UnitRate {
 
 impl UnitRate {
     /// Creates a limiter. A rate of zero is treated as one.
-    pub fn per_second(units: u32) -> Self {
+    pub(crate) fn per_second(units: u32) -> Self {
         let interval_ns = SECOND_NS / u64::from(units.max(1));
         Self { begun: Instant::now(), interval_ns: interval_ns.max(1), paid_ns: AtomicU64::new(0) }
     }
 
     /// Takes one unit. If the budget is spent, returns the time to wait as the error.
-    pub fn take_one(&self) -> Result<(), Duration> {
+    pub(crate) fn take_one(&self) -> Result<(), Duration> {
         self.take_one_at(self.now_ns())
     }
 
     /// Charges units that were already used, even if that exceeds the budget.
-    pub fn charge(&self, units: u64) {
+    pub(crate) fn charge(&self, units: u64) {
         self.charge_at(units, self.now_ns());
     }
 

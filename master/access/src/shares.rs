@@ -115,18 +115,18 @@ pub(crate) struct Shares<T, C, P> {
 }
 
 impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
-    pub fn new(permits_max: usize) -> Self {
+    pub(crate) fn new(permits_max: usize) -> Self {
         Self { permits_max, tenants: Ranking::default(), permits: HashMap::new(), last_id: 0 }
     }
 
     /// Returns the number of permits in use or idle.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.permits.len()
     }
 
     /// Returns the new permit and the holder evicted for it, if any. Returns `newcomer` as the error if the pool is full
     /// and no permit can be evicted.
-    pub fn acquire(
+    pub(crate) fn acquire(
         &mut self,
         tenant: &T,
         client: &C,
@@ -148,7 +148,7 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
     }
 
     /// Releases a permit and returns its value, or `None` if it was already evicted.
-    pub fn release(&mut self, id: PermitId) -> Option<P> {
+    pub(crate) fn release(&mut self, id: PermitId) -> Option<P> {
         let (tenant, client, noted_ns) = self.permits.remove(&id)?;
         self.tenants.change(&tenant, |clients| clients.change(&client, |permits| permits.0.remove(&(noted_ns, id))))
     }

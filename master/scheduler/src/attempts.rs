@@ -182,12 +182,12 @@ impl Attempts {
     }
 
     #[cfg(test)]
-    pub fn iter(&self) -> impl Iterator<Item = &Attempt> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Attempt> {
         self.table.values()
     }
 
     #[cfg(test)]
-    pub fn timers(&self) -> impl Iterator<Item = (Millis, TimerKey)> {
+    pub(crate) fn timers(&self) -> impl Iterator<Item = (Millis, TimerKey)> {
         self.table.iter().map(|(&id, attempt)| (attempt.timer_at, TimerKey::Attempt(id)))
     }
 }

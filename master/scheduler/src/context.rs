@@ -56,12 +56,12 @@ impl Timers {
     }
 
     #[cfg(test)]
-    pub fn armed_at(&self) -> Option<Millis> {
+    pub(crate) fn armed_at(&self) -> Option<Millis> {
         self.armed_at
     }
 
     #[cfg(test)]
-    pub fn iter(&self) -> impl Iterator<Item = (Millis, TimerKey)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Millis, TimerKey)> {
         self.due.iter().copied()
     }
 }

@@ -461,37 +461,37 @@ impl Groups {
 #[cfg(test)]
 impl Groups {
     /// Returns whether a group is suspended by its rate limit.
-    pub fn is_waiting(&self, name: &str) -> bool {
+    pub(crate) fn is_waiting(&self, name: &str) -> bool {
         self.keys.get(name).is_some_and(|&key| self.waits(key))
     }
 
     /// Returns the ready jobs of each group, in the order in which they are served.
-    pub fn ready_jobs(&self) -> impl Iterator<Item = (&str, ReadyKey, JobId)> {
+    pub(crate) fn ready_jobs(&self) -> impl Iterator<Item = (&str, ReadyKey, JobId)> {
         self.groups.values().flat_map(|group| group.ready.iter().map(|&(key, job)| (&*group.name, key, job)))
     }
 
-    pub fn quarantined_jobs(&self) -> impl Iterator<Item = (&str, Reverse<i8>, JobId)> {
+    pub(crate) fn quarantined_jobs(&self) -> impl Iterator<Item = (&str, Reverse<i8>, JobId)> {
         self.groups
             .values()
             .flat_map(|group| group.quarantines.iter().map(|&(priority, job)| (&*group.name, priority, job)))
     }
 
     /// Returns the total of all groups' job and attempt counts.
-    pub fn uses(&self) -> usize {
+    pub(crate) fn uses(&self) -> usize {
         self.groups.values().map(|group| group.jobs + group.attempts).sum()
     }
 
     /// Returns the number of pairs of a group and a node with failed attempts of open shards.
-    pub fn failures(&self) -> usize {
+    pub(crate) fn failures(&self) -> usize {
         self.groups.values().map(|group| group.failures.len()).sum()
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.groups.len()
     }
 
     /// Returns whether the sets of groups agree with each group's state.
-    pub fn indices_hold(&self) -> bool {
+    pub(crate) fn indices_hold(&self) -> bool {
         let is_exact = |set: &BTreeSet<(u64, GroupKey)>, is_in: fn(GroupSets) -> bool| {
             let members = || self.groups.iter().filter(|(_, group)| is_in(group.sets()));
             members().count() == set.len() && members().all(|(&key, group)| set.contains(&(group.pass, key)))
@@ -501,7 +501,7 @@ impl Groups {
             && is_exact(&self.unused, |sets| sets.unused)
     }
 
-    pub fn timers(&self) -> impl Iterator<Item = (Millis, TimerKey)> + '_ {
+    pub(crate) fn timers(&self) -> impl Iterator<Item = (Millis, TimerKey)> + '_ {
         self.groups.iter().filter_map(|(&key, group)| Some((group.waits_until?, TimerKey::Group(key))))
     }
 }

@@ -504,7 +504,7 @@ impl Jobs {
     }
 
     #[cfg(test)]
-    pub fn iter(&self) -> impl Iterator<Item = (JobId, &Job)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (JobId, &Job)> {
         self.table.iter().map(|(&id, job)| (id, job))
     }
 
@@ -742,13 +742,13 @@ impl Jobs {
     }
 
     #[cfg(test)]
-    pub fn stragglers(&self) -> impl Iterator<Item = Straggler> {
+    pub(crate) fn stragglers(&self) -> impl Iterator<Item = Straggler> {
         self.stragglers.iter().copied()
     }
 
     /// Returns whether the sets of a job's shards agree with the shards' states.
     #[cfg(test)]
-    pub fn indices_hold(job: &Job) -> bool {
+    pub(crate) fn indices_hold(job: &Job) -> bool {
         let in_state = |state| -> BTreeSet<u64> {
             job.shards.values().filter(|shard| shard.state == state).map(|shard| shard.first_row).collect()
         };

@@ -648,15 +648,15 @@ pub struct WorkerLoad {
 
 #[cfg(test)]
 impl Workers {
-    pub fn get_mut(&mut self, id: WorkerId) -> Option<&mut Worker> {
+    pub(crate) fn get_mut(&mut self, id: WorkerId) -> Option<&mut Worker> {
         self.table.get_mut(&id)
     }
 
-    pub fn is_eligible(&self, worker: &Worker) -> bool {
+    pub(crate) fn is_eligible(&self, worker: &Worker) -> bool {
         self.is_available(worker) && !self.is_spared(worker)
     }
 
-    pub fn timers(&self) -> impl Iterator<Item = (Millis, TimerKey)> {
+    pub(crate) fn timers(&self) -> impl Iterator<Item = (Millis, TimerKey)> {
         let pauses = self.iter().filter_map(|(id, worker)| Some((worker.backoff_until?, TimerKey::Backoff(id))));
         let breakers = self.nodes.iter().filter_map(|(&key, node)| match node.breaker.circuit {
             Circuit::Open { until, .. } => Some((until, TimerKey::Breaker(key))),
@@ -666,7 +666,7 @@ impl Workers {
     }
 
     /// Returns whether the sets and counts agree with the workers.
-    pub fn indices_hold(&self) -> bool {
+    pub(crate) fn indices_hold(&self) -> bool {
         let may_be_given = |id, worker: &Worker| self.is_willing(worker) && self.reserved != Some(id);
         let free = self.iter().filter(|(id, worker)| may_be_given(*id, worker));
         let mut census = Census::default();
@@ -677,7 +677,7 @@ impl Workers {
     }
 
     /// Returns whether each node lists exactly its workers, and every disconnected node has a breaker worth keeping.
-    pub fn nodes_hold(&self) -> bool {
+    pub(crate) fn nodes_hold(&self) -> bool {
         let by_worker: BTreeSet<_> = self.iter().map(|(id, worker)| (worker.node, id)).collect();
         let by_node = self.nodes.iter().flat_map(|(&key, node)| node.connections.iter().map(move |&id| (key, id)));
         let gone = self.nodes.iter().filter(|(_, node)| node.connections.is_empty());

@@ -100,17 +100,17 @@ pub(crate) struct MergeStage {
 }
 
 impl MergeStage {
-    pub fn units(&self) -> u64 {
+    pub(crate) fn units(&self) -> u64 {
         if self.is_serial { 1 } else { self.ranges.count() }
     }
 
-    pub fn shard_ranges(&self) -> u64 {
+    pub(crate) fn shard_ranges(&self) -> u64 {
         (LEASE_RUNS_MAX / self.ranges.file_count().max(1)).clamp(1, SHARD_RANGES_MAX)
     }
 
     /// Returns the ranges of a shard. Its first lease chooses them: those that `worker` holds, then those of the worker
     /// with the most unassigned ranges.
-    pub fn assign(&mut self, units: RowRange, worker: &NodeId) -> Option<Vec<KeyRange>> {
+    pub(crate) fn assign(&mut self, units: RowRange, worker: &NodeId) -> Option<Vec<KeyRange>> {
         if self.is_serial {
             self.assigned.insert(0, 0);
             return (0..self.ranges.count()).map(|number| self.ranges.get(number)).collect();
@@ -127,7 +127,7 @@ impl MergeStage {
 
     /// Adds a shard's output, which has a line for each range. Fails if it is invalid, or the job has too many groups
     /// or files.
-    pub fn add(&mut self, units: RowRange, mut output: Bytes) -> Result<(), ServiceError> {
+    pub(crate) fn add(&mut self, units: RowRange, mut output: Bytes) -> Result<(), ServiceError> {
         for unit in units.first_row..units.first_row + units.rows {
             let line = output.split_to(output.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1));
             let (Some(range), Ok(ShardFiles { files, .. })) = (self.assigned.get(&unit), serde_json::from_slice(&line))
@@ -145,7 +145,7 @@ impl MergeStage {
     }
 
     /// Returns the subset of `runs`, identified by first row, that no unfinished range reads.
-    pub fn unneeded(&self, mut runs: BTreeSet<u64>) -> BTreeSet<u64> {
+    pub(crate) fn unneeded(&self, mut runs: BTreeSet<u64>) -> BTreeSet<u64> {
         let mut unfinished = (0..self.ranges.count()).filter(|number| !self.lines.contains_key(number));
         while !runs.is_empty()
             && let Some(range) = unfinished.next().and_then(|number| self.ranges.get(number))
@@ -157,12 +157,12 @@ impl MergeStage {
         runs
     }
 
-    pub fn ranges_done(&self) -> usize {
+    pub(crate) fn ranges_done(&self) -> usize {
         self.lines.len()
     }
 
     /// Returns the job's result: the files of all ranges, in key order.
-    pub fn file_list(&self) -> Bytes {
+    pub(crate) fn file_list(&self) -> Bytes {
         self.lines.values().flatten().copied().collect()
     }
 }

@@ -13,7 +13,7 @@ pub fn default_at_end<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
 }
 
 /// A value, or `None` if no input is left.
-pub struct Appended<T>(pub Option<T>);
+pub(crate) struct Appended<T>(pub Option<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Appended<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {

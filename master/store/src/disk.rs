@@ -374,7 +374,7 @@ pub(crate) struct DirLock {
 impl DirLock {
     /// Takes the lock, creating the directory if necessary. Fails with [`StoreError::Locked`] if another process holds
     /// it.
-    pub fn take(data_dir: &Path) -> Result<Self, StoreError> {
+    pub(crate) fn take(data_dir: &Path) -> Result<Self, StoreError> {
         own_dir(data_dir, Layout::has)
             .map_err(|error| StoreError::Open { path: data_dir.to_owned(), problem: error.to_string() })?;
         let path = data_dir.join("lock");

@@ -31,11 +31,11 @@ pub(crate) struct Hashing<R> {
 }
 
 impl<R> Hashing<R> {
-    pub fn new(inner: R) -> Self {
+    pub(crate) fn new(inner: R) -> Self {
         Self { inner, hasher: blake3::Hasher::new() }
     }
 
-    pub fn digest(&self) -> blake3::Hash {
+    pub(crate) fn digest(&self) -> blake3::Hash {
         self.hasher.finalize()
     }
 }

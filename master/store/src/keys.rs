@@ -36,7 +36,7 @@ pub fn scoped_key(owner: KeyOwner, namespace: &str, key: &str) -> String {
 
 impl<'a> ScopedKey<'a> {
     /// Parses a stored text; `None` if an earlier version wrote it, whose keys had no space.
-    pub fn parse(text: &'a str) -> Option<Self> {
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
         let (owner, rest) = text.split_once(' ')?;
         let (namespace, key) = rest.split_once(' ')?;
         let owner = KeyOwner::ALL.into_iter().find(|known| known.name() == owner)?;

@@ -137,7 +137,7 @@ struct Queue {
 }
 
 impl GroupCommit {
-    pub fn start(state: State) -> std::io::Result<Self> {
+    pub(crate) fn start(state: State) -> std::io::Result<Self> {
         let shared = Arc::new(CommitQueue::default());
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("store".into()).spawn(move || run(&theirs, state))?;

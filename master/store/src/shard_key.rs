@@ -24,7 +24,7 @@ impl ChunkId {
 
 /// Names one record of a job in the `Shards` table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ShardKey {
+pub(crate) enum ShardKey {
     /// The output of the shard that starts at this row.
     Shard { first_row: u64 },
     /// A chunk of a checkpoint.
@@ -33,20 +33,20 @@ pub enum ShardKey {
 
 impl ShardKey {
     /// Returns the key at a position, such as those that [`Reads::shards`](crate::reads::Reads::shards) yields.
-    pub fn at(position: u64) -> Self {
+    pub(crate) fn at(position: u64) -> Self {
         if position < ChunkId::FIRST.0 { Self::Shard { first_row: position } } else { Self::Chunk(ChunkId(position)) }
     }
 
     /// Returns the keys of a range of chunks, in order.
-    pub fn chunks(range: Range<ChunkId>) -> impl Iterator<Item = Self> {
+    pub(crate) fn chunks(range: Range<ChunkId>) -> impl Iterator<Item = Self> {
         (range.start.0..range.end.0).map(|position| Self::Chunk(ChunkId(position)))
     }
 
-    pub fn decode(key: &[u8]) -> Self {
+    pub(crate) fn decode(key: &[u8]) -> Self {
         Self::at(last_number(key))
     }
 
-    pub fn encode(self, job: JobId) -> [u8; 16] {
+    pub(crate) fn encode(self, job: JobId) -> [u8; 16] {
         match self {
             Self::Shard { first_row } => pair_key(job, first_row),
             Self::Chunk(chunk) => pair_key(job, chunk.0),
@@ -54,12 +54,12 @@ impl ShardKey {
     }
 
     /// Returns the start and the exclusive end of a scan over all shards and chunks of a job.
-    pub fn bounds(job: JobId) -> ([u8; 16], [u8; 8]) {
+    pub(crate) fn bounds(job: JobId) -> ([u8; 16], [u8; 8]) {
         (pair_key(job, 0), job_key(JobId(job.0 + 1)))
     }
 
     /// Returns the start and the exclusive end of a scan over the shards of a job, without its chunks.
-    pub fn shard_bounds(job: JobId) -> ([u8; 16], [u8; 16]) {
+    pub(crate) fn shard_bounds(job: JobId) -> ([u8; 16], [u8; 16]) {
         (pair_key(job, 0), pair_key(job, ChunkId::FIRST.0))
     }
 }

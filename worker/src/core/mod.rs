@@ -180,7 +180,7 @@ impl WorkerCore {
     ///
     /// If `embedded`, outputs stay in the process, so all are sent inline. `lookup_bytes_max` limits the total size of
     /// lookup files.
-    pub fn new(identity: WorkerIdentity, retirement: Retirement, embedded: bool, lookup_bytes_max: u64) -> Self {
+    pub(crate) fn new(identity: WorkerIdentity, retirement: Retirement, embedded: bool, lookup_bytes_max: u64) -> Self {
         let slots = (0..identity.slots + SPARE_SLOTS).map(|_| SlotState::Down).collect();
         let inline_bytes_max = if embedded { usize::MAX } else { INLINE_BYTES_MAX };
         Self {
@@ -206,7 +206,7 @@ impl WorkerCore {
     }
 
     /// Handles an event. This is the only entry point: state, time and event determine the effects.
-    pub fn step(&mut self, now: Instant, event: CoreEvent, effects: &mut Vec<CoreEffect>) {
+    pub(crate) fn step(&mut self, now: Instant, event: CoreEvent, effects: &mut Vec<CoreEffect>) {
         match event {
             CoreEvent::Connected => {
                 (self.connected, self.welcomed) = (true, false);
@@ -255,7 +255,7 @@ impl WorkerCore {
     }
 
     /// Returns whether the worker has a shard: queued, running or not yet acknowledged.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.busy_slots() > 0 || !self.queue.is_empty() || !self.outputs.is_empty()
     }
 

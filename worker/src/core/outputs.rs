@@ -28,7 +28,7 @@ pub(super) struct Finished {
 
 impl Finished {
     /// Creates a finished attempt. A payload of up to `inline_bytes_max` is sent inline with the completion.
-    pub fn new(
+    pub(super) fn new(
         first_row: u64,
         rows: u64,
         busy_us: u64,
@@ -47,7 +47,7 @@ impl Finished {
         Self { first_row, rows, busy_us, output, bytes, periods_unanswered: 0, _charge: charge }
     }
 
-    pub fn completed(&self, lease: Lease) -> WorkerEvent {
+    pub(super) fn completed(&self, lease: Lease) -> WorkerEvent {
         WorkerEvent::ShardCompleted { lease, busy_us: self.busy_us, output: self.output.clone() }
     }
 
@@ -69,45 +69,45 @@ pub(super) struct Outputs {
 }
 
 impl Outputs {
-    pub fn keep(&mut self, lease: Lease, finished: Finished) {
+    pub(super) fn keep(&mut self, lease: Lease, finished: Finished) {
         self.remove(&lease);
         self.bytes += finished.size();
         self.by_lease.insert(lease, finished);
     }
 
-    pub fn remove(&mut self, lease: &Lease) -> Option<Finished> {
+    pub(super) fn remove(&mut self, lease: &Lease) -> Option<Finished> {
         let finished = self.by_lease.remove(lease)?;
         self.bytes -= finished.size();
         Some(finished)
     }
 
-    pub fn retain(&mut self, which: impl Fn(&Lease) -> bool) {
+    pub(super) fn retain(&mut self, which: impl Fn(&Lease) -> bool) {
         self.by_lease.retain(|lease, _| which(lease));
         self.bytes = self.by_lease.values().map(Finished::size).sum();
     }
 
-    pub fn get(&self, lease: &Lease) -> Option<&Finished> {
+    pub(super) fn get(&self, lease: &Lease) -> Option<&Finished> {
         self.by_lease.get(lease)
     }
 
-    pub fn get_mut(&mut self, lease: &Lease) -> Option<&mut Finished> {
+    pub(super) fn get_mut(&mut self, lease: &Lease) -> Option<&mut Finished> {
         self.by_lease.get_mut(lease)
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Lease, &mut Finished)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Lease, &mut Finished)> {
         self.by_lease.iter_mut()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.by_lease.is_empty()
     }
 
     /// Returns whether the worker should reject further leases.
-    pub fn is_over_limit(&self) -> bool {
+    pub(super) fn is_over_limit(&self) -> bool {
         self.bytes >= UNACKNOWLEDGED_BYTES_MAX
     }
 
-    pub fn held(&self) -> impl Iterator<Item = HeldShard> + '_ {
+    pub(super) fn held(&self) -> impl Iterator<Item = HeldShard> + '_ {
         let held = |(&lease, finished): (&Lease, &Finished)| HeldShard {
             lease,
             first_row: finished.first_row,

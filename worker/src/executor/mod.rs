@@ -31,10 +31,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Called with each task before it runs; tests use it to panic.
-pub type BeforeTask = Arc<dyn Fn(&ShardTask) + Send + Sync>;
+pub(crate) type BeforeTask = Arc<dyn Fn(&ShardTask) + Send + Sync>;
 
 #[derive(Clone)]
-pub struct ExecutorArgs {
+pub(crate) struct ExecutorArgs {
     pub slot: Slot,
     pub agent: ActorRef<AgentMessage>,
     /// The memory budget that all executors of the process share.
@@ -48,7 +48,7 @@ pub struct ExecutorArgs {
 }
 
 #[derive(Default)]
-pub struct Executor;
+pub(crate) struct Executor;
 
 impl ThreadLocalActor for Executor {
     type Msg = ExecutorMessage;

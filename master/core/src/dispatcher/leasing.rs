@@ -258,5 +258,5 @@ fn file_range(location: &TableLocation, bytes: Range<u64>, records_after: [u8; 2
     let text = |path: &PathBuf| path.to_str().map(str::to_owned);
     let (path, dir) = (text(&location.path)?, location.dir.as_ref().and_then(text));
     let (offset, len) = (bytes.start, bytes.end - bytes.start);
-    Some(FileRange { path, dir: folder: dir, version: location.version, offset, len, records_after })
+    Some(FileRange { path, dir, version: location.version, offset, len, records_after })
 }

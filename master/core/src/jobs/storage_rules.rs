@@ -20,7 +20,7 @@ impl Admission {
     /// Returns the shared directories and URLs that the jobs of a namespace may read.
     pub(crate) fn table_access(&self, namespace: &Namespace) -> TableAccess {
         let (dirs, urls) = (self.dirs_of(namespace), self.urls_of(namespace));
-        TableAccess { folders: dirs, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }
+        TableAccess { dirs, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }
     }
 
     /// Refuses a dataset with parts at paths or URLs that the namespace may not read.
@@ -79,7 +79,7 @@ impl Admission {
         } else {
             let own = quota.and_then(|quota| quota.output_paths.clone());
             let dirs = own.map_or_else(|| self.output_dirs.clone(), SharedDirs::Below);
-            dirs.folder_of(Path::new(location)).map(drop).map_err(|_| {
+            dirs.dir_of(Path::new(location)).map(drop).map_err(|_| {
                 format!(
                     "{location:.300} is not below a directory in cluster.output_paths, or in those of the namespace"
                 )
@@ -119,7 +119,7 @@ impl Admission {
     /// Returns the allowed directory below which a table must be opened. Fails if the namespace may not read the path.
     pub(crate) fn dir_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
         let dirs = self.dirs_of(namespace);
-        let dir = dirs.folder_of(Path::new(path)).map(|dir| dir.map(Path::to_owned));
+        let dir = dirs.dir_of(Path::new(path)).map(|dir| dir.map(Path::to_owned));
         dir.map_err(|error| shared_file_error(&error))
     }
 }

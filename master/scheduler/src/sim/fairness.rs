@@ -8,7 +8,7 @@ use quipu_spec::ids::{NodeId, WorkerId};
 use quipu_spec::scheduling::Lease;
 
 /// A group never gets more than its rate, one bucket and one shard, in any period.
-pub fn group_stays_within_its_rate(ledger: &Ledger, effect: &Effect) -> bool {
+pub(super) fn group_stays_within_its_rate(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { lease, rows, .. } = effect else { return true };
     let job = ledger.jobs.get(&lease.job);
     let Some(seen) = job.and_then(|job| ledger.groups.get(&job.plan.group)) else { return true };
@@ -18,12 +18,12 @@ pub fn group_stays_within_its_rate(ledger: &Ledger, effect: &Effect) -> bool {
 }
 
 /// An open breaker gives its node no work.
-pub fn worker_in_quarantine_gets_nothing(ledger: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn worker_in_quarantine_gets_nothing(ledger: &Ledger, core: &Scheduler) -> bool {
     let is_open = |id: &WorkerId| core.workers.get(*id).is_some_and(|worker| core.workers.breaker(worker).is_open());
     !ledger.granted.iter().any(|(worker, _)| is_open(worker))
 }
 
-pub fn worker_on_trial_has_one_probe(ledger: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn worker_on_trial_has_one_probe(ledger: &Ledger, core: &Scheduler) -> bool {
     core.workers.iter().all(|(id, worker)| match core.workers.breaker(worker).circuit {
         Circuit::HalfOpen { probe, .. } => {
             let granted: Vec<_> =
@@ -49,7 +49,7 @@ fn is_closed(core: &Scheduler, id: WorkerId) -> bool {
 }
 
 /// A node that keeps failing has no closed breaker.
-pub fn worker_that_keeps_failing_is_in_quarantine(ledger: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn worker_that_keeps_failing_is_in_quarantine(ledger: &Ledger, core: &Scheduler) -> bool {
     let failures = |node: &NodeId| ledger.nodes.get(node).map_or(0, |seen| seen.failures);
     holds_for_newest(ledger, |node, id| {
         failures(node) < u64::from(ledger.config.settings.breaker_failures) || !is_closed(core, id)
@@ -57,7 +57,7 @@ pub fn worker_that_keeps_failing_is_in_quarantine(ledger: &Ledger, core: &Schedu
 }
 
 /// No node is in quarantine with fewer failures than the limit.
-pub fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
     let incidents = |node: &NodeId| ledger.nodes.get(node).map_or(0, |seen| seen.incidents);
     holds_for_newest(ledger, |node, id| {
         is_closed(core, id) || incidents(node) >= u64::from(ledger.breaker_failures_min)
@@ -65,13 +65,13 @@ pub fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
 }
 
 /// At least one present worker is not quarantined.
-pub fn some_worker_is_always_eligible(_: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn some_worker_is_always_eligible(_: &Ledger, core: &Scheduler) -> bool {
     let mut present = core.workers.iter().filter(|(_, worker)| !worker.draining && !worker.suspect).peekable();
     present.peek().is_none() || present.any(|(_, worker)| !core.workers.breaker(worker).is_open())
 }
 
 /// A worker that exceeds a pressure limit gets nothing, unless all do or the shard has failed before.
-pub fn worker_under_pressure_gets_nothing_while_another_is_fit(ledger: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn worker_under_pressure_gets_nothing_while_another_is_fit(ledger: &Ledger, core: &Scheduler) -> bool {
     let strained = |id: &WorkerId| {
         ledger.workers.get(id).is_some_and(|seen| {
             let (host, max) = (seen.host, &ledger.config.settings);

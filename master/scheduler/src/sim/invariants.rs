@@ -26,10 +26,10 @@ macro_rules! named {
 }
 
 /// Steps between two checks of the [`SAMPLED`] invariants.
-pub const SAMPLED_STEPS: u64 = 8;
+pub(super) const SAMPLED_STEPS: u64 = 8;
 
 /// Invariants checked before each effect.
-pub const ON_EFFECT: &[(&str, OnEffect)] = named![
+pub(super) const ON_EFFECT: &[(&str, OnEffect)] = named![
     lease_id_never_repeats,
     adopted_shard_is_held_and_free,
     shard_id_of_a_recorded_shard_is_not_used_again,
@@ -67,7 +67,7 @@ pub const ON_EFFECT: &[(&str, OnEffect)] = named![
 ];
 
 /// Invariants checked after each step.
-pub const AFTER_STEP: &[(&str, AfterStep)] = named![
+pub(super) const AFTER_STEP: &[(&str, AfterStep)] = named![
     live_lease_ends_only_by_silence_or_uselessness,
     no_live_attempt_of_what_is_not_wanted,
     timer_is_armed_for_what_is_due,
@@ -89,7 +89,7 @@ pub const AFTER_STEP: &[(&str, AfterStep)] = named![
 ];
 
 /// Invariants checked after every [`SAMPLED_STEPS`]th step. They scan the whole state, and a violation persists.
-pub const SAMPLED: &[(&str, AfterStep)] = named![
+pub(super) const SAMPLED: &[(&str, AfterStep)] = named![
     counts_are_what_was_seen,
     attempts_are_live_or_have_one_outcome,
     every_row_is_open_done_or_uncut,
@@ -571,7 +571,7 @@ fn uncut_rows_are_all_others(ledger: &Ledger, core: &Scheduler) -> bool {
 }
 
 /// Lists state left behind by ended jobs. Workers, their breakers and the rate limits of groups may remain.
-pub fn leftovers(core: &Scheduler) -> Vec<String> {
+pub(super) fn leftovers(core: &Scheduler) -> Vec<String> {
     let in_workers = core.workers.iter().flat_map(|(id, worker)| {
         let held = (!worker.held.is_empty()).then(|| format!("worker {id} holds {:?}", worker.held));
         let jobs = Workers::measured_jobs(worker).map(move |job| format!("worker {id} has a rate of job {job}"));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// A worker that has joined.
 #[derive(Debug)]
-pub struct SeenWorker {
+pub(super) struct SeenWorker {
     pub credits: u32,
     pub draining: bool,
     /// Leases that the worker has not reported.
@@ -28,7 +28,7 @@ pub struct SeenWorker {
 
 /// The failures of a node, over all its connections.
 #[derive(Debug, Default)]
-pub struct SeenNode {
+pub(super) struct SeenNode {
     /// Failed attempts of shards that other nodes completed, since this node's last completion.
     pub failures: u64,
     /// All events since the node's last completion that might count against it.
@@ -37,7 +37,7 @@ pub struct SeenNode {
 
 /// The leases that a group of jobs got.
 #[derive(Debug, Default)]
-pub struct SeenGroup {
+pub(super) struct SeenGroup {
     pub rows_per_s: Option<u64>,
     /// The largest excess of the group's leases over its rate, in any period that ends at `leased_at`.
     pub excess_millirows: u64,
@@ -48,7 +48,7 @@ pub struct SeenGroup {
 
 impl SeenGroup {
     /// Returns the excess, in millirows, after a lease of `rows` rows at `now`.
-    pub fn excess_with(&self, now: Millis, rows: u64) -> u64 {
+    pub(super) fn excess_with(&self, now: Millis, rows: u64) -> u64 {
         let allowed = (now - self.leased_at) * self.rows_per_s.unwrap_or(0);
         self.excess_millirows.saturating_sub(allowed) + rows * 1_000
     }
@@ -56,7 +56,7 @@ impl SeenGroup {
 
 /// A lease of this epoch.
 #[derive(Debug)]
-pub struct SeenLease {
+pub(super) struct SeenLease {
     pub worker: WorkerId,
     pub first_row: u64,
     pub rows: u64,
@@ -76,7 +76,7 @@ pub struct SeenLease {
 }
 
 #[derive(Debug)]
-pub struct SeenJob {
+pub(super) struct SeenJob {
     pub plan: JobPlan,
     pub rows_known: u64,
     pub rows_final: bool,
@@ -114,7 +114,7 @@ impl SeenJob {
     }
 
     /// Returns whether rows held from an older epoch are whole granules that the job needs and no shard covers.
-    pub fn is_adoptable(&self, first_row: u64, rows: u64) -> bool {
+    pub(super) fn is_adoptable(&self, first_row: u64, rows: u64) -> bool {
         let end_row = first_row + rows;
         let is_last = self.rows_final && end_row == self.rows_known;
         let is_whole = rows > 0
@@ -127,7 +127,7 @@ impl SeenJob {
     }
 
     /// Returns the lowest row that is not recorded.
-    pub fn prefix(&self) -> u64 {
+    pub(super) fn prefix(&self) -> u64 {
         let mut row = 0;
         for (&first_row, &(end_row, _)) in &self.records {
             if first_row != row {
@@ -140,7 +140,7 @@ impl SeenJob {
 }
 
 #[derive(Debug)]
-pub struct Ledger {
+pub(super) struct Ledger {
     pub config: SchedulerConfig,
     pub now: Millis,
     pub epoch: Epoch,
@@ -171,7 +171,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    pub fn new(config: SchedulerConfig) -> Self {
+    pub(super) fn new(config: SchedulerConfig) -> Self {
         Self {
             breaker_failures_min: config.settings.breaker_failures,
             config,
@@ -196,7 +196,7 @@ impl Ledger {
     }
 
     /// Resets the ledger to the durable state, as a new master finds it.
-    pub fn restart(&mut self, epoch: Epoch, store: &Store) {
+    pub(super) fn restart(&mut self, epoch: Epoch, store: &Store) {
         self.epoch = epoch;
         self.workers.clear();
         self.leases.clear();
@@ -216,19 +216,19 @@ impl Ledger {
         }
     }
 
-    pub fn is_wanted(&self, lease: &Lease) -> bool {
+    pub(super) fn is_wanted(&self, lease: &Lease) -> bool {
         let (Some(job), Some(seen)) = (self.jobs.get(&lease.job), self.leases.get(lease)) else { return false };
         job.outcome.is_none()
             && !job.records.contains_key(&seen.first_row)
             && job.failing.is_none_or(|row| seen.first_row < row)
     }
 
-    pub fn is_quarantined(&self, lease: &Lease) -> bool {
+    pub(super) fn is_quarantined(&self, lease: &Lease) -> bool {
         let deaths = self.jobs.get(&lease.job).and_then(|job| job.deaths.get(&lease.shard)).copied();
         deaths.unwrap_or(0) >= self.config.quarantine_deaths
     }
 
-    pub fn live(&self, job: JobId, shard: ShardId) -> impl Iterator<Item = &SeenLease> {
+    pub(super) fn live(&self, job: JobId, shard: ShardId) -> impl Iterator<Item = &SeenLease> {
         let is_same_shard = move |lease: &&Lease| lease.job == job && lease.shard == shard;
         self.live.iter().filter(is_same_shard).filter_map(|lease| self.leases.get(lease))
     }
@@ -269,7 +269,7 @@ impl Ledger {
     }
 
     /// Observes an event, before the core handles it.
-    pub fn see_event(&mut self, event: &SchedulerEvent) {
+    pub(super) fn see_event(&mut self, event: &SchedulerEvent) {
         self.completed = None;
         self.cancelled.clear();
         self.held.clear();
@@ -399,7 +399,7 @@ impl Ledger {
     }
 
     /// Marks the leases that this step cancelled, and that are still wanted, as expired. Call after the last effect.
-    pub fn end_step(&mut self) {
+    pub(super) fn end_step(&mut self) {
         for lease in std::mem::take(&mut self.cancelled) {
             let expired = self.is_wanted(&lease);
             if let Some(seen) = self.leases.get_mut(&lease) {
@@ -409,7 +409,7 @@ impl Ledger {
     }
 
     /// Observes an effect, after it was checked and before it is executed.
-    pub fn see_effect(&mut self, effect: &Effect) {
+    pub(super) fn see_effect(&mut self, effect: &Effect) {
         match effect {
             Effect::RecordCompletion { job, shard, first_row, rows, lease } => {
                 let completed = self.completed.filter(|(_, other, _)| other == lease);

@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 
 /// Figures of one run, or of several together.
 #[derive(Clone, Default)]
-pub struct Measures {
+pub(super) struct Measures {
     runs: u64,
     /// A hash of all effects. Two schedulers with the same digest had the same effects for every seed.
     digest: u64,
@@ -23,15 +23,15 @@ pub struct Measures {
 }
 
 impl Measures {
-    pub fn see_effect(&mut self, now: Millis, effect: &Effect) {
+    pub(super) fn see_effect(&mut self, now: Millis, effect: &Effect) {
         let mut hasher = Fnv(self.digest ^ now);
         // Formatting is slow, so the frequent effects are hashed by their fields.
         match *effect {
             Effect::LeaseShard { worker, lease, first_row, rows, speculative } => {
-                (0_u8, worker, lease, first_row, rows, speculative).hash(&mut hasher)
+                (0_u8, worker, lease, first_row, rows, speculative).hash(&mut hasher);
             }
             Effect::RecordCompletion { job, shard, lease, first_row, rows } => {
-                (1_u8, job, shard, lease, first_row, rows).hash(&mut hasher)
+                (1_u8, job, shard, lease, first_row, rows).hash(&mut hasher);
             }
             Effect::AcknowledgeShard { worker, lease } => (2_u8, worker, lease).hash(&mut hasher),
             Effect::CancelAttempt { worker, lease } => (3_u8, worker, lease).hash(&mut hasher),
@@ -41,25 +41,25 @@ impl Measures {
         self.digest = hasher.finish();
     }
 
-    pub fn see_step(&mut self) {
+    pub(super) fn see_step(&mut self) {
         self.steps += 1;
     }
 
-    pub fn see_execution(&mut self, busy_us: u64) {
+    pub(super) fn see_execution(&mut self, busy_us: u64) {
         self.busy_ms += busy_us / 1_000;
     }
 
-    pub fn see_record(&mut self, busy_us: u64) {
+    pub(super) fn see_record(&mut self, busy_us: u64) {
         self.useful_ms += busy_us / 1_000;
     }
 
-    pub fn see_job_end(&mut self, after_ms: u64, is_wrongly_poisoned: bool) {
+    pub(super) fn see_job_end(&mut self, after_ms: u64, is_wrongly_poisoned: bool) {
         self.job_ms += after_ms;
         self.wrongly_poisoned += u64::from(is_wrongly_poisoned);
     }
 
     /// Adds the attempt counts of a master that crashed or reached the end of the run.
-    pub fn see_master_end(&mut self, attempts: &AttemptCounts) {
+    pub(super) fn see_master_end(&mut self, attempts: &AttemptCounts) {
         let (mine, theirs) = (&mut self.attempts, attempts);
         mine.granted += theirs.granted;
         mine.adopted += theirs.adopted;
@@ -75,13 +75,13 @@ impl Measures {
     }
 
     /// Records that the last job ended `after_ms` after the last fault.
-    pub fn see_convergence(&mut self, after_ms: u64) {
+    pub(super) fn see_convergence(&mut self, after_ms: u64) {
         self.runs += 1;
         self.converge_ms += after_ms;
         self.converge_ms_max = self.converge_ms_max.max(after_ms);
     }
 
-    pub fn add(&mut self, other: &Self) {
+    pub(super) fn add(&mut self, other: &Self) {
         self.runs += other.runs;
         self.digest = self.digest.wrapping_add(other.digest);
         self.steps += other.steps;

@@ -7,7 +7,7 @@ use quipu_spec::scheduling::{HeldShard, Lease, SPARE_SLOTS};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Clone, Copy, Debug)]
-pub enum Command {
+pub(super) enum Command {
     Lease { lease: Lease, first_row: u64, rows: u64 },
     Adopt { held: Lease, lease: Lease },
     Cancel(Lease),
@@ -15,7 +15,7 @@ pub enum Command {
 }
 
 #[derive(Clone, Debug)]
-pub enum Report {
+pub(super) enum Report {
     Accepted(Lease),
     Rejected(Lease),
     Progressed(Lease, u64),
@@ -26,21 +26,21 @@ pub enum Report {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Output {
+pub(super) struct Output {
     pub busy_us: u64,
     pub failed_row: Option<u64>,
 }
 
 /// A finished attempt, kept until it is acknowledged.
 #[derive(Clone, Copy, Debug)]
-pub struct Kept {
+pub(super) struct Kept {
     pub run: Run,
     pub output: Output,
 }
 
 /// How a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub(super) enum Fate {
     Completes,
     Panics,
     KillsItsProcess,
@@ -48,7 +48,7 @@ pub enum Fate {
 
 /// An attempt in a slot or waiting for one.
 #[derive(Clone, Copy, Debug)]
-pub struct Run {
+pub(super) struct Run {
     /// Identifies the run within its process, even if its lease changes.
     pub number: u64,
     pub lease: Lease,
@@ -57,7 +57,7 @@ pub struct Run {
 }
 
 #[derive(Debug)]
-pub struct Process {
+pub(super) struct Process {
     pub up: bool,
     pub incarnation: u64,
     pub slots: usize,
@@ -85,7 +85,7 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn new(slots: usize, credits: usize, speed_permille: u64) -> Self {
+    pub(super) fn new(slots: usize, credits: usize, speed_permille: u64) -> Self {
         Self {
             up: false,
             incarnation: 0,
@@ -110,7 +110,7 @@ impl Process {
     }
 
     /// Drops all state of the process, as `kill -9` does.
-    pub fn die(&mut self) {
+    pub(super) fn die(&mut self) {
         self.up = false;
         self.incarnation += 1;
         self.link = None;
@@ -121,23 +121,23 @@ impl Process {
         self.paused_until = 0;
     }
 
-    pub fn has(&self, lease: &Lease) -> bool {
+    pub(super) fn has(&self, lease: &Lease) -> bool {
         self.running.iter().chain(&self.queue).any(|run| run.lease == *lease)
     }
 
     /// Returns the shards that survive a restart of the master, finished attempts first.
-    pub fn held(&self) -> Vec<HeldShard> {
+    pub(super) fn held(&self) -> Vec<HeldShard> {
         let kept = self.outputs.values().map(|kept| &kept.run);
         let held = |run: &Run| HeldShard { lease: run.lease, first_row: run.first_row, rows: run.rows };
         kept.chain(&self.running).map(held).collect()
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.running.len() + self.queue.len() >= self.credits + SPARE_SLOTS as usize
     }
 
     /// Returns the factor by which the host's load slows an attempt down.
-    pub fn slowdown(&self) -> u64 {
+    pub(super) fn slowdown(&self) -> u64 {
         match self.host {
             HostLoad { memory_pressure: 1.., .. } => 20,
             HostLoad { cpu_pressure, .. } => 100 / (100 - u64::from(cpu_pressure.min(95))),
@@ -145,12 +145,12 @@ impl Process {
     }
 
     /// Returns whether the next attempt may exhaust the host's memory.
-    pub fn is_out_of_memory(&self) -> bool {
+    pub(super) fn is_out_of_memory(&self) -> bool {
         self.host.memory_available_bytes.is_some()
     }
 
     /// Stops an attempt. Returns false if there is none.
-    pub fn stop(&mut self, lease: &Lease) -> bool {
+    pub(super) fn stop(&mut self, lease: &Lease) -> bool {
         let had = self.has(lease);
         self.running.retain(|run| run.lease != *lease);
         self.queue.retain(|run| run.lease != *lease);
@@ -158,7 +158,7 @@ impl Process {
     }
 
     /// Moves the next waiting attempt into a free slot.
-    pub fn start_next(&mut self) -> Option<Run> {
+    pub(super) fn start_next(&mut self) -> Option<Run> {
         if self.running.len() >= self.slots {
             return None;
         }

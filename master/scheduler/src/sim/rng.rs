@@ -4,10 +4,10 @@ use std::fmt;
 use std::ops::Range;
 
 /// A SplitMix64 generator: the same seed gives the same sequence.
-pub struct SimRng(u64);
+pub(crate) struct SimRng(u64);
 
 impl SimRng {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
 
@@ -19,15 +19,15 @@ impl SimRng {
         z ^ (z >> 31)
     }
 
-    pub fn within(&mut self, range: Range<u64>) -> u64 {
+    pub(crate) fn within(&mut self, range: Range<u64>) -> u64 {
         range.start + self.next() % (range.end - range.start)
     }
 
-    pub fn permille(&mut self, probability: u64) -> bool {
+    pub(crate) fn permille(&mut self, probability: u64) -> bool {
         self.next() % 1_000 < probability
     }
 
-    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[(self.next() % choices.len() as u64) as usize]
     }
 }
@@ -36,7 +36,7 @@ macro_rules! counted {
     ($($name:ident = $text:literal),+ $(,)?) => {
         /// The events that the seeds must cover together, or the invariants would hold vacuously.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Counted { $($name),+ }
+        pub(crate) enum Counted { $($name),+ }
 
         const TEXTS: &[&str] = &[$($text),+];
     };
@@ -110,7 +110,7 @@ counted! {
 }
 
 #[derive(Clone)]
-pub struct Counts([u64; TEXTS.len()]);
+pub(crate) struct Counts([u64; TEXTS.len()]);
 
 impl Default for Counts {
     fn default() -> Self {
@@ -119,21 +119,21 @@ impl Default for Counts {
 }
 
 impl Counts {
-    pub fn note(&mut self, what: Counted) {
+    pub(crate) fn note(&mut self, what: Counted) {
         self.0[what as usize] += 1;
     }
 
-    pub fn get(&self, what: Counted) -> u64 {
+    pub(crate) fn get(&self, what: Counted) -> u64 {
         self.0[what as usize]
     }
 
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine += theirs;
         }
     }
 
-    pub fn missing(&self) -> Vec<&'static str> {
+    pub(crate) fn missing(&self) -> Vec<&'static str> {
         TEXTS.iter().zip(self.0).filter(|(_, count)| *count == 0).map(|(text, _)| *text).collect()
     }
 }

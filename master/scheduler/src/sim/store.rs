@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The facts that the shell makes durable.
 #[derive(Clone, Debug)]
-pub enum Record {
+pub(super) enum Record {
     Submitted { job: JobId, plan: JobPlan },
     Completed { job: JobId, shard: ShardId, first_row: u64, rows: u64, failed_row: Option<u64> },
     Ended { job: JobId, outcome: JobOutcome },
@@ -23,7 +23,7 @@ pub enum Record {
 
 /// A job as a new master finds it.
 #[derive(Clone, Debug)]
-pub struct DurableJob {
+pub(super) struct DurableJob {
     pub plan: JobPlan,
     /// Recorded ranges: first row to (end row, shard).
     pub ranges: BTreeMap<u64, (u64, ShardId)>,
@@ -32,7 +32,7 @@ pub struct DurableJob {
 }
 
 impl DurableJob {
-    pub fn done(&self) -> Done {
+    pub(super) fn done(&self) -> Done {
         let range =
             |(&first_row, &(end_row, _)): (&u64, &(u64, ShardId))| RowRange { first_row, rows: end_row - first_row };
         Done {
@@ -44,14 +44,14 @@ impl DurableJob {
         }
     }
 
-    pub fn overlaps(&self, first_row: u64, end_row: u64) -> bool {
+    pub(super) fn overlaps(&self, first_row: u64, end_row: u64) -> bool {
         self.ranges.range(..end_row).next_back().is_some_and(|(_, &(end, _))| end > first_row)
     }
 }
 
 /// The committed records of all masters, and the uncommitted ones of the current master.
 #[derive(Default)]
-pub struct Store {
+pub(super) struct Store {
     jobs: BTreeMap<JobId, DurableJob>,
     pending: VecDeque<Record>,
     committed: u64,
@@ -60,25 +60,25 @@ pub struct Store {
 
 impl Store {
     /// Returns the end of the log, including uncommitted records.
-    pub fn proposed(&self) -> u64 {
+    pub(super) fn proposed(&self) -> u64 {
         self.committed + self.pending.len() as u64
     }
 
     /// Returns the end of the committed part of the log.
-    pub fn committed(&self) -> u64 {
+    pub(super) fn committed(&self) -> u64 {
         self.committed
     }
 
-    pub fn propose(&mut self, record: Record) {
+    pub(super) fn propose(&mut self, record: Record) {
         self.pending.push_back(record);
     }
 
-    pub fn is_submit_pending(&self, wanted: JobId) -> bool {
+    pub(super) fn is_submit_pending(&self, wanted: JobId) -> bool {
         self.pending.iter().any(|record| matches!(record, Record::Submitted { job, .. } if *job == wanted))
     }
 
     /// Commits all records before position `up_to`, and returns them.
-    pub fn commit(&mut self, up_to: u64) -> Vec<Record> {
+    pub(super) fn commit(&mut self, up_to: u64) -> Vec<Record> {
         let count = up_to.saturating_sub(self.committed).min(self.pending.len() as u64);
         let group: Vec<Record> = self.pending.drain(..count as usize).collect();
         self.committed += count;
@@ -90,7 +90,7 @@ impl Store {
 
     /// Drops the proposed records, except for the first `durable`, which are committed without an acknowledgement.
     /// Returns the number lost.
-    pub fn crash(&mut self, durable: u64) -> usize {
+    pub(super) fn crash(&mut self, durable: u64) -> usize {
         self.commit(self.committed + durable);
         let lost = self.pending.len();
         self.pending.clear();
@@ -101,7 +101,7 @@ impl Store {
         lost
     }
 
-    pub fn recover(&self) -> &BTreeMap<JobId, DurableJob> {
+    pub(super) fn recover(&self) -> &BTreeMap<JobId, DurableJob> {
         &self.jobs
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// A job, and the expected behaviour of its rows.
 #[derive(Debug)]
-pub struct JobTruth {
+pub(super) struct JobTruth {
     pub plan: JobPlan,
     pub rows: u64,
     pub submitted_at: Millis,
@@ -27,19 +27,19 @@ pub struct JobTruth {
 }
 
 impl JobTruth {
-    pub fn fate(&self, first_row: u64, rows: u64) -> Fate {
+    pub(super) fn fate(&self, first_row: u64, rows: u64) -> Fate {
         match &self.poison {
             Some((poison, fate)) if first_row < poison.end && poison.start < first_row + rows => *fate,
             _ => Fate::Completes,
         }
     }
 
-    pub fn failed_row(&self, first_row: u64, rows: u64) -> Option<u64> {
+    pub(super) fn failed_row(&self, first_row: u64, rows: u64) -> Option<u64> {
         self.failing_rows.iter().copied().filter(|row| (first_row..first_row + rows).contains(row)).min()
     }
 
     /// Returns the job's outcome in the absence of external faults.
-    pub fn outcome(&self) -> JobOutcome {
+    pub(super) fn outcome(&self) -> JobOutcome {
         match self.failing_rows.iter().min() {
             Some(&row) if self.plan.fail_fast => JobOutcome::FailedRow { row },
             _ => JobOutcome::Succeeded,
@@ -48,7 +48,7 @@ impl JobTruth {
 }
 
 /// The group with a rate limit. All other jobs are in an unnamed group.
-pub const GROUP: &str = "metered";
+pub(super) const GROUP: &str = "metered";
 
 fn job(rng: &mut SimRng, rows: u64, submitted_at: Millis) -> JobTruth {
     let granule = rng.pick(&[1, 8, 64]);
@@ -90,7 +90,7 @@ fn job(rng: &mut SimRng, rows: u64, submitted_at: Millis) -> JobTruth {
 }
 
 /// Returns two to four jobs, the first of which has many shards.
-pub fn jobs(rng: &mut SimRng) -> Vec<JobTruth> {
+pub(super) fn jobs(rng: &mut SimRng) -> Vec<JobTruth> {
     let mut first = job(rng, 0, 0);
     let rows = rng.within(6_000..12_000);
     first.plan = JobPlan { rows_known: rows, rows_final: true, up_to_row: u64::MAX, deadline_at: None, ..first.plan };
@@ -119,7 +119,7 @@ pub fn jobs(rng: &mut SimRng) -> Vec<JobTruth> {
 }
 
 /// Returns a job whose outcome must depend only on its rows, regardless of earlier and concurrent jobs.
-pub fn probe(rng: &mut SimRng) -> JobTruth {
+pub(super) fn probe(rng: &mut SimRng) -> JobTruth {
     let mut truth = job(rng, 1_000, 0);
     truth.plan.deadline_at = None;
     truth.failing_rows = if rng.permille(500) { vec![rng.within(0..1_000), rng.within(0..1_000)] } else { vec![] };
@@ -127,12 +127,12 @@ pub fn probe(rng: &mut SimRng) -> JobTruth {
 }
 
 /// The tenant whose share is watched.
-pub const MODEST: &str = "modest";
+pub(super) const MODEST: &str = "modest";
 /// More rows than any simulation completes.
 const ROWS_ENDLESS: u64 = 1 << 40;
 
 /// Returns one tenant with endless work at the lowest priority, and others that try to monopolise the cluster.
-pub fn tenants(rng: &mut SimRng) -> (Vec<(Arc<str>, GroupTerms)>, Vec<JobTruth>) {
+pub(super) fn tenants(rng: &mut SimRng) -> (Vec<(Arc<str>, GroupTerms)>, Vec<JobTruth>) {
     let endless = |rng: &mut SimRng, group: &str, priority: i8| {
         let mut truth = plain(rng, ROWS_ENDLESS, 0, group);
         truth.plan.priority = priority;

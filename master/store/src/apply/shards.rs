@@ -65,7 +65,7 @@ pub(super) fn put_output(
         Some(spool) => applier.draft.put(Table::SpoolOffsets, &shard, encode(&spool)),
         // The output is a blob. Remove any stale offset of a lost shard that began at the same row.
         None if matches!(record.output, OutputRecord::Filed { .. }) => {
-            applier.draft.remove(Table::SpoolOffsets, &shard)
+            applier.draft.remove(Table::SpoolOffsets, &shard);
         }
         None => {}
     }

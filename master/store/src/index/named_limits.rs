@@ -28,7 +28,7 @@ impl NamedLimit {
 type LimitKey = (u32, Arc<str>);
 
 #[derive(Debug, Default)]
-pub struct NamedLimits {
+pub(super) struct NamedLimits {
     limits: BTreeMap<LimitKey, NamedLimit>,
     /// The limits of each job that has any and has not ended.
     by_job: BTreeMap<JobId, Vec<LimitKey>>,
@@ -37,7 +37,7 @@ pub struct NamedLimits {
 }
 
 impl NamedLimits {
-    pub fn insert(&mut self, job: JobId, namespace: u32, limits: &BTreeMap<String, u32>) {
+    pub(super) fn insert(&mut self, job: JobId, namespace: u32, limits: &BTreeMap<String, u32>) {
         if limits.is_empty() || self.by_job.contains_key(&job) {
             return;
         }
@@ -51,7 +51,7 @@ impl NamedLimits {
     }
 
     /// Removes an ended job, which must be neither active nor held. Returns the held jobs that may now be requeued.
-    pub fn remove(&mut self, job: JobId) -> Vec<JobId> {
+    pub(super) fn remove(&mut self, job: JobId) -> Vec<JobId> {
         self.reserve(job, false);
         let next = self.next_for(job);
         for key in self.by_job.remove(&job).unwrap_or_default() {
@@ -66,7 +66,7 @@ impl NamedLimits {
     }
 
     /// Counts a job against its limits, or stops counting it if `is_active` is false.
-    pub fn count(&mut self, job: JobId, is_active: bool) {
+    pub(super) fn count(&mut self, job: JobId, is_active: bool) {
         for key in self.by_job.get(&job).into_iter().flatten() {
             if let Some(limit) = self.limits.get_mut(key) {
                 limit.active = if is_active { limit.active + 1 } else { limit.active - 1 };
@@ -75,7 +75,7 @@ impl NamedLimits {
     }
 
     /// Sets whether a started job keeps counting against its limits while it waits for its totals.
-    pub fn reserve(&mut self, job: JobId, is_reserved: bool) {
+    pub(super) fn reserve(&mut self, job: JobId, is_reserved: bool) {
         let has_changed = if is_reserved { self.reserved.insert(job) } else { self.reserved.remove(&job) };
         if has_changed {
             self.count(job, is_reserved);
@@ -84,7 +84,7 @@ impl NamedLimits {
 
     /// Holds a job whose turn has come if one of its limits is reached, until [`Self::next_for`] returns it. Returns
     /// whether the job is now held.
-    pub fn hold(&mut self, job: JobId, order: i16) -> bool {
+    pub(super) fn hold(&mut self, job: JobId, order: i16) -> bool {
         if self.reserved.contains(&job) {
             return false;
         }
@@ -95,7 +95,7 @@ impl NamedLimits {
     }
 
     /// Stops holding a job that leaves the queue or changes its position there.
-    pub fn release(&mut self, job: JobId, order: i16) {
+    pub(super) fn release(&mut self, job: JobId, order: i16) {
         for key in self.by_job.get(&job).into_iter().flatten() {
             if let Some(limit) = self.limits.get_mut(key) {
                 limit.held.remove(&(order, job));
@@ -105,7 +105,7 @@ impl NamedLimits {
 
     /// Removes and returns the next held job of each of this job's limits that has capacity. One at a time is enough:
     /// when that job starts, ends or is held elsewhere, the next one follows.
-    pub fn next_for(&mut self, job: JobId) -> Vec<JobId> {
+    pub(super) fn next_for(&mut self, job: JobId) -> Vec<JobId> {
         let keys = self.by_job.get(&job).map_or(&[][..], Vec::as_slice);
         let mut next = Vec::new();
         for key in keys {
@@ -116,12 +116,12 @@ impl NamedLimits {
     }
 
     #[cfg(test)]
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.limits.is_empty() && self.by_job.is_empty()
     }
 
     /// Returns the name and the maximum of the limit that holds a job.
-    pub fn held_by(&self, job: JobId, order: i16) -> Option<(&str, u32)> {
+    pub(super) fn held_by(&self, job: JobId, order: i16) -> Option<(&str, u32)> {
         let key = self.by_job.get(&job)?.iter().find(|key| self.limits[*key].held.contains(&(order, job)))?;
         Some((&key.1, self.limits[key].max()))
     }

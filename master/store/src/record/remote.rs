@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "JobState")]
-pub enum StateDef {
+pub(crate) enum StateDef {
     Scheduled,
     Waiting,
     Queued,
@@ -22,7 +22,7 @@ pub enum StateDef {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "ScheduleChange")]
-pub enum ScheduleChangeDef {
+pub(crate) enum ScheduleChangeDef {
     Pause,
     Resume,
     Remove,
@@ -30,7 +30,7 @@ pub enum ScheduleChangeDef {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "ResultFormat")]
-pub enum FormatDef {
+pub(crate) enum FormatDef {
     Csv,
     Ndjson,
     Plain,
@@ -41,7 +41,7 @@ pub enum FormatDef {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "AccessRole")]
-pub enum RoleDef {
+pub(crate) enum RoleDef {
     Read,
     Submit,
     Operate,
@@ -49,7 +49,7 @@ pub enum RoleDef {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "ErrorKind")]
-pub enum KindDef {
+pub(crate) enum KindDef {
     Usage,
     Invalid,
     NotFound,
@@ -91,17 +91,17 @@ struct RowErrorDef {
 /// Declares a serde module for a list of items that have a stored representation here.
 macro_rules! list {
     ($name:ident, $item:ident, $def:literal) => {
-        pub mod $name {
+        pub(crate) mod $name {
             use super::*;
             use serde::{Deserializer, Serializer};
 
-            pub fn serialize<S: Serializer>(items: &[$item], to: S) -> Result<S::Ok, S::Error> {
+            pub(crate) fn serialize<S: Serializer>(items: &[$item], to: S) -> Result<S::Ok, S::Error> {
                 #[derive(Serialize)]
                 struct Written<'a>(#[serde(with = $def)] &'a $item);
                 to.collect_seq(items.iter().map(Written))
             }
 
-            pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<$item>, D::Error> {
+            pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<$item>, D::Error> {
                 #[derive(Deserialize)]
                 struct Read(#[serde(with = $def)] $item);
                 Ok(Vec::<Read>::deserialize(from)?.into_iter().map(|Read(item)| item).collect())

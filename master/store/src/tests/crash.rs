@@ -16,7 +16,7 @@ const DIR: &str = "QUIPU_TEST_FOLDER";
 const POINTS: [&str; 4] = ["store::before_apply", "store::after_apply", "store::after_commit", "store::after_mark"];
 
 /// Aborts the process if this failpoint was requested and its count is reached.
-pub fn reach(name: &str) {
+pub(crate) fn reach(name: &str) {
     static ASKED: OnceLock<Option<(String, AtomicI64)>> = OnceLock::new();
     let asked = ASKED.get_or_init(|| {
         let text = std::env::var(POINT).ok()?;

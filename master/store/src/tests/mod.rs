@@ -3,7 +3,7 @@
 mod appended;
 mod backup;
 mod commands;
-pub mod crash;
+pub(crate) mod crash;
 mod golden;
 mod migrate;
 mod recovery;

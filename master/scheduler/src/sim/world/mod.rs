@@ -63,7 +63,7 @@ struct Link {
     next_at: [Millis; 2],
 }
 
-pub struct World {
+pub(super) struct World {
     pub core: Scheduler,
     pub counts: Counts,
     pub measures: Measures,
@@ -100,7 +100,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         let mut rng = SimRng::new(seed);
         let config = faults::config(&mut rng);
         let mut processes: Vec<Process> = (0..rng.within(3..6))
@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Creates a world in which some shards are verified.
-    pub fn verified(seed: u64) -> Self {
+    pub(super) fn verified(seed: u64) -> Self {
         let mut world = Self::new(seed);
         for truth in &mut world.jobs {
             truth.plan.verification = Verification { permille: 300, key: seed };
@@ -168,29 +168,29 @@ impl World {
     }
 
     /// Creates a world like [`Self::verified`], whose clients pause and resume jobs and change their priorities.
-    pub fn changing(seed: u64) -> Self {
+    pub(super) fn changing(seed: u64) -> Self {
         Self { changes: Some(SimRng::new(!seed)), ..Self::verified(seed) }
     }
 
     /// Creates a world that starts with the given placement policy.
-    pub fn placed(seed: u64, placement: PlacementPolicy) -> Self {
+    pub(super) fn placed(seed: u64, placement: PlacementPolicy) -> Self {
         let mut world = Self::new(seed);
         world.ledger.config.settings.placement = placement;
         world.core = Scheduler::new(Epoch(1), world.ledger.config.clone());
         world
     }
 
-    pub fn shards_leased(&self) -> usize {
+    pub(super) fn shards_leased(&self) -> usize {
         self.ledger.shards_leased.len()
     }
 
     /// Returns whether any job is in the metered group.
-    pub fn is_metered(&self) -> bool {
+    pub(super) fn is_metered(&self) -> bool {
         self.jobs.iter().any(|job| &*job.plan.group == workload::GROUP)
     }
 
     /// Runs phase 1 until the last fault, then phase 2 until every job has ended.
-    pub fn run(&mut self) {
+    pub(super) fn run(&mut self) {
         self.set_rate();
         for process in 0..self.processes.len() {
             self.at(0, Act::Start(process));

@@ -27,7 +27,7 @@ struct Sample {
 }
 
 /// The watched tenant's share of executor time so far.
-pub struct Sharing {
+pub(super) struct Sharing {
     /// The watched tenant's weight, and the total of all weights.
     weights: (u64, u64),
     tenants: Vec<Arc<str>>,
@@ -38,7 +38,7 @@ pub struct Sharing {
 
 impl World {
     /// Creates a fault-free cluster whose tenants compete for the executors.
-    pub fn shared(seed: u64) -> Self {
+    pub(crate) fn shared(seed: u64) -> Self {
         let mut world = Self::new(seed);
         for process in &mut world.processes {
             process.broken_until = 0;
@@ -63,7 +63,7 @@ impl World {
     }
 
     /// Lets the tenants compete for [`DURATION_MS`].
-    pub fn compete(&mut self) {
+    pub(crate) fn compete(&mut self) {
         for process in 0..self.processes.len() {
             self.at(0, Act::Start(process));
         }

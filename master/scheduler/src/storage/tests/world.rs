@@ -12,14 +12,14 @@ use quipu_spec::storage::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const DIR: &str = "/out/d/";
-pub const BUCKET: &str = "s3://lake/";
-pub const INPUT: &str = "/in/t.csv";
+pub(super) const DIR: &str = "/out/d/";
+pub(super) const BUCKET: &str = "s3://lake/";
+pub(super) const INPUT: &str = "/in/t.csv";
 /// The disk that all nodes should have.
-pub const SHARED: u64 = 0;
+pub(super) const SHARED: u64 = 0;
 
 #[derive(Default)]
-pub struct Disk {
+pub(super) struct Disk {
     pub marks: BTreeSet<(ProbeId, u64)>,
     pub content: StorageContent,
     pub is_accepted: bool,
@@ -27,7 +27,7 @@ pub struct Disk {
 
 /// The storage that one node sees under the job's paths.
 #[derive(Clone, Debug)]
-pub struct Site {
+pub(super) struct Site {
     pub disk: u64,
     pub point: &'static str,
     pub is_network: bool,
@@ -40,21 +40,21 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn on(disk: u64) -> Self {
+    pub(super) fn on(disk: u64) -> Self {
         let (is_network, is_overlay, write_problem, read_problem, stopped_until) = Default::default();
         Self { disk, point: "/out/", is_network, is_overlay, write_problem, read_problem, stopped_until }
     }
 
     /// Returns a site with only the empty mount point.
-    pub fn unmounted(disk: u64) -> Self {
+    pub(super) fn unmounted(disk: u64) -> Self {
         Self { point: "/", ..Self::on(disk) }
     }
 
-    pub fn in_store(disk: u64) -> Self {
+    pub(super) fn in_store(disk: u64) -> Self {
         Self { point: BUCKET, is_network: true, ..Self::on(disk) }
     }
 
-    pub fn read_only(self) -> Self {
+    pub(super) fn read_only(self) -> Self {
         Self { write_problem: Some(StorageProblem::Denied("read-only".into())), ..self }
     }
 
@@ -72,7 +72,7 @@ enum Message {
 }
 
 #[derive(Default)]
-pub struct Run {
+pub(super) struct Run {
     needs: StorageNeeds,
     pub leased_to: BTreeSet<WorkerId>,
     /// The disks on which the job's completed shards have written.
@@ -80,7 +80,7 @@ pub struct Run {
     pub end: Option<Result<(), (Code, String)>>,
 }
 
-pub struct World {
+pub(super) struct World {
     pub now: Millis,
     pub rng: SimRng,
     pub checks: StorageChecks,
@@ -106,7 +106,7 @@ fn input() -> PinnedInput {
 
 impl World {
     /// Creates a world with a master that sees `site`, and no worker.
-    pub fn new(seed: u64, site: Site) -> Self {
+    pub(super) fn new(seed: u64, site: Site) -> Self {
         let (roots, recorded, disks, runs, messages, arrivals) = Default::default();
         Self {
             now: 0,
@@ -127,19 +127,19 @@ impl World {
         }
     }
 
-    pub fn disk(&mut self, disk: u64) -> &mut Disk {
+    pub(super) fn disk(&mut self, disk: u64) -> &mut Disk {
         self.disks.entry(disk).or_default()
     }
 
-    pub fn workers(&self) -> Vec<WorkerId> {
+    pub(super) fn workers(&self) -> Vec<WorkerId> {
         self.sites.keys().filter_map(|node| if let ProbedNode::Worker(id) = node { Some(*id) } else { None }).collect()
     }
 
-    pub fn set(&mut self, worker: WorkerId, site: Site) {
+    pub(super) fn set(&mut self, worker: WorkerId, site: Site) {
         self.sites.insert(ProbedNode::Worker(worker), site);
     }
 
-    pub fn join(&mut self, site: Site) -> WorkerId {
+    pub(super) fn join(&mut self, site: Site) -> WorkerId {
         self.connections += 1;
         let (worker, node) = (WorkerId(self.connections), NodeId::try_from(format!("w{}", self.connections)).unwrap());
         self.set(worker, site);
@@ -149,7 +149,7 @@ impl World {
         worker
     }
 
-    pub fn lose(&mut self, worker: WorkerId) {
+    pub(super) fn lose(&mut self, worker: WorkerId) {
         self.sites.remove(&ProbedNode::Worker(worker));
         // A worker removes its marks when its link closes.
         self.disks.values_mut().for_each(|disk| disk.marks.retain(|(_, number)| *number != worker.0));
@@ -158,7 +158,7 @@ impl World {
     }
 
     /// Starts a new master, which has only the job log. Its workers are gone, and its unfinished jobs start again.
-    pub fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         self.workers().into_iter().for_each(|worker| self.lose(worker));
         self.messages.clear();
         self.checks = StorageChecks::new(self.rng.within(0..u64::MAX), self.recorded.clone(), self.roots.clone());
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    pub fn submit(&mut self, reads: bool, writes: bool) -> JobId {
+    pub(super) fn submit(&mut self, reads: bool, writes: bool) -> JobId {
         let needs = StorageNeeds { inputs: Vec::from_iter(reads.then(input)), output: writes.then(|| self.dir.into()) };
         let job = JobId(self.runs.len() as u64 + 1);
         self.runs.insert(job, Run { needs, ..Run::default() });
@@ -183,7 +183,7 @@ impl World {
     }
 
     /// Runs until the job ends.
-    pub fn finish(&mut self, job: JobId) -> &Run {
+    pub(super) fn finish(&mut self, job: JobId) -> &Run {
         let deadline = self.now + 120_000;
         while self.runs[&job].end.is_none() {
             assert!(self.now < deadline, "job {job} does not end: {:?}", self.checks.explain(job));
@@ -192,7 +192,7 @@ impl World {
         &self.runs[&job]
     }
 
-    pub fn pass(&mut self, ms: Millis) {
+    pub(super) fn pass(&mut self, ms: Millis) {
         let end = self.now + ms;
         loop {
             let tick_at = (self.now / TICK_MS + 1) * TICK_MS;
@@ -211,7 +211,7 @@ impl World {
     }
 
     /// Returns the workers that the status names.
-    pub fn blamed(&self) -> BTreeSet<String> {
+    pub(super) fn blamed(&self) -> BTreeSet<String> {
         self.checks.faults().into_iter().map(|(node, ..)| node.to_string()).collect()
     }
 
@@ -223,7 +223,7 @@ impl World {
         self.messages.insert((*at, self.serial), (node, message));
     }
 
-    pub fn step(&mut self, event: StorageEvent) {
+    pub(super) fn step(&mut self, event: StorageEvent) {
         for effect in self.checks.step(self.now, event) {
             match effect {
                 StorageEffect::Probe { to, probe, request } => {
