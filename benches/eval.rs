@@ -298,7 +298,7 @@ mod bare {
         Ok(Json(serde_json::json!({ "type": "float", "value": value })))
     }
 
-    pub fn serve(port: u16) -> anyhow::Result<()> {
+    pub(crate) fn serve(port: u16) -> anyhow::Result<()> {
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(async {
             let router = axum::Router::new().route("/v1/eval", axum::routing::post(evaluate));
             let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await?;

@@ -7,17 +7,17 @@ use std::path::Path;
 use std::process::Command;
 
 /// A running `delay.py`, through which the hosts' packets pass.
-pub struct DelayedNetwork(Node);
+pub(crate) struct DelayedNetwork(Node);
 
 #[derive(Debug)]
-pub struct PacketCounts {
+pub(crate) struct PacketCounts {
     pub forwarded: u64,
     pub dropped: u64,
 }
 
 impl DelayedNetwork {
     /// Starts `delay.py` with `args`, and writes its log to `directory`.
-    pub fn start(args: &[&str], directory: &Path) -> Self {
+    pub(crate) fn start(args: &[&str], directory: &Path) -> Self {
         let mut command = Command::new("python3");
         command.args(["-c", include_str!("delay.py")]).args(args);
         let mut node = Node::launch(command, directory.join("delay"));
@@ -28,7 +28,7 @@ impl DelayedNetwork {
         Self(node)
     }
 
-    pub fn stop(mut self) -> PacketCounts {
+    pub(crate) fn stop(mut self) -> PacketCounts {
         self.0.signal(Signal::SIGTERM);
         assert!(self.0.wait(START_TIMEOUT).success(), "{}", self.0.logged());
         let counts: Value = serde_json::from_str(self.0.logged().lines().last().expect("a line")).expect("JSON");

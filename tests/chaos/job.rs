@@ -11,7 +11,7 @@ const JOB_SECONDS: f64 = 4.0;
 /// Approximate speed of one executor. It is not measured, because a measurement under load would shorten the job.
 const POINTS_PER_SECOND: f64 = 12e6;
 /// Timeout for the job: ten times what the slowest scenario takes.
-pub const JOB_TIMEOUT: Duration = Duration::from_secs(200);
+pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(200);
 const FORMULA: &str =
     "math::sin(x) * math::exp(-x * x / 50.0) + if(x > 3.0 && x < 4.0, math::sqrt(x), x / (x * x + 1.0))";
 const REDUCE: &str = "count,sum,mean,min,max,argmax,variance,histogram(-10,10,20),quantile(0.9)";
@@ -39,7 +39,7 @@ fn reference() -> (u64, String) {
 }
 
 /// A job that runs on a cluster while the test injects faults.
-pub struct Job {
+pub(crate) struct Job {
     client: Child,
     expected: String,
     started: Instant,
@@ -47,7 +47,7 @@ pub struct Job {
 
 impl Job {
     /// Starts the job with a client command, and waits until a tenth of its rows are done.
-    pub fn start(cluster: &Cluster, client: impl FnOnce(&[&str]) -> Command) -> Self {
+    pub(crate) fn start(cluster: &Cluster, client: impl FnOnce(&[&str]) -> Command) -> Self {
         let (points, expected) = reference();
         let args = job_args(points);
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -58,7 +58,7 @@ impl Job {
     }
 
     /// Waits for the job, and asserts that its result is bit-identical and that each row was counted once.
-    pub fn finish(mut self, cluster: &Cluster) {
+    pub(crate) fn finish(mut self, cluster: &Cluster) {
         wait_for("the end of the job", JOB_TIMEOUT, || self.client.try_wait().expect("waitable"));
         let output = self.client.wait_with_output().expect("output");
         assert!(output.status.success(), "{output:?}\n{}", cluster.master.logged());

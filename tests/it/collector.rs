@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 /// A span, with the resource attributes of the process that exported it.
 #[derive(Clone, Debug)]
-pub struct Collected {
+pub(crate) struct Collected {
     pub trace_id: String,
     pub id: String,
     pub parent: String,
@@ -28,20 +28,20 @@ pub struct Collected {
 }
 
 impl Collected {
-    pub fn service(&self) -> &str {
+    pub(crate) fn service(&self) -> &str {
         &self.resource["service.name"]
     }
 }
 
 /// A running collector, which stops on drop.
-pub struct Collector {
+pub(crate) struct Collector {
     pub url: String,
     spans: Arc<Mutex<Vec<Collected>>>,
     _runtime: tokio::runtime::Runtime,
 }
 
 impl Collector {
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         let spans = Arc::new(Mutex::new(Vec::new()));
@@ -55,7 +55,7 @@ impl Collector {
         Self { url, spans, _runtime: runtime }
     }
 
-    pub fn spans(&self) -> Vec<Collected> {
+    pub(crate) fn spans(&self) -> Vec<Collected> {
         self.spans.lock().clone()
     }
 }

@@ -40,14 +40,14 @@ fn get(cluster: &Cluster, path: &str, accept: &str) -> (u16, Vec<u8>) {
     (status, answer.split_off(head))
 }
 
-pub fn scrape(cluster: &Cluster, accept: &str) -> String {
+pub(crate) fn scrape(cluster: &Cluster, accept: &str) -> String {
     let (status, body) = get(cluster, "/metrics", accept);
     assert_eq!(status, 200);
     String::from_utf8(body).expect("text")
 }
 
 /// Returns the sum of the series of `name` that have all of `labels`.
-pub fn sum(text: &str, name: &str, labels: &[&str]) -> f64 {
+pub(crate) fn sum(text: &str, name: &str, labels: &[&str]) -> f64 {
     let lines = text.lines().filter(|line| {
         let rest = line.strip_prefix(name).unwrap_or("x");
         (rest.starts_with('{') || rest.starts_with(' ')) && labels.iter().all(|label| rest.contains(label))

@@ -24,7 +24,7 @@ fn library() -> Option<PathBuf> {
 }
 
 #[derive(Clone)]
-pub struct Clock {
+pub(crate) struct Clock {
     /// Path of libfaketime. If it is not installed, the clock shows the real time.
     library: Option<PathBuf>,
     /// File from which processes read the clock's offset.
@@ -49,26 +49,26 @@ impl Drop for Ahead {
 
 impl Clock {
     /// Returns a clock that currently shows `unix_s`.
-    pub fn at(unix_s: i64, dir: &Path) -> Self {
+    pub(crate) fn at(unix_s: i64, dir: &Path) -> Self {
         let clock = Self::true_one(dir);
         clock.jump(unix_s - clock.unix_s());
         clock
     }
 
     /// Returns a clock that shows the real time until it jumps.
-    pub fn true_one(dir: &Path) -> Self {
+    pub(crate) fn true_one(dir: &Path) -> Self {
         let clock = Self { library: library(), file: dir.join("clock"), ahead_s: Arc::default() };
         symlink(&clock.file, dir.join(HOME_FILE)).expect("a second name of the clock's file");
         clock.jump(0);
         clock
     }
 
-    pub fn can_jump(&self) -> bool {
+    pub(crate) fn can_jump(&self) -> bool {
         self.library.is_some()
     }
 
     /// Moves the clock forward, or back if `seconds` is negative.
-    pub fn jump(&self, seconds: i64) {
+    pub(crate) fn jump(&self, seconds: i64) {
         if !self.can_jump() {
             return;
         }
@@ -79,19 +79,19 @@ impl Clock {
         fs::rename(next, &self.file).expect("the clock's file");
     }
 
-    pub fn now(&self) -> SystemTime {
+    pub(crate) fn now(&self) -> SystemTime {
         let (now, ahead_s) = (SystemTime::now(), self.ahead_s.0.load(Ordering::Relaxed));
         let by = Duration::from_secs(ahead_s.unsigned_abs());
         if ahead_s < 0 { now - by } else { now + by }
     }
 
-    pub fn unix_s(&self) -> i64 {
+    pub(crate) fn unix_s(&self) -> i64 {
         let since = self.now().duration_since(SystemTime::UNIX_EPOCH).expect("a time after 1970");
         since.as_secs().cast_signed()
     }
 
     /// Makes the process of `command` use this clock.
-    pub fn show_to(&self, command: &mut Command) {
+    pub(crate) fn show_to(&self, command: &mut Command) {
         if let Some(library) = &self.library {
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", &self.file);
             command.env("HOME", self.file.with_file_name(""));

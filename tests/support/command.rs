@@ -7,10 +7,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub const DEADLINE: Duration = Duration::from_secs(120);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
-pub struct Ran {
+pub(crate) struct Ran {
     pub code: Option<i32>,
     pub out: String,
     pub err: String,
@@ -18,54 +18,54 @@ pub struct Ran {
 
 impl Ran {
     #[track_caller]
-    pub fn ok(self) -> String {
+    pub(crate) fn ok(self) -> String {
         assert_eq!((self.code, self.err.as_str()), (Some(0), ""), "{self:?}");
         self.out
     }
 
     /// Asserts that the command succeeded with a warning that contains `part`, and returns its stdout.
     #[track_caller]
-    pub fn warns(self, part: &str) -> String {
+    pub(crate) fn warns(self, part: &str) -> String {
         assert!(self.code == Some(0) && self.err.starts_with("warning: ") && self.err.contains(part), "{self:?}");
         self.out
     }
 
     #[track_caller]
-    pub fn fails(self, code: i32) -> String {
+    pub(crate) fn fails(self, code: i32) -> String {
         assert_eq!(self.code, Some(code), "{self:?}");
         self.err
     }
 
     /// Asserts that the command exited with `code`, and returns its stdout and stderr.
     #[track_caller]
-    pub fn ends(self, code: i32) -> (String, String) {
+    pub(crate) fn ends(self, code: i32) -> (String, String) {
         assert_eq!(self.code, Some(code), "{self:?}");
         (self.out, self.err)
     }
 }
 
 /// Prefix of the line that an unoptimised build prints during a long job.
-pub const PROFILE_HINT: &str = "note: this is an unoptimised build";
+pub(crate) const PROFILE_HINT: &str = "note: this is an unoptimised build";
 
-pub fn quipu(args: &[&str]) -> Command {
+pub(crate) fn quipu(args: &[&str]) -> Command {
     let mut command = environment::quipu();
     command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
-pub fn run(args: &[&str]) -> Ran {
+pub(crate) fn run(args: &[&str]) -> Ran {
     finish(quipu(args).spawn().expect("start quipu"), Vec::new())
 }
 
-pub fn run_in(dir: &Path, args: &[&str]) -> Ran {
+pub(crate) fn run_in(dir: &Path, args: &[&str]) -> Ran {
     finish(quipu(args).current_dir(dir).spawn().expect("start quipu"), Vec::new())
 }
 
-pub fn run_with(args: &[&str], input: impl Into<Vec<u8>>) -> Ran {
+pub(crate) fn run_with(args: &[&str], input: impl Into<Vec<u8>>) -> Ran {
     finish(quipu(args).stdin(Stdio::piped()).spawn().expect("start quipu"), input.into())
 }
 
-pub fn finish(mut child: Child, input: Vec<u8>) -> Ran {
+pub(crate) fn finish(mut child: Child, input: Vec<u8>) -> Ran {
     let writer = child.stdin.take().map(|mut stdin| {
         thread::spawn(move || {
             // The command may exit before it has read all its input.
@@ -97,7 +97,7 @@ pub fn finish(mut child: Child, input: Vec<u8>) -> Ran {
 }
 
 #[track_caller]
-pub fn wait(child: &mut Child) -> ExitStatus {
+pub(crate) fn wait(child: &mut Child) -> ExitStatus {
     let started = Instant::now();
     loop {
         if let Some(status) = child.try_wait().expect("wait for quipu") {
@@ -112,17 +112,17 @@ pub fn wait(child: &mut Child) -> ExitStatus {
 }
 
 #[track_caller]
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     wait_for(what, DEADLINE, || holds().then_some(()));
 }
 
 /// Sends SIGINT, as Ctrl-C does.
-pub fn interrupt(child: &Child) {
+pub(crate) fn interrupt(child: &Child) {
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).expect("a process id"));
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).expect("interrupt quipu");
 }
 
-pub fn names(dir: &Path) -> Vec<String> {
+pub(crate) fn names(dir: &Path) -> Vec<String> {
     let mut names: Vec<String> = std::fs::read_dir(dir)
         .expect("read the directory")
         .map(|entry| entry.expect("read the directory").file_name().to_string_lossy().into_owned())

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 /// A tmpfs that is unmounted on drop.
-pub struct SmallDisk {
+pub(crate) struct SmallDisk {
     pub path: PathBuf,
 }
 
 impl SmallDisk {
     /// Mounts a tmpfs at `disk` in `dir`. Returns `None` if this user may not mount.
-    pub fn mount(dir: &Path, size: &str) -> Option<Self> {
+    pub(crate) fn mount(dir: &Path, size: &str) -> Option<Self> {
         let path = dir.join("disk");
         fs::create_dir(&path).expect("a directory");
         let options = format!("size={size}");
@@ -24,7 +24,7 @@ impl SmallDisk {
         None
     }
 
-    pub fn remount(&self, option: &str) {
+    pub(crate) fn remount(&self, option: &str) {
         let output = self.try_remount(option);
         assert!(output.status.success(), "{option}: {output:?}");
     }
@@ -34,7 +34,7 @@ impl SmallDisk {
     }
 
     /// Resizes the file system so that `bytes` are free.
-    pub fn leave(&self, bytes: u64) {
+    pub(crate) fn leave(&self, bytes: u64) {
         // Retry, because a size below the used space is refused, and a master may write before the remount.
         wait_for("a smaller disk", START_TIMEOUT, || {
             let disk = nix::sys::statvfs::statvfs(&self.path).expect("a disk");

@@ -13,18 +13,18 @@ fn home() -> String {
     format!("{}/home-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id())
 }
 
-pub fn quipu() -> Command {
+pub(crate) fn quipu() -> Command {
     command_for_build(&binary())
 }
 
-pub fn binary() -> OsString {
+pub(crate) fn binary() -> OsString {
     // Cargo builds the binary only for the tests of its own package.
     let built = || option_env!("CARGO_BIN_EXE_quipu").map(OsString::from);
     std::env::var_os("QUIPU_BIN").or_else(built).expect("QUIPU_BIN names the binary; scripts/bench sets it")
 }
 
 /// Returns a command that runs `binary` without the caller's settings.
-pub fn command_for_build(binary: &OsStr) -> Command {
+pub(crate) fn command_for_build(binary: &OsStr) -> Command {
     let mut command = Command::new(binary);
     clear_environment(&mut command, std::env::vars_os().map(|(name, _)| name));
     command.stdin(Stdio::null());
@@ -32,7 +32,7 @@ pub fn command_for_build(binary: &OsStr) -> Command {
 }
 
 /// Removes the variables in `names`, except [`KEPT`]. Avoids `env_clear`, which [`copy_environment`] cannot see.
-pub fn clear_environment(command: &mut Command, names: impl Iterator<Item = OsString>) {
+pub(crate) fn clear_environment(command: &mut Command, names: impl Iterator<Item = OsString>) {
     for name in names.filter(|name| !KEPT.iter().any(|kept| name == OsStr::new(kept))) {
         command.env_remove(name);
     }
@@ -40,7 +40,7 @@ pub fn clear_environment(command: &mut Command, names: impl Iterator<Item = OsSt
 }
 
 /// Gives `to` the environment of `from`: for a shell, a terminal session or another host that runs the binary.
-pub fn copy_environment(from: &Command, to: &mut Command) {
+pub(crate) fn copy_environment(from: &Command, to: &mut Command) {
     for (name, value) in from.get_envs() {
         match value {
             Some(value) => to.env(name, value),

@@ -13,19 +13,19 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// A source of random decisions.
-pub struct Choices<'a> {
+pub(crate) struct Choices<'a> {
     state: u64,
     /// The fuzzer's remaining input. Once it is used up, decisions come from `state`.
     bytes: &'a [u8],
 }
 
 impl<'a> Choices<'a> {
-    pub fn from_seed(seed: u64) -> Self {
+    pub(crate) fn from_seed(seed: u64) -> Self {
         Self { state: seed, bytes: &[] }
     }
 
     #[allow(dead_code, reason = "the fuzz target's entry")]
-    pub fn from_bytes(bytes: &'a [u8]) -> Self {
+    pub(crate) fn from_bytes(bytes: &'a [u8]) -> Self {
         Self { state: 0, bytes }
     }
 
@@ -573,7 +573,7 @@ fn texts(rows: usize, kind: usize, mut next: impl FnMut() -> u64) -> Texts {
 }
 
 /// Generates a block whose columns hold edge cases, ordinary values or both. Some columns have nulls.
-pub fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
+pub(crate) fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
     let mut columns = Vec::new();
     let mut nulls = Vec::new();
     for (_, ty) in COLUMNS {
@@ -616,14 +616,19 @@ pub fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
 ///
 /// # Panics
 /// If a tier differs from evalexpr in a value's bits, in its type, or in which rows fail.
-pub fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
+pub(crate) fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
     let text = formula(choices);
     let definitions = Definitions::parse(&DEFINITIONS.map(String::from), &FormulaLimits::default(), &[]);
     compare_formula(&text, &definitions.expect("definitions"), choices, block)
 }
 
 /// Runs the comparison of [`compare`] on the formula `text`.
-pub fn compare_formula(text: &str, definitions: &Arc<Definitions>, choices: &mut Choices<'_>, block: &Block) -> usize {
+pub(crate) fn compare_formula(
+    text: &str,
+    definitions: &Arc<Definitions>,
+    choices: &mut Choices<'_>,
+    block: &Block,
+) -> usize {
     let limits = FormulaLimits::default();
     let Ok(formula) = Formula::parse_with(text, &limits, definitions) else { return 0 };
     let columns = COLUMNS.map(|(name, ty)| (name.to_owned(), ty));

@@ -16,7 +16,7 @@ fn ip(args: &[&str]) -> Result<(), String> {
 }
 
 /// Network namespaces for a master and for each worker. A veth pair connects each worker to the master.
-pub struct Hosts {
+pub(crate) struct Hosts {
     prefix: String,
     pub workers: usize,
     owned: bool,
@@ -24,7 +24,7 @@ pub struct Hosts {
 
 impl Hosts {
     /// Creates the namespaces, which are deleted on drop.
-    pub fn new(workers: usize) -> Result<Self, String> {
+    pub(crate) fn new(workers: usize) -> Result<Self, String> {
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let hosts = Self { prefix: format!("qp{}x{number}", std::process::id()), workers, owned: true };
         let master = hosts.master();
@@ -50,28 +50,28 @@ impl Hosts {
     }
 
     /// An address of the master's host that stays assigned when a veth pair goes down.
-    pub const HOME: &str = "10.77.255.1";
+    pub(crate) const HOME: &str = "10.77.255.1";
 
     /// Refers to the hosts that another process created, given the name of the master's namespace.
-    pub fn attach(master: &str, workers: usize) -> Self {
+    pub(crate) fn attach(master: &str, workers: usize) -> Self {
         let prefix = master.strip_suffix('m').expect("the name of a master's host").to_owned();
         Self { prefix, workers, owned: false }
     }
 
-    pub fn master(&self) -> String {
+    pub(crate) fn master(&self) -> String {
         format!("{}m", self.prefix)
     }
 
-    pub fn worker(&self, worker: usize) -> String {
+    pub(crate) fn worker(&self, worker: usize) -> String {
         format!("{}w{worker}", self.prefix)
     }
 
     /// Returns the address of the master's (1) or the worker's (2) end of a worker's veth pair.
-    pub fn address(&self, worker: usize, host: u8) -> String {
+    pub(crate) fn address(&self, worker: usize, host: u8) -> String {
         format!("10.77.{worker}.{host}")
     }
 
-    pub fn on(&self, host: &str, command: &Command) -> Command {
+    pub(crate) fn on(&self, host: &str, command: &Command) -> Command {
         let mut there = Command::new("ip");
         there.args(["netns", "exec", host]).arg(command.get_program()).args(command.get_args());
         copy_environment(command, &mut there);
@@ -80,7 +80,7 @@ impl Hosts {
     }
 
     /// Firewalls a worker's host: drops all incoming UDP, and all incoming TCP whose source port is not `port`.
-    pub fn let_in_only_answers_of(&self, worker: usize, port: &str) {
+    pub(crate) fn let_in_only_answers_of(&self, worker: usize, port: &str) {
         let (name, end) = (self.worker(worker), format!("w{worker}"));
         let rule = |args: &[&str]| ip(&[&["-n", &name, "rule"], args].concat()).expect("a rule of routing");
         // A packet is delivered only if it reaches the `local` routing table, so the blackhole rules go first.
@@ -92,14 +92,14 @@ impl Hosts {
     }
 
     /// Adds (`add`) or removes (`del`) a rule that drops the packets from one worker's host to another.
-    pub fn black_hole(&self, change: &str, from: usize, to: usize) {
+    pub(crate) fn black_hole(&self, change: &str, from: usize, to: usize) {
         let (from, to) = (self.address(from, 2), self.address(to, 2));
         ip(&["-n", &self.master(), "rule", change, "pref", "100", "from", &from, "to", &to, "blackhole"])
             .expect("a rule of routing");
     }
 
     /// Sets a worker's veth pair `down` or `up`.
-    pub fn cable(&self, worker: usize, state: &str) {
+    pub(crate) fn cable(&self, worker: usize, state: &str) {
         ip(&["-n", &self.master(), "link", "set", &format!("m{worker}"), state]).expect("the veth pair exists");
     }
 }

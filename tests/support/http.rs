@@ -19,40 +19,40 @@ const BODY_BYTES_MAX: u64 = 64 << 20;
 
 /// A complete response.
 #[derive(Debug)]
-pub struct Answer {
+pub(crate) struct Answer {
     pub status: u16,
     pub media_type: String,
     pub body: Vec<u8>,
 }
 
 impl Answer {
-    pub fn json(&self) -> serde_json::Value {
+    pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    pub fn code(&self) -> String {
+    pub(crate) fn code(&self) -> String {
         self.json()["code"].as_str().unwrap_or_default().to_owned()
     }
 
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         matches!(self.status, 429 | 503)
     }
 }
 
 /// A bearer token that clients share, so that one renewal applies to all. An empty token is not sent.
 #[derive(Clone)]
-pub struct Token(Arc<Mutex<String>>);
+pub(crate) struct Token(Arc<Mutex<String>>);
 
 impl Token {
-    pub fn new(text: &str) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         Self(Arc::new(Mutex::new(text.to_owned())))
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.0.lock().clone()
     }
 
-    pub fn renew(&self, text: &str) {
+    pub(crate) fn renew(&self, text: &str) {
         text.clone_into(&mut self.0.lock());
     }
 }
@@ -62,7 +62,7 @@ trait Socket: Read + Write + Send + Sync {}
 impl<S: Read + Write + Send + Sync> Socket for S {}
 
 /// An HTTP client that reconnects after its connection breaks.
-pub struct Client {
+pub(crate) struct Client {
     /// Addresses of the masters. Requests go to the first.
     addresses: Vec<SocketAddr>,
     token: Token,
@@ -73,22 +73,22 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(address: SocketAddr, token: &str) -> Self {
+    pub(crate) fn new(address: SocketAddr, token: &str) -> Self {
         Self::with(address, Token::new(token)).with_timeout(START_TIMEOUT)
     }
 
     /// Sets the timeout of later connections, for a test that needs a response and will not retry.
-    pub fn with_timeout(self, timeout: Duration) -> Self {
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
     /// Returns a client whose token can be renewed.
-    pub fn with(address: SocketAddr, token: Token) -> Self {
+    pub(crate) fn with(address: SocketAddr, token: Token) -> Self {
         Self::for_masters(vec![address], token, None)
     }
 
     /// Returns a client that tries the next master after a failure. It uses TLS if given a CA certificate in PEM.
-    pub fn for_masters(addresses: Vec<SocketAddr>, token: Token, authority: Option<&str>) -> Self {
+    pub(crate) fn for_masters(addresses: Vec<SocketAddr>, token: Token, authority: Option<&str>) -> Self {
         let tls = authority.map(|pem| {
             quipu_net::trust::install_crypto_provider();
             let mut config = http_client_config(pem.as_bytes()).expect("an authority");
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// Returns a copy of this client with its own connection, which starts at a random master.
-    pub fn another(&self) -> Self {
+    pub(crate) fn another(&self) -> Self {
         let mut addresses = self.addresses.clone();
         addresses.rotate_left(rand::random_range(0..self.addresses.len()));
         Self { addresses, token: self.token.clone(), tls: self.tls.clone(), timeout: self.timeout, stream: None }
@@ -117,7 +117,13 @@ impl Client {
     }
 
     /// Sends a request once. After an error, the master may or may not have received it.
-    pub fn ask(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> io::Result<Answer> {
+    pub(crate) fn ask(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> io::Result<Answer> {
         let answer = self.exchange(method, path, headers, body);
         if self.addresses.len() > 1 && !answer.as_ref().is_ok_and(|answer| answer.status != 503) {
             self.addresses.rotate_left(1);
@@ -154,13 +160,13 @@ impl Client {
         Ok(answer)
     }
 
-    pub fn get(&mut self, path: &str) -> io::Result<Answer> {
+    pub(crate) fn get(&mut self, path: &str) -> io::Result<Answer> {
         self.ask("GET", path, &[], b"")
     }
 
     /// Waits until the explanation of a job contains `part`.
     #[track_caller]
-    pub fn wait_until_explained(&mut self, job: u64, part: &str) {
+    pub(crate) fn wait_until_explained(&mut self, job: u64, part: &str) {
         let path = format!("/v1/jobs/{job}/explain");
         wait_for(part, 2 * START_TIMEOUT, || {
             self.get(&path).ok().filter(|answer| String::from_utf8_lossy(&answer.body).contains(part))

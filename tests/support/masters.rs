@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 /// Number of masters in a cluster. Hosts are numbered masters first, then workers.
-pub const MASTERS: usize = 3;
+pub(crate) const MASTERS: usize = 3;
 
 /// Where the nodes listen.
-pub enum Site {
+pub(crate) enum Site {
     Loopback,
     /// Masters serve HTTP on all interfaces, and so use TLS. Clients still connect over loopback.
     Tls,
@@ -28,7 +28,7 @@ pub enum Site {
     Hosts(Hosts),
 }
 
-pub struct Ensemble {
+pub(crate) struct Ensemble {
     pub workers: BTreeMap<usize, Node>,
     pub masters: BTreeMap<usize, Node>,
     /// Node ids of the workers. A restarted worker gets a new id.
@@ -49,13 +49,13 @@ pub struct Ensemble {
     pub dir: tempfile::TempDir,
 }
 
-pub fn name(master: usize) -> String {
+pub(crate) fn name(master: usize) -> String {
     format!("m{master}")
 }
 
 impl Ensemble {
     /// Prepares the secret and the ports, but starts no node.
-    pub fn new(site: Site) -> Self {
+    pub(crate) fn new(site: Site) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let secret = dir.path().join("secret");
         fs::write(&secret, quipu().args(["secret", "new"]).output().expect("secret").stdout).expect("secret file");
@@ -83,7 +83,7 @@ impl Ensemble {
     }
 
     /// Starts all masters and `workers` workers, and waits until they are ready.
-    pub fn start_all(&mut self, workers: usize) {
+    pub(crate) fn start_all(&mut self, workers: usize) {
         (0..MASTERS).for_each(|master| self.start(master));
         (0..workers).for_each(|worker| self.start_worker(worker));
         self.wait_until_well();
@@ -98,23 +98,23 @@ impl Ensemble {
     }
 
     /// Returns a master's addresses for HTTP, links, gossip and its peers.
-    pub fn addresses(&self, master: usize) -> [String; 4] {
+    pub(crate) fn addresses(&self, master: usize) -> [String; 4] {
         std::array::from_fn(|port| format!("{}:{}", self.ip(master), self.ports[4 * master + port]))
     }
 
     /// Returns the directory that holds all files of a master.
-    pub fn home(&self, master: usize) -> PathBuf {
+    pub(crate) fn home(&self, master: usize) -> PathBuf {
         let home = self.dir.path().join(name(master));
         fs::create_dir_all(&home).expect("a directory");
         home
     }
 
     /// Returns a master's data directory, which lies under the mount point of a [`SmallDisk`](super::disk::SmallDisk).
-    pub fn data(&self, master: usize) -> PathBuf {
+    pub(crate) fn data(&self, master: usize) -> PathBuf {
         self.home(master).join("disk/data")
     }
 
-    pub fn launch(&mut self, host: usize, name: &str, args: &[&str]) -> Node {
+    pub(crate) fn launch(&mut self, host: usize, name: &str, args: &[&str]) -> Node {
         let mut command = self.builds.get(&host).map_or_else(quipu, |build| command_for_build(build));
         command.args(args).args(["--node-id", name, "--advertise", &self.ip(host), "--log-format", "json"]);
         command.arg("--secret-file").arg(self.dir.path().join("secret")).envs(self.settings.iter().copied());
@@ -132,7 +132,7 @@ impl Ensemble {
     }
 
     /// Starts a master with the extra arguments `more`. Its log is not replicated unless they say so.
-    pub fn start_alone(&mut self, master: usize, more: &[&str]) {
+    pub(crate) fn start_alone(&mut self, master: usize, more: &[&str]) {
         let ([mut http, rpc, gossip, _], data) = (self.addresses(master), self.data(master));
         if matches!(self.site, Site::Tls) {
             http = http.replace("127.0.0.1", "0.0.0.0");
@@ -143,13 +143,13 @@ impl Ensemble {
         self.masters.insert(master, node);
     }
 
-    pub fn start_with(&mut self, master: usize, more: &[&str]) {
+    pub(crate) fn start_with(&mut self, master: usize, more: &[&str]) {
         let [.., peers] = self.addresses(master);
         self.start_alone(master, &[&["--peers", &peers], more].concat());
     }
 
     /// Starts a master, unless it is running.
-    pub fn start(&mut self, master: usize) {
+    pub(crate) fn start(&mut self, master: usize) {
         if !self.masters.contains_key(&master) {
             let more: &[&str] = if self.expects {
                 &["--expect", "3"]
@@ -163,7 +163,7 @@ impl Ensemble {
     }
 
     /// Gives each master the link and peer ports of the next one. No master may be running.
-    pub fn swap_addresses(&mut self) {
+    pub(crate) fn swap_addresses(&mut self) {
         for port in [1, 3] {
             self.ports.swap(port, 4 + port);
             self.ports.swap(4 + port, 8 + port);
@@ -171,14 +171,14 @@ impl Ensemble {
     }
 
     /// Replaces the directory `to` with a copy of `from`.
-    pub fn copy_directory(from: &Path, to: &Path) {
+    pub(crate) fn copy_directory(from: &Path, to: &Path) {
         let _ = fs::remove_dir_all(to);
         fs::create_dir_all(to.parent().expect("a parent")).expect("a directory");
         assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
     }
 
     /// Blocks every sync of a master until the result is dropped. Returns `None` if strace is missing or not permitted.
-    pub fn hang_disk(&self, master: usize) -> Option<Node> {
+    pub(crate) fn hang_disk(&self, master: usize) -> Option<Node> {
         let pid = self.masters[&master].pid().to_string();
         let mut strace = Command::new("strace");
         strace.args(["-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-p", &pid]);
@@ -191,7 +191,7 @@ impl Ensemble {
         is_attached.then_some(node)
     }
 
-    pub fn start_worker(&mut self, worker: usize) {
+    pub(crate) fn start_worker(&mut self, worker: usize) {
         if !self.workers.contains_key(&worker) {
             let (name, gossip) = (format!("w{worker}-{}", self.starts), format!("{}:0", self.ip(MASTERS + worker)));
             let node = self.launch(MASTERS + worker, &name, &["worker", "--gossip", &gossip, "--slots", "1"]);
@@ -201,29 +201,29 @@ impl Ensemble {
     }
 
     /// Kills a master with SIGKILL.
-    pub fn kill(&mut self, master: usize) {
+    pub(crate) fn kill(&mut self, master: usize) {
         self.masters.remove(&master);
     }
 
     /// Stops a master with SIGTERM, as a service manager does.
-    pub fn stop(&mut self, master: usize) {
+    pub(crate) fn stop(&mut self, master: usize) {
         let mut node = self.masters.remove(&master).expect("it runs");
         node.signal(Signal::SIGTERM);
         assert!(node.wait(START_TIMEOUT).success(), "{}", node.logged());
     }
 
     /// Returns a client of `masters`, which tries the next one after a failure.
-    pub fn client_of(&self, masters: impl IntoIterator<Item = usize>) -> Client {
+    pub(crate) fn client_of(&self, masters: impl IntoIterator<Item = usize>) -> Client {
         let address = |master| self.addresses(master)[0].parse::<SocketAddr>().expect("an address");
         Client::for_masters(masters.into_iter().map(address).collect(), self.token.clone(), self.authority.as_deref())
     }
 
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         self.client_of(self.masters.keys().copied())
     }
 
     /// Returns a client command that addresses all running masters.
-    pub fn command(&self, args: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let scheme = if self.authority.is_some() { "https" } else { "http" };
         let urls: Vec<String> =
             self.masters.keys().map(|master| format!("{scheme}://{}", self.addresses(*master)[0])).collect();
@@ -232,18 +232,18 @@ impl Ensemble {
         command
     }
 
-    pub fn run(&self, args: &[&str]) -> Output {
+    pub(crate) fn run(&self, args: &[&str]) -> Output {
         self.command(args).output().expect("client runs")
     }
 
     #[track_caller]
-    pub fn output(&self, args: &[&str]) -> String {
+    pub(crate) fn output(&self, args: &[&str]) -> String {
         succeeded(self.run(args))
     }
 
     /// Polls the leader's list of masters until `found` returns a value.
     #[track_caller]
-    pub fn wait_for_masters<T>(&self, what: &str, found: impl Fn(&[MasterView]) -> Option<T>) -> T {
+    pub(crate) fn wait_for_masters<T>(&self, what: &str, found: impl Fn(&[MasterView]) -> Option<T>) -> T {
         let mut client = self.client();
         wait_for(what, 2 * START_TIMEOUT, || {
             found(&serde_json::from_slice::<MasterList>(&client.get(MASTERS_PATH).ok()?.body).ok()?.masters)
@@ -251,13 +251,13 @@ impl Ensemble {
     }
 
     #[track_caller]
-    pub fn leader(&self) -> usize {
+    pub(crate) fn leader(&self) -> usize {
         self.wait_for_masters("a leader", |masters| masters.iter().find(|master| master.leader)?.id[1..].parse().ok())
     }
 
     /// Waits until each running master is ready, votes, and has caught up.
     #[track_caller]
-    pub fn wait_until_well(&self) {
+    pub(crate) fn wait_until_well(&self) {
         for &master in self.masters.keys() {
             let mut client = self.client_of([master]);
             wait_for("a master that is ready", 2 * START_TIMEOUT, || {
@@ -277,7 +277,7 @@ impl Ensemble {
 
     /// Waits until the leader lists exactly the running workers.
     #[track_caller]
-    pub fn wait_for_workers(&self) {
+    pub(crate) fn wait_for_workers(&self) {
         let running: BTreeSet<&str> = self.workers.keys().map(|worker| self.names[worker].as_str()).collect();
         let mut client = self.client();
         wait_for(&format!("the workers {running:?}"), START_TIMEOUT, || {
@@ -288,12 +288,12 @@ impl Ensemble {
     }
 
     /// Returns how many times any master has become the leader.
-    pub fn leads(&self) -> usize {
+    pub(crate) fn leads(&self) -> usize {
         self.logged(|line| line.contains("\"this master leads\"")).len()
     }
 
     /// Returns the log lines that satisfy `is_wanted`, each prefixed with its file's path.
-    pub fn logged(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+    pub(crate) fn logged(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
         super::logged_in(self.dir.path(), is_wanted)
     }
 }

@@ -5,16 +5,16 @@
 #![allow(dead_code, reason = "each test binary uses its part")]
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
 
-pub mod clock;
-pub mod command;
-pub mod disk;
-pub mod environment;
-pub mod hosts;
-pub mod http;
-pub mod masters;
-pub mod tables;
+pub(crate) mod clock;
+pub(crate) mod command;
+pub(crate) mod disk;
+pub(crate) mod environment;
+pub(crate) mod hosts;
+pub(crate) mod http;
+pub(crate) mod masters;
+pub(crate) mod tables;
 
-pub use environment::quipu;
+pub(crate) use environment::quipu;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -28,7 +28,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 /// Timeout for the start of a node, and for similar waits. It only ends a test that hangs, so it allows for heavy load.
-pub const START_TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Shortest pause between two polls of a condition.
 const POLL: Duration = Duration::from_millis(5);
 /// Longest pause between two polls of a condition.
@@ -38,7 +38,7 @@ const POLL_MAX: Duration = Duration::from_millis(100);
 ///
 /// The pause grows with the cost of a poll, so that a condition that starts a client does not occupy a core.
 #[track_caller]
-pub fn wait_for<T>(what: &str, time_limit: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn wait_for<T>(what: &str, time_limit: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + time_limit;
     loop {
         let polled = Instant::now();
@@ -50,7 +50,7 @@ pub fn wait_for<T>(what: &str, time_limit: Duration, mut condition: impl FnMut()
     }
 }
 
-pub struct Node {
+pub(crate) struct Node {
     child: Child,
     pub ready: Value,
     pub log: PathBuf,
@@ -59,7 +59,7 @@ pub struct Node {
 
 impl Node {
     /// Starts a node and waits for its `ready` line; a worker prints it once it is linked.
-    pub fn start(command: Command, log: PathBuf) -> Self {
+    pub(crate) fn start(command: Command, log: PathBuf) -> Self {
         let (mut node, receiver) = Self::spawn(command, log);
         let line = receiver.recv_timeout(START_TIMEOUT).unwrap_or_default();
         node.ready = serde_json::from_str(&line)
@@ -68,7 +68,7 @@ impl Node {
     }
 
     /// Starts a node without waiting for its `ready` line, for example a worker whose master may be down.
-    pub fn launch(command: Command, log: PathBuf) -> Self {
+    pub(crate) fn launch(command: Command, log: PathBuf) -> Self {
         Self::spawn(command, log).0
     }
 
@@ -88,49 +88,49 @@ impl Node {
         (Self { child, ready: Value::Null, log, ended: None }, receiver)
     }
 
-    pub fn pid(&self) -> Pid {
+    pub(crate) fn pid(&self) -> Pid {
         Pid::from_raw(i32::try_from(self.child.id()).expect("a process id"))
     }
 
-    pub fn address(&self, field: &str) -> String {
+    pub(crate) fn address(&self, field: &str) -> String {
         self.ready[field].as_str().unwrap_or_else(|| panic!("{field} in {}", self.ready)).to_owned()
     }
 
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         self.address("node_id")
     }
 
-    pub fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         kill(self.pid(), signal).expect("the process is there");
     }
 
     /// Sends SIGKILL, and waits for the process to exit.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         if self.ended.is_none() {
             let _ = self.child.kill();
             self.ended = self.child.wait().ok();
         }
     }
 
-    pub fn wait(&mut self, time_limit: Duration) -> ExitStatus {
+    pub(crate) fn wait(&mut self, time_limit: Duration) -> ExitStatus {
         let status = wait_for("the end of a node", time_limit, || self.child.try_wait().expect("waitable"));
         self.ended = Some(status);
         status
     }
 
     /// Returns the exit status and the last log lines, if the process has exited.
-    pub fn last_words(&mut self) -> Option<String> {
+    pub(crate) fn last_words(&mut self) -> Option<String> {
         let status = self.child.try_wait().expect("waitable")?;
         let log = self.logged();
         let last = log.lines().rev().take(5).collect::<Vec<_>>();
         Some(format!("{} has ended with {status}: {}", self.log.display(), last.join("\n")))
     }
 
-    pub fn logged(&self) -> String {
+    pub(crate) fn logged(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    pub fn peak_memory(&self) -> u64 {
+    pub(crate) fn peak_memory(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap_or_default();
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("VmHWM of a live process");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
@@ -146,7 +146,7 @@ impl Drop for Node {
 /// Builds a client command from its arguments.
 type MakeClient = Box<dyn Fn(&[&str]) -> Command + Send>;
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     /// Workers, in the order of their start. Dropped before the master.
     pub workers: Vec<Node>,
     pub master: Node,
@@ -157,12 +157,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn master() -> Self {
+    pub(crate) fn master() -> Self {
         Self::master_on("127.0.0.1:0", |command| command)
     }
 
     /// Starts a master that binds all its sockets to `bind`. `adapt` may change its command.
-    pub fn master_on(bind: &str, adapt: impl FnOnce(Command) -> Command) -> Self {
+    pub(crate) fn master_on(bind: &str, adapt: impl FnOnce(Command) -> Command) -> Self {
         // Replace port 0 with reserved ports, so that they are still free when the master restarts.
         let addresses = match bind.strip_suffix(":0") {
             Some(host) => free_ports::<3>().map(|port| format!("{host}:{port}")),
@@ -191,12 +191,12 @@ impl Cluster {
     }
 
     /// Restarts the master on the same addresses and data, killing it first if it is running.
-    pub fn restart_master(&mut self) {
+    pub(crate) fn restart_master(&mut self) {
         self.restart_master_with(|command| command);
     }
 
     /// Restarts the master with its command changed by `adapt`.
-    pub fn restart_master_with(&mut self, adapt: impl FnOnce(Command) -> Command) {
+    pub(crate) fn restart_master_with(&mut self, adapt: impl FnOnce(Command) -> Command) {
         let addresses = ["http", "rpc", "gossip"].map(|field| self.master.address(field));
         let [http, rpc, gossip] = addresses.each_ref().map(|address| address.rsplit('/').next().unwrap_or(address));
         let log = self.master.log.with_extension("again.log");
@@ -205,17 +205,21 @@ impl Cluster {
     }
 
     /// Wraps a cluster that `quipu up` manages. The `up` process stands in for the master.
-    pub fn around(up: Node, dir: tempfile::TempDir, client: impl Fn(&[&str]) -> Command + Send + 'static) -> Self {
+    pub(crate) fn around(
+        up: Node,
+        dir: tempfile::TempDir,
+        client: impl Fn(&[&str]) -> Command + Send + 'static,
+    ) -> Self {
         Self { workers: Vec::new(), master: up, dir, client: Some(Box::new(client)) }
     }
 
     /// Replaces the command through which clients reach the master.
-    pub fn through(&mut self, client: impl Fn(&[&str]) -> Command + Send + 'static) {
+    pub(crate) fn through(&mut self, client: impl Fn(&[&str]) -> Command + Send + 'static) {
         self.client = Some(Box::new(client));
     }
 
     /// Starts a master and `workers` single-slot workers, and waits until all are up.
-    pub fn start(workers: usize) -> Self {
+    pub(crate) fn start(workers: usize) -> Self {
         let mut cluster = Self::master();
         for _ in 0..workers {
             cluster.add_worker();
@@ -224,26 +228,26 @@ impl Cluster {
         cluster
     }
 
-    pub fn secret(&self) -> PathBuf {
+    pub(crate) fn secret(&self) -> PathBuf {
         self.dir.path().join("secret")
     }
 
     /// Returns the command of a single-slot worker that joins through `seed`.
-    pub fn worker_command(&self, seed: &str) -> Command {
+    pub(crate) fn worker_command(&self, seed: &str) -> Command {
         let mut command = quipu();
         command.args(["worker", "--seed", seed, "--rpc", "127.0.0.1:0", "--gossip", "127.0.0.1:0", "--slots", "1"]);
         command.args(["--cluster-id", "test", "--log-format", "json", "--secret-file"]).arg(self.secret());
         command
     }
 
-    pub fn add_worker(&mut self) -> usize {
+    pub(crate) fn add_worker(&mut self) -> usize {
         let log = self.dir.path().join(format!("worker-{}.log", self.workers.len()));
         let command = self.worker_command(&self.master.address("gossip"));
         self.workers.push(Node::start(command, log));
         self.workers.len() - 1
     }
 
-    pub fn client(&self, args: &[&str]) -> Command {
+    pub(crate) fn client(&self, args: &[&str]) -> Command {
         if let Some(client) = &self.client {
             return client(args);
         }
@@ -253,47 +257,47 @@ impl Cluster {
         command
     }
 
-    pub fn run(&self, args: &[&str]) -> Output {
+    pub(crate) fn run(&self, args: &[&str]) -> Output {
         self.client(args).output().expect("client runs")
     }
 
     /// Runs a client command that must succeed, and returns its stdout.
-    pub fn output(&self, args: &[&str]) -> String {
+    pub(crate) fn output(&self, args: &[&str]) -> String {
         let output = self.run(args);
         assert!(output.status.success(), "{args:?}: {output:?}");
         String::from_utf8(output.stdout).expect("UTF-8")
     }
 
-    pub fn nodes(&self) -> Vec<Value> {
+    pub(crate) fn nodes(&self) -> Vec<Value> {
         let nodes: Value = serde_json::from_str(&self.output(&["node", "list", "-O", "json"])).expect("JSON");
         nodes.as_array().or_else(|| nodes["nodes"].as_array()).expect("an array of nodes").clone()
     }
 
-    pub fn node_state(&self, id: &str) -> Option<String> {
+    pub(crate) fn node_state(&self, id: &str) -> Option<String> {
         let node = self.nodes().into_iter().find(|node| node["id"] == id)?;
         node["state"].as_str().map(ToOwned::to_owned)
     }
 
-    pub fn wait_for_workers(&self, count: usize) {
+    pub(crate) fn wait_for_workers(&self, count: usize) {
         wait_for(&format!("{count} workers"), START_TIMEOUT, || {
             let up = self.nodes().iter().filter(|node| node["role"] == "worker" && node["state"] == "up").count();
             (up == count).then_some(())
         });
     }
 
-    pub fn jobs(&self) -> Vec<Value> {
+    pub(crate) fn jobs(&self) -> Vec<Value> {
         let jobs: Value = serde_json::from_str(&self.output(&["job", "list", "-O", "json"])).expect("JSON");
         jobs.as_array().or_else(|| jobs["jobs"].as_array()).expect("an array of jobs").clone()
     }
 
     /// Returns the number of finished rows of the newest job, or 0 if there is no job.
-    pub fn rows_done(&self) -> u64 {
+    pub(crate) fn rows_done(&self) -> u64 {
         self.jobs().last().and_then(|job| job["rows_done"].as_u64()).unwrap_or_default()
     }
 }
 
 /// Reads a file as text, which a failed assertion shows more legibly than bytes.
-pub fn text(path: &Path) -> String {
+pub(crate) fn text(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("read {}: {error}", path.display()))
 }
 
@@ -301,7 +305,7 @@ pub fn text(path: &Path) -> String {
 ///
 /// They lie below the ephemeral range, so neither an outgoing connection nor a bind to port 0 takes the port of a
 /// stopped master. Concurrent tests get different blocks, because each holds a socket on its block's first port.
-pub fn free_ports<const N: usize>() -> [u16; N] {
+pub(crate) fn free_ports<const N: usize>() -> [u16; N] {
     const FIRST_PORT: u16 = 18_000;
     const BLOCKS: u32 = 600;
     const BLOCK_PORTS: u16 = 20;
@@ -321,7 +325,7 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
 }
 
 /// Returns the lines of the logs in `dir` that satisfy `is_wanted`, each prefixed with its file's path.
-pub fn logged_in(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+pub(crate) fn logged_in(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).expect("the directory") {
         let path = entry.expect("an entry").path();

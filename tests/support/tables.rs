@@ -48,7 +48,7 @@ fn infer(file: &[u8]) -> Result<Inferred, TableError> {
 }
 
 /// Unites, indexes and reads two files. Every row that the index counts must be read once, or fail.
-pub fn read_dataset(bytes: &[u8]) -> Result<(), TableError> {
+pub(crate) fn read_dataset(bytes: &[u8]) -> Result<(), TableError> {
     let foreign = read_with_path_column(bytes, FOREIGN_NAME);
     read_with_path_column(bytes, "k").and(foreign)
 }
@@ -84,7 +84,7 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
 }
 
 /// Returns the digests of a dataset's files in manifest order. The files' names differ between runs.
-pub fn dataset_digests(root: &std::path::Path) -> Vec<String> {
+pub(crate) fn dataset_digests(root: &std::path::Path) -> Vec<String> {
     let read = |path: &str| std::fs::read(root.join(path)).expect("a file of the dataset");
     let manifest: serde_json::Value = serde_json::from_slice(&read("_quipu/manifest.json")).expect("a manifest");
     let files = manifest["runs"][0]["files"].as_array().expect("files").iter();

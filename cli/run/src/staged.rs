@@ -119,7 +119,7 @@ async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Fail
 
 impl StagedOutput {
     /// Returns `None` for a local file or standard output. `rows` is the output format, if the output has rows.
-    pub fn for_output(
+    pub(crate) fn for_output(
         output: Option<&Path>,
         args: DatasetOptions,
         rows: Option<Format>,
@@ -166,7 +166,7 @@ impl StagedOutput {
     }
 
     /// Checks that the output may be written, and starts its thread. Sets `spec.sink` if workers write the files.
-    pub async fn start(
+    pub(crate) async fn start(
         self,
         session: &Session,
         spec: &mut JobSpec,
@@ -213,7 +213,7 @@ impl StagedOutput {
 
 impl Staging {
     /// Commits the output if the job has succeeded. The caller must have closed its [`Destination`].
-    pub async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
+    pub(crate) async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
         let staged = ended(self.0).await;
         match ran {
             Ok(ran) => {

@@ -171,11 +171,8 @@ mod tests {
     use std::fs;
 
     fn reloader(dir: &Path) -> ConfigReloader {
-        let config_sources = ConfigSources {
-            working_dir: dir.to_owned(),
-            environment: BTreeMap::new(),
-            system_dir: dir.join("system"),
-        };
+        let config_sources =
+            ConfigSources { working_dir: dir.to_owned(), environment: BTreeMap::new(), system_dir: dir.join("system") };
         let sources = Sources { config_sources, overrides: Overrides::new() };
         let loaded = sources.load().expect("a valid configuration");
         ConfigReloader::new(Role::Master, sources, loaded)

@@ -90,12 +90,12 @@ const AT: &str = " at ";
 
 /// Returns a master's entry in the Raft membership. It serves display, and as a fallback until gossip knows the
 /// address.
-pub fn entry(node_id: &NodeId, address: SocketAddr) -> BasicNode {
+pub(crate) fn entry(node_id: &NodeId, address: SocketAddr) -> BasicNode {
     BasicNode::new(format!("{node_id}{AT}{address}"))
 }
 
 /// Parses the name and the address of an [`entry`].
-pub fn read_entry(node: &BasicNode) -> Option<(&str, SocketAddr)> {
+pub(crate) fn read_entry(node: &BasicNode) -> Option<(&str, SocketAddr)> {
     let (name, address) = node.addr.rsplit_once(AT)?;
     Some((name, address.parse().ok()?))
 }

@@ -15,7 +15,7 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// What a master observes at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct Observation {
+pub(crate) struct Observation {
     pub me: MemberId,
     pub boot: Uuid,
     pub promises_at_start: u64,
@@ -33,7 +33,7 @@ pub struct Observation {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fitness {
+pub(crate) struct Fitness {
     /// Whether a quorum has had the chance to report a rollback.
     has_met_quorum: bool,
     /// Whether another master has seen writes that this data directory lacks.
@@ -53,11 +53,11 @@ pub struct Fitness {
 
 impl Fitness {
     /// Returns the fitness of a master whose own log says that it was removed.
-    pub fn removed() -> Self {
+    pub(crate) fn removed() -> Self {
         Self { was_member: true, is_removed: true, ..Self::default() }
     }
 
-    pub fn observe(&mut self, now: &Observation) {
+    pub(crate) fn observe(&mut self, now: &Observation) {
         let reachable = now.peers.iter().map(|peer| peer.member).chain([now.me]).collect();
         self.has_met_quorum |= is_quorum(&now.voters, &reachable);
         self.follow_leader(now);
@@ -113,24 +113,24 @@ impl Fitness {
 
     /// Returns whether this master may grant votes and stand for election. The wait for a quorum is bounded, because
     /// its list of members may be out of date.
-    pub fn may_vote(&self, uptime: Duration) -> bool {
+    pub(crate) fn may_vote(&self, uptime: Duration) -> bool {
         (self.has_met_quorum || uptime > SILENCE_MAX) && !self.is_rolled_back
     }
 
     /// Returns whether this master may act as the leader if elected: delete, schedule and accept jobs.
-    pub fn may_lead(&self) -> bool {
+    pub(crate) fn may_lead(&self) -> bool {
         self.is_clock_trusted
     }
 
-    pub fn verified_start_ms(&self) -> Option<u64> {
+    pub(crate) fn verified_start_ms(&self) -> Option<u64> {
         self.verified_start_ms
     }
 
-    pub fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.is_current
     }
 
-    pub fn state(&self) -> ReplicaState {
+    pub(crate) fn state(&self) -> ReplicaState {
         match self {
             Self { is_removed: true, .. } => ReplicaState::Removed,
             Self { is_member: false, .. } => ReplicaState::Joining,
@@ -140,7 +140,7 @@ impl Fitness {
     }
 
     /// Returns why this master should not lead, as a message for operators.
-    pub fn problem(&self) -> Option<&'static str> {
+    pub(crate) fn problem(&self) -> Option<&'static str> {
         match self {
             Self { is_removed: true, .. } => Some(
                 "it was removed from the cluster, and only forwards requests; stop it, or let it join again with a new \

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 /// Polling interval for the other masters' health.
-pub const PERIOD: Duration = Duration::from_millis(500);
+pub(crate) const PERIOD: Duration = Duration::from_millis(500);
 /// A master that has not answered for this long is unreachable.
-pub const SILENCE_MAX: Duration = Duration::from_secs(3);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// A master's report on itself. Later versions append fields, which earlier ones ignore.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct MasterHealth {
+pub(crate) struct MasterHealth {
     pub version: String,
     /// The master's [`FEATURE_LEVEL`](quipu_master_store::wire::FEATURE_LEVEL).
     pub feature_level: u32,
@@ -32,7 +32,7 @@ pub struct MasterHealth {
 
 /// The state of a master's copy of the log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ReplicaReport {
+pub(crate) struct ReplicaReport {
     pub node_id: Option<NodeId>,
     /// Identifies this start of the process.
     pub boot: Uuid,
@@ -59,7 +59,7 @@ pub struct ReplicaReport {
 
 /// The counts of synced votes and appends (promises) that another master has reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Witnessed {
+pub(crate) struct Witnessed {
     boot: Uuid,
     /// The promises last reported by the process `boot`.
     latest: u64,
@@ -74,14 +74,14 @@ impl Witnessed {
     }
 
     /// Returns the promises that the master had made before the process `boot` started.
-    pub fn before(self, boot: Uuid) -> u64 {
+    pub(crate) fn before(self, boot: Uuid) -> u64 {
         if self.boot == boot { self.earlier } else { self.earlier.max(self.latest) }
     }
 }
 
 /// The last report of a reachable master.
 #[derive(Clone, Debug)]
-pub struct PeerHealth {
+pub(crate) struct PeerHealth {
     pub member: MemberId,
     pub age: Duration,
     pub health: MasterHealth,
@@ -95,26 +95,26 @@ struct Heard {
 
 /// The latest reports of the other masters.
 #[derive(Default)]
-pub struct HealthTable(Mutex<BTreeMap<MemberId, Heard>>);
+pub(crate) struct HealthTable(Mutex<BTreeMap<MemberId, Heard>>);
 
 impl HealthTable {
-    pub fn heard(&self, member: MemberId, health: MasterHealth) {
+    pub(crate) fn heard(&self, member: MemberId, health: MasterHealth) {
         let mut table = self.0.lock();
         let before = table.get(&member).map(|heard| heard.witnessed).unwrap_or_default();
         let witnessed = health.replica.as_ref().map_or(before, |report| before.after(report));
         table.insert(member, Heard { at: Instant::now(), health, witnessed });
     }
 
-    pub fn retain(&self, belongs: impl Fn(MemberId) -> bool) {
+    pub(crate) fn retain(&self, belongs: impl Fn(MemberId) -> bool) {
         self.0.lock().retain(|member, _| belongs(*member));
     }
 
     /// Returns a master's latest report, or `None` if it is unreachable.
-    pub fn get(&self, member: MemberId) -> Option<MasterHealth> {
+    pub(crate) fn get(&self, member: MemberId) -> Option<MasterHealth> {
         self.0.lock().get(&member).filter(|heard| heard.at.elapsed() < SILENCE_MAX).map(|heard| heard.health.clone())
     }
 
-    pub fn reachable(&self) -> Vec<PeerHealth> {
+    pub(crate) fn reachable(&self) -> Vec<PeerHealth> {
         let peer = |(member, heard): (&MemberId, &Heard)| PeerHealth {
             member: *member,
             age: heard.at.elapsed(),
@@ -123,13 +123,13 @@ impl HealthTable {
         self.0.lock().iter().map(peer).filter(|peer| peer.age < SILENCE_MAX).collect()
     }
 
-    pub fn witnessed(&self) -> BTreeMap<MemberId, Witnessed> {
+    pub(crate) fn witnessed(&self) -> BTreeMap<MemberId, Witnessed> {
         self.0.lock().iter().map(|(member, heard)| (*member, heard.witnessed)).collect()
     }
 
     /// Returns the lowest feature level of all masters that have ever answered, since an unreachable one may return
     /// with its old version.
-    pub fn feature_level(&self) -> Option<u32> {
+    pub(crate) fn feature_level(&self) -> Option<u32> {
         self.0.lock().values().map(|heard| heard.health.feature_level).min()
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// Polling interval for the leadership, which is also checked on every change of the vote.
-pub const PERIOD: Duration = Duration::from_millis(100);
+pub(crate) const PERIOD: Duration = Duration::from_millis(100);
 /// Polling interval while there is no leader.
 const ELECTION_PERIOD: Duration = Duration::from_millis(10);
 
@@ -36,7 +36,7 @@ struct LogView {
 }
 
 /// Holds back a new log until the expected number of masters vote, so that no job is acknowledged with one copy.
-pub struct Forming {
+pub(crate) struct Forming {
     pub expected: u16,
     /// Whether the log is founded with an existing store by this process.
     pub has_own_store: bool,
@@ -82,7 +82,7 @@ impl LogView {
 
 /// Keeps `lead` up to date, and announces by gossip when this master starts or stops leading. Returns the reason when
 /// the log ends.
-pub async fn follow(
+pub(crate) async fn follow(
     members: Arc<Members>,
     lease: Duration,
     mut forming: Option<Forming>,
@@ -158,7 +158,7 @@ async fn role_changed(
 }
 
 /// Transfers leadership to a healthy voter in the preferred zone whenever this master, which is outside it, leads.
-pub async fn yield_to_zone(members: Arc<Members>, leadership: Leadership, gossip: GossipHandle, zone: String) {
+pub(crate) async fn yield_to_zone(members: Arc<Members>, leadership: Leadership, gossip: GossipHandle, zone: String) {
     loop {
         let term = leadership.won().await;
         sleep(TERM_MIN).await;

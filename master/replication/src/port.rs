@@ -47,7 +47,7 @@ const CHUNKS_MAX: usize = 4;
 const STATE_HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// The replication server. It runs until it is dropped.
-pub struct LogPort {
+pub(crate) struct LogPort {
     stop: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
@@ -68,14 +68,14 @@ struct Refused(StatusCode, String);
 
 impl LogPort {
     /// Binds the address; port 0 takes a free one.
-    pub fn bind(address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
+    pub(crate) fn bind(address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let bound = listener.local_addr()?;
         Ok((listener, bound))
     }
 
-    pub fn serve(listener: TcpListener, channel: PeerChannel, members: Arc<Members>) -> io::Result<Self> {
+    pub(crate) fn serve(listener: TcpListener, channel: PeerChannel, members: Arc<Members>) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let stop = CancellationToken::new();
         let stopped = stop.clone();
@@ -254,7 +254,7 @@ async fn receive(members: &Members, body: Body) -> Result<(Vote, ReceivedState),
 }
 
 /// Splits a body made by [`headed_body`](super::network::headed_body) into its head and the rest.
-pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)> {
+pub(crate) async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)> {
     let (mut body, mut read) = (body.into_data_stream(), BytesMut::new());
     while read.len() <= STATE_HEAD_BYTES_MAX
         && let Some(chunk) = body.next().await
@@ -269,14 +269,17 @@ pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)>
 }
 
 /// Adapts a streamed body to a blocking reader.
-pub struct Arriving {
+pub(crate) struct Arriving {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     chunk: Bytes,
 }
 
 impl Arriving {
     /// Runs `reader` on a blocking thread, and feeds it the body as it arrives.
-    pub async fn feed<T: Send + 'static>(body: Body, reader: impl FnOnce(Self) -> T + Send + 'static) -> io::Result<T> {
+    pub(crate) async fn feed<T: Send + 'static>(
+        body: Body,
+        reader: impl FnOnce(Self) -> T + Send + 'static,
+    ) -> io::Result<T> {
         let (chunks, arrived) = mpsc::channel(CHUNKS_MAX);
         let read = tasks::spawn_blocking(move || reader(Self { chunks: arrived, chunk: Bytes::new() }));
         let mut body = body.into_data_stream();

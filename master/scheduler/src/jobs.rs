@@ -297,7 +297,13 @@ impl Job {
     }
 
     /// Returns the first row of the shard to lease next. Cuts one for `worker` if none is queued.
-    pub(crate) fn next_shard(&mut self, config: &SchedulerConfig, worker: WorkerId, slots: u64, rows_max: u64) -> Option<u64> {
+    pub(crate) fn next_shard(
+        &mut self,
+        config: &SchedulerConfig,
+        worker: WorkerId,
+        slots: u64,
+        rows_max: u64,
+    ) -> Option<u64> {
         if let Some(shard) = self.next_queued() {
             return Some(shard.first_row);
         }
@@ -693,7 +699,13 @@ impl Jobs {
     }
 
     /// Stores an unconfirmed result of a shard. Other running attempts of the shard continue.
-    pub(crate) fn await_result(&mut self, id: JobId, first_row: u64, result: ShardResult, context: &mut SchedulerContext) {
+    pub(crate) fn await_result(
+        &mut self,
+        id: JobId,
+        first_row: u64,
+        result: ShardResult,
+        context: &mut SchedulerContext,
+    ) {
         let Some(shard) = self.table.get_mut(&id).and_then(|job| job.shards.get_mut(&first_row)) else { return };
         shard.results.push(result);
         let is_over = |state: ShardState| state.attempts().all(|attempt| attempt == result.attempt);

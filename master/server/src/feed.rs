@@ -80,12 +80,12 @@ struct Watched {
 }
 
 impl ClusterFeed {
-    pub fn new(service: Arc<dyn JobService>, stop: CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(service: Arc<dyn JobService>, stop: CancellationToken) -> Arc<Self> {
         Arc::new(Self { service, stop, watched: Mutex::default() })
     }
 
     /// Subscribes to snapshots of the cluster, now and at each change, filtered for `scope`.
-    pub fn watch(self: &Arc<Self>, scope: Scope) -> watch::Receiver<Option<Arc<Snapshot>>> {
+    pub(crate) fn watch(self: &Arc<Self>, scope: Scope) -> watch::Receiver<Option<Arc<Snapshot>>> {
         let mut watched = self.watched.lock();
         let snapshots = watched.scopes.entry(scope).or_insert_with(|| watch::channel(None).0);
         let mut receiver = snapshots.subscribe();

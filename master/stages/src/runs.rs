@@ -48,7 +48,12 @@ impl HeldRuns {
 
     /// Replaces a run with its recomputed copy. Later stages were planned with the run's rows, so the copy must cover
     /// exactly those.
-    pub(crate) fn replace(&mut self, units: RowRange, output: &[u8], holder: Option<NodeId>) -> Result<(), ServiceError> {
+    pub(crate) fn replace(
+        &mut self,
+        units: RowRange,
+        output: &[u8],
+        holder: Option<NodeId>,
+    ) -> Result<(), ServiceError> {
         let Some(held) = self.0.get_mut(&units.first_row).filter(|held| held.units == units) else {
             let message = format!("the lost shard at row {} ended early when it was computed again", units.first_row);
             return Err(ServiceError::new(Code::ResultsDiffer, message));

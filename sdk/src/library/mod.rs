@@ -1,9 +1,9 @@
 //! The high-level API: cluster handle, job builders, outputs and errors. `lib.rs` re-exports the public types.
 
-pub mod cluster;
-pub mod error;
-pub mod jobs;
-pub mod output;
+pub(crate) mod cluster;
+pub(crate) mod error;
+pub(crate) mod jobs;
+pub(crate) mod output;
 mod queries;
 #[cfg(test)]
 mod tests;

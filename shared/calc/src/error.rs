@@ -34,7 +34,8 @@ impl From<CompileError> for ServiceError {
             CompileError::Formula { text, error } => (text, error),
             CompileError::Spec { code, message } => return Self::new(code, message),
         };
-        let location = error.line.zip(error.column).map(|(line, column)| FormulaPosition { formula: text, line, column });
+        let location =
+            error.line.zip(error.column).map(|(line, column)| FormulaPosition { formula: text, line, column });
         Self::new(error.code, error.message).with_kind(ErrorKind::Invalid).at(location)
     }
 }

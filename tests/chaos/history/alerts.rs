@@ -25,7 +25,7 @@ const SLACK: usize = 5;
 
 /// A fault that the test has injected, and that may explain an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub(super) enum Fault {
     /// The master is killed or stopped.
     MasterAway,
     /// No worker is available.
@@ -70,11 +70,11 @@ struct Span {
 
 /// The shared record of injected faults.
 #[derive(Clone, Default)]
-pub struct FaultLog(Arc<Mutex<Vec<Span>>>);
+pub(super) struct FaultLog(Arc<Mutex<Vec<Span>>>);
 
 impl FaultLog {
     /// Records whether `fault` is present from now on.
-    pub fn note(&self, fault: Fault, is_there: bool) {
+    pub(super) fn note(&self, fault: Fault, is_there: bool) {
         let mut spans = self.0.lock();
         let open = spans.iter_mut().rev().find(|span| span.fault == fault).filter(|span| span.to.is_none());
         match (open, is_there) {
@@ -84,7 +84,7 @@ impl FaultLog {
         }
     }
 
-    pub fn note_moment(&self, fault: Fault) {
+    pub(super) fn note_moment(&self, fault: Fault) {
         self.note(fault, true);
         self.note(fault, false);
     }
@@ -93,7 +93,7 @@ impl FaultLog {
 /// The value of each series in one scrape, or `None` if the scrape failed.
 type Read = Option<Arc<BTreeMap<String, f64>>>;
 
-pub struct Alerts {
+pub(super) struct Alerts {
     begun: Instant,
     reads: Mutex<Vec<Read>>,
     faults: FaultLog,
@@ -103,7 +103,7 @@ pub struct Alerts {
 
 /// The outcome of comparing the alerts that fired with the injected faults.
 #[derive(Debug, Default)]
-pub struct Judgement {
+pub(super) struct Judgement {
     /// Number of steps at which each alert fired.
     pub fired: BTreeMap<String, usize>,
     /// Number of faults that had to raise an alert.
@@ -116,7 +116,7 @@ fn rules(file: &str) -> PathBuf {
 }
 
 impl Alerts {
-    pub fn new(faults: FaultLog) -> Self {
+    pub(super) fn new(faults: FaultLog) -> Self {
         let text = ["alerts.yml", "recording.yml"].map(|file| std::fs::read_to_string(rules(file)).expect("rules"));
         let text = text.concat();
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
@@ -126,7 +126,7 @@ impl Alerts {
     }
 
     /// Scrapes the metrics until the clients stop.
-    pub fn watch(&self, clients: &Clients<'_>) {
+    pub(super) fn watch(&self, clients: &Clients<'_>) {
         let mut client = clients.client();
         while !clients.is_stopped() {
             let step = self.reads.lock().len();
@@ -157,7 +157,7 @@ impl Alerts {
     }
 
     /// Runs promtool on the scrapes and checks the alerts that fire. Fails if promtool is unavailable.
-    pub fn judge(&self, dir: &Path) -> Result<Judgement, String> {
+    pub(super) fn judge(&self, dir: &Path) -> Result<Judgement, String> {
         let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/promtool");
         let path = Command::new(tool).arg("path").output().map_err(|error| error.to_string())?;
         if !path.status.success() {

@@ -29,7 +29,7 @@ const DISK: &str = "size=16g";
 const LITTLE_BYTES: u64 = 100 << 20;
 const NO_SPACE_BYTES: u64 = 8 << 20;
 /// Environment variable that names a second binary. Upgrades alternate between it and the binary under test.
-pub const OTHER_BUILD: &str = "QUIPU_CHAOS_OTHER_BIN";
+pub(super) const OTHER_BUILD: &str = "QUIPU_CHAOS_OTHER_BIN";
 /// Configurations that upgrades cycle through.
 const CONFIGURATIONS: [&[(&str, &str)]; 3] = [
     &[],
@@ -59,7 +59,7 @@ impl Drop for Guest {
 }
 
 /// A master, its workers, and their directory.
-pub struct Arena {
+pub(super) struct Arena {
     workers: Vec<Option<Node>>,
     /// Node ids of the workers. A restarted worker gets a new id.
     names: [String; WORKERS],
@@ -100,7 +100,7 @@ pub struct Arena {
 
 impl Arena {
     /// Starts the master and the workers. With `hosts`, each worker runs on its own host.
-    pub fn start(hosts: Option<Hosts>, recorder: &Recorder) -> Self {
+    pub(super) fn start(hosts: Option<Hosts>, recorder: &Recorder) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let secret = dir.path().join("secret");
         write_secrets(&secret, &new_secret());
@@ -158,7 +158,7 @@ impl Arena {
         self.disk.as_ref().map_or(self.dir.path(), |disk| &disk.path).join("data")
     }
 
-    pub fn http(&self) -> SocketAddr {
+    pub(super) fn http(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.ports[0]).into()
     }
 
@@ -238,7 +238,7 @@ impl Arena {
         may_answer && self.client().ask("POST", path, &[], b"").is_ok_and(|answer| answer.status < 300)
     }
 
-    pub fn client(&self) -> Client {
+    pub(super) fn client(&self) -> Client {
         Client::with(self.http(), self.token.clone())
     }
 
@@ -440,7 +440,7 @@ impl Arena {
     }
 
     /// Injects or heals a fault. Killing a dead node or starting a running one does nothing.
-    pub fn act(&mut self, action: Action, recorder: &Recorder) {
+    pub(super) fn act(&mut self, action: Action, recorder: &Recorder) {
         if matches!(action, Action::KillWorker(_) | Action::StopWorker(_) | Action::Cut(_)) {
             self.faults.note_moment(Fault::WorkerHarmed);
         }
@@ -555,7 +555,7 @@ impl Arena {
     }
 
     /// Heals all faults.
-    pub fn heal(&mut self, recorder: &Recorder) {
+    pub(super) fn heal(&mut self, recorder: &Recorder) {
         self.send_guests_away();
         self.act(Action::FreeDisk, recorder);
         self.act(Action::SetRight, recorder);
@@ -572,13 +572,13 @@ impl Arena {
     }
 
     /// Returns the last log lines of nodes that exited unexpectedly, and the unexpected outcomes of operator actions.
-    pub fn dead(&mut self) -> Vec<String> {
+    pub(super) fn dead(&mut self) -> Vec<String> {
         let nodes = self.workers.iter_mut().chain([&mut self.master]);
         nodes.flatten().filter_map(Node::last_words).chain(self.wrong.drain(..)).collect()
     }
 
     /// Returns the log lines that indicate a bug: panics, and errors that no injected fault explains.
-    pub fn defects(&self) -> Vec<String> {
+    pub(super) fn defects(&self) -> Vec<String> {
         let has_reason = |line: &str| self.reasons.iter().any(|reason| line.contains(reason));
         logged_in(self.dir.path(), |line| {
             line.contains("panicked") || line.contains("\"level\":\"ERROR\"") && !has_reason(line)
@@ -586,7 +586,7 @@ impl Arena {
     }
 
     /// Kills the master and runs `store verify`, if this build has that command.
-    pub fn verify_store(&mut self) {
+    pub(super) fn verify_store(&mut self) {
         self.master = None;
         let has = quipu().args(["help", "store"]).output().expect("runs").status.success();
         if has {
@@ -597,7 +597,7 @@ impl Arena {
         }
     }
 
-    pub fn wait_for_workers(&self, up: impl Fn() -> Option<usize>) {
+    pub(super) fn wait_for_workers(&self, up: impl Fn() -> Option<usize>) {
         wait_for("all workers", START_TIMEOUT, || (up()? == WORKERS).then_some(()));
     }
 }

@@ -22,7 +22,7 @@ const HEAVY: &str =
 /// Many reductions. The quantile names its method, because the default differs between the releases of an upgrade.
 const MANY: &str = "count,sum,mean,min,max,argmin,argmax,variance,histogram(-10,10,20),quantile(0.9,exact)";
 
-pub struct Known {
+pub(super) struct Known {
     /// The job's spec, without its name and queue options.
     pub spec: JobSpec,
     /// The job's expected outcome.
@@ -30,20 +30,20 @@ pub struct Known {
     size: Size,
 }
 
-pub struct Catalogue {
+pub(super) struct Catalogue {
     /// The CSV input of the `map` jobs, which the caller uploads.
     pub table: Vec<u8>,
     jobs: Vec<Known>,
 }
 
 impl Catalogue {
-    pub fn job(&self, plan: &JobPlan) -> &Known {
+    pub(super) fn job(&self, plan: &JobPlan) -> &Known {
         let fit: Vec<&Known> = self.jobs.iter().filter(|job| job.size == plan.size).collect();
         fit[(plan.pick % fit.len() as u64) as usize]
     }
 
     /// Makes the `map` jobs read the upload with `digest`.
-    pub fn use_upload(&mut self, digest: &str) {
+    pub(super) fn use_upload(&mut self, digest: &str) {
         for job in &mut self.jobs {
             if let JobKind::Map { input, .. } = &mut job.spec.kind {
                 *input = TableInput::Uploaded { digest: digest.to_owned() };
@@ -51,7 +51,7 @@ impl Catalogue {
         }
     }
 
-    pub fn make(dir: &Path) -> Self {
+    pub(super) fn make(dir: &Path) -> Self {
         let table = table();
         let path = dir.join("table.csv");
         fs::write(&path, &table).expect("table");

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// The outcome of a job.
 #[derive(Clone, Debug, PartialEq)]
-pub enum End {
+pub(super) enum End {
     /// The job succeeds with `result`, although the rows in `failed` have errors.
     Succeeded { result: Arc<[u8]>, failed: FailedRows },
     /// The job fails with `code`. If a row is the cause, `failed` names the lowest such row.
@@ -18,7 +18,7 @@ pub enum End {
 }
 
 #[derive(Clone, Debug)]
-pub struct Expected {
+pub(super) struct Expected {
     /// The job's outcome if it runs.
     pub end: End,
     /// Whether a client may have cancelled the job.
@@ -57,7 +57,7 @@ impl<'a> JobHistory<'a> {
 }
 
 /// Returns the violations in a history, which is none if the master kept its guarantees.
-pub fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<String> {
+pub(super) fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut names = Names::default();
     let mut stories: BTreeMap<u64, JobHistory<'_>> = BTreeMap::new();

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Timeout for a request and its retries: ten times the longest planned fault.
-pub const TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause before a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between two polling rounds of an observer.
@@ -29,7 +29,7 @@ const LOOKS: usize = 40;
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// Returns the idempotency key for the retry of the job with `key`.
-pub fn again(key: &str) -> String {
+pub(super) fn again(key: &str) -> String {
     format!("{key}-again")
 }
 
@@ -39,7 +39,7 @@ fn key_of(view: &JobView) -> String {
     if view.retry_of.is_some() { again(&name) } else { name }
 }
 
-pub struct Clients<'a> {
+pub(super) struct Clients<'a> {
     /// The template from which each client is copied.
     model: Client,
     pub clock: Clock,
@@ -58,49 +58,49 @@ pub struct Clients<'a> {
     stop: AtomicBool,
 }
 
-pub fn wait_until(moment: Instant) {
+pub(super) fn wait_until(moment: Instant) {
     while let Some(left) = moment.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
         std::thread::park_timeout(left);
     }
 }
 
 impl<'a> Clients<'a> {
-    pub fn new(model: Client, clock: Clock, catalogue: &'a Catalogue, recorder: &'a Recorder) -> Self {
+    pub(super) fn new(model: Client, clock: Clock, catalogue: &'a Catalogue, recorder: &'a Recorder) -> Self {
         let (open, ended, settled, retried, forgotten, ids, stop) = Default::default();
         Self { model, clock, catalogue, recorder, open, ended, settled, retried, forgotten, ids, stop }
     }
 
-    pub fn client(&self) -> Client {
+    pub(super) fn client(&self) -> Client {
         self.model.another()
     }
 
     /// Allows finished jobs to be forgotten, since no request of the new round refers to them.
-    pub fn begin_round(&self) {
+    pub(super) fn begin_round(&self) {
         let mut ended = std::mem::take(&mut *self.ended.lock());
         self.settled.lock().append(&mut ended);
     }
 
-    pub fn retried(&self) -> BTreeSet<String> {
+    pub(super) fn retried(&self) -> BTreeSet<String> {
         self.retried.lock().clone()
     }
 
-    pub fn forgotten(&self) -> usize {
+    pub(super) fn forgotten(&self) -> usize {
         self.forgotten.load(Ordering::Relaxed)
     }
 
-    pub fn stop(&self) {
+    pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(super) fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    pub fn open(&self) -> BTreeSet<u64> {
+    pub(super) fn open(&self) -> BTreeSet<u64> {
         self.open.lock().clone()
     }
 
-    pub fn ids(&self) -> Vec<u64> {
+    pub(super) fn ids(&self) -> Vec<u64> {
         self.ids.lock().values().copied().collect()
     }
 
@@ -110,7 +110,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Repeats a request until it gets a response other than "busy". Returns `None` after a timeout.
-    pub fn insist(
+    pub(super) fn insist(
         &self,
         client: &mut Client,
         method: &str,
@@ -132,7 +132,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Uploads the table, and returns its digest.
-    pub fn upload(mut client: Client, table: &[u8]) -> String {
+    pub(super) fn upload(mut client: Client, table: &[u8]) -> String {
         let headers = [("content-type", "application/octet-stream")];
         let answer = wait_for("an upload", TIMEOUT, || {
             client.ask("PUT", UPLOADS_PATH, &headers, table).ok().filter(|answer| !answer.is_busy())
@@ -141,7 +141,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Submits one lane's jobs of a round at their planned times.
-    pub fn submit_all(&self, begun: Instant, submissions: &[Submission]) {
+    pub(super) fn submit_all(&self, begun: Instant, submissions: &[Submission]) {
         let mut client = self.client();
         let mut repeats = Vec::new();
         for submission in submissions {
@@ -278,7 +278,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Performs a round's operator actions on jobs at their planned times.
-    pub fn run_operations(&self, begun: Instant, operations: &[(Duration, JobOperation)]) {
+    pub(super) fn run_operations(&self, begun: Instant, operations: &[(Duration, JobOperation)]) {
         let mut client = self.client();
         for (at, operation) in operations {
             wait_until(begun + *at);
@@ -384,7 +384,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Reads the result of a job that has succeeded. Returns false if the caller should retry.
-    pub fn read_result(&self, client: &mut Client, id: u64) -> bool {
+    pub(super) fn read_result(&self, client: &mut Client, id: u64) -> bool {
         match self.try_result(client, id) {
             None => false,
             Some(answer) if answer.status == 200 => true,
@@ -397,7 +397,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Polls the open jobs until the clients stop, and reads the result of each job that has succeeded.
-    pub fn observe(&self, mut client: Client, number: usize) {
+    pub(super) fn observe(&self, mut client: Client, number: usize) {
         let mut round = number;
         while !self.is_stopped() {
             let open: Vec<u64> = self.open().into_iter().collect();
@@ -416,7 +416,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Lists all pages of jobs, and returns those that clients submitted. Returns `None` if the listing fails.
-    pub fn list(&self) -> Option<BTreeMap<u64, JobState>> {
+    pub(super) fn list(&self) -> Option<BTreeMap<u64, JobState>> {
         let mut client = self.client();
         let mut states = BTreeMap::new();
         let asked = self.recorder.now();

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-pub type Moment = usize;
+pub(super) type Moment = usize;
 
 /// The state of a job in one response.
 #[derive(Clone, Debug, PartialEq)]
-pub struct JobObservation {
+pub(super) struct JobObservation {
     /// The job's name, which equals its idempotency key.
     pub key: String,
     pub state: JobState,
@@ -20,7 +20,7 @@ pub struct JobObservation {
 
 /// A summary of the failed rows that a job reports.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct FailedRows {
+pub(super) struct FailedRows {
     pub count: u64,
     pub first: Option<u64>,
     /// Hash of all reported rows, codes and messages.
@@ -28,7 +28,7 @@ pub struct FailedRows {
 }
 
 impl FailedRows {
-    pub fn from_view(view: &JobView) -> Self {
+    pub(super) fn from_view(view: &JobView) -> Self {
         let mut hasher = DefaultHasher::new();
         for error in &view.row_errors {
             (error.row, &error.code, &error.message).hash(&mut hasher);
@@ -40,7 +40,7 @@ impl FailedRows {
 /// An action or observation of a client. `asked` is the moment just before the request was sent. A response may be
 /// older than events that were recorded meanwhile, but not older than `asked`.
 #[derive(Clone, Debug)]
-pub enum Event {
+pub(super) enum Event {
     Submitted {
         key: String,
     },
@@ -90,7 +90,7 @@ pub enum Event {
 
 /// A thread-safe log of events.
 #[derive(Default)]
-pub struct Recorder {
+pub(super) struct Recorder {
     events: Mutex<Recorded>,
 }
 
@@ -103,22 +103,22 @@ struct Recorded {
 
 impl Recorder {
     /// Returns the current moment, which is the index of the next event.
-    pub fn now(&self) -> Moment {
+    pub(super) fn now(&self) -> Moment {
         self.events.lock().events.len()
     }
 
-    pub fn record(&self, event: Event) {
+    pub(super) fn record(&self, event: Event) {
         self.events.lock().events.push(event);
     }
 
-    pub fn record_result(&self, id: u64, bytes: &[u8]) {
+    pub(super) fn record_result(&self, id: u64, bytes: &[u8]) {
         let mut recorded = self.events.lock();
         let bytes = recorded.results.get(bytes).cloned().unwrap_or_else(|| bytes.into());
         recorded.results.insert(Arc::clone(&bytes));
         recorded.events.push(Event::Result { id, bytes });
     }
 
-    pub fn events(&self) -> Vec<Event> {
+    pub(super) fn events(&self) -> Vec<Event> {
         self.events.lock().events.clone()
     }
 }

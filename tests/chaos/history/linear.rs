@@ -64,7 +64,7 @@ impl Operations {
 }
 
 /// Returns a violation for each job whose history is not linearizable.
-pub fn check(events: &[Event]) -> Vec<String> {
+pub(super) fn check(events: &[Event]) -> Vec<String> {
     let (mut jobs, mut submits) = (BTreeMap::<u64, Operations>::new(), BTreeMap::new());
     for (at, event) in events.iter().enumerate() {
         match event {

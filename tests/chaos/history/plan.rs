@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-pub const LANES: usize = 3;
-pub const WORKERS: usize = 3;
+pub(super) const LANES: usize = 3;
+pub(super) const WORKERS: usize = 3;
 /// Time within which a round's jobs are submitted and its faults begin.
 const ROUND_MS: u64 = 3_500;
 /// Length of a cycle of rounds. Its last `QUIET` rounds have only operator actions and maintenance, during which alerts
@@ -20,10 +20,10 @@ const LONG: Duration = Duration::from_secs(9);
 const BATCH_JOBS_MAX: u64 = 12;
 
 /// A `SplitMix64` generator, implemented here so that no dependency update changes a seed's schedule.
-pub struct Dice(u64);
+pub(super) struct Dice(u64);
 
 impl Dice {
-    pub fn new(seed: u64, round: u64, purpose: u64) -> Self {
+    pub(super) fn new(seed: u64, round: u64, purpose: u64) -> Self {
         let mut dice =
             Self(seed ^ round.wrapping_mul(0xa076_1d64_78bd_642f) ^ purpose.wrapping_mul(0xe703_7ed1_a0b4_28db));
         dice.next();
@@ -38,23 +38,23 @@ impl Dice {
         x ^ (x >> 31)
     }
 
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
     /// Returns true with a probability of `percent` in 100.
-    pub fn percent(&mut self, percent: u64) -> bool {
+    pub(super) fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
+    pub(super) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len() as u64) as usize]
     }
 }
 
 /// How much work a job is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
+pub(super) enum Size {
     /// A job of a few milliseconds at most.
     Small,
     /// A job of up to a tenth of a second, or with a result of a few hundred KiB.
@@ -64,7 +64,7 @@ pub enum Size {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct JobPlan {
+pub(super) struct JobPlan {
     pub key: String,
     pub size: Size,
     /// A random number that selects one of the catalogue's jobs of this size.
@@ -84,7 +84,7 @@ pub struct JobPlan {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Submission {
+pub(super) struct Submission {
     /// Time since the start of the round.
     pub at: Duration,
     pub jobs: Vec<JobPlan>,
@@ -92,7 +92,7 @@ pub struct Submission {
 
 /// A fault, an operator's action, or the end of either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(super) enum Action {
     KillMaster,
     /// Restarts the master on the same addresses and data.
     StartMaster,
@@ -132,7 +132,7 @@ pub enum Action {
 
 /// The free space that remains on a filled disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FreeSpace {
+pub(super) enum FreeSpace {
     /// Enough space to finish the accepted jobs.
     Little,
     /// Too little space even for the job log.
@@ -141,7 +141,7 @@ pub enum FreeSpace {
 
 /// An operator's action on jobs, independent of the faults of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobOperation {
+pub(super) enum JobOperation {
     /// Retries a failed or cancelled job, which the number selects.
     Retry(u64),
     /// Forgets half of the finished jobs of earlier rounds.
@@ -152,7 +152,7 @@ pub enum JobOperation {
 
 /// A misconfigured process, which runs until the end of the round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mistake {
+pub(super) enum Mistake {
     /// A second worker with this worker's node id.
     SameName(usize),
     /// A worker with the secret of another cluster.
@@ -164,7 +164,7 @@ pub enum Mistake {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Round {
+pub(super) struct Round {
     pub lanes: Vec<Vec<Submission>>,
     pub actions: Vec<(Duration, Action)>,
     pub operations: Vec<(Duration, JobOperation)>,
@@ -172,7 +172,7 @@ pub struct Round {
 
 impl Round {
     /// Keeps the jobs of the first `lanes` clients, and makes all but one of them small.
-    pub fn lightened(mut self, lanes: usize) -> Self {
+    pub(super) fn lightened(mut self, lanes: usize) -> Self {
         self.lanes.truncate(lanes);
         let jobs = self.lanes.iter_mut().flatten().flat_map(|submission| &mut submission.jobs);
         jobs.filter(|job| job.size != Size::Small).skip(1).for_each(|job| job.size = Size::Small);
@@ -180,7 +180,7 @@ impl Round {
     }
 }
 
-pub fn round(seed: u64, number: u64) -> Round {
+pub(super) fn round(seed: u64, number: u64) -> Round {
     let lanes = (0..LANES as u64).map(|lane| submissions(seed, number, lane)).collect();
     let is_quiet = number % SEASON >= SEASON - QUIET;
     let mut actions = if is_quiet { Vec::new() } else { faults(&mut Dice::new(seed, number, 100)) };

@@ -26,7 +26,7 @@ fn due_s(day: i64) -> i64 {
     day * DAY_S + into_day
 }
 
-pub struct Recurring {
+pub(super) struct Recurring {
     path: String,
     since_s: i64,
     /// Number of days whose run was skipped because of a full disk.
@@ -34,7 +34,7 @@ pub struct Recurring {
 }
 
 impl Recurring {
-    pub fn start(mut client: Client, since_s: i64) -> Self {
+    pub(super) fn start(mut client: Client, since_s: i64) -> Self {
         let job = json!({"kind": {"eval": {"formulas": ["6 * 7"]}}});
         let (cron, zone) = ("30 2 * * *", "Europe/Paris");
         let spec = json!({"cron": cron, "time_zone": zone, "missed": "run", "overlap": "queue", "job": job});
@@ -45,7 +45,7 @@ impl Recurring {
     }
 
     /// Waits for all due runs, and returns a violation on timeout. Runs may be refused while the disk is full.
-    pub fn check(&mut self, clients: &Clients<'_>, was_disk_full: bool) -> Option<String> {
+    pub(super) fn check(&mut self, clients: &Clients<'_>, was_disk_full: bool) -> Option<String> {
         let deadline = Instant::now() + TIMEOUT;
         let mut client = clients.client();
         loop {

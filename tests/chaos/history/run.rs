@@ -19,14 +19,14 @@ use std::time::{Duration, Instant};
 /// Number of threads that poll jobs.
 const OBSERVERS: usize = 2;
 /// Number of open jobs at which a round waits before it ends, so that a slow machine does not fall ever further behind.
-pub const OPEN_MAX: usize = 150;
+pub(super) const OPEN_MAX: usize = 150;
 /// Timeout for all open jobs to finish: ten times what they take on a busy machine.
-pub const END_TIMEOUT: Duration = Duration::from_secs(200);
+pub(super) const END_TIMEOUT: Duration = Duration::from_secs(200);
 /// Largest number of violations that a failure prints.
-pub const SHOWN_MAX: usize = 40;
+pub(super) const SHOWN_MAX: usize = 40;
 
 /// Stops the observers on drop, because `thread::scope` joins its threads before it propagates a panic.
-pub struct Stop<'a>(pub &'a Clients<'a>);
+pub(super) struct Stop<'a>(pub &'a Clients<'a>);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
@@ -35,7 +35,7 @@ impl Drop for Stop<'_> {
 }
 
 /// Which part of a seed's schedule is played.
-pub struct Part {
+pub(super) struct Part {
     pub seed: u64,
     pub first: u64,
     pub rounds: u64,
@@ -55,7 +55,7 @@ impl Part {
     }
 }
 
-pub fn run(part: &Part, hosts: Option<Hosts>) {
+pub(super) fn run(part: &Part, hosts: Option<Hosts>) {
     let begun = Instant::now();
     let recorder = Recorder::default();
     let mut arena = Arena::start(hosts, &recorder);
@@ -141,7 +141,7 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
 }
 
 /// Reads all jobs and results once more, and returns the violations in the whole history.
-pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) -> Vec<String> {
+pub(super) fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) -> Vec<String> {
     let mut wrong = Vec::new();
     for key in clients.retried() {
         let job = Expected { may_be_cancelled: false, ..expected[&key].clone() };
@@ -166,7 +166,7 @@ pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) ->
 }
 
 /// Adds the expected outcomes of a round's jobs to `expected`.
-pub fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<String, Expected>) {
+pub(super) fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<String, Expected>) {
     for plan in round.lanes.iter().flatten().flat_map(|submission| &submission.jobs) {
         let job = Expected {
             end: catalogue.job(plan).end.clone(),
@@ -182,7 +182,7 @@ pub fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<Stri
 type Step = (String, Duration, Action);
 
 /// Runs a round's clients, and meanwhile calls `meanwhile` with the round's start time.
-pub fn while_submitting(round: &Round, clients: &Clients<'_>, meanwhile: impl FnOnce(Instant)) {
+pub(super) fn while_submitting(round: &Round, clients: &Clients<'_>, meanwhile: impl FnOnce(Instant)) {
     clients.begin_round();
     let begun = Instant::now();
     thread::scope(|scope| {
@@ -210,7 +210,7 @@ fn play(round: &Round, actions: &[Step], arena: &mut Arena, clients: &Clients<'_
     });
 }
 
-pub fn settle(clients: &Clients<'_>) -> Result<(), String> {
+pub(super) fn settle(clients: &Clients<'_>) -> Result<(), String> {
     let deadline = Instant::now() + END_TIMEOUT;
     while !clients.open().is_empty() {
         if Instant::now() > deadline {

@@ -19,7 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const WORKERS: usize = 4;
-pub const HOSTS: usize = MASTERS + WORKERS;
+pub(super) const HOSTS: usize = MASTERS + WORKERS;
 /// Size of each master's disk, which holds all results of a run.
 const DISK: &str = "2g";
 /// Round trips of 15 to 36 ms between the masters, with reordering and loss, as arguments of `delay.py`.
@@ -309,13 +309,13 @@ impl FaultCluster {
     }
 }
 
-pub fn faults(part: &Part, hosts: Option<Hosts>) {
+pub(super) fn faults(part: &Part, hosts: Option<Hosts>) {
     inject_faults(part, hosts, |round| round);
 }
 
 /// Injects faults with delay and loss between the masters. TCP then carries less than 1 MB/s, and a replaced master
 /// copies every result, so only one job of a round may have a large result.
-pub fn faults_on_lossy_network(part: &Part, hosts: Hosts, clients: usize) {
+pub(super) fn faults_on_lossy_network(part: &Part, hosts: Hosts, clients: usize) {
     assert!((1..=LANES).contains(&clients), "there are 1 to {LANES} clients");
     let (directory, seed) = (tempfile::tempdir().expect("a directory"), part.seed.to_string());
     let network = DelayedNetwork::start(&[&LOSSY_NETWORK[..], &["--seed", &seed]].concat(), directory.path());
@@ -355,7 +355,7 @@ fn inject_faults(part: &Part, hosts: Option<Hosts>, adapt: impl Fn(Round) -> Rou
 /// Half of the workers change before the masters, so that every leader has workers of its own version. Each combination
 /// runs for `rounds`, in which the masters lead in turn. While the masters' builds differ, each build also sends a
 /// snapshot to the other.
-pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
+pub(super) fn upgrade(seed: u64, rounds: u64, old: &OsString) {
     let up: [&[usize]; 5] = [&[MASTERS, MASTERS + 1], &[0], &[1], &[2], &[MASTERS + 2, MASTERS + 3]];
     let steps: Vec<&[usize]> = up.into_iter().chain(up.into_iter().rev()).collect();
     let mut victims = FaultCluster { has_two_builds: true, ..FaultCluster::new(None) };

@@ -8,34 +8,34 @@ use std::fs;
 use std::io::Write;
 use std::sync::Arc;
 
-pub struct Files(pub tempfile::TempDir);
+pub(super) struct Files(pub tempfile::TempDir);
 
 impl Files {
-    pub fn new(files: &[(&str, &str)]) -> Self {
+    pub(super) fn new(files: &[(&str, &str)]) -> Self {
         let dir = Self(tempfile::tempdir().unwrap());
         files.iter().for_each(|(name, text)| dir.write(name, text));
         dir
     }
 
-    pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+    pub(super) fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
         let path = self.0.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, bytes).unwrap();
     }
 
-    pub fn read(&self, name: &str) -> Vec<u8> {
+    pub(super) fn read(&self, name: &str) -> Vec<u8> {
         fs::read(self.0.path().join(name)).unwrap()
     }
 
     /// Runs `line`, split as a shell would. Leading `QUIPU_*=..` words set environment variables.
-    pub fn run(&self, line: &str) -> Ran {
+    pub(super) fn run(&self, line: &str) -> Ran {
         let words = shlex::split(line).unwrap();
         let (variables, args) = words.split_at(words.iter().take_while(|word| word.starts_with("QUIPU_")).count());
         let variables = variables.iter().filter_map(|variable| variable.split_once('='));
         finish(quipu(&[]).args(args).envs(variables).current_dir(self.0.path()).spawn().unwrap(), Vec::new())
     }
 
-    pub fn run_on(&self, cluster: &Cluster, line: &str) -> Ran {
+    pub(super) fn run_on(&self, cluster: &Cluster, line: &str) -> Ran {
         let words = shlex::split(line).unwrap();
         let mut command = cluster.client(&words.iter().map(String::as_str).collect::<Vec<_>>());
         let output = command.current_dir(self.0.path()).output().unwrap();
@@ -53,11 +53,11 @@ impl Files {
 }
 
 #[track_caller]
-pub fn says(text: String, parts: &[&str]) {
+pub(super) fn says(text: String, parts: &[&str]) {
     assert!(parts.iter().all(|part| text.contains(part)), "{parts:?} in {text}");
 }
 
-pub fn rows(ids: std::ops::Range<u32>) -> String {
+pub(super) fn rows(ids: std::ops::Range<u32>) -> String {
     let rows = ids.map(|id| format!("{id},{:?},\"n,{}\"\n", 1e6 / f64::from(id + 3), id % 7));
     "id,x,name\n".to_owned() + &rows.collect::<String>()
 }

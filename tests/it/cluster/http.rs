@@ -6,7 +6,7 @@ use quipu_calc::render::IpcJoiner;
 use std::fs;
 use std::process::{Command, Stdio};
 
-pub fn token(cluster: &Cluster) -> String {
+pub(super) fn token(cluster: &Cluster) -> String {
     let mut command = quipu();
     command.args(["secret", "token", "--cluster-id", "test", "--secret-file"]).arg(cluster.secret());
     let output = command.output().expect("a token");
@@ -14,7 +14,7 @@ pub fn token(cluster: &Cluster) -> String {
     String::from_utf8(output.stdout).expect("UTF-8").trim().to_owned()
 }
 
-pub fn client(cluster: &Cluster) -> Client {
+pub(super) fn client(cluster: &Cluster) -> Client {
     let address = cluster.master.address("http").trim_start_matches("http://").parse().expect("an address");
     Client::new(address, &token(cluster))
 }

@@ -34,7 +34,7 @@ pub(crate) struct ScriptedWorker {
 
 impl ScriptedWorker {
     /// Connects to `dispatcher` as the node `worker-1`.
-    pub fn join(dispatcher: DispatcherHandle) -> Arc<Self> {
+    pub(crate) fn join(dispatcher: DispatcherHandle) -> Arc<Self> {
         let worker = Arc::new(Self { dispatcher, held: Mutex::default(), is_draining: AtomicBool::new(false) });
         worker.dispatcher.worker_connected(CONNECTION, worker.clone());
         worker.say(WorkerEvent::Joined(Hello {
@@ -57,14 +57,14 @@ impl ScriptedWorker {
     }
 
     /// Removes and returns the lease of the shard of `job` that begins at `first_row`, if it has arrived.
-    pub fn take(&self, job: JobId, first_row: u64) -> Option<HeldLease> {
+    pub(crate) fn take(&self, job: JobId, first_row: u64) -> Option<HeldLease> {
         let mut held = self.held.lock();
         let index = held.iter().position(|shard| shard.lease.job == job && shard.first_row == first_row)?;
         Some(held.remove(index))
     }
 
     /// Evaluates a shard of generated rows or of formulas, and completes it.
-    pub fn run(&self, shard: HeldLease, spec: &JobSpec) {
+    pub(crate) fn run(&self, shard: HeldLease, spec: &JobSpec) {
         let program = JobProgram::compile(spec, &Default::default(), Default::default()).expect("a valid job");
         let input = match shard.input {
             ShardInput::Formulas(formulas) => ProgramInput::Formulas(formulas),
@@ -87,7 +87,7 @@ impl ScriptedWorker {
     }
 
     /// Completes the first row of a shard with `bytes`. The master leases the other rows again.
-    pub fn complete_row(&self, shard: &HeldLease, bytes: Bytes) {
+    pub(crate) fn complete_row(&self, shard: &HeldLease, bytes: Bytes) {
         let output = ShardOutput {
             tier: EvalTier::Jit,
             rows: 1,
@@ -101,7 +101,7 @@ impl ScriptedWorker {
     }
 
     /// Reports an error that fails the shard's job.
-    pub fn fail(&self, shard: &HeldLease, code: Code) {
+    pub(crate) fn fail(&self, shard: &HeldLease, code: Code) {
         let reason = format!("{code} happened");
         self.say(WorkerEvent::ShardFailed { lease: shard.lease, reason, code: Some(code.into()) });
     }

@@ -184,7 +184,7 @@ impl JobArgs {
 
 /// The options that `map`, `sweep` and `sample` share, which are all but the source of their rows.
 #[derive(Debug, Args)]
-pub struct RowJobArgs {
+pub(crate) struct RowJobArgs {
     #[command(flatten)]
     pub(crate) columns: ColumnArgs,
 

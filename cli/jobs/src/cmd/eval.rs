@@ -172,7 +172,7 @@ fn end(writer: ByLine<EvalWriter>, mut out: Destination, ui: &Terminal) -> Resul
 }
 
 impl EvalJob {
-    pub fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
         self.formula.bindings()?;
         self.job.queue().map(drop)
     }
@@ -181,7 +181,7 @@ impl EvalJob {
         Batch::open(self.formulas.clone(), self.file.as_deref())
     }
 
-    pub fn spec(&self, context: &Context, formulas: Vec<String>) -> Result<JobSpec, Failure> {
+    pub(crate) fn spec(&self, context: &Context, formulas: Vec<String>) -> Result<JobSpec, Failure> {
         let kind = JobKind::Eval { formulas };
         Ok(JobSpec {
             bindings: self.formula.bindings()?,
@@ -272,7 +272,7 @@ impl Batch {
     }
 
     /// Returns the formulas of the next job, or none at the end of the input.
-    pub async fn next(&mut self) -> Result<Vec<Item>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Vec<Item>, Failure> {
         match self {
             Self::Arguments(items) => Ok(std::mem::take(items)),
             Self::File { reader, name } => {

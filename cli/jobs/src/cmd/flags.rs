@@ -6,7 +6,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 macro_rules! options_from_flags {
     ($args:ident($options:ident) from $flags:ident { $($field:ident),+ $(,)? }) => {
         #[derive(Clone, Debug, Default)]
-        pub struct $args(pub $options);
+        pub(crate) struct $args(pub $options);
 
         impl std::ops::Deref for $args {
             type Target = $options;

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 /// Small tables that are joined to the rows of a job.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Columns")]
-pub struct LookupArgs {
+pub(crate) struct LookupArgs {
     /// Join a small table to each row; formulas read its columns as NAME.column; repeatable
     ///
     /// rate=rates.csv:currency             by a column that both tables have

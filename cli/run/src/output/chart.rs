@@ -15,12 +15,12 @@ pub(crate) struct ChartEncoder {
 
 impl ChartEncoder {
     /// Creates an encoder for a result in the format `rendered`. Rows are plotted against their first column.
-    pub fn new(format: Format, rendered: ResultFormat) -> Self {
+    pub(crate) fn new(format: Format, rendered: ResultFormat) -> Self {
         Self { format, rendered, keys: ChartKeys::default(), result: Vec::new() }
     }
 
     /// Creates an encoder for the NDJSON rows of `spec`.
-    pub fn for_rows(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
+    pub(crate) fn for_rows(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
         Box::new(Self { keys: ChartKeys::from_spec(spec), ..Self::new(format, ResultFormat::Ndjson) })
     }
 }

@@ -75,8 +75,7 @@ impl WorkbookCommand {
             files.insert(self.show.clone().unwrap_or_else(|| open.book.results().remove(0)), output.clone());
         } else {
             for (result, file) in &open.book.outputs {
-                let path =
-                    open.dir.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
+                let path = open.dir.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
                 files.insert(result.clone(), Some(path));
             }
         }
@@ -188,12 +187,12 @@ pub(super) struct BookJobs<'a> {
 
 impl BookJobs<'_> {
     /// Runs a job that computes totals for a pass.
-    pub async fn totals(&self, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
+    pub(super) async fn totals(&self, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
         totals::run(self.session, self.with_options(spec), self.args.job.no_wait).await
     }
 
     /// Runs the job of a pass whose output is small enough for a lookup.
-    pub async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
+    pub(super) async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
         let bytes_max = self.session.formula_limits.effective().lookup_bytes_max;
         let mut collected = CollectedOutput { bytes: Vec::new(), bytes_max };
         let ran = self.run(spec, pass.limit, &mut collected, &mut Destination::open(None)?).await;

@@ -40,7 +40,7 @@ pub(super) struct Core {
 }
 
 impl Core {
-    pub fn new(epoch: Epoch, tunables: &Tunables) -> Self {
+    pub(super) fn new(epoch: Epoch, tunables: &Tunables) -> Self {
         Self {
             scheduler: Scheduler::new(epoch, tunables.scheduler.clone()),
             started_at: Instant::now(),
@@ -52,19 +52,19 @@ impl Core {
         }
     }
 
-    pub fn now(&self) -> Millis {
+    pub(super) fn now(&self) -> Millis {
         u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Queues an event. Returns true if the caller must run the steps now, and false if a caller further up the stack
     /// is already running them.
-    pub fn enqueue(&mut self, event: SchedulerEvent, output: Option<CompletedOutput>) -> bool {
+    pub(super) fn enqueue(&mut self, event: SchedulerEvent, output: Option<CompletedOutput>) -> bool {
         self.events.push_back((event, output));
         !std::mem::replace(&mut self.is_stepping, true)
     }
 
     /// Steps the scheduler with the next queued event. Returns `None` when the queue is empty.
-    pub fn next_step(&mut self, metrics: &DispatchMetrics) -> Option<SchedulerStep> {
+    pub(super) fn next_step(&mut self, metrics: &DispatchMetrics) -> Option<SchedulerStep> {
         let Some((event, output)) = self.events.pop_front() else {
             self.is_stepping = false;
             return None;
@@ -84,7 +84,7 @@ impl Core {
         Some(SchedulerStep { effects, output, cancelled_as, worker })
     }
 
-    pub fn arm_timer(&mut self, at: Millis, dispatcher: &ActorRef<DispatcherMessage>) {
+    pub(super) fn arm_timer(&mut self, at: Millis, dispatcher: &ActorRef<DispatcherMessage>) {
         if let Some(timer) = self.timer.take() {
             timer.abort();
         }
@@ -93,7 +93,7 @@ impl Core {
     }
 
     /// Stores new tunables, and returns the events that report the differences to the scheduler.
-    pub fn follow_tunables(&mut self, new: Arc<Tunables>) -> Vec<SchedulerEvent> {
+    pub(super) fn follow_tunables(&mut self, new: Arc<Tunables>) -> Vec<SchedulerEvent> {
         let old = std::mem::replace(&mut self.tunables, Arc::clone(&new));
         let mut events = Vec::new();
         if old.scheduler != new.scheduler {
@@ -111,43 +111,43 @@ impl Core {
     }
 
     /// Returns the minimum share of a namespace's shards that are verified, in thousandths.
-    pub fn verified_permille(&self, namespace: &str) -> u32 {
+    pub(super) fn verified_permille(&self, namespace: &str) -> u32 {
         self.tunables.verified_permille.get(namespace).copied().unwrap_or_default()
     }
 
     /// Returns whether a job's shards are verified by comparing results.
-    pub fn verifies(&self, job: JobId) -> bool {
+    pub(super) fn verifies(&self, job: JobId) -> bool {
         self.scheduler.verifies(job)
     }
 
-    pub fn lease_ttl_ms(&self) -> u64 {
+    pub(super) fn lease_ttl_ms(&self) -> u64 {
         self.tunables.scheduler.settings.lease_ttl_ms
     }
 
     /// Returns whether an output of this attempt would be recorded now.
-    pub fn wants(&self, lease: &Lease) -> bool {
+    pub(super) fn wants(&self, lease: &Lease) -> bool {
         self.scheduler.wants(lease)
     }
 
     /// Returns an upper bound on an attempt's execution time, in microseconds.
-    pub fn busy_us_max(&self, lease: &Lease) -> u64 {
+    pub(super) fn busy_us_max(&self, lease: &Lease) -> u64 {
         self.scheduler.busy_us_max(lease, self.now())
     }
 
     /// Returns whether `lease` was given to a node other than that of `worker`.
-    pub fn belongs_to_other_node(&self, worker: WorkerId, lease: &Lease) -> bool {
+    pub(super) fn belongs_to_other_node(&self, worker: WorkerId, lease: &Lease) -> bool {
         self.scheduler.belongs_to_other_node(worker, lease)
     }
 
-    pub fn leased_by(&self, worker: WorkerId) -> u32 {
+    pub(super) fn leased_by(&self, worker: WorkerId) -> u32 {
         self.scheduler.worker_load(worker).map_or(0, |load| load.leased)
     }
 
-    pub fn job_counts(&self, job: JobId) -> Option<ShardCounts> {
+    pub(super) fn job_counts(&self, job: JobId) -> Option<ShardCounts> {
         self.scheduler.job_counts(job)
     }
 
-    pub fn explain(&self, job: JobId) -> Vec<String> {
+    pub(super) fn explain(&self, job: JobId) -> Vec<String> {
         self.scheduler.explain(job)
     }
 }

@@ -63,7 +63,7 @@ impl Recurring {
 }
 
 /// Jobs and schedules that are due, as read from the store.
-pub struct DueRead {
+pub(crate) struct DueRead {
     /// Jobs whose deadline passed while they were queued, each with that deadline in milliseconds.
     pub(super) overdue: Vec<(JobId, u64)>,
     schedules: Arc<Vec<Recurring>>,
@@ -149,7 +149,7 @@ impl DueRuns {
 
 impl Housekeeping {
     /// Reads the due work from the store on a blocking thread. The result arrives as [`DispatcherMessage::DueRead`].
-    pub fn begin(&mut self, ctx: &Context) {
+    pub(super) fn begin(&mut self, ctx: &Context) {
         if std::mem::replace(&mut self.is_running, true) {
             return;
         }
@@ -202,7 +202,7 @@ impl Housekeeping {
         });
     }
 
-    pub fn resume(&mut self, ctx: &Context, read: DueRead) {
+    pub(super) fn resume(&mut self, ctx: &Context, read: DueRead) {
         self.schedules = read.schedules;
         self.propose(ctx, read.runs);
     }
@@ -275,7 +275,7 @@ impl Housekeeping {
         });
     }
 
-    pub fn done(&mut self, ctx: &Context, forgotten: Vec<JobId>) {
+    pub(super) fn done(&mut self, ctx: &Context, forgotten: Vec<JobId>) {
         self.is_running = false;
         if !forgotten.is_empty() {
             let opener = ctx.args.opener.clone();
@@ -284,7 +284,7 @@ impl Housekeeping {
     }
 
     /// Sets the timer for the next due job or schedule.
-    pub fn watch_clock(&mut self, ctx: &Context) {
+    pub(super) fn watch_clock(&mut self, ctx: &Context) {
         let now_ms = unix_ms();
         let due_ms = ctx.args.jobs.index(|index| index.next_due_ms());
         let due_ms = due_ms.into_iter().chain(self.schedule_due_ms).min();

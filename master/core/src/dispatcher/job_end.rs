@@ -37,13 +37,13 @@ pub(super) struct JobEnd {
 }
 
 impl JobEnd {
-    pub fn without_result(error: ServiceError) -> Self {
+    pub(super) fn without_result(error: ServiceError) -> Self {
         let state = if error.kind == ErrorKind::Cancelled { JobState::Cancelled } else { JobState::Failed };
         Self { state, error: Some(error), result: None, only_row: None, estimates: ResultEstimates::default() }
     }
 
     /// Returns the outcome of a job whose rows are all done.
-    pub fn from_result(entry: &JobEntry, result: Result<JobResult, ServiceError>) -> Self {
+    pub(super) fn from_result(entry: &JobEntry, result: Result<JobResult, ServiceError>) -> Self {
         result.map_or_else(Self::without_result, |(result, estimates)| {
             let error = formulas_failed(entry);
             let state = if error.is_some() { JobState::Failed } else { JobState::Succeeded };
@@ -53,13 +53,13 @@ impl JobEnd {
 
     /// Returns the outcome of a job that failed at `row`. The number of failed rows after it depends on timing, so only
     /// that row is reported.
-    pub fn from_failed_row(entry: &JobEntry, row: u64) -> Self {
+    pub(super) fn from_failed_row(entry: &JobEntry, row: u64) -> Self {
         Self { only_row: Some(row), ..Self::without_result(row_failed(entry, row)) }
     }
 
     /// Converts the scheduler's outcome. `last_failure` is why the job's last attempt failed, and `node` returns a
     /// worker's node name.
-    pub fn from_outcome(
+    pub(super) fn from_outcome(
         entry: &JobEntry,
         outcome: JobOutcome,
         last_failure: Option<&str>,
@@ -101,7 +101,7 @@ impl JobEnd {
     }
 
     /// Publishes the job's new state and result to the clients that wait for it.
-    pub fn publish(&self, ctx: &Context, spans: &mut JobSpans, job: JobId) {
+    pub(super) fn publish(&self, ctx: &Context, spans: &mut JobSpans, job: JobId) {
         let Some(entry) = ctx.job(job) else { return };
         let Self { state, error, result, only_row, estimates } = self;
         let shards_done = entry.recorded().progress.shards;
@@ -152,7 +152,7 @@ impl JobEnd {
     }
 
     /// Returns whether the job may be retried instead of ending with this error.
-    pub fn may_be_tried_again(&self, entry: &JobEntry, ctx: &Context) -> bool {
+    pub(super) fn may_be_tried_again(&self, entry: &JobEntry, ctx: &Context) -> bool {
         let passes = |error: &ServiceError| {
             matches!(error.kind, ErrorKind::Internal | ErrorKind::Busy)
                 && error.known_code().is_some_and(Code::is_transient)
@@ -161,7 +161,7 @@ impl JobEnd {
     }
 
     /// Returns the command that records this outcome.
-    pub fn command(&self, ctx: &Context, job: JobId) -> Command {
+    pub(super) fn command(&self, ctx: &Context, job: JobId) -> Command {
         let verified = ctx.job(job).and_then(|entry| entry.verified());
         Command::Conclude(Box::new(Conclusion {
             job,
@@ -176,7 +176,7 @@ impl JobEnd {
     }
 
     /// Returns the outcome of a failed try, and the command that schedules the retry. Completed shards stay completed.
-    pub fn postponed(ctx: &Context, entry: &JobEntry, error: ServiceError) -> (Self, Command) {
+    pub(super) fn postponed(ctx: &Context, entry: &JobEntry, error: ServiceError) -> (Self, Command) {
         let job = entry.id;
         let pause = RETRY_BACKOFF.jittered(entry.retries, Jitter::Centred, rand::random());
         tracing::warn!(job_id = %job, code = error.code.as_str(), error = error.message, pause_ms = pause.as_millis() as u64, "job is tried again");

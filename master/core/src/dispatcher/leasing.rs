@@ -39,7 +39,7 @@ pub(super) struct Leasing<'a> {
 
 impl Leasing<'_> {
     /// Sends a shard's lease to a worker. An error concerns the job, not the worker.
-    pub fn lease(
+    pub(super) fn lease(
         &mut self,
         entry: &JobEntry,
         worker: WorkerId,
@@ -104,7 +104,7 @@ impl Leasing<'_> {
     }
 
     /// Sends the shard of an abort stage, whose job may have ended.
-    pub fn lease_abort(&mut self, abort: AbortStage, worker: WorkerId, lease: Lease, speculative: bool) {
+    pub(super) fn lease_abort(&mut self, abort: AbortStage, worker: WorkerId, lease: Lease, speculative: bool) {
         let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
         if self.peers.open_job(worker, lease.job) {
             let (job, spec, limits) = (lease.job, abort.spec, self.ctx.args.formula_limits.clone());
@@ -132,7 +132,7 @@ impl Leasing<'_> {
     }
 
     /// Lets a worker continue an attempt of an older epoch.
-    pub fn adopt(&mut self, worker: WorkerId, held: Lease, lease: Lease, range: RowRange) {
+    pub(super) fn adopt(&mut self, worker: WorkerId, held: Lease, lease: Lease, range: RowRange) {
         let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
         if let Some(entry) = self.ctx.job(lease.job) {
             self.offer_input(&entry, worker, lease, range);

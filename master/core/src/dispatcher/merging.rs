@@ -43,7 +43,7 @@ pub(super) struct Merging {
 impl Merging {
     /// Charges a job's partials, which have grown by `new_bytes`, to the budgets, and starts a compaction if one is
     /// due. Fails if they cannot fit.
-    pub fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
+    pub(super) fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
         let (exceeds_memory, disk) = (entry.charge_without_compacting(memory).is_err(), disk_space(entry));
@@ -83,7 +83,7 @@ impl Merging {
 
     /// Starts recording a checkpoint if it is worthwhile. Its outcome arrives as
     /// [`DispatcherMessage::CheckpointEnded`].
-    pub fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
+    pub(super) fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
         let (job, epoch, bytes) = (entry.id, ctx.epoch, compaction.runs.bytes());
         let Some((progress, run_bytes)) = &compaction.whole else { return };
         let (disk, recorded) = (disk_space(entry), entry.recorded());
@@ -116,7 +116,7 @@ impl Merging {
         });
     }
 
-    pub fn checkpoint_ended(&mut self, ctx: &Context, job: JobId, end: &CheckpointEnd) {
+    pub(super) fn checkpoint_ended(&mut self, ctx: &Context, job: JobId, end: &CheckpointEnd) {
         let is_awaited = self.state.end_checkpoint(job);
         let Some(entry) = ctx.job(job).filter(|entry| is_awaited && entry.recorded().pass() == end.pass) else {
             return;

@@ -28,18 +28,18 @@ pub(super) struct Peers {
 
 impl Peers {
     /// Adds a connection under an id that was never used before.
-    pub fn connect(&mut self, worker: WorkerId, link: Arc<dyn WorkerConnection>) {
+    pub(super) fn connect(&mut self, worker: WorkerId, link: Arc<dyn WorkerConnection>) {
         self.by_id
             .insert(worker, ConnectedWorker { link, hello: None, waiting: None, draining: false, leased_shown: 0 });
     }
 
-    pub fn disconnect(&mut self, worker: WorkerId) -> Option<ConnectedWorker> {
+    pub(super) fn disconnect(&mut self, worker: WorkerId) -> Option<ConnectedWorker> {
         self.forget_jobs(worker);
         self.by_id.remove(&worker)
     }
 
     /// Marks a worker as welcomed, with no jobs announced to it yet.
-    pub fn welcome(&mut self, worker: WorkerId, hello: Hello) {
+    pub(super) fn welcome(&mut self, worker: WorkerId, hello: Hello) {
         self.forget_jobs(worker);
         if let Some(peer) = self.by_id.get_mut(&worker) {
             (peer.hello, peer.waiting, peer.draining, peer.leased_shown) = (Some(hello), None, false, 0);
@@ -58,13 +58,13 @@ impl Peers {
     }
 
     /// Notes that a job is announced on a connection. Returns false if it already was.
-    pub fn open_job(&mut self, worker: WorkerId, job: JobId) -> bool {
+    pub(super) fn open_job(&mut self, worker: WorkerId, job: JobId) -> bool {
         self.jobs.entry(worker).or_default().insert(job);
         self.opened.entry(job).or_default().insert(worker)
     }
 
     /// Sends `CloseJob` to the workers to which the job was announced, and returns their number.
-    pub fn close_job(&mut self, job: JobId) -> usize {
+    pub(super) fn close_job(&mut self, job: JobId) -> usize {
         let workers = self.opened.remove(&job).unwrap_or_default();
         for worker in &workers {
             if let Some(jobs) = self.jobs.get_mut(worker) {
@@ -75,36 +75,36 @@ impl Peers {
         workers.len()
     }
 
-    pub fn get(&self, worker: WorkerId) -> Option<&ConnectedWorker> {
+    pub(super) fn get(&self, worker: WorkerId) -> Option<&ConnectedWorker> {
         self.by_id.get(&worker)
     }
 
-    pub fn get_mut(&mut self, worker: WorkerId) -> Option<&mut ConnectedWorker> {
+    pub(super) fn get_mut(&mut self, worker: WorkerId) -> Option<&mut ConnectedWorker> {
         self.by_id.get_mut(&worker)
     }
 
-    pub fn hello(&self, worker: WorkerId) -> Option<&Hello> {
+    pub(super) fn hello(&self, worker: WorkerId) -> Option<&Hello> {
         self.by_id.get(&worker)?.hello.as_ref()
     }
 
-    pub fn has_workers(&self) -> bool {
+    pub(super) fn has_workers(&self) -> bool {
         self.by_id.values().any(|peer| peer.hello.is_some())
     }
 
     /// Returns the welcomed connection of a node.
-    pub fn find_node(&self, node: &NodeId) -> Option<WorkerId> {
+    pub(super) fn find_node(&self, node: &NodeId) -> Option<WorkerId> {
         let is_node = |peer: &ConnectedWorker| peer.hello.as_ref().is_some_and(|hello| hello.node_id == *node);
         self.by_id.iter().find(|(_, peer)| is_node(peer)).map(|(worker, _)| *worker)
     }
 
     /// Takes the `Hello` of the oldest connection that waits to join under this node's name.
-    pub fn take_waiting(&mut self, node: &NodeId) -> Option<(WorkerId, Hello)> {
+    pub(super) fn take_waiting(&mut self, node: &NodeId) -> Option<(WorkerId, Hello)> {
         let waits = |peer: &ConnectedWorker| peer.waiting.as_ref().is_some_and(|hello| hello.node_id == *node);
         let (worker, peer) = self.by_id.iter_mut().find(|(_, peer)| waits(peer))?;
         Some((*worker, peer.waiting.take()?))
     }
 
-    pub fn close_all(&mut self) {
+    pub(super) fn close_all(&mut self) {
         for (_, peer) in std::mem::take(&mut self.by_id) {
             peer.link.close();
         }
@@ -112,7 +112,7 @@ impl Peers {
         self.jobs.clear();
     }
 
-    pub fn send(&self, worker: WorkerId, command: WorkerCommand) {
+    pub(super) fn send(&self, worker: WorkerId, command: WorkerCommand) {
         if let Some(peer) = self.by_id.get(&worker) {
             peer.link.send(command);
         }

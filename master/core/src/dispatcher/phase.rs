@@ -125,45 +125,45 @@ pub(super) struct JobPhases {
 
 /// Queries.
 impl JobPhases {
-    pub fn get(&self, job: JobId) -> Option<&JobPhase> {
+    pub(super) fn get(&self, job: JobId) -> Option<&JobPhase> {
         self.jobs.get(&job).map(|tracked| &tracked.phase)
     }
 
-    pub fn openings(&self) -> usize {
+    pub(super) fn openings(&self) -> usize {
         self.openings
     }
 
-    pub fn is_concluding(&self, job: JobId) -> bool {
+    pub(super) fn is_concluding(&self, job: JobId) -> bool {
         matches!(self.get(job), Some(JobPhase::Concluding(_)))
     }
 
     /// Returns the jobs in [`JobPhase::Reducing`].
-    pub fn all_reducing(&self) -> Vec<JobId> {
+    pub(super) fn all_reducing(&self) -> Vec<JobId> {
         let reducing = self.jobs.iter().filter(|(_, tracked)| matches!(tracked.phase, JobPhase::Reducing));
         reducing.map(|(job, _)| *job).collect()
     }
 
-    pub fn is_reindexing(&self, job: JobId) -> bool {
+    pub(super) fn is_reindexing(&self, job: JobId) -> bool {
         self.jobs.get(&job).is_some_and(|tracked| tracked.is_reindexing)
     }
 
-    pub fn last_failure(&self, job: JobId) -> Option<&str> {
+    pub(super) fn last_failure(&self, job: JobId) -> Option<&str> {
         self.jobs.get(&job)?.last_failure.as_deref()
     }
 
     /// Returns the bytes of disk space that a job is known to need, or 0.
-    pub fn bytes_wanted(&self, job: JobId) -> u64 {
+    pub(super) fn bytes_wanted(&self, job: JobId) -> u64 {
         let wait = self.jobs.get(&job).and_then(|tracked| tracked.disk_wait.as_ref());
         wait.map_or(0, |wait| wait.bytes)
     }
 
     /// Returns how long a job has waited and why, if it is held.
-    pub fn held(&self, job: JobId, now: Instant) -> Option<(Duration, &ServiceError)> {
+    pub(super) fn held(&self, job: JobId, now: Instant) -> Option<(Duration, &ServiceError)> {
         self.jobs.get(&job)?.held(now)
     }
 
     /// Returns the held jobs in the order of their ids, each with its wait so far and the reason.
-    pub fn all_held(&self, now: Instant) -> impl Iterator<Item = (JobId, Duration, &ServiceError)> {
+    pub(super) fn all_held(&self, now: Instant) -> impl Iterator<Item = (JobId, Duration, &ServiceError)> {
         self.jobs.iter().filter_map(move |(job, tracked)| {
             let (waited, error) = tracked.held(now)?;
             Some((*job, waited, error))
@@ -173,7 +173,7 @@ impl JobPhases {
 
 /// Transitions.
 impl JobPhases {
-    pub fn begin_opening(&mut self, job: JobId) {
+    pub(super) fn begin_opening(&mut self, job: JobId) {
         match self.phase_mut(job) {
             None => self.insert(job, JobPhase::Opening(Opening::default())),
             Some(JobPhase::Concluding(conclusion)) if conclusion.opening.is_none() => {
@@ -185,7 +185,7 @@ impl JobPhases {
     }
 
     /// Ends an opening. Returns true if the job was cancelled meanwhile.
-    pub fn end_opening(&mut self, job: JobId) -> bool {
+    pub(super) fn end_opening(&mut self, job: JobId) -> bool {
         let Some(opening) = self.jobs.get(&job).and_then(TrackedJob::opening) else { return false };
         if let Some(JobPhase::Concluding(conclusion)) = self.phase_mut(job) {
             conclusion.opening = None;
@@ -197,18 +197,18 @@ impl JobPhases {
     }
 
     /// Starts to serve a job that was opened, or taken over from the previous dispatcher.
-    pub fn serve(&mut self, job: JobId) {
+    pub(super) fn serve(&mut self, job: JobId) {
         self.jobs.entry(job).or_insert_with(|| TrackedJob::new(JobPhase::Running));
     }
 
-    pub fn await_records(&mut self, job: JobId, outcome: JobOutcome) {
+    pub(super) fn await_records(&mut self, job: JobId, outcome: JobOutcome) {
         if let Some(phase @ JobPhase::Running) = self.phase_mut(job) {
             *phase = JobPhase::AwaitingRecords(outcome);
         }
     }
 
     /// Returns the scheduler's outcome if the job was awaiting records.
-    pub fn end_awaiting_records(&mut self, job: JobId) -> Option<JobOutcome> {
+    pub(super) fn end_awaiting_records(&mut self, job: JobId) -> Option<JobOutcome> {
         let phase = self.phase_mut(job)?;
         match std::mem::replace(phase, JobPhase::Running) {
             JobPhase::AwaitingRecords(outcome) => Some(outcome),
@@ -219,14 +219,14 @@ impl JobPhases {
         }
     }
 
-    pub fn begin_reducing(&mut self, job: JobId) {
+    pub(super) fn begin_reducing(&mut self, job: JobId) {
         if let Some(phase @ JobPhase::Running) = self.phase_mut(job) {
             *phase = JobPhase::Reducing;
         }
     }
 
     /// Returns true if the job was reducing.
-    pub fn end_reducing(&mut self, job: JobId) -> bool {
+    pub(super) fn end_reducing(&mut self, job: JobId) -> bool {
         let Some(phase @ JobPhase::Reducing) = self.phase_mut(job) else { return false };
         *phase = JobPhase::Running;
         true
@@ -236,7 +236,7 @@ impl JobPhases {
     ///
     /// An outcome that awaited records is dropped: the scheduler reaches it again after the job resumes. It
     /// would not reach a cancellation again, so a cancelled job is not held.
-    pub fn hold(&mut self, job: JobId, bytes: u64, error: ServiceError, now: Instant) -> bool {
+    pub(super) fn hold(&mut self, job: JobId, bytes: u64, error: ServiceError, now: Instant) -> bool {
         let Some(tracked) = self.served_mut(job) else { return false };
         if tracked.awaits_cancellation() {
             return false;
@@ -247,14 +247,14 @@ impl JobPhases {
         !matches!(previous, JobPhase::Held(_))
     }
 
-    pub fn resume(&mut self, job: JobId) {
+    pub(super) fn resume(&mut self, job: JobId) {
         if let Some(phase @ JobPhase::Held(_)) = self.phase_mut(job) {
             *phase = JobPhase::Running;
         }
     }
 
     /// Marks a job's end as being written, and drops the facts of the served job.
-    pub fn conclude(&mut self, job: JobId, job_end: JobEnd) {
+    pub(super) fn conclude(&mut self, job: JobId, job_end: JobEnd) {
         let opening = self.jobs.get(&job).and_then(TrackedJob::opening);
         let is_cancelled = self.jobs.get(&job).is_some_and(TrackedJob::awaits_cancellation);
         let conclusion = PendingEnd { job_end, is_cancelled, permit: None, opening };
@@ -262,7 +262,7 @@ impl JobPhases {
     }
 
     /// Returns the conclusion if the job was concluding. An opening in progress becomes the job's phase.
-    pub fn end_concluding(&mut self, job: JobId) -> Option<PendingEnd> {
+    pub(super) fn end_concluding(&mut self, job: JobId) -> Option<PendingEnd> {
         if !self.is_concluding(job) {
             return None;
         }
@@ -274,7 +274,7 @@ impl JobPhases {
     }
 
     /// Drops a served job whose entry has been removed.
-    pub fn forget(&mut self, job: JobId) {
+    pub(super) fn forget(&mut self, job: JobId) {
         if self.served_mut(job).is_some() {
             self.jobs.remove(&job);
         }
@@ -297,7 +297,7 @@ impl JobPhases {
 impl JobPhases {
     /// Defers a cancellation until the job's opening, records or conclusion end. Returns false if the job waits for
     /// none of them.
-    pub fn defer_cancellation(&mut self, job: JobId) -> bool {
+    pub(super) fn defer_cancellation(&mut self, job: JobId) -> bool {
         match self.phase_mut(job) {
             Some(JobPhase::Opening(opening)) => opening.is_cancelled = true,
             Some(JobPhase::AwaitingRecords(outcome)) => *outcome = JobOutcome::Cancelled,
@@ -311,26 +311,26 @@ impl JobPhases {
     }
 
     /// Keeps a permit until the job's end is written. Releases it if the job is not concluding.
-    pub fn keep_permit(&mut self, job: JobId, permit: NamespacePermit) {
+    pub(super) fn keep_permit(&mut self, job: JobId, permit: NamespacePermit) {
         if let Some(JobPhase::Concluding(conclusion)) = self.phase_mut(job) {
             conclusion.permit = Some(permit);
         }
     }
 
-    pub fn set_reindexing(&mut self, job: JobId, is_reindexing: bool) {
+    pub(super) fn set_reindexing(&mut self, job: JobId, is_reindexing: bool) {
         if let Some(tracked) = self.served_mut(job) {
             tracked.is_reindexing = is_reindexing;
         }
     }
 
-    pub fn attempt_failed(&mut self, job: JobId, reason: String) {
+    pub(super) fn attempt_failed(&mut self, job: JobId, reason: String) {
         if let Some(tracked) = self.served_mut(job) {
             tracked.last_failure = Some(reason);
         }
     }
 
     /// Restarts a held job's wait for disk space, and clears the wait of a resumed job.
-    pub fn shard_recorded(&mut self, job: JobId, now: Instant) {
+    pub(super) fn shard_recorded(&mut self, job: JobId, now: Instant) {
         let Some(tracked) = self.served_mut(job) else { return };
         match (&tracked.phase, &mut tracked.disk_wait) {
             (JobPhase::Held(_), Some(wait)) => wait.since = now,

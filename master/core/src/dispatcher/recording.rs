@@ -40,7 +40,7 @@ pub(super) struct Completed {
 }
 
 /// A completion whose record is being written.
-pub struct RecordedShard {
+pub(crate) struct RecordedShard {
     number: u64,
     pub(super) lease: Lease,
     pub(super) completion: Completion,
@@ -65,7 +65,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     /// Proposes the record of a completion that the scheduler has accepted.
-    pub fn propose(&mut self, ctx: &Context, lease: Lease, rows: RowRange, output: CompletedOutput) {
+    pub(super) fn propose(&mut self, ctx: &Context, lease: Lease, rows: RowRange, output: CompletedOutput) {
         let CompletedOutput { counts, stored: StoredOutput { rows: mut stored, record, hidden_rows }, made_by, .. } =
             output;
         let completion = Completion {
@@ -100,7 +100,7 @@ impl Recorder {
     }
 
     /// Proposes the batched completions. Each outcome arrives as [`DispatcherMessage::Recorded`], in order.
-    pub fn flush(&mut self, ctx: &Context) {
+    pub(super) fn flush(&mut self, ctx: &Context) {
         if self.batch.is_empty() {
             return;
         }
@@ -125,7 +125,7 @@ impl Recorder {
     }
 
     /// Returns the acknowledgements that are due now that `done` and all earlier completions are on disk.
-    pub fn acknowledgements_after(&mut self, done: &RecordedShard) -> Vec<(WorkerId, Lease)> {
+    pub(super) fn acknowledgements_after(&mut self, done: &RecordedShard) -> Vec<(WorkerId, Lease)> {
         let mut due = Vec::new();
         while let Some((_, worker, lease)) = self.acknowledgements.pop_front_if(|(after, ..)| *after <= done.number) {
             due.push((worker, lease));
@@ -135,19 +135,19 @@ impl Recorder {
 
     /// Defers an acknowledgement until all proposed completions are durable. A duplicate output may be dropped only
     /// once the first completion is durable.
-    pub fn acknowledge_later(&mut self, worker: WorkerId, lease: Lease) {
+    pub(super) fn acknowledge_later(&mut self, worker: WorkerId, lease: Lease) {
         self.acknowledgements.push_back((self.proposed, worker, lease));
     }
 
     /// Defers a completion until the store's queue has capacity.
-    pub fn hold_back(&mut self, completed: Completed) {
+    pub(super) fn hold_back(&mut self, completed: Completed) {
         if !self.held_back.iter().any(|held| held.lease == completed.lease) {
             self.held_back.push_back(completed);
         }
     }
 
     /// Takes the oldest completion that was held back.
-    pub fn next_held_back(&mut self) -> Option<Completed> {
+    pub(super) fn next_held_back(&mut self) -> Option<Completed> {
         self.held_back.pop_front()
     }
 }

@@ -53,7 +53,7 @@ pub(super) struct JobToOpen {
 }
 
 impl JobToOpen {
-    pub fn job(&self) -> JobId {
+    pub(super) fn job(&self) -> JobId {
         self.job
     }
 
@@ -66,7 +66,7 @@ impl JobToOpen {
     }
 
     /// Opens the job on a blocking thread.
-    pub async fn opened(self) -> OpenOutcome {
+    pub(super) async fn opened(self) -> OpenOutcome {
         let job = self.job;
         let opened = tasks::spawn_blocking(move || self.run()).await;
         if let Ok(Err(error)) = &opened
@@ -91,7 +91,7 @@ fn lacks_disk(error: &ServiceError) -> bool {
 impl Serving {
     /// Notes the outcome of opening a job. If it failed for lack of disk space, returns how long the job has waited for
     /// it.
-    pub fn note_disk_wait(&mut self, job: JobId, error: Option<&ServiceError>) -> Option<Duration> {
+    pub(super) fn note_disk_wait(&mut self, job: JobId, error: Option<&ServiceError>) -> Option<Duration> {
         let Some(error) = error.filter(|error| lacks_disk(error)) else {
             self.disk_waits.remove(&job);
             return None;
@@ -104,7 +104,7 @@ impl Serving {
     }
 
     /// Returns the next job to open, unless the limit on openings or active jobs is reached.
-    pub fn next(&mut self, ctx: &Context, phases: &mut JobPhases) -> Option<JobToOpen> {
+    pub(super) fn next(&mut self, ctx: &Context, phases: &mut JobPhases) -> Option<JobToOpen> {
         if phases.openings() >= OPENING_MAX {
             return None;
         }
@@ -115,7 +115,7 @@ impl Serving {
     }
 
     /// Opens jobs until a limit is reached. Each outcome arrives as [`DispatcherMessage::Opened`].
-    pub fn open_next(&mut self, ctx: &Context, phases: &mut JobPhases) {
+    pub(super) fn open_next(&mut self, ctx: &Context, phases: &mut JobPhases) {
         while let Some(open) = self.next(ctx, phases) {
             let job = open.job;
             if ctx.store().is_durable() {
@@ -145,7 +145,7 @@ pub(super) enum Found {
 
 impl Found {
     /// Reads the stored state of a job; blocks on the disk.
-    pub fn read(opener: &JobOpener, entry: &JobEntry) -> Result<Self, StoreError> {
+    pub(super) fn read(opener: &JobOpener, entry: &JobEntry) -> Result<Self, StoreError> {
         Ok(match opener.store.job(entry.id)? {
             Some(record) if record.state == JobState::Queued => {
                 let recorded = opener.recorded(entry.id, &entry.admitted);

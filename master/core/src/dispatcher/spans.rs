@@ -38,7 +38,7 @@ pub(crate) fn commit(commands: usize, parent: Option<TraceParent>) -> TraceSpan 
 
 impl JobSpans {
     /// Begins the span of a served job, backdated to when the job was accepted.
-    pub fn begin(&mut self, entry: &JobEntry) {
+    pub(super) fn begin(&mut self, entry: &JobEntry) {
         if !is_on() {
             return;
         }
@@ -59,7 +59,7 @@ impl JobSpans {
     }
 
     /// Begins the span of a lease, if this attempt is traced.
-    pub fn lease(
+    pub(super) fn lease(
         &mut self,
         lease: Lease,
         node: &NodeId,
@@ -86,12 +86,12 @@ impl JobSpans {
     }
 
     /// Begins the span of the commit that records a job's end.
-    pub fn conclude(&self, job: JobId) -> TraceSpan {
+    pub(super) fn conclude(&self, job: JobId) -> TraceSpan {
         commit(1, self.jobs.get(&job).and_then(|job| job.span.context()))
     }
 
     /// Ends the span of a job that has ended, or waits for a retry.
-    pub fn end(&mut self, job: JobId, view: impl FnOnce() -> JobView) {
+    pub(super) fn end(&mut self, job: JobId, view: impl FnOnce() -> JobView) {
         let Some(JobSpan { mut span, .. }) = self.jobs.remove(&job) else { return };
         let view = view();
         span.set("quipu.job.state", view.state.name());
@@ -105,7 +105,7 @@ impl JobSpans {
     }
 
     /// Drops the span of a job whose outcome this dispatcher does not know.
-    pub fn forget(&mut self, job: JobId) {
+    pub(super) fn forget(&mut self, job: JobId) {
         self.jobs.remove(&job);
     }
 }

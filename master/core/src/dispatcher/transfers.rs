@@ -68,11 +68,11 @@ pub(super) enum OutputDestination {
 }
 
 impl OutputDestination {
-    pub fn blocks(&self) -> bool {
+    pub(super) fn blocks(&self) -> bool {
         matches!(self, Self::Rows(results, reservation) if results.is_on_disk() && reservation.is_charged())
     }
 
-    pub fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {
+    pub(super) fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {
         Ok(match self {
             Self::Partial => StoredOutput::in_record(OutputRecord::Partial(bytes)),
             Self::Record => StoredOutput::in_record(OutputRecord::Inline(bytes)),
@@ -87,7 +87,7 @@ impl OutputDestination {
 }
 
 #[derive(Debug)]
-pub struct StoredOutput {
+pub(super) struct StoredOutput {
     pub rows: Option<StoredRows>,
     pub record: OutputRecord,
     /// The number of rows in an output that the master will sort or limit.
@@ -95,12 +95,12 @@ pub struct StoredOutput {
 }
 
 impl StoredOutput {
-    pub fn in_record(record: OutputRecord) -> Self {
+    pub(super) fn in_record(record: OutputRecord) -> Self {
         Self { rows: None, record, hidden_rows: 0 }
     }
 
     /// Returns the digest of those parts of a shard's result that do not depend on its worker.
-    pub fn digest(&self, counts: &ShardOutput) -> ResultDigest {
+    pub(super) fn digest(&self, counts: &ShardOutput) -> ResultDigest {
         let mut hasher = blake3::Hasher::new();
         match (&self.record, &self.rows) {
             (OutputRecord::Partial(bytes) | OutputRecord::Run(bytes) | OutputRecord::Inline(bytes), _)
@@ -124,7 +124,7 @@ impl StoredOutput {
 
 /// Why an output did not arrive.
 #[derive(Debug)]
-pub enum TransferError {
+pub(super) enum TransferError {
     /// The worker does not have the output, or sent something else: its attempt has failed.
     Broken(String),
     /// The output can't be stored, so its job fails or waits for disk space.
@@ -169,7 +169,7 @@ struct OpenTransfers {
 }
 
 #[derive(Default)]
-pub struct Transfers {
+pub(crate) struct Transfers {
     inner: Mutex<OpenTransfers>,
 }
 

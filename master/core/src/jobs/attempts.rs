@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 /// The maximum number of ended jobs whose attempts are kept.
-pub const JOBS_KEPT_MAX: usize = 256;
+pub(crate) const JOBS_KEPT_MAX: usize = 256;
 /// The maximum number of attempts kept for all ended stages of a job together.
 const STAGE_ATTEMPTS_KEPT_MAX: usize = 512;
 /// The maximum bytes kept of a worker's message about an attempt.
@@ -38,7 +38,7 @@ const NOTE_BYTES_MAX: usize = 240;
 /// The output of an attempt that has ended may still arrive and count: the first completion wins, whatever became of
 /// the attempt. It is then counted by [`AttemptTable::recording`], and its entry stays in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AttemptPhase {
+pub(crate) enum AttemptPhase {
     /// The lease was sent, and the worker has not accepted it yet.
     Offered { since: Instant },
     /// The worker has accepted the lease, and is running or has queued the shard.
@@ -63,7 +63,7 @@ impl AttemptPhase {
     }
 }
 
-pub struct NewAttempt {
+pub(crate) struct NewAttempt {
     pub lease: Lease,
     /// The worker's connection, and its node.
     pub worker: WorkerId,
@@ -81,7 +81,7 @@ pub struct NewAttempt {
 
 /// How a completion relates to the known state of its attempt; see [`AttemptTable::delivering`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Announced {
+pub(crate) enum Announced {
     /// The first announcement: the attempt enters [`AttemptPhase::Delivering`].
     First,
     /// A repeated announcement: the output is already arriving.
@@ -256,7 +256,7 @@ impl AttemptsByJob {
 
 /// The attempts of the served jobs, and of the last [`JOBS_KEPT_MAX`] ended ones.
 #[derive(Default)]
-pub struct AttemptTable {
+pub(crate) struct AttemptTable {
     inner: Mutex<AttemptsByJob>,
 }
 
@@ -265,7 +265,7 @@ impl AttemptTable {
         self.inner.lock().jobs.get_mut(&lease.job)?.live.get_mut(lease).map(change)
     }
 
-    pub fn begin(&self, new: NewAttempt) {
+    pub(crate) fn begin(&self, new: NewAttempt) {
         let NewAttempt { lease, worker, node, first_row, rows, speculative, now_ms, phase, span } = new;
         let mut inner = self.inner.lock();
         let job = inner.jobs.entry(lease.job).or_default();
@@ -294,7 +294,7 @@ impl AttemptTable {
     }
 
     /// Notes that the worker has accepted the lease. Returns the round trip time, on the first call only.
-    pub fn accepted(&self, lease: &Lease) -> Option<Duration> {
+    pub(crate) fn accepted(&self, lease: &Lease) -> Option<Duration> {
         let accept = |attempt: &mut Attempt| match attempt.phase {
             AttemptPhase::Offered { since } => attempt.advance(AttemptPhase::Running).then(|| since.elapsed()),
             _ => None,
@@ -303,21 +303,21 @@ impl AttemptTable {
     }
 
     /// Notes the progress of an attempt. Returns false if the attempt is not live.
-    pub fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
+    pub(crate) fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
         self.inner.lock().jobs.get_mut(&lease.job).is_some_and(|job| job.progressed(lease, rows_done))
     }
 
     /// Returns the row count of an attempt's shard, or 0 if the attempt has ended.
-    pub fn rows_of(&self, lease: &Lease) -> u64 {
+    pub(crate) fn rows_of(&self, lease: &Lease) -> u64 {
         self.change(lease, |attempt| attempt.view.rows).unwrap_or(0)
     }
 
-    pub fn first_row_of(&self, lease: &Lease) -> Option<u64> {
+    pub(crate) fn first_row_of(&self, lease: &Lease) -> Option<u64> {
         self.change(lease, |attempt| attempt.view.first_row)
     }
 
     /// Notes that the worker has announced a result with `failed` failed rows.
-    pub fn delivering(&self, lease: &Lease, busy_us: u64, failed: u64) -> Announced {
+    pub(crate) fn delivering(&self, lease: &Lease, busy_us: u64, failed: u64) -> Announced {
         let deliver = |attempt: &mut Attempt| {
             if !attempt.advance(AttemptPhase::Delivering) {
                 return Announced::Again;
@@ -332,7 +332,7 @@ impl AttemptTable {
     }
 
     /// Notes that an attempt's output is accepted and its record is proposed. Returns the span of its lease.
-    pub fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
+    pub(crate) fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
         let mut inner = self.inner.lock();
         inner.recording += 1;
         let job = inner.jobs.entry(lease.job).or_default();
@@ -351,7 +351,7 @@ impl AttemptTable {
     }
 
     /// Notes the store's decision on a proposed record. `outcome` is [`AttemptOutcome::Completed`] if it is durable.
-    pub fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
+    pub(crate) fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
         let mut inner = self.inner.lock();
         let Some(job) = inner.jobs.get_mut(&lease.job).filter(|job| job.recording > 0) else { return };
         job.recording -= 1;
@@ -367,7 +367,7 @@ impl AttemptTable {
     }
 
     /// Returns whether records are being written for `job`, or for any job if it is `None`.
-    pub fn is_recording(&self, job: Option<JobId>) -> bool {
+    pub(crate) fn is_recording(&self, job: Option<JobId>) -> bool {
         let inner = self.inner.lock();
         match job {
             Some(job) => inner.jobs.get(&job).is_some_and(|job| job.recording > 0),
@@ -377,7 +377,7 @@ impl AttemptTable {
 
     /// Ends an attempt that has no accepted result. Does nothing if the attempt has already ended, or its output is
     /// already accepted.
-    pub fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
+    pub(crate) fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
         if let Some(job) = self.inner.lock().jobs.get_mut(&lease.job)
             && job.live.get(lease).is_some_and(|attempt| !attempt.is_recording())
         {
@@ -385,7 +385,7 @@ impl AttemptTable {
         }
     }
 
-    pub fn held_by(&self, worker: WorkerId) -> Vec<Lease> {
+    pub(crate) fn held_by(&self, worker: WorkerId) -> Vec<Lease> {
         let inner = self.inner.lock();
         let live = inner.jobs.values().flat_map(|job| job.live.iter());
         live.filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording())
@@ -394,7 +394,7 @@ impl AttemptTable {
     }
 
     /// Returns whether a worker has accepted a lease whose result the master does not have yet.
-    pub fn is_busy(&self, worker: WorkerId) -> bool {
+    pub(crate) fn is_busy(&self, worker: WorkerId) -> bool {
         let inner = self.inner.lock();
         let mut live = inner.jobs.values().flat_map(|job| job.live.values());
         live.any(|attempt| {
@@ -403,7 +403,7 @@ impl AttemptTable {
     }
 
     /// Ends the attempts of a lost connection.
-    pub fn lost(&self, worker: WorkerId, now_ms: u64) {
+    pub(crate) fn lost(&self, worker: WorkerId, now_ms: u64) {
         for job in self.inner.lock().jobs.values_mut() {
             let on_worker = job.live.iter().filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording());
             let leases: Vec<Lease> = on_worker.map(|(lease, _)| *lease).collect();
@@ -414,7 +414,7 @@ impl AttemptTable {
     }
 
     /// Ends all attempts, after the dispatcher that granted them has stopped.
-    pub fn lost_all(&self, now_ms: u64) {
+    pub(crate) fn lost_all(&self, now_ms: u64) {
         let mut inner = self.inner.lock();
         inner.recording = 0;
         for job in inner.jobs.values_mut() {
@@ -425,18 +425,18 @@ impl AttemptTable {
 
     /// Ends the attempts of an ended job, except those whose result is being recorded, and returns their number. The
     /// cost does not depend on other jobs.
-    pub fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
+    pub(crate) fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
         self.inner.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
     }
 
     /// Returns the rows done so far by a job's attempts that are not recorded yet.
-    pub fn rows_running(&self, job: JobId) -> u64 {
+    pub(crate) fn rows_running(&self, job: JobId) -> u64 {
         let inner = self.inner.lock();
         inner.jobs.get(&job).map_or(0, |job| job.rows_running)
     }
 
     /// Closes the attempts of a job that is no longer served. `done` has its completed row ranges.
-    pub fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
+    pub(crate) fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
         let mut inner = self.inner.lock();
         let attempts = inner.jobs.entry(job).or_default();
         attempts.end_all(AttemptOutcome::Stopped, now_ms);
@@ -449,7 +449,7 @@ impl AttemptTable {
     }
 
     /// Closes a job that has ended without being served. It has figures only if it has waited for its totals.
-    pub fn close_unserved(&self, job: JobId, now_ms: u64) {
+    pub(crate) fn close_unserved(&self, job: JobId, now_ms: u64) {
         let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.get_mut(&job) {
             attempts.figures.stop(now_ms);
@@ -458,7 +458,7 @@ impl AttemptTable {
     }
 
     /// Ends the attempts of the stage with this id, and moves them to its job.
-    pub fn close_stage(&self, id: JobId, now_ms: u64) {
+    pub(crate) fn close_stage(&self, id: JobId, now_ms: u64) {
         let mut inner = self.inner.lock();
         let Some(mut stage) = inner.jobs.remove(&id) else { return };
         stage.end_all(AttemptOutcome::Stopped, now_ms);
@@ -468,7 +468,7 @@ impl AttemptTable {
     }
 
     /// Copies the attempts of a job that has computed totals to its owner, because the job is about to be forgotten.
-    pub fn close_totals(&self, job: JobId, owner: JobId) {
+    pub(crate) fn close_totals(&self, job: JobId, owner: JobId) {
         let mut inner = self.inner.lock();
         let (total, views) = inner.for_totals(job);
         if let Some(owner) = inner.jobs.get_mut(&owner).filter(|owner| owner.totals_job == Some(job)) {
@@ -478,7 +478,7 @@ impl AttemptTable {
     }
 
     /// Begins the figures of a job that is scheduled, and those of the job whose totals it computes.
-    pub fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
+    pub(crate) fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
         let mut inner = self.inner.lock();
         plan(&mut inner.jobs.entry(job).or_default().figures);
         if let Some(owner) = totals_for {
@@ -489,15 +489,15 @@ impl AttemptTable {
     }
 
     /// Reads or changes the figures of a job, if they are kept.
-    pub fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
+    pub(crate) fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
         self.inner.lock().jobs.get_mut(&job).map(|job| access(&mut job.figures))
     }
 
-    pub fn reopen(&self, job: JobId) {
+    pub(crate) fn reopen(&self, job: JobId) {
         self.inner.lock().ended.retain(|ended| *ended != job);
     }
 
-    pub fn forget(&self, job: JobId) {
+    pub(crate) fn forget(&self, job: JobId) {
         let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.remove(&job) {
             inner.recording -= attempts.recording;
@@ -505,7 +505,7 @@ impl AttemptTable {
         }
     }
 
-    pub fn for_job(&self, job: JobId, now_ms: u64) -> AttemptList {
+    pub(crate) fn for_job(&self, job: JobId, now_ms: u64) -> AttemptList {
         let inner = self.inner.lock();
         let (stage_total, mut stage_attempts) = inner.for_stages(job);
         let Some(job) = inner.jobs.get(&job) else { return AttemptList::default() };
@@ -517,7 +517,7 @@ impl AttemptTable {
     }
 
     /// Returns at most `max` recent attempts on a node, latest start first.
-    pub fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
+    pub(crate) fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
         let mut found: Vec<NodeAttempt> = Vec::new();
         for (job, attempts) in &self.inner.lock().jobs {
             let on_node = attempts.views().chain(&attempts.stage_history).filter(|view| view.node == *node);
@@ -530,7 +530,7 @@ impl AttemptTable {
 
     /// Counts a job's shards in the cells of `map`. `done` is given for a served job, and taken from the history for an
     /// ended one. Returns false if neither is available.
-    pub fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
+    pub(crate) fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
         let inner = self.inner.lock();
         let job = inner.jobs.get(&job);
         let Some(done) = done.or_else(|| job.map(|job| job.history.done.as_slice())) else { return false };

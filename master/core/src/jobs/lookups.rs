@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 #[derive(Debug, Default)]
-pub struct LookupFiles(Vec<LookupFile>);
+pub(crate) struct LookupFiles(Vec<LookupFile>);
 
 #[derive(Debug)]
 struct LookupFile {
@@ -34,7 +34,7 @@ impl LookupFile {
 impl LookupFiles {
     /// Locates the lookup files. Fails for another namespace's upload, and for a path that the job's namespace may not
     /// read.
-    pub fn find(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
+    pub(crate) fn find(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
         let namespace = &spec.queue.namespace;
         let find = |LookupTable { digest, bytes, path, .. }: &LookupTable| {
             let (path, dir) = match (path, &opener.uploads) {
@@ -52,7 +52,7 @@ impl LookupFiles {
 
     /// Like [`Self::find`], and also checks that the files have the declared sizes; workers check their digests. Blocks
     /// on the disk.
-    pub fn open(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
+    pub(crate) fn open(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
         let files = Self::find(opener, spec)?;
         for (name, file) in spec.lookups.keys().zip(&files.0) {
             if !file.open()?.metadata().is_ok_and(|found| found.len() == file.bytes) {
@@ -79,7 +79,7 @@ impl LookupFiles {
     }
 
     /// Reads at most `len` bytes at `offset`, from a single table. Returns no bytes past the end of the last table.
-    pub fn read(&self, mut offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, mut offset: u64, len: usize) -> io::Result<Vec<u8>> {
         for file in &self.0 {
             if offset < file.bytes {
                 let mut bytes = vec![0; (file.bytes - offset).min(len as u64) as usize];

@@ -33,7 +33,7 @@ fn needs_planning(spec: &JobSpec, limits: &FormulaLimits) -> bool {
 }
 
 /// A new job that has passed its checks.
-pub struct CheckedJob {
+pub(crate) struct CheckedJob {
     pub spec: Arc<JobSpec>,
     /// The job's row count, if it is known.
     pub(super) rows: Option<u64>,

@@ -6,17 +6,17 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 use std::fmt;
 
 #[derive(Clone, Debug)]
-pub struct ByLabel<M, const N: usize> {
+pub(super) struct ByLabel<M, const N: usize> {
     label: &'static str,
     metrics: [(&'static str, M); N],
 }
 
 impl<M, const N: usize> ByLabel<M, N> {
-    pub fn new(label: &'static str, values: [&'static str; N], make: impl Fn() -> M) -> Self {
+    pub(super) fn new(label: &'static str, values: [&'static str; N], make: impl Fn() -> M) -> Self {
         Self { label, metrics: values.map(|value| (value, make())) }
     }
 
-    pub fn at(&self, index: usize) -> &M {
+    pub(super) fn at(&self, index: usize) -> &M {
         &self.metrics[index].1
     }
 }

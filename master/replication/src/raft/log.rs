@@ -33,7 +33,7 @@ const ABOVE_ALL: [u8; 9] = [0xff; 9];
 
 /// Where the log begins and ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TailRecord {
+pub(super) struct TailRecord {
     /// Number of writes that other masters rely on: votes and entries. It only grows, unlike the log, which may be
     /// truncated. It must stay the first field: [`promises`](quipu_master_store::shared::promises) reads only that.
     pub promises: u64,
@@ -51,13 +51,13 @@ pub(super) fn put<T: Serialize>(writes: &mut Writes, key: &[u8], record: &T) {
 }
 
 /// Syncs the log while further writes continue.
-pub trait Syncs<C: LogTypes>: Send + Sync {
+pub(super) trait Syncs<C: LogTypes>: Send + Sync {
     /// Notifies `flushed` once everything written so far, which amounts to `promises` promises, is durable.
     fn sync(&self, promises: u64, flushed: IOFlushed<C>);
 }
 
 #[derive(Clone)]
-pub struct LogReader {
+pub(super) struct LogReader {
     kv: Arc<dyn LogKv>,
 }
 
@@ -104,14 +104,14 @@ impl<C: LogTypes> RaftLogReader<C> for LogReader {
 }
 
 /// The only writer of the log.
-pub struct LogStore<C: LogTypes> {
+pub(super) struct LogStore<C: LogTypes> {
     reader: LogReader,
     tail: TailRecord,
     syncs: Arc<dyn Syncs<C>>,
 }
 
 impl<C: LogTypes> LogStore<C> {
-    pub fn open(kv: Arc<dyn LogKv>, syncs: Arc<dyn Syncs<C>>) -> Result<Self, StoreError> {
+    pub(super) fn open(kv: Arc<dyn LogKv>, syncs: Arc<dyn Syncs<C>>) -> Result<Self, StoreError> {
         let tail = read(&*kv, TAIL_KEY)?.unwrap_or_default();
         Ok(Self { reader: LogReader { kv }, tail, syncs })
     }
@@ -138,7 +138,7 @@ impl<C: LogTypes> LogStore<C> {
 }
 
 /// Returns this master's id, and generates a random one if the data directory has none.
-pub fn member_id(kv: &dyn LogKv) -> Result<MemberId, StoreError> {
+pub(super) fn member_id(kv: &dyn LogKv) -> Result<MemberId, StoreError> {
     if let Some(bytes) = kv.get(Table::Member, ID_KEY)? {
         return Ok(last_number(&bytes));
     }
@@ -201,7 +201,7 @@ impl<C: LogTypes> RaftLogStorage<C> for LogStore<C> {
 }
 
 /// Syncs the log on its own thread. Requests that arrive during a sync share the next one.
-pub struct SyncThread {
+pub(super) struct SyncThread {
     queue: Option<mpsc::Sender<(u64, IOFlushed<Types>)>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -209,7 +209,7 @@ pub struct SyncThread {
 impl SyncThread {
     /// Starts the thread. It records each promise in `mark` before acknowledging it: fjall drops damaged data at the
     /// end of its journal, and a master that has lost a promise must not continue.
-    pub fn start(kv: Arc<dyn LogKv>, mut mark: HighWater, vitals: Arc<Vitals>) -> io::Result<Self> {
+    pub(super) fn start(kv: Arc<dyn LogKv>, mut mark: HighWater, vitals: Arc<Vitals>) -> io::Result<Self> {
         let (queue, waiting) = mpsc::channel::<(u64, IOFlushed<Types>)>();
         let run = move || {
             loop {

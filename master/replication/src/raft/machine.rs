@@ -28,7 +28,7 @@ const NOTIFY_BATCH_MAX: usize = 1_000;
 /// The last entry applied to the tables. It is not synced: after a power failure, a master applies the last entries of
 /// its log again.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct AppliedRecord {
+pub(super) struct AppliedRecord {
     pub last: Option<LogId>,
     pub members: Members,
 }

@@ -43,7 +43,7 @@ const STALL_LEASES: u32 = 4;
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 
 /// The sequencer of a replicated log. The leader commits with a quorum, and every other master refuses proposals.
-pub struct Replicated {
+pub(super) struct Replicated {
     raft: Raft,
     /// The highest feature level that every master can apply.
     level: AtomicU32,
@@ -77,7 +77,7 @@ struct Sent {
 impl Replicated {
     /// Runs the log on its own runtime, so that waiting for the disk blocks no other work, and no other work delays a
     /// heartbeat. Fails if the log cannot be read.
-    pub fn start<N>(
+    pub(super) fn start<N>(
         id: MemberId,
         config: Arc<Config>,
         network: N,

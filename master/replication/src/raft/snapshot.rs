@@ -29,7 +29,7 @@ pub enum SnapshotData {
 
 /// Writes a snapshot from another master beside this master's state. Fails if the stream is truncated or does not match
 /// its digest.
-pub fn receive(kv: Arc<dyn LogKv>, stream: impl Read) -> Result<SnapshotData, StoreError> {
+pub(crate) fn receive(kv: Arc<dyn LogKv>, stream: impl Read) -> Result<SnapshotData, StoreError> {
     let (mut frames, mut jobs) = (Incoming::new(stream), BTreeSet::new());
     let state = kv.receive(&mut || {
         let frame = read_frame(&mut frames).map_err(|error| StoreError::Snapshot(error.to_string()))?;
@@ -42,7 +42,7 @@ pub fn receive(kv: Arc<dyn LogKv>, stream: impl Read) -> Result<SnapshotData, St
 }
 
 /// Encodes a state as a snapshot stream.
-pub struct Outgoing {
+pub(crate) struct Outgoing {
     view: Arc<dyn View>,
     tables: std::iter::Peekable<std::vec::IntoIter<Table>>,
     /// The key at which the scan of the next table resumes.
@@ -53,7 +53,7 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    pub fn new(view: Arc<dyn View>) -> Self {
+    pub(crate) fn new(view: Arc<dyn View>) -> Self {
         let tables: Vec<Table> = Table::ALL.into_iter().filter(|table| !table.is_own()).collect();
         let (tables, hasher, chunk) = (tables.into_iter().peekable(), blake3::Hasher::new(), io::Cursor::default());
         Self { view, tables, from: Vec::new(), hasher, chunk, is_ended: false }

@@ -12,7 +12,7 @@ use std::io;
 /// A follower's response to entries or a heartbeat. It has no conflict hint, so the leader finds the common prefix by
 /// binary search.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AppendReply {
+pub(crate) enum AppendReply {
     Success,
     /// The follower accepted the entries up to this one. No release sends it, but it numbers the later variants.
     PartialSuccess(Option<LogId>),
@@ -21,7 +21,7 @@ pub enum AppendReply {
 }
 
 impl AppendReply {
-    pub fn new<C: LogTypes>(result: AppendResult<C>) -> Self {
+    pub(crate) fn new<C: LogTypes>(result: AppendResult<C>) -> Self {
         match result {
             Ok(_) => Self::Success,
             Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
@@ -30,7 +30,7 @@ impl AppendReply {
     }
 
     /// Returns the result of `request`. Fails for a conflict with a request that has no previous entry.
-    pub fn into_result<C: LogTypes>(self, request: &AppendEntriesRequest<C>) -> io::Result<AppendResult<C>> {
+    pub(crate) fn into_result<C: LogTypes>(self, request: &AppendEntriesRequest<C>) -> io::Result<AppendResult<C>> {
         Ok(match self {
             Self::Success => Ok(request.last_log_id()),
             Self::PartialSuccess(last) => Ok(last),
@@ -46,7 +46,7 @@ impl AppendReply {
 
 /// A request for a vote or a pre-vote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VoteMessage {
+pub(crate) struct VoteMessage {
     vote: Vote,
     last_log_id: Option<LogId>,
     /// Whether the leader of the previous term has transferred leadership to the candidate.
@@ -54,7 +54,7 @@ pub struct VoteMessage {
 }
 
 impl VoteMessage {
-    pub fn new<C: LogTypes>(request: VoteRequest<C>) -> Self {
+    pub(crate) fn new<C: LogTypes>(request: VoteRequest<C>) -> Self {
         let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
         Self { vote, last_log_id, is_transfer: leadership_transfer_from.is_some() }
     }
@@ -63,7 +63,7 @@ impl VoteMessage {
     ///
     /// A transfer overrides the lease of the leader that authorised it, which the message does not name. The candidate
     /// campaigns in the term after that leader's, so a delayed request does not override the lease of a later term.
-    pub fn into_request<C: LogTypes>(self, own: Vote) -> VoteRequest<C> {
+    pub(crate) fn into_request<C: LogTypes>(self, own: Vote) -> VoteRequest<C> {
         let Self { vote, last_log_id, is_transfer } = self;
         let is_next_term = vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
         VoteRequest { vote, last_log_id, leadership_transfer_from: (is_transfer && is_next_term).then_some(own) }

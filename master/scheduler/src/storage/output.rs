@@ -235,7 +235,13 @@ impl OutputCheck {
         self.verdicts.fail(worker, CheckFailure::new(&self.path, problem), context);
     }
 
-    pub(super) fn answered(&mut self, from: ProbedNode, probe: ProbeId, answer: ProbeAnswer, context: &mut ProbeContext) {
+    pub(super) fn answered(
+        &mut self,
+        from: ProbedNode,
+        probe: ProbeId,
+        answer: ProbeAnswer,
+        context: &mut ProbeContext,
+    ) {
         let Some(round) = self.round.as_mut().filter(|round| round.probe == probe) else { return };
         let matches_phase = matches!(answer, ProbeAnswer::Mark(_)) == (round.phase == RoundPhase::Mark);
         if !matches_phase || !round.pending.remove(&from) {

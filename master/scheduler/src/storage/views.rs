@@ -154,7 +154,12 @@ impl Views {
     }
 
     /// Returns why a node that has answered may not write.
-    pub(super) fn problem(&self, node: ProbedNode, choice: ViewChoice<'_>, context: &ProbeContext) -> Option<StorageProblem> {
+    pub(super) fn problem(
+        &self,
+        node: ProbedNode,
+        choice: ViewChoice<'_>,
+        context: &ProbeContext,
+    ) -> Option<StorageProblem> {
         let (own, others): (Vec<_>, Vec<_>) = self.views.iter().partition(|view| view.nodes.contains(&node));
         let others = match choice {
             ViewChoice::Chosen(view) if view.nodes.contains(&node) => return None,

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 /// Memory as the kernel and the allocator account for it, in bytes. A value that this system does not report is null.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-pub struct HeapReport {
+pub(crate) struct HeapReport {
     /// Version of this report's format.
     pub version: u32,
     /// Resident memory, as the kernel counts it.
@@ -28,7 +28,7 @@ pub struct HeapReport {
 
 /// The C library's allocator, all its arenas together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct AllocatorReport {
+pub(crate) struct AllocatorReport {
     #[schema(value_type = String)]
     pub name: &'static str,
     /// Memory in use by the program.
@@ -45,7 +45,7 @@ pub struct AllocatorReport {
 
 impl HeapReport {
     /// Takes a report of this process. It reads `/proc/self`, and so may take a few milliseconds.
-    pub fn take() -> Self {
+    pub(crate) fn take() -> Self {
         let mut report = Self { version: 1, allocator: allocator(), ..Self::default() };
         // Values that can't be read stay null.
         let _ = report.read_proc();

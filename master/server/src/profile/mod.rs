@@ -6,8 +6,8 @@ mod heap;
 mod message;
 mod threads;
 
-pub use heap::HeapReport;
-pub use threads::ThreadReport;
+pub(crate) use heap::HeapReport;
+pub(crate) use threads::ThreadReport;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -20,20 +20,20 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::Mutex;
 
 /// Maximum length of a profile, which is held in memory while its connection stays open.
-pub const PROFILE_SECONDS_MAX: u64 = 120;
+pub(crate) const PROFILE_SECONDS_MAX: u64 = 120;
 /// Default length of a profile.
-pub const PROFILE_SECONDS_DEFAULT: u64 = 10;
+pub(crate) const PROFILE_SECONDS_DEFAULT: u64 = 10;
 /// Maximum number of samples per second of CPU time. Each interrupts a thread for about 10 us.
-pub const FREQUENCY_HZ_MAX: u32 = 1_000;
+pub(crate) const FREQUENCY_HZ_MAX: u32 = 1_000;
 /// Default number of samples per second. It must not be a divisor of the frequency of periodic work.
-pub const FREQUENCY_HZ_DEFAULT: u32 = 99;
+pub(crate) const FREQUENCY_HZ_DEFAULT: u32 = 99;
 
 /// Code in which no sample is taken: the unwinder itself, and code that may hold a lock that it needs. The C library is
 /// not in the list, because system calls are made there: since glibc 2.35 the unwinder finds its tables without a lock.
 const NOT_SAMPLED: [&str; 4] = ["libgcc", "ld-linux", "pthread", "vdso"];
 
 #[derive(Debug, thiserror::Error)]
-pub enum ProfileError {
+pub(crate) enum ProfileError {
     #[error("another CPU profile is in progress; one runs at a time")]
     Busy,
     #[error("sample this process: {0}")]
@@ -44,7 +44,7 @@ pub enum ProfileError {
 
 /// Takes CPU profiles, one at a time.
 #[derive(Debug, Default)]
-pub struct Profiler {
+pub(crate) struct Profiler {
     busy: Arc<Mutex<()>>,
 }
 
@@ -61,7 +61,7 @@ impl From<pprof::Error> for ProfileError {
 impl Profiler {
     /// Samples this process for `length`, and returns a gzipped profile in pprof format. Sampling stops if the future
     /// is dropped. Fails if another profile is running, or if the sampler cannot be started.
-    pub async fn cpu(&self, length: Duration, frequency_hz: u32) -> Result<Vec<u8>, ProfileError> {
+    pub(crate) async fn cpu(&self, length: Duration, frequency_hz: u32) -> Result<Vec<u8>, ProfileError> {
         let busy = Arc::clone(&self.busy).try_lock_owned().map_err(|_| ProfileError::Busy)?;
         let begun = SystemTime::now();
         let sampler = ProfilerGuardBuilder::default()

@@ -9,7 +9,7 @@ const THREADS_MAX: usize = 1_000;
 
 /// The threads of this process.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
-pub struct ThreadReport {
+pub(crate) struct ThreadReport {
     /// Version of this report's format.
     pub version: u32,
     /// The number of threads.
@@ -20,7 +20,7 @@ pub struct ThreadReport {
 
 /// A thread.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
-pub struct ThreadView {
+pub(crate) struct ThreadView {
     /// The thread's id in the operating system.
     pub id: i32,
     /// The thread's name, which the system truncates to 15 bytes.
@@ -36,7 +36,7 @@ pub struct ThreadView {
 
 impl ThreadReport {
     /// Takes a report of this process. Threads that end meanwhile are left out.
-    pub fn take() -> Self {
+    pub(crate) fn take() -> Self {
         let process = Process::myself();
         let count = process.as_ref().ok().and_then(|process| process.stat().ok()).map_or(0, |stat| stat.num_threads);
         let ticks_per_s = procfs::ticks_per_second().max(1) as f64;

@@ -118,7 +118,7 @@ impl<S> Endpoint<S> {
         }
     }
 
-    pub fn get<T: 'static>(path: &str, access: Access, handler: impl Handler<T, S>) -> Self {
+    pub(crate) fn get<T: 'static>(path: &str, access: Access, handler: impl Handler<T, S>) -> Self {
         Self::declare(Method::GET, path, access, Some(boxed(handler)))
     }
 
@@ -174,7 +174,7 @@ impl<S> Endpoint<S> {
         self.method == *method || (self.method == Method::GET && *method == Method::HEAD)
     }
 
-    pub fn entry(mut self, id: &str, tag: &str, summary: &str) -> Self {
+    pub(crate) fn entry(mut self, id: &str, tag: &str, summary: &str) -> Self {
         let problems = match self.access {
             Access::Probe => vec![400, 403, 500],
             Access::Anonymous => vec![400, 403, 429, 500],
@@ -205,7 +205,7 @@ impl<S> Endpoint<S> {
         self.edit(|entry| entry.change(|builder| builder.parameter(parameter)))
     }
 
-    pub fn id(self, name: &str, text: &str, schema: impl Into<RefOr<Schema>>) -> Self {
+    pub(crate) fn id(self, name: &str, text: &str, schema: impl Into<RefOr<Schema>>) -> Self {
         self.parameter(ParameterIn::Path, name, text, schema)
     }
 

@@ -136,12 +136,12 @@ impl fmt::Debug for StreamLimiter {
 }
 
 impl StreamLimiter {
-    pub fn new(events: usize, results: usize, watchers: usize, token_table: Arc<TokenTable>) -> Self {
+    pub(crate) fn new(events: usize, results: usize, watchers: usize, token_table: Arc<TokenTable>) -> Self {
         let [events, results, watchers] = [events, results, watchers].map(PermitPool::new);
         Self { events, results, watchers, token_table }
     }
 
-    pub fn count(&self, kind: StreamKind) -> usize {
+    pub(crate) fn count(&self, kind: StreamKind) -> usize {
         self.pool(kind).0.count()
     }
 

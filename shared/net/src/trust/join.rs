@@ -162,7 +162,11 @@ impl CertificateRequest {
 
     /// Combines the key with the signed certificate and the master's authorities. Fails if the certificate is not that
     /// of a joined worker.
-    pub(crate) fn granted(self, certificate: Vec<u8>, authorities: Vec<Vec<u8>>) -> Result<WorkerCredentials, TrustError> {
+    pub(crate) fn granted(
+        self,
+        certificate: Vec<u8>,
+        authorities: Vec<Vec<u8>>,
+    ) -> Result<WorkerCredentials, TrustError> {
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.serialize_der()));
         let authorities = authorities.into_iter().map(CertificateDer::from).collect();
         WorkerCredentials::new(key, CertificateDer::from(certificate), authorities)

@@ -17,7 +17,7 @@ const HEADER: [&str; 11] =
 const STAGE_HEADER: [&str; 10] =
     ["stage", "state", "seconds", "rows", "shards", "median s", "longest s", "runs MB", "spilled MB", "exchanged MB"];
 
-pub fn jobs(format: Format, jobs: &[JobView], out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn jobs(format: Format, jobs: &[JobView], out: &mut dyn Write) -> io::Result<()> {
     print_list(format, jobs, &HEADER, list_cells, out)
 }
 
@@ -82,7 +82,7 @@ pub fn print_list<T: serde::Serialize>(
     }
 }
 
-pub fn job(
+pub(super) fn job(
     format: Format,
     job: &JobView,
     detail: Option<&JobDetail>,

@@ -133,13 +133,13 @@ impl DispatcherState {
     }
 
     /// Renews the lease of an attempt whose large output is arriving.
-    pub fn pull_progressed(&mut self, worker: WorkerId, lease: Lease) {
+    pub(crate) fn pull_progressed(&mut self, worker: WorkerId, lease: Lease) {
         let rows_done = self.ctx.attempts().rows_of(&lease);
         self.step(SchedulerEvent::ShardProgressed { worker, lease, rows_done });
     }
 
     /// Passes a stored output to the scheduler, which decides whether it counts, or handles the failed transfer.
-    pub fn delivered(&mut self, delivered: Delivered) {
+    pub(crate) fn delivered(&mut self, delivered: Delivered) {
         let Delivered { worker, lease, busy_us, counts, stored } = delivered;
         let is_other_pass = |bytes: &[u8]| {
             self.ctx.job(lease.job).is_some_and(|entry| entry.recorded().pass() != JobReducers::pass_of(bytes))
@@ -178,12 +178,12 @@ impl DispatcherState {
         }
     }
 
-    pub fn flush_records(&mut self) {
+    pub(crate) fn flush_records(&mut self) {
         self.recorder.flush(&self.ctx);
     }
 
     /// Handles the store's decision on a completion. Once it is durable, it counts and its worker may drop the output.
-    pub fn shard_recorded(&mut self, done: RecordedShard, outcome: Result<CommandOutcome, StoreError>) {
+    pub(crate) fn shard_recorded(&mut self, done: RecordedShard, outcome: Result<CommandOutcome, StoreError>) {
         let (job, shard) = (done.completion.job, done.completion.shard);
         let is_durable = outcome.as_ref().is_ok_and(|outcome| *outcome != CommandOutcome::Stale);
         let became = if is_durable { AttemptOutcome::Completed } else { AttemptOutcome::Lost };

@@ -18,7 +18,7 @@ use quipu_spec::ids::JobId;
 use quipu_spec::stage::Stage;
 
 impl DispatcherState {
-    pub fn cancel(&mut self, job: JobId) {
+    pub(crate) fn cancel(&mut self, job: JobId) {
         if self.phases.defer_cancellation(job) {
             return;
         }
@@ -181,7 +181,7 @@ impl DispatcherState {
     }
 
     /// Publishes a job's end once it is durable.
-    pub fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
+    pub(crate) fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
         let Some(PendingEnd { job_end, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
         drop(permit);
         self.step_storage(StorageEvent::JobEnded { job });

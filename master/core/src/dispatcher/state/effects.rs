@@ -17,7 +17,7 @@ use quipu_spec::stage::Stage;
 
 impl DispatcherState {
     /// Passes an event to the scheduler and executes the effects.
-    pub fn step(&mut self, event: SchedulerEvent) {
+    pub(crate) fn step(&mut self, event: SchedulerEvent) {
         self.step_with(event, None);
     }
 

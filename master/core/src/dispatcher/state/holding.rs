@@ -37,7 +37,7 @@ impl DispatcherState {
     }
 
     /// Resumes held jobs whose results fit again, and ends those that have waited too long.
-    pub fn check_disk_space(&mut self) {
+    pub(crate) fn check_disk_space(&mut self) {
         self.is_disk_check_armed = false;
         self.ctx.store().reclaim_space();
         // Keep the reservations until the loop ends, so that two jobs do not resume on the same free space.

@@ -18,14 +18,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl DispatcherState {
-    pub fn jobs_submitted(&mut self) {
+    pub(crate) fn jobs_submitted(&mut self) {
         self.open_next();
         self.ctx.args.jobs.drop_admitted();
         self.housekeeping.watch_clock(&self.ctx);
     }
 
     /// Applies changes of priority and pause to the served jobs.
-    pub fn jobs_changed(&mut self) {
+    pub(crate) fn jobs_changed(&mut self) {
         for entry in self.ctx.args.jobs.active() {
             let (priority, is_paused) = self.priority_and_pause(&entry);
             if entry.show_terms(priority, is_paused) {
@@ -64,7 +64,7 @@ impl DispatcherState {
         self.serving.open_next(&self.ctx, &mut self.phases);
     }
 
-    pub fn job_opened(&mut self, job: JobId, opened: serving::OpenOutcome) {
+    pub(crate) fn job_opened(&mut self, job: JobId, opened: serving::OpenOutcome) {
         self.serve(job, opened);
         self.open_next();
     }
@@ -144,7 +144,7 @@ impl DispatcherState {
         plan.verification.permille.max(self.core.verified_permille(&plan.group))
     }
 
-    pub fn rows_indexed(&mut self, job: JobId, found: Result<IndexProgress, ServiceError>) {
+    pub(crate) fn rows_indexed(&mut self, job: JobId, found: Result<IndexProgress, ServiceError>) {
         match found {
             Ok(IndexProgress { rows, last }) => {
                 if let Some(entry) = self.ctx.job(job)
@@ -168,13 +168,13 @@ impl DispatcherState {
         }
     }
 
-    pub fn move_window(&mut self, job: JobId) {
+    pub(crate) fn move_window(&mut self, job: JobId) {
         if let Some(up_to_row) = self.ctx.job(job).and_then(|entry| serving::window(&entry)) {
             self.step(SchedulerEvent::WindowMoved { job, up_to_row });
         }
     }
 
-    pub fn explain(&self, job: JobId) -> Vec<String> {
+    pub(crate) fn explain(&self, job: JobId) -> Vec<String> {
         if let Some(lines) = self.explain_abort(job) {
             return lines;
         }

@@ -100,7 +100,7 @@ impl DispatcherState {
         }
     }
 
-    pub fn output_recorded(
+    pub(crate) fn output_recorded(
         &mut self,
         job: JobId,
         state: Option<OutputState>,
@@ -130,7 +130,7 @@ impl DispatcherState {
         });
     }
 
-    pub fn begin_abort(&mut self, job: JobId, stage: Result<Option<AbortStage>, ServiceError>) {
+    pub(crate) fn begin_abort(&mut self, job: JobId, stage: Result<Option<AbortStage>, ServiceError>) {
         match stage {
             Ok(Some(stage)) => {
                 let (plan, spec) = (stage.plan(), Arc::clone(&stage.spec));

@@ -24,7 +24,7 @@ impl DispatcherState {
         Ok(())
     }
 
-    pub fn compacted(&mut self, job: JobId, compacted: Result<Box<Compaction>, ServiceError>) {
+    pub(crate) fn compacted(&mut self, job: JobId, compacted: Result<Box<Compaction>, ServiceError>) {
         if !self.merging.state.end_compaction(job) {
             return;
         }
@@ -47,11 +47,11 @@ impl DispatcherState {
         }
     }
 
-    pub fn checkpoint_ended(&mut self, job: JobId, end: &CheckpointEnd) {
+    pub(crate) fn checkpoint_ended(&mut self, job: JobId, end: &CheckpointEnd) {
         self.merging.checkpoint_ended(&self.ctx, job, end);
     }
 
-    pub fn pass_ended(&mut self, job: JobId, end: Result<PassEnd, ServiceError>) {
+    pub(crate) fn pass_ended(&mut self, job: JobId, end: Result<PassEnd, ServiceError>) {
         if !self.phases.end_reducing(job) {
             return;
         }

@@ -42,7 +42,7 @@ impl DispatcherState {
     }
 
     /// Starts the stage in which workers index a job's table, unless the job was stopped meanwhile.
-    pub fn begin_index_stage(&mut self, job: JobId, assembly: IndexAssembly) {
+    pub(crate) fn begin_index_stage(&mut self, job: JobId, assembly: IndexAssembly) {
         if matches!(self.phases.get(job), Some(JobPhase::Running))
             && let Some(entry) = self.ctx.job(job)
         {
@@ -52,7 +52,7 @@ impl DispatcherState {
     }
 
     /// Starts the stage in which workers merge a job's runs or commit its files, unless the job was stopped meanwhile.
-    pub fn begin_prepared_stage(&mut self, job: JobId, stage: Result<FinalStage, ServiceError>) {
+    pub(crate) fn begin_prepared_stage(&mut self, job: JobId, stage: Result<FinalStage, ServiceError>) {
         let is_due = matches!(self.phases.get(job), Some(JobPhase::Reducing)) && self.stages_of(job).is_empty();
         if !is_due {
             return;

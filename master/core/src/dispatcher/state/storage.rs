@@ -27,7 +27,7 @@ pub(super) struct CheckedStorage {
 }
 
 impl CheckedStorage {
-    pub fn new(ctx: &Context, recorded: Vec<MountRecord>) -> Self {
+    pub(super) fn new(ctx: &Context, recorded: Vec<MountRecord>) -> Self {
         let used = recorded.into_iter().map(Into::into).collect();
         let roots = match &ctx.args.opener.admission.get().output_dirs {
             SharedDirs::Below(roots) => roots.iter().map(|root| normalized_dir(&root.to_string_lossy())).collect(),
@@ -54,12 +54,12 @@ impl DispatcherState {
         }
     }
 
-    pub fn storage_tick(&mut self) {
+    pub(crate) fn storage_tick(&mut self) {
         self.storage.is_tick_armed = false;
         self.step_storage(StorageEvent::Tick);
     }
 
-    pub fn step_storage(&mut self, event: StorageEvent) {
+    pub(crate) fn step_storage(&mut self, event: StorageEvent) {
         for effect in self.storage.checks.step(self.core.now(), event) {
             self.execute_for_storage(effect);
         }

@@ -16,11 +16,11 @@ use quipu_spec::stage::Stage;
 use std::sync::Arc;
 
 impl DispatcherState {
-    pub fn worker_connected(&mut self, worker: WorkerId, link: Arc<dyn WorkerConnection>) {
+    pub(crate) fn worker_connected(&mut self, worker: WorkerId, link: Arc<dyn WorkerConnection>) {
         self.peers.connect(worker, link);
     }
 
-    pub fn handle_worker_event(&mut self, worker: WorkerId, event: WorkerEvent) {
+    pub(crate) fn handle_worker_event(&mut self, worker: WorkerId, event: WorkerEvent) {
         if self.peers.hello(worker).is_none() && !matches!(event, WorkerEvent::Joined(_)) {
             tracing::debug!(worker_id = %worker, "message before hello dropped");
             return;
@@ -200,7 +200,7 @@ impl DispatcherState {
     }
 
     /// Closes the old connection of a worker that has reconnected. Its attempts do not count as failed.
-    pub fn worker_replaced(&mut self, worker: WorkerId) {
+    pub(crate) fn worker_replaced(&mut self, worker: WorkerId) {
         self.return_shards(worker);
         self.disconnect_worker(worker, NodeState::Known);
     }
@@ -214,7 +214,7 @@ impl DispatcherState {
         self.step(SchedulerEvent::WorkerDraining { worker, returned });
     }
 
-    pub fn worker_disconnected(&mut self, worker: WorkerId) {
+    pub(crate) fn worker_disconnected(&mut self, worker: WorkerId) {
         // A draining worker leaves without a message once it has nothing to do. Leases may have been on their way to
         // it.
         let has_drained =
@@ -226,7 +226,7 @@ impl DispatcherState {
     }
 
     /// Closes the connection of a worker that an operator revoked. It does not count as lost.
-    pub fn worker_expelled(&mut self, worker: WorkerId) {
+    pub(crate) fn worker_expelled(&mut self, worker: WorkerId) {
         let node_id = self.peers.get(worker).and_then(|peer| Some(peer.hello.as_ref()?.node_id.clone()));
         self.disconnect_worker(worker, NodeState::Left);
         if let Some(node_id) = node_id {
@@ -268,7 +268,7 @@ impl DispatcherState {
         self.step_storage(StorageEvent::WorkerLost { worker });
     }
 
-    pub fn drain(&mut self, node: &NodeId) -> Result<(), ServiceError> {
+    pub(crate) fn drain(&mut self, node: &NodeId) -> Result<(), ServiceError> {
         match self.peers.find_node(node) {
             Some(worker) => {
                 self.peers.send(worker, WorkerCommand::DrainWorker);

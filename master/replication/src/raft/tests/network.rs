@@ -32,7 +32,7 @@ struct Running<C: LogTypes> {
 }
 
 /// The running masters, with their tables.
-pub struct Rafts<C: LogTypes>(Arc<Mutex<Running<C>>>);
+pub(super) struct Rafts<C: LogTypes>(Arc<Mutex<Running<C>>>);
 
 impl<C: LogTypes> Clone for Rafts<C> {
     fn clone(&self) -> Self {
@@ -41,26 +41,26 @@ impl<C: LogTypes> Clone for Rafts<C> {
 }
 
 impl<C: LogTypes> Rafts<C> {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self(Arc::new(Mutex::new(Running { members: BTreeMap::new(), deaths: BTreeMap::new() })))
     }
 
-    pub fn insert(&self, id: MemberId, raft: Raft<C>, kv: Arc<dyn LogKv>) {
+    pub(super) fn insert(&self, id: MemberId, raft: Raft<C>, kv: Arc<dyn LogKv>) {
         self.0.lock().members.insert(id, (raft, kv));
     }
 
-    pub fn remove(&self, id: MemberId) -> Option<Raft<C>> {
+    pub(super) fn remove(&self, id: MemberId) -> Option<Raft<C>> {
         let mut running = self.0.lock();
         *running.deaths.entry(id).or_default() += 1;
         running.members.remove(&id).map(|(raft, _)| raft)
     }
 
-    pub fn get(&self, id: MemberId) -> Option<Raft<C>> {
+    pub(super) fn get(&self, id: MemberId) -> Option<Raft<C>> {
         self.0.lock().members.get(&id).map(|(raft, _)| raft.clone())
     }
 
     /// Returns a master that believes itself to be the leader.
-    pub fn leader(&self) -> Option<(MemberId, Raft<C>)> {
+    pub(super) fn leader(&self) -> Option<(MemberId, Raft<C>)> {
         let running = self.0.lock();
         let leader = running.members.iter().find(|(_, (raft, _))| raft.is_leader());
         leader.map(|(id, (raft, _))| (*id, raft.clone()))
@@ -72,7 +72,7 @@ impl<C: LogTypes> Rafts<C> {
 }
 
 #[derive(Clone)]
-pub struct Network<C: LogTypes> {
+pub(super) struct Network<C: LogTypes> {
     rafts: Rafts<C>,
     /// The (sender, receiver) pairs whose messages are dropped.
     cuts: Arc<Mutex<BTreeSet<(MemberId, MemberId)>>>,
@@ -97,16 +97,16 @@ fn received<C: LogTypes>(raft: &Raft<C>, request: VoteRequest<C>) -> VoteRequest
 }
 
 impl<C: LogTypes> Network<C> {
-    pub fn new(rafts: &Rafts<C>, rng: Option<SharedRng>) -> Self {
+    pub(super) fn new(rafts: &Rafts<C>, rng: Option<SharedRng>) -> Self {
         Self { rafts: rafts.clone(), cuts: Arc::default(), abstainers: Arc::default(), rng, from: 0, deaths: 0, to: 0 }
     }
 
-    pub fn for_member(&self, from: MemberId) -> Self {
+    pub(super) fn for_member(&self, from: MemberId) -> Self {
         Self { from, deaths: self.rafts.deaths(from), ..self.clone() }
     }
 
     /// Drops the messages from `lone` to `others` and, if `is_deaf`, also those in the other direction.
-    pub fn cut(&self, lone: MemberId, others: &[MemberId], is_deaf: bool) {
+    pub(super) fn cut(&self, lone: MemberId, others: &[MemberId], is_deaf: bool) {
         let mut cuts = self.cuts.lock();
         for other in others.iter().filter(|other| **other != lone) {
             cuts.insert((lone, *other));
@@ -116,7 +116,7 @@ impl<C: LogTypes> Network<C> {
         }
     }
 
-    pub fn mend(&self) {
+    pub(super) fn mend(&self) {
         self.cuts.lock().clear();
     }
 

@@ -1,6 +1,6 @@
 //! Raw HTTP on a socket, for what a well-behaved client cannot send or see.
 
-pub use quipu_test_master::wait_until;
+pub(super) use quipu_test_master::wait_until;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -8,11 +8,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// A timeout that is long enough for a loaded machine. A test that reaches it fails.
-pub const DEADLINE: Duration = Duration::from_secs(20);
-pub const TOKEN: &str = "s3cret-token";
+pub(super) const DEADLINE: Duration = Duration::from_secs(20);
+pub(super) const TOKEN: &str = "s3cret-token";
 
 #[derive(Debug)]
-pub struct Answer {
+pub(super) struct Answer {
     pub status: u16,
     head: String,
     pub body: Vec<u8>,
@@ -21,7 +21,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    pub fn header(&self, name: &str) -> Option<&str> {
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.head
             .lines()
             .filter_map(|line| line.split_once(": "))
@@ -29,16 +29,16 @@ impl Answer {
             .map(|h| h.1)
     }
 
-    pub fn text(&self) -> &str {
+    pub(super) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap()
     }
 
-    pub fn json(&self) -> serde_json::Value {
+    pub(super) fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {:?}", self.text()))
     }
 
     /// Returns the `code` of a problem document, after checking that the document is well-formed.
-    pub fn problem(&self) -> String {
+    pub(super) fn problem(&self) -> String {
         assert_eq!(self.header("content-type"), Some("application/problem+json"), "{}", self.head);
         let json = self.json();
         let code = json["code"].as_str().unwrap().to_owned();
@@ -51,7 +51,7 @@ impl Answer {
 }
 
 /// Builds a request with a valid `Host`, and with the token unless `headers` has `NoToken`.
-pub fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> String {
+pub(super) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> String {
     let mut text = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     let mut add = |name: &str, value: &str| text.push_str(&format!("{name}: {value}\r\n"));
     for (name, value) in [("Host", "localhost"), ("Authorization", &format!("Bearer {TOKEN}"))] {
@@ -70,14 +70,14 @@ pub fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -
 }
 
 /// Sends a request, and reads until the server closes the connection.
-pub async fn exchange(address: SocketAddr, request: &str) -> Answer {
+pub(super) async fn exchange(address: SocketAddr, request: &str) -> Answer {
     let mut socket = TcpStream::connect(address).await.unwrap();
     socket.write_all(request.as_bytes()).await.unwrap();
     read_answer(&mut socket).await
 }
 
 /// Reads until `text` has arrived. Returns everything that was read, which may go beyond it.
-pub async fn read_until(socket: &mut (impl AsyncRead + Unpin), text: &str) -> String {
+pub(super) async fn read_until(socket: &mut (impl AsyncRead + Unpin), text: &str) -> String {
     let mut bytes = Vec::new();
     while !String::from_utf8_lossy(&bytes).contains(text) {
         let read = timeout(DEADLINE, socket.read_buf(&mut bytes)).await.unwrap_or_else(|_| panic!("no {text:?} came"));
@@ -86,14 +86,14 @@ pub async fn read_until(socket: &mut (impl AsyncRead + Unpin), text: &str) -> St
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-pub async fn read_answer(socket: &mut TcpStream) -> Answer {
+pub(super) async fn read_answer(socket: &mut TcpStream) -> Answer {
     let mut bytes = Vec::new();
     // A reset ends the response as a close does; the bytes before it are kept.
     let _ = timeout(DEADLINE, socket.read_to_end(&mut bytes)).await.expect("the server closes");
     parse(&bytes)
 }
 
-pub fn parse(bytes: &[u8]) -> Answer {
+pub(super) fn parse(bytes: &[u8]) -> Answer {
     let end = bytes.windows(4).position(|w| w == b"\r\n\r\n").unwrap_or_else(|| panic!("no head in {bytes:?}"));
     let head = String::from_utf8(bytes[..end].to_vec()).unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();

@@ -26,7 +26,7 @@ const SKEW_MAX_MS: u64 = 600_000;
 
 /// The responses that clients have received.
 #[derive(Default)]
-pub struct Observations {
+pub(super) struct Observations {
     submitted: BTreeMap<String, JobId>,
     ended: BTreeMap<JobId, JobState>,
     /// Jobs that are forgotten, or may be.
@@ -45,13 +45,13 @@ struct Client {
     begun: Instant,
 }
 
-pub struct Clients {
+pub(super) struct Clients {
     client: Client,
     tasks: Vec<JoinHandleOf<SimTypes, ()>>,
 }
 
 impl Clients {
-    pub fn start(rafts: &Rafts<SimTypes>, rng: &SharedRng) -> Self {
+    pub(super) fn start(rafts: &Rafts<SimTypes>, rng: &SharedRng) -> Self {
         let client = Client {
             rafts: rafts.clone(),
             rng: rng.clone(),
@@ -66,7 +66,7 @@ impl Clients {
     }
 
     /// Lets the clients finish their requests without faults, and returns their responses.
-    pub async fn stop(self) -> Result<Observations, String> {
+    pub(super) async fn stop(self) -> Result<Observations, String> {
         SimRuntime::sleep(seconds(3)).await;
         let before = self.client.observed.lock().acknowledged;
         SimRuntime::sleep(seconds(5)).await;
@@ -210,7 +210,7 @@ impl Client {
 
 impl Observations {
     /// Checks the responses against a master's tables. Returns the number of acknowledged commands.
-    pub fn check(self, kv: &dyn Kv) -> Result<u64, String> {
+    pub(super) fn check(self, kv: &dyn Kv) -> Result<u64, String> {
         if let Some(problem) = self.problems.first() {
             return Err(problem.clone());
         }

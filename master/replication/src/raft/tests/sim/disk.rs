@@ -21,7 +21,7 @@ type Records = BTreeMap<(Table, Vec<u8>), Bytes>;
 
 /// A defect that the simulation must notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(super) enum Fault {
     /// A write is acknowledged before it is synced.
     AcknowledgedTooEarly,
     /// The state of a master depends on its own clock.
@@ -32,7 +32,7 @@ pub enum Fault {
 
 /// Which writes of a disk fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub(super) enum Broken {
     All,
     /// Only writes of the state fail. The log is still written.
     State,
@@ -40,7 +40,7 @@ pub enum Broken {
 
 /// The digest of the state after each entry, as reported by the first master to reach it.
 #[derive(Default)]
-pub struct States {
+pub(super) struct States {
     by_entry: BTreeMap<u64, (u128, u64)>,
     pub problem: Option<String>,
 }
@@ -90,7 +90,7 @@ fn digest(table: Table, key: &[u8], value: &[u8]) -> u128 {
 }
 
 #[derive(Clone, Default)]
-pub struct Disk {
+pub(super) struct Disk {
     now: Tables,
     /// The undo log: for each write since the last sync, its number and the values that it replaced.
     unsynced: VecDeque<(u64, Writes)>,
@@ -105,7 +105,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    pub fn new(states: &Arc<Mutex<States>>) -> Self {
+    pub(super) fn new(states: &Arc<Mutex<States>>) -> Self {
         Self { states: Arc::clone(states), ..Self::default() }
     }
 
@@ -128,7 +128,7 @@ impl Disk {
         self.unsynced.drain(..synced);
     }
 
-    pub fn lose_power(&mut self, rng: &SharedRng) {
+    pub(super) fn lose_power(&mut self, rng: &SharedRng) {
         self.process += 1;
         let left = rng.below(self.unsynced.len() as u64 + 1) as usize;
         for (_, undo) in self.unsynced.drain(left..).rev() {
@@ -138,12 +138,12 @@ impl Disk {
     }
 
     /// Replaces the contents with those of another disk. No process may be using this one.
-    pub fn restore(&mut self, copy: Self) {
+    pub(super) fn restore(&mut self, copy: Self) {
         *self = Self { process: self.process, ..copy };
     }
 
     /// Returns the number of synced votes and appends.
-    pub fn promises(&self) -> u64 {
+    pub(super) fn promises(&self) -> u64 {
         let key = (Table::Member, quipu_master_store::shared::TAIL_KEY.to_vec());
         let replaced = self.unsynced.iter().find_map(|(_, undo)| undo.get(&key));
         let tail = replaced.map_or_else(|| self.now.records.get(&key), Option::as_ref);
@@ -151,7 +151,7 @@ impl Disk {
     }
 
     /// Returns the records that must be identical on every master.
-    pub fn shared_records(&self) -> Records {
+    pub(super) fn shared_records(&self) -> Records {
         let records = &self.now.records;
         records
             .iter()
@@ -162,7 +162,7 @@ impl Disk {
 }
 
 /// One process's handle to a disk.
-pub struct Handle {
+pub(super) struct Handle {
     disk: Arc<Mutex<Disk>>,
     process: u64,
     fault: Option<Fault>,
@@ -170,7 +170,7 @@ pub struct Handle {
 }
 
 impl Handle {
-    pub fn open(disk: &Arc<Mutex<Disk>>, fault: Option<Fault>, id: u64) -> Arc<Self> {
+    pub(super) fn open(disk: &Arc<Mutex<Disk>>, fault: Option<Fault>, id: u64) -> Arc<Self> {
         let process = disk.lock().process;
         Arc::new(Self { disk: Arc::clone(disk), process, fault, id })
     }
@@ -277,7 +277,7 @@ impl Received for Aside {
     }
 }
 
-pub struct SimSyncs {
+pub(super) struct SimSyncs {
     pub handle: Arc<Handle>,
     pub rng: SharedRng,
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-pub type SimRuntime = DeterministicRng<PausedTokio>;
+pub(super) type SimRuntime = DeterministicRng<PausedTokio>;
 
 /// Runs `future` to its end. The same seed gives the same schedule.
-pub fn simulate<T>(seed: u64, future: impl Future<Output = T>) -> T {
+pub(super) fn simulate<T>(seed: u64, future: impl Future<Output = T>) -> T {
     let mut runtime = SimRuntime::new(1);
     runtime.set_seed(seed);
     runtime.block_on(future)
@@ -20,7 +20,7 @@ pub fn simulate<T>(seed: u64, future: impl Future<Output = T>) -> T {
 
 /// When no task can run, the clock jumps to the next timer.
 #[derive(Debug)]
-pub struct PausedTokio(tokio::runtime::Runtime);
+pub(crate) struct PausedTokio(tokio::runtime::Runtime);
 
 impl AsyncRuntime for PausedTokio {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -77,15 +77,15 @@ impl AsyncRuntime for PausedTokio {
 }
 
 /// tokio's watch channel wakes its receivers in a random order. Here they wait on one `Notify`, whose order is fixed.
-pub struct OrderedWatch;
+pub(crate) struct OrderedWatch;
 
-pub struct OrderedSender<T> {
+pub(crate) struct OrderedSender<T> {
     value: watch::Sender<T>,
     /// Dropped after `value`, so that receivers find the channel closed.
     changes: NotifyOnDrop,
 }
 
-pub struct OrderedReceiver<T> {
+pub(crate) struct OrderedReceiver<T> {
     value: watch::Receiver<T>,
     changes: Arc<Notify>,
 }
