@@ -72,7 +72,7 @@ mod tests {
         assert_eq!(rate.take_one_at(SECOND_NS / 4), Err(Duration::from_millis(250)));
         // Unused units are not saved up.
         let later = 100 * SECOND_NS;
-        assert_eq!((0..9).filter(|_| rate.take_one_at(later).is_ok()).count(), 4);
+        assert_eq!((0..9).filter_map(|_| rate.take_one_at(later).ok()).count(), 4);
     }
 
     #[test]

@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn new_traces_follow_sample_ratio() {
-        let sampled = |ratio| (0..2000).filter(|_| new_trace(ratio).is_sampled()).count();
+        let sampled = |ratio| (0..2000).map(|_| usize::from(new_trace(ratio).is_sampled())).sum::<usize>();
         assert_eq!((sampled(0.0), sampled(1.0)), (0, 2000));
         // Twenty standard deviations either way.
         assert!((553..=1447).contains(&sampled(0.5)));

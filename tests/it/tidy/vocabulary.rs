@@ -24,6 +24,9 @@ const IDIOMS: [(&str, &str); 3] =
 const ALLOWED: &[&str] = &[
     // Released names that an alias cannot replace everywhere, such as fields.
     "restart_patience",
+    "sink.folder",
+    "sink.as_ref()?.folder",
+    "sink.dataset.folder",
     "output_folders",
     "folders:",
     ".folders",
@@ -32,8 +35,6 @@ const ALLOWED: &[&str] = &[
     // Serialised names.
     r#"rename = "folder""#,
     r#""folder":"#,
-    r#"["folder"]"#,
-    r#""trouble""#,
     // A standard term.
     "headroom",
     "HEADROOM",
@@ -45,6 +46,17 @@ const ALLOWED_IN: &[(&str, &str)] = &[
     ("python/src/morsels.rs", "PoisonError"),
     // This is a separate workspace, without parking_lot.
     ("tests/powerfail/", "PoisonError"),
+    // The released field `DatasetSink::folder`.
+    ("shared/spec/src/dataset.rs", "pub folder: String"),
+    ("shared/calc/src/lower.rs", "DatasetSink { folder:"),
+    ("shared/dataset/src/write/direct.rs", "folder: dir"),
+    ("shared/net/src/wire/tests.rs", r#"folder: "f""#),
+    // A serialised variant, a metric label and a tracing field.
+    ("shared/net/src/link/join.rs", r#"rename = "Trouble""#),
+    ("master/replication/src/metrics.rs", r#""troubled""#),
+    ("master/replication/src/monitor.rs", "warn!(trouble ="),
+    // A type of jiff.
+    ("shared/kernel/src/calendar/text.rs", "Pieces"),
 ];
 
 /// Path prefixes of the files that are not checked: programs written against releases, and this file.

@@ -1,4 +1,4 @@
-//! Completions whose records are being written. A worker is told to drop its output only after the record is durable.
+//! Completions whose records are being written. A worker may drop its output only after the record is durable.
 
 use super::transfers::StoredOutput;
 use super::{Context, DispatcherMessage};

@@ -4,8 +4,8 @@
 //! the scheduler has ended the job, a background thread passes those outputs through a [`RowSelector`], and the
 //! conclusion replaces them by its result. Nothing else is recorded, so a new leader selects the rows again.
 //!
-//! A job with a limit and no order stops early. When the recorded shards have enough rows, the scheduler is told that a
-//! later row has failed, and so finishes only the rows before it.
+//! A job with a limit and no order stops early. When the recorded shards have enough rows, the dispatcher reports a later
+//! row as failed, so the scheduler finishes only the rows before that row.
 
 use super::job_end::{JobEnd, cancelled};
 use super::reducing::PassEnd;

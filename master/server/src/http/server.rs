@@ -43,7 +43,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const DENIALS_AUDITED_PER_S: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
 /// The listen backlog. If it is full, a client in a burst has to retry, which takes a second.
 const BACKLOG: u32 = 4096;
-/// Connections beyond the limit that are accepted only to be told when to retry. Further ones wait in the backlog.
+/// Connections beyond the limit that are accepted only to receive a retry delay. Further ones wait in the backlog.
 const OVERFLOW_MAX: usize = 256;
 /// Protocols for TLS clients, the preferred one first.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -235,7 +235,7 @@ async fn accept(
 }
 
 /// Permits for connections, shared fairly among addresses. While every regular connection has a request in progress,
-/// new ones get overflow permits, and are only told to retry.
+/// new ones get overflow permits, and only receive a retry delay.
 struct ConnectionLimiter {
     usual: Arc<PermitPool<IpAddr, ()>>,
     overflow: Arc<PermitPool<IpAddr, ()>>,

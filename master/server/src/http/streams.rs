@@ -43,7 +43,7 @@ const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bytes of results that are compressed before yielding to other tasks. They take a fraction of a millisecond.
 const TURN_BYTES: usize = 16 << 10;
 
-/// Marks the id of the last event, so that an `EventSource`, which always reconnects, can be told to stop.
+/// Marks the id of the last event, so that the server can stop an `EventSource`, which always reconnects.
 const FINAL_EVENT_SUFFIX: &str = "-final";
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {

@@ -105,7 +105,7 @@ where
 /// Renders a refusal as a page.
 pub(crate) fn error_page(caller: &Caller, headers: &HeaderMap, error: &ServiceError) -> Response {
     let section = layout::Section::Elsewhere;
-    layout::error_page(&layout::Frame { caller, headers, section, title: "Trouble", live: None, script: None }, error)
+    layout::error_page(&layout::Frame { caller, headers, section, title: "Error", live: None, script: None }, error)
 }
 
 impl Ui {

@@ -34,7 +34,7 @@ pub enum Table {
     Notices,
     /// [`LogoutRecord`](super::LogoutRecord) by [`SessionId::key`](super::SessionId::key).
     Logouts,
-    /// [`SpoolRecord`](super::PlaceRecord) by job and first row.
+    /// [`SpoolRecord`](super::SpoolRecord) by job and first row.
     SpoolOffsets,
     /// [`FunctionRecord`](super::FunctionRecord) by [`FunctionRecord::key`](super::FunctionRecord::key).
     Functions,

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 /// `NAME:N`: die when NAME is reached for the Nth time.
 const POINT: &str = "QUIPU_TEST_FAILPOINT";
 /// The data directory of a child process.
-const DIR: &str = "QUIPU_TEST_FOLDER";
+const DIR: &str = "QUIPU_TEST_DIR";
 const POINTS: [&str; 4] = ["store::before_apply", "store::after_apply", "store::after_commit", "store::after_mark"];
 
 /// Aborts the process if this failpoint was requested and its count is reached.

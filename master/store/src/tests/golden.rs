@@ -167,7 +167,7 @@ fn records_match_golden_bytes() {
     golden.check("result-rows", ResultHead::Rows { header: Bytes::from_static(b"a,b"), rows: 300 });
     golden.check("result-document", ResultHead::Document(Bytes::from_static(b"{}")));
     let chunk = ResultChunkRecord { output: OutputRecord::Filed { len: 300, digest: [7; 32] }, spool: None };
-    golden.check("result-pieces", ResultHead::Chunks(vec![chunk]));
+    golden.check("result-chunks", ResultHead::Chunks(vec![chunk]));
     golden.check(
         "schedule",
         ScheduleRecord {
@@ -220,7 +220,7 @@ fn records_match_golden_bytes() {
         JoinedRecord { number: 300, token: TokenId(4), zone: "rack".into(), request: [8; 32], expires_at_ms: 301 },
     );
     golden.check("notice", NoticeRecord { url: "https://a.example".into() });
-    golden.check("place", SpoolRecord { offset: 300 });
+    golden.check("spool", SpoolRecord { offset: 300 });
     golden.check("logout", LogoutRecord { ends_at_ms: 300 });
     golden.check("function", function());
     assert!(golden.differences.is_empty(), "version {FORMAT_VERSION} has other bytes:\n{}", golden.differences);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct LimitsConfig {
     /// Jobs of one priority that run concurrently, divided equally among namespaces. Others wait.
     pub jobs_active_max: usize,
-    /// Unfinished jobs. Further submissions are told to retry.
+    /// Unfinished jobs. Further submissions are asked to retry.
     pub jobs_pending_max: usize,
     /// Total size of the specs of unfinished jobs.
     pub pending_bytes_max: u64,
@@ -69,7 +69,7 @@ pub struct LimitsConfig {
     pub library_functions_max: usize,
     /// Total size of namespace functions, including WebAssembly modules.
     pub library_bytes_max: u64,
-    /// Concurrent requests. Further ones are told to retry.
+    /// Concurrent requests. Further ones are asked to retry.
     pub requests_in_flight_max: usize,
     /// Memory for request and response bodies; a parsed body counts four times. One namespace can use half.
     pub body_memory_bytes_max: u64,
@@ -143,7 +143,7 @@ pub struct LimitsConfig {
     pub eval_bytes_max: usize,
     /// Size of the cache of parsed formulas, and of the cache of values.
     pub eval_cache_bytes_max: u64,
-    /// Synchronous requests waiting for a thread. Beyond it, the token with the most is told to retry.
+    /// Synchronous requests waiting for a thread. Beyond it, the token with the most is asked to retry.
     pub eval_queue_max: usize,
     /// Timeout of a synchronous request.
     pub eval_deadline_ms: u64,

@@ -174,7 +174,7 @@ impl DispatcherState {
         }
     }
 
-    /// Closes every connection. A durable job continues under the next master; clients that wait for it here are told
+    /// Closes every connection. A durable job continues under the next master; clients that wait for it here learn
     /// that this master has stopped.
     pub(super) fn stop(&mut self) {
         self.peers.close_all();

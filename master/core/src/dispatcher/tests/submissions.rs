@@ -79,7 +79,7 @@ async fn namespace_functions_are_charged() {
     bench.tree.stop().await;
 }
 
-/// A client that retries during an upgrade of the masters must not be told that its key was used for another body.
+/// A client that retries during an upgrade of the masters must not get an idempotency key conflict.
 #[tokio::test]
 async fn idempotency_key_survives_upgrade() {
     use quipu_master_store::keys::{KeyOwner, scoped_key};
