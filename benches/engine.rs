@@ -383,11 +383,11 @@ fn sweep() {
 /// Measures formulas over amounts with two decimal places and rates with four, one block at a time.
 fn decimals() {
     const TIMES: usize = 2_000;
-    let of = |scale: u8, most: i128| {
+    let column = |scale: u8, most: i128| {
         let units = (0..BLOCK_ROWS as i128).map(move |row| (row * 7_919 + 13) % most);
         Column::Decimal(units.map(|units| Decimal::new(units, scale).expect("few digits")).collect())
     };
-    let columns = vec![of(2, 10_000_000), of(2, 99_999), of(4, 10_000)];
+    let columns = vec![column(2, 10_000_000), column(2, 99_999), column(4, 10_000)];
     let names = ["a", "b", "rate"].map(|name| (name.to_owned(), ColumnType::Decimal(None)));
     let block = Block { len: BLOCK_ROWS as usize, columns, nulls: vec![None; 3], ..Block::default() };
     for text in ["a + b", "a * rate", "round(a * rate, 2)", "divide(a, b + 1, 2)", "a > b"] {

@@ -10,7 +10,7 @@ pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {
     let failure = failure.into();
     let mut text = Vec::new();
     failure::print(&failure, &mut text, false);
-    let position = failure.place.as_ref().map(|place| (place.line, place.column));
+    let position = failure.position.as_ref().map(|position| (position.line, position.column));
     let arguments =
         (String::from_utf8_lossy(&text), failure.exit as u8, failure.code.as_deref(), failure.is_from_client, position);
     Python::attach(|py| {

@@ -71,11 +71,11 @@ fn named(text: &str) -> BTreeSet<String> {
 
 /// Returns the names of all series that the families export.
 fn series(families: &BTreeSet<(String, String)>) -> BTreeSet<String> {
-    let of = |(name, kind): &(String, String)| match kind.as_str() {
+    let names = |(name, kind): &(String, String)| match kind.as_str() {
         "histogram" => ["_bucket", "_sum", "_count"].map(|suffix| format!("{name}{suffix}")).to_vec(),
         _ => vec![name.clone()],
     };
-    families.iter().flat_map(of).collect()
+    families.iter().flat_map(names).collect()
 }
 
 fn used() -> Cluster {

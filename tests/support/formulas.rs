@@ -209,10 +209,10 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
         Type::Boolean => Some(("own_test", Type::Float)),
         Type::Date | Type::Timestamp | Type::Decimal | Type::Text => None,
     };
-    if let Some((function, of)) = own
+    if let Some((function, operand)) = own
         && choices.one_in(30)
     {
-        return format!("{function}({}, {})", expression(choices, of, below), expression(choices, of, below));
+        return format!("{function}({}, {})", expression(choices, operand, below), expression(choices, operand, below));
     }
     match ty {
         Type::Float => {

@@ -65,8 +65,8 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     )?
     .schema;
     let parts = files.map(|file| {
-        let place = PartLocation::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
-        TablePart { name: String::new(), place, values: vec![None], rewritten: false }
+        let location = PartLocation::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
+        TablePart { name: String::new(), place: location, values: vec![None], rewritten: false }
     });
     let index = DatasetIndex::new(parts.into(), schema.clone(), Arc::new(Held(bytes.to_vec())));
     index.build(|_, _| {})?;

@@ -62,13 +62,13 @@ pub struct Failure {
     pub code: Option<CodeText>,
     /// Whether `code` comes from a client's own check of arguments or tables, and not from the compiler or the cluster.
     pub is_from_client: bool,
-    pub place: Option<FormulaPosition>,
+    pub position: Option<FormulaPosition>,
     pub hint: Option<String>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), code: None, is_from_client: false, place: None, hint: None }
+        Self { exit, message: message.into(), code: None, is_from_client: false, position: None, hint: None }
     }
 
     /// Returns a failure that prints no message.
@@ -125,7 +125,7 @@ impl From<ServiceError> for Failure {
             message: error.message,
             code: Some(error.code),
             is_from_client: false,
-            place: error.place,
+            position: error.place,
             hint,
         }
     }
@@ -146,7 +146,7 @@ impl From<PlanError> for Failure {
         match error {
             PlanError::Service(error) => error.into(),
             PlanError::Input { error, hint } => {
-                Self { hint: hint.map(str::to_owned), is_from_client: true, place: None, ..Self::from(error) }
+                Self { hint: hint.map(str::to_owned), is_from_client: true, position: None, ..Self::from(error) }
             }
         }
     }
@@ -174,10 +174,10 @@ pub fn print(failure: &Failure, out: &mut dyn Write, colour: bool) {
     }
     let (red, cyan, plain) = if colour { ("\x1b[1;31m", "\x1b[36m", "\x1b[0m") } else { ("", "", "") };
     let mut text = format!("{red}error:{plain} {}\n", sanitise(&failure.message));
-    if let Some(place) = &failure.place
-        && let Some(excerpt) = Excerpt::around(place)
+    if let Some(position) = &failure.position
+        && let Some(excerpt) = Excerpt::around(position)
     {
-        let at = format!("  {}:{} | ", place.line, place.column);
+        let at = format!("  {}:{} | ", position.line, position.column);
         let blank = format!("{:>1$}", "| ", at.len());
         text.push_str(&format!("{at}{}\n{blank}{}{red}^{plain}\n", excerpt.line, " ".repeat(excerpt.caret)));
     }
@@ -195,12 +195,12 @@ struct Excerpt {
 }
 
 impl Excerpt {
-    /// Returns the excerpt around `place`, or `None` if the position is outside the formula.
-    fn around(place: &FormulaPosition) -> Option<Self> {
-        let line = place.formula.split('\n').nth(place.line.checked_sub(1)? as usize)?;
+    /// Returns the excerpt around `position`, or `None` if the position is outside the formula.
+    fn around(position: &FormulaPosition) -> Option<Self> {
+        let line = position.formula.split('\n').nth(position.line.checked_sub(1)? as usize)?;
         let characters: Vec<char> =
             line.chars().map(|c| if c.is_control() || is_harmful(c) { ' ' } else { c }).collect();
-        let at = place.column.checked_sub(1)? as usize;
+        let at = position.column.checked_sub(1)? as usize;
         // The position may be one after the last character: an unfinished formula fails there.
         if at > characters.len() {
             return None;
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
     use std::borrow::Cow;
 
-    fn place(formula: &str, line: u32, column: u32) -> FormulaPosition {
+    fn position(formula: &str, line: u32, column: u32) -> FormulaPosition {
         FormulaPosition { formula: formula.into(), line, column }
     }
 
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn caret_points_at_error_position() {
         let failure = Failure {
-            place: Some(place("1 + +", 1, 5)),
+            position: Some(position("1 + +", 1, 5)),
             hint: Some("say more".into()),
             ..Failure::new(Exit::Data, "no value")
         };
@@ -241,21 +241,21 @@ mod tests {
 
     #[test]
     fn caret_follows_unfinished_formula() {
-        assert_eq!(Excerpt::around(&place("1 +", 1, 4)), Some(Excerpt { line: "1 +".into(), caret: 3 }));
-        assert_eq!(Excerpt::around(&place("1 +", 1, 5)), None);
-        assert_eq!(Excerpt::around(&place("1 +", 2, 1)), None);
-        assert_eq!(Excerpt::around(&place("1 +", 0, 0)), None);
+        assert_eq!(Excerpt::around(&position("1 +", 1, 4)), Some(Excerpt { line: "1 +".into(), caret: 3 }));
+        assert_eq!(Excerpt::around(&position("1 +", 1, 5)), None);
+        assert_eq!(Excerpt::around(&position("1 +", 2, 1)), None);
+        assert_eq!(Excerpt::around(&position("1 +", 0, 0)), None);
     }
 
     #[test]
     fn wide_characters_shift_caret() {
-        assert_eq!(Excerpt::around(&place("\"数\" +", 1, 6)).map(|e| e.caret), Some(6));
+        assert_eq!(Excerpt::around(&position("\"数\" +", 1, 6)).map(|e| e.caret), Some(6));
     }
 
     #[test]
     fn long_formula_is_truncated_around_error() {
         let formula = format!("{}?{}", "1+".repeat(3000), "+1".repeat(3000));
-        let excerpt = Excerpt::around(&place(&formula, 1, 6001)).unwrap();
+        let excerpt = Excerpt::around(&position(&formula, 1, 6001)).unwrap();
         assert!(excerpt.line.chars().count() <= EXCERPT_WIDTH_MAX + 2);
         assert_eq!(excerpt.line.chars().nth(excerpt.caret), Some('?'));
     }

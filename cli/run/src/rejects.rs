@@ -50,7 +50,7 @@ impl RejectOptions {
         let has_read = ended
             .as_ref()
             .err()
-            .is_none_or(|failure| failure.place.is_none() && matches!(failure.exit, Exit::Evaluation | Exit::Data));
+            .is_none_or(|failure| failure.position.is_none() && matches!(failure.exit, Exit::Evaluation | Exit::Data));
         if let Some(copy) = table.take_unfinished()
             && has_read
         {
@@ -80,10 +80,10 @@ impl RejectOptions {
 
 /// Adds to a failure what only the client knows about the table: the file's name, and why a column has its type.
 async fn explained(session: &Session, mut failure: Failure, spec: &JobSpec, table: &OpenTable) -> Failure {
-    if failure.place.is_some() {
+    if failure.position.is_some() {
         failure.hint = failure.hint.or_else(|| table.advice.clone());
     }
-    if failure.place.is_some() || failure.exit == Exit::Evaluation {
+    if failure.position.is_some() || failure.exit == Exit::Evaluation {
         failure.hint = failure.hint.or_else(|| table.surprise(&words_of(spec)));
         if failure.message.contains("takes a string") {
             failure.hint = failure.hint.or_else(|| table.dates_as_text(&words_of(spec)));

@@ -646,7 +646,7 @@ fn too_long() -> EvalFailure {
 /// Converts a formula's failure into the error of a single-formula request.
 pub fn failure_error(formula: &str, failure: EvalFailure) -> ServiceError {
     let kind = if failure.is_refusal() { ErrorKind::Invalid } else { ErrorKind::Evaluation };
-    let place = failure.line.zip(failure.column);
-    let place = place.map(|(line, column)| FormulaPosition { formula: formula.to_owned(), line, column });
-    ServiceError { kind, code: failure.code, message: failure.message, place, retry_after_s: None }
+    let position = failure.line.zip(failure.column);
+    let position = position.map(|(line, column)| FormulaPosition { formula: formula.to_owned(), line, column });
+    ServiceError { kind, code: failure.code, message: failure.message, place: position, retry_after_s: None }
 }

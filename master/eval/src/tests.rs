@@ -355,7 +355,7 @@ async fn failure_error_keeps_position() {
     ] {
         let outcome = evaluate(&engine(), EvalRequest::one(formula, Default::default())).await.unwrap().pop().unwrap();
         let error = failure_error(formula, outcome.unwrap_err());
-        assert_eq!((error.kind, error.place.map(|place| place.column)), (kind, column), "{formula}");
+        assert_eq!((error.kind, error.place.map(|position| position.column)), (kind, column), "{formula}");
     }
 }
 

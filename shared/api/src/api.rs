@@ -306,8 +306,8 @@ mod tests {
 
     #[test]
     fn error_round_trips_through_problem() {
-        let place = FormulaPosition { formula: "a*b".into(), line: 1, column: 2 };
-        let error = ServiceError::new(Code::IntOverflow, "row 3 overflows").at(Some(place)).retry_after(7);
+        let position = FormulaPosition { formula: "a*b".into(), line: 1, column: 2 };
+        let error = ServiceError::new(Code::IntOverflow, "row 3 overflows").at(Some(position)).retry_after(7);
         let problem = Problem::new(&error, error.kind.status());
         let json = serde_json::to_value(&problem).unwrap();
         assert_eq!(json["type"], "urn:quipu:problem:int_overflow");

@@ -112,8 +112,8 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         reduction => reduction,
     };
     check_formulas(&reduction, formulas.len())?;
-    let [of, with] = [0, 1].map(|index| formulas.get(index).map(|text: &&str| (*text).to_owned()));
-    Ok(Aggregate { reduction, of, with, name })
+    let [first, second] = [0, 1].map(|index| formulas.get(index).map(|text: &&str| (*text).to_owned()));
+    Ok(Aggregate { reduction, of: first, with: second, name })
 }
 
 /// Rejects `top` and `bottom` if the names of their rows' inputs alone would make the result too large.

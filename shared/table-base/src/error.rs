@@ -41,10 +41,10 @@ pub enum TableError {
         max: usize,
     },
     /// A record over [`super::RECORD_BYTES_MAX`].
-    #[error("{place}, which begins at line {line}, is longer than {max} bytes; {hint}")]
+    #[error("{record}, which begins at line {line}, is longer than {max} bytes; {hint}")]
     RecordTooLong {
         /// `row N`, counted from 1, or `the header`.
-        place: String,
+        record: String,
         /// Line from 1.
         line: u64,
         /// The limit.

@@ -312,7 +312,7 @@ impl RecordIndexer {
     fn check_length(&self, end: u64, in_quotes: bool) -> Result<(), TableError> {
         if end - self.record_start > RECORD_BYTES_MAX {
             return Err(TableError::RecordTooLong {
-                place: if self.header { "the header".to_string() } else { format!("row {}", self.records) },
+                record: if self.header { "the header".to_string() } else { format!("row {}", self.records) },
                 line: self.record_line,
                 max: RECORD_BYTES_MAX,
                 hint: if in_quotes { "a quote is opened and never closed" } else { "is this a table of text?" },

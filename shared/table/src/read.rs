@@ -162,7 +162,7 @@ impl<'a> TableReader<'a> {
         if let Some((row, range)) = (1..).zip(&*records).find(|(_, range)| range.len() as u64 > RECORD_BYTES_MAX) {
             // The indexer refuses such records, so the file must have changed since it was indexed.
             return Err(TableError::RecordTooLong {
-                place: format!("row {}", block.first_row + row),
+                record: format!("row {}", block.first_row + row),
                 line: memchr::memchr_iter(b'\n', &self.bytes[..range.start]).count() as u64 + 1,
                 max: RECORD_BYTES_MAX,
                 hint: "has the file changed?",

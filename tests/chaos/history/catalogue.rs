@@ -142,8 +142,8 @@ fn eval(formulas: Vec<String>, on_error: OnError) -> JobSpec {
     })
 }
 
-fn formulas(of: &[&str]) -> Vec<String> {
-    of.iter().map(|&formula| formula.to_owned()).collect()
+fn formulas(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(|&formula| formula.to_owned()).collect()
 }
 
 fn generated() -> Vec<(Size, JobSpec)> {

@@ -250,7 +250,7 @@ fn describe_suggests_reading_options() {
     let describe =
         |line: &str| serde_json::from_str::<Value>(&files.run(&format!("describe {line} -O json")).ok()).unwrap();
     let facts =
-        |of: &Value, column: usize| json!(["type", "nulls", "min", "max"].map(|key| &of["columns"][column][key]));
+        |table: &Value, column: usize| json!(["type", "nulls", "min", "max"].map(|key| &table["columns"][column][key]));
     assert_eq!(describe("a.csv")["options"], json!(["--null=NA"]));
     let better = describe("a.csv --null=NA --types=ok=boolean");
     assert_eq!(json!([better["delimiter"], better["rows"], better["options"]]), json!([";", 3, []]));

@@ -20,7 +20,9 @@ const PAGE_ROWS: usize = 500;
 /// Returns a table with ascending columns, in which the pages of the row groups in `damaged` are overwritten.
 fn table(statistics: EnabledStatistics, damaged: &[usize]) -> Vec<u8> {
     let (mut bytes, footer) = written(WriterProperties::builder().set_statistics_enabled(statistics));
-    for (start, len) in damaged.iter().flat_map(|group| footer.row_group(*group).columns()).map(|of| of.byte_range()) {
+    for (start, len) in
+        damaged.iter().flat_map(|group| footer.row_group(*group).columns()).map(|chunk| chunk.byte_range())
+    {
         bytes[start as usize..(start + len) as usize].fill(0xff);
     }
     bytes

@@ -127,12 +127,12 @@ fn backup_restores_master_state() {
     cluster.master = Node::start(master_on(&cluster, &restored), cluster.dir.path().join("restored.log"));
     let after = (results(&cluster, &ended), schedules(&cluster));
     assert_eq!(after, (before.1, before.2));
-    let of = |jobs: Vec<Value>| -> Vec<Value> {
+    let only_ended = |jobs: Vec<Value>| -> Vec<Value> {
         jobs.into_iter().filter(|job| ended.iter().any(|id| id.parse().ok() == job["id"].as_u64())).collect()
     };
-    let ended_before = of(before.0);
+    let ended_before = only_ended(before.0);
     assert_eq!(ended_before.len(), ended.len());
-    assert_eq!(of(jobs(&cluster)), ended_before);
+    assert_eq!(only_ended(jobs(&cluster)), ended_before);
     // Idempotency keys are restored too.
     assert_eq!(submit(&cluster, &["eval", "1 + 1", "2 / 0", "--idempotency-key", "once"]), ended[1]);
     cluster.add_worker();

@@ -31,7 +31,7 @@ impl EvalWriter {
         };
         let report = move |FailedFormula { index, formula, error }: &FailedFormula| {
             let message = format!("formula {index}: {}", error.message);
-            let failure = Failure { place: place(formula, error), ..Failure::new(Exit::Evaluation, message) };
+            let failure = Failure { position: position(formula, error), ..Failure::new(Exit::Evaluation, message) };
             failure::print(&failure, &mut errors, colour);
         };
         Self { outcomes: OutcomeEncoder::new(format, alone, Box::new(report)), alone }
@@ -54,8 +54,8 @@ impl EvalWriter {
         };
         if self.alone {
             let exit = if error.is_refusal() { Exit::Data } else { Exit::Evaluation };
-            let place = place(&formula, &error);
-            return Err(Failure { code: Some(error.code), place, ..Failure::new(exit, error.message) });
+            let position = position(&formula, &error);
+            return Err(Failure { code: Some(error.code), position, ..Failure::new(exit, error.message) });
         }
         let (written, failed) = self.outcomes.counts();
         let summary = format!(
@@ -76,7 +76,7 @@ impl LineEncoder for EvalWriter {
     }
 }
 
-fn place(formula: &str, error: &EvalFailure) -> Option<FormulaPosition> {
+fn position(formula: &str, error: &EvalFailure) -> Option<FormulaPosition> {
     Some(FormulaPosition { formula: formula.to_owned(), line: error.line?, column: error.column? })
 }
 
@@ -193,7 +193,7 @@ mod tests {
         let (out, errors, verdict) = written(Format::Plain, true, vec![(formulas(&["1 +"]), line)]);
         assert_eq!((out.as_str(), errors.as_str()), ("", ""));
         let failure = verdict.unwrap_err();
-        assert_eq!((failure.exit, failure.place.map(|p| p.column)), (Exit::Data, Some(4)));
+        assert_eq!((failure.exit, failure.position.map(|p| p.column)), (Exit::Data, Some(4)));
         let line = r#"{"index":0,"error":{"code":"division_by_zero","message":"no"}}"#.to_owned();
         let (_, _, verdict) = written(Format::Plain, true, vec![(formulas(&["1/0"]), line)]);
         assert_eq!(verdict.unwrap_err().exit, Exit::Evaluation);

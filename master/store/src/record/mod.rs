@@ -507,24 +507,24 @@ pub struct ErrorRecord {
     pub code: String,
     pub message: String,
     /// Formula, line and column.
-    pub place: Option<(String, u32, u32)>,
+    pub position: Option<(String, u32, u32)>,
 }
 
 impl From<ServiceError> for ErrorRecord {
     fn from(error: ServiceError) -> Self {
-        let place = error.place.map(|place| (place.formula, place.line, place.column));
-        Self { kind: error.kind, code: error.code.into(), message: error.message, place }
+        let position = error.place.map(|position| (position.formula, position.line, position.column));
+        Self { kind: error.kind, code: error.code.into(), message: error.message, position }
     }
 }
 
 impl From<ErrorRecord> for ServiceError {
     fn from(error: ErrorRecord) -> Self {
-        let place = error.place.map(|(formula, line, column)| FormulaPosition { formula, line, column });
+        let position = error.position.map(|(formula, line, column)| FormulaPosition { formula, line, column });
         Self {
             kind: error.kind,
             code: CodeText::received(error.code),
             message: error.message,
-            place,
+            place: position,
             retry_after_s: None,
         }
     }

@@ -340,7 +340,7 @@ fn scheduled_job_is_released_when_due() {
         kind: quipu_api::service::ErrorKind::Internal,
         code: "spool_write".into(),
         message: "m".into(),
-        place: None,
+        position: None,
     };
     decide(&store, vec![complete(1, epoch, 0, 5, OutputRecord::None)]);
     decide(&store, vec![Command::Postpone { job: JobId(1), epoch, not_before_ms: 9_000, error }]);

@@ -49,7 +49,7 @@ fn row_error() -> RowError {
 }
 
 fn error_record(kind: ErrorKind) -> ErrorRecord {
-    ErrorRecord { kind, code: "c".into(), message: "m".into(), place: None }
+    ErrorRecord { kind, code: "c".into(), message: "m".into(), position: None }
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn records_match_golden_bytes() {
         fixed: facts,
         not_before_ms: Some(1_500),
         retries: 1,
-        error: Some(ErrorRecord { place: Some(("1 +".into(), 1, 4)), ..error_record(ErrorKind::Invalid) }),
+        error: Some(ErrorRecord { position: Some(("1 +".into(), 1, 4)), ..error_record(ErrorKind::Invalid) }),
         ended_at_ms: Some(3_000),
         rows_total: Some(10),
         rows_done: 9,

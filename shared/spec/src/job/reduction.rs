@@ -41,8 +41,8 @@ impl Aggregate {
 
     /// Returns the formulas that are reduced.
     pub fn formulas(&self) -> impl Iterator<Item = &String> {
-        let of = if self.counts_rows() { None } else { self.of.as_ref() };
-        of.into_iter().chain(&self.with)
+        let first = if self.counts_rows() { None } else { self.of.as_ref() };
+        first.into_iter().chain(&self.with)
     }
 }
 

@@ -132,7 +132,7 @@ fn state(state: State) -> JobState {
 }
 
 pub(super) fn problem(error: ServiceError) -> Problem {
-    let (line, column) = error.place.map_or((0, 0), |place| (place.line, place.column));
+    let (line, column) = error.place.map_or((0, 0), |position| (position.line, position.column));
     let retry_after_s = error.retry_after_s.unwrap_or_default();
     Problem { code: error.code.into(), message: error.message, line, column, retry_after_s, length: 0 }
 }
@@ -431,8 +431,9 @@ mod tests {
     #[test]
     fn long_status_fits_client_metadata_limit() {
         let long = "€".repeat(9000);
-        let place = Some(FormulaPosition { formula: long.clone(), line: 1, column: 3 });
-        let error = ServiceError::new(quipu_api::service::Code::BadField, format!("field {long}; remove it")).at(place);
+        let position = Some(FormulaPosition { formula: long.clone(), line: 1, column: 3 });
+        let error =
+            ServiceError::new(quipu_api::service::Code::BadField, format!("field {long}; remove it")).at(position);
         let status = status_of(&error);
         assert!(status.message().starts_with("field €"));
         assert!(status.message().ends_with("€; remove it"));
@@ -445,9 +446,9 @@ mod tests {
 
     #[test]
     fn status_carries_error_details() {
-        let place = Some(FormulaPosition { formula: "1 +".into(), line: 1, column: 3 });
+        let position = Some(FormulaPosition { formula: "1 +".into(), line: 1, column: 3 });
         let code = quipu_api::service::Code::TooManyRequests;
-        let error = ServiceError::new(code, "wait").at(place).retry_after(3);
+        let error = ServiceError::new(code, "wait").at(position).retry_after(3);
         let status = status_of(&error);
         assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "wait"));
         assert_eq!(status.metadata().get(CODE_KEY).unwrap(), "too_many_requests");

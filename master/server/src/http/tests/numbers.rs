@@ -62,10 +62,10 @@ fn bodies() -> Vec<(&'static str, Value)> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
     let shared = json!({ "path": file, "version": { "bytes": 1, "modified_us": 1 } });
     let map = job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": { "shared": shared } } }));
-    let with_part = |place: Value| {
+    let with_part = |location: Value| {
         // This object is not allowed, but that refusal is unrelated to the numbers.
         let object = json!({ "object": { "url": "s3://lake/a", "bytes": 1, "etag": "1" } });
-        let parts = json!([{ "name": "a", "place": place }, { "name": "b", "place": object }]);
+        let parts = json!([{ "name": "a", "place": location }, { "name": "b", "place": object }]);
         let input = json!({ "dataset": { "parts": parts, "upload": "d" } });
         job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": input } }))
     };
@@ -221,11 +221,11 @@ impl Document {
             }
             Value::Object(members) => {
                 for (name, member) in members {
-                    let (part, place) = match schema["properties"].get(name) {
+                    let (part, subpath) = match schema["properties"].get(name) {
                         Some(part) => (part, format!("properties/{name}")),
                         None => (&schema["additionalProperties"], "additionalProperties".to_owned()),
                     };
-                    self.numbers(part, &format!("{at}/{place}"), member, &format!("{pointer}/{name}"), found);
+                    self.numbers(part, &format!("{at}/{subpath}"), member, &format!("{pointer}/{name}"), found);
                 }
             }
             _ => {}
