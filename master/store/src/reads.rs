@@ -1,8 +1,9 @@
 //! Reads of committed state, which wait for no writer.
 
+use super::progress::Progress;
 use super::record::{
     FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, META_KEY, MOUNTS_KEY, Meta, MountRecord, NoticeRecord,
-    OutputRecord, PAUSED_QUEUE_KEY, Progress, ResultHead, ScheduleRecord, SessionId, ShardRecord, SpoolRecord, Table,
+    OutputRecord, PAUSED_QUEUE_KEY, ResultHead, ScheduleRecord, SessionId, ShardRecord, SpoolRecord, Table,
     TokenRecord, decode, job_key, last_number, pair_key,
 };
 use super::shard_key::ShardKey;

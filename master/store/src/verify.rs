@@ -4,10 +4,11 @@ use super::blobs::{self, OutputBlob};
 use super::files::HighWater;
 use super::keys::{KeyOwner, ScopedKey};
 use super::kv::Writes;
+use super::progress::Progress;
 use super::reads::Reads;
 use super::record::{
-    FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, META_KEY, Progress, ResultHead,
-    ScheduleRecord, ShardRecord, Table, TokenRecord, decode, encode, last_number,
+    FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, META_KEY, ResultHead, ScheduleRecord,
+    ShardRecord, Table, TokenRecord, decode, encode, last_number,
 };
 use super::shard_key::ShardKey;
 use super::{Layout, Opened, StoreError};

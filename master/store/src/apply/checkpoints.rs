@@ -3,8 +3,8 @@
 use super::Applier;
 use crate::StoreError;
 use crate::command::{CheckpointChunk, CommandOutcome};
-use crate::progress::{Checkpoint, StoredRuns};
-use crate::record::{OutputRecord, Progress, ShardRecord, Table, encode, job_key};
+use crate::progress::{Checkpoint, Progress, StoredRuns};
+use crate::record::{OutputRecord, ShardRecord, Table, encode, job_key};
 use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{JobId, ShardId};

@@ -3,9 +3,10 @@
 use super::{Applier, dependencies, idempotency, schedules, shards};
 use crate::StoreError;
 use crate::command::{CommandOutcome, Conclusion, NewJob};
+use crate::progress::Progress;
 use crate::record::{
-    ErrorRecord, JobRecord, KeyRecord, NoticeRecord, OutputState, PAUSED_QUEUE_KEY, Progress, ResultHead, ShardRecord,
-    Table, TotalsLink, VerifiedRecord, encode, job_key, pair_key, planned_spec_key,
+    ErrorRecord, JobRecord, KeyRecord, NoticeRecord, OutputState, PAUSED_QUEUE_KEY, ResultHead, ShardRecord, Table,
+    TotalsLink, VerifiedRecord, encode, job_key, pair_key, planned_spec_key,
 };
 use bytes::Bytes;
 use quipu_api::service::JobState;

@@ -3,8 +3,8 @@
 use super::Applier;
 use crate::StoreError;
 use crate::command::{CommandOutcome, Completion};
-use crate::progress::merge_partial;
-use crate::record::{OutputBlob, OutputRecord, Progress, ShardRecord, SpoolRecord, Table, decode, encode, job_key};
+use crate::progress::{Progress, merge_partial};
+use crate::record::{OutputBlob, OutputRecord, ShardRecord, SpoolRecord, Table, decode, encode, job_key};
 use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{Epoch, JobId};

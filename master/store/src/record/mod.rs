@@ -9,7 +9,6 @@ pub use tables::{META_KEY, Table, job_key, last_number};
 pub(crate) use tables::{MOUNTS_KEY, PAUSED_QUEUE_KEY, pair_key, planned_spec_key};
 
 use super::StoreError;
-pub use super::progress::Progress;
 pub use crate::appended::default_at_end;
 use bytes::Bytes;
 use quipu_api::service::{CodeText, ErrorKind, FormulaPosition, JobState, ServiceError};

@@ -12,7 +12,7 @@ pub enum Table {
     Specs,
     /// [`KeyRecord`](super::KeyRecord) by idempotency key.
     Keys,
-    /// [`Progress`](super::Progress) by job, from its first completed shard to its end.
+    /// [`Progress`](crate::progress::Progress) by job, from its first completed shard to its end.
     Progress,
     /// [`ShardRecord`](super::ShardRecord) by job and [`ShardKey`](crate::shard_key::ShardKey).
     Shards,

@@ -3,8 +3,9 @@
 use super::*;
 use crate::backup::{export, import};
 use crate::kv::Writes;
+use crate::progress::Progress;
 use crate::reads::Reads;
-use crate::record::{META_KEY, Progress, Table, encode, job_key, pair_key};
+use crate::record::{META_KEY, Table, encode, job_key, pair_key};
 use crate::verify::{compact, stats, verify};
 use crate::{Layout, StoreError};
 use std::collections::BTreeMap;

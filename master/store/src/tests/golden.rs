@@ -4,11 +4,11 @@
 
 use super::*;
 use crate::command::{CheckpointChunk, JoinCommand, LeftOut, LogEntry, Logout, NewJob, PlanStep, VerifiedCounts};
-use crate::progress::{Checkpoint, StoredRuns};
+use crate::progress::{Checkpoint, Progress, StoredRuns};
 use crate::record::{
     ErrorRecord, FORMAT_VERSION, FunctionRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, Meta,
-    NoticeRecord, OutputState, Progress, RecheckRecord, ResultChunkRecord, RunEnd, RunHistory, ScheduleRecord,
-    SessionId, ShardRecord, SpoolRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
+    NoticeRecord, OutputState, RecheckRecord, ResultChunkRecord, RunEnd, RunHistory, ScheduleRecord, SessionId,
+    ShardRecord, SpoolRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
 };
 use crate::shard_key::ChunkId;
 use quipu_api::service::{Code, ErrorKind, ScheduleChange};
