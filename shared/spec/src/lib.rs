@@ -68,6 +68,7 @@ pub mod scheduling;
 mod shorthand;
 pub mod stage;
 pub mod storage;
+mod table_input;
 mod table_source;
 pub mod trace;
 
