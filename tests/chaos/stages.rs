@@ -2,8 +2,8 @@
 
 use crate::alone;
 use crate::support::command::{run, wait};
+use crate::support::manifest::dataset_digests;
 use crate::support::masters::{Ensemble, Site};
-use crate::support::tables::dataset_digests;
 use crate::support::{START_TIMEOUT, wait_for};
 use quipu_api::api::JOBS_PATH;
 

@@ -11,6 +11,7 @@ pub(crate) mod disk;
 pub(crate) mod environment;
 pub(crate) mod hosts;
 pub(crate) mod http;
+pub(crate) mod manifest;
 pub(crate) mod masters;
 pub(crate) mod tables;
 

@@ -3,7 +3,7 @@
 use crate::support::command::{names, run};
 use crate::support::disk::SmallDisk;
 use crate::support::environment::copy_environment;
-use crate::support::tables::dataset_digests;
+use crate::support::manifest::dataset_digests;
 use crate::support::{Cluster, Node};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use parquet::arrow::ArrowWriter;

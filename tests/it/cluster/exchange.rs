@@ -3,7 +3,7 @@
 use crate::metrics::{scrape, sum};
 use crate::support::command::{run, wait};
 use crate::support::disk::SmallDisk;
-use crate::support::tables::dataset_digests;
+use crate::support::manifest::dataset_digests;
 use crate::support::{Cluster, Node, START_TIMEOUT, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
