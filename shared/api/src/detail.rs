@@ -299,6 +299,12 @@ impl StateCounts {
         }
     }
 
+    /// The released name of [`Self::count_mut`].
+    #[doc(hidden)]
+    pub fn of(&mut self, state: JobState) -> &mut u64 {
+        self.count_mut(state)
+    }
+
     /// Returns the number of unfinished jobs.
     pub fn pending(&self) -> u64 {
         self.scheduled + self.waiting + self.queued + self.running

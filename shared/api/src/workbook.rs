@@ -83,7 +83,7 @@ pub struct WorkbookTables {
 
 impl WorkbookTables {
     /// Adds the inline text of a lookup, or of the input. Applies the types that `table` declares for its columns.
-    pub fn add_text(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), TableError> {
+    pub fn add_inline(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), TableError> {
         let format = if text.trim_start().starts_with('{') { TableFormat::Ndjson } else { TableFormat::Csv };
         let options = InferOptions { format, delimiter: delimiter_of(text.as_bytes(), true, None) };
         let mut schema = infer_bytes(text.as_bytes(), true, options)?.schema;
@@ -96,6 +96,12 @@ impl WorkbookTables {
         self.schemas.insert(lookup, schema.clone());
         self.texts.push((lookup.map(str::to_owned), schema, text));
         Ok(())
+    }
+
+    /// The released form of [`Self::add_inline`].
+    #[doc(hidden)]
+    pub fn add_text(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), String> {
+        self.add_inline(lookup, table, text).map_err(|error| error.to_string())
     }
 }
 
@@ -128,7 +134,7 @@ impl WorkbookRequest {
         };
         complete(&mut book);
         for (name, value) in self.variables.0 {
-            if let Err(error) = book.set_variable(&name, value) {
+            if let Err(error) = book.assign(&name, value) {
                 book.refuse(&Default::default(), Code::BadWorkbook, error.to_string());
             }
         }
@@ -152,7 +158,7 @@ impl WorkbookRequest {
             } else if bytes_left == 0 {
                 Err("too many lookups name the same text; upload it".into())
             } else {
-                tables.add_text(name.as_deref(), &table, text.clone()).map_err(|error| error.to_string())
+                tables.add_inline(name.as_deref(), &table, text.clone()).map_err(|error| error.to_string())
             };
             if let Err(message) = added {
                 book.refuse(&table.at, Code::UnreadableTable, message);

@@ -28,16 +28,15 @@ pub enum AccessRole {
 
 crate::named!(AccessRole { Read = "read", Submit = "submit", Operate = "operate" });
 
-/// The error of parsing an [`AccessRole`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a role; the roles are read, submit and operate")]
-pub struct ParseRoleError(String);
-
 impl FromStr for AccessRole {
-    type Err = ParseRoleError;
+    // The error type is part of the released interface.
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, ParseRoleError> {
-        Self::ALL.into_iter().find(|role| role.name() == text).ok_or_else(|| ParseRoleError(text.to_owned()))
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::ALL
+            .into_iter()
+            .find(|role| role.name() == text)
+            .ok_or_else(|| format!("{text:?} is not a role; the roles are read, submit and operate"))
     }
 }
 
@@ -78,26 +77,19 @@ impl From<Namespace> for String {
     }
 }
 
-/// The error of parsing a [`Namespace`]. Holds the start of the invalid text.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is not a valid namespace: it takes 1 to {NAMESPACE_BYTES_MAX} lower-case letters, digits and hyphens, with \
-     no hyphen at its ends"
-)]
-pub struct ParseNamespaceError(String);
-
 impl TryFrom<String> for Namespace {
-    type Error = ParseNamespaceError;
+    type Error = String;
 
-    fn try_from(text: String) -> Result<Self, ParseNamespaceError> {
+    fn try_from(text: String) -> Result<Self, String> {
         text.parse()
     }
 }
 
 impl FromStr for Namespace {
-    type Err = ParseNamespaceError;
+    // The error type is part of the released interface.
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, ParseNamespaceError> {
+    fn from_str(text: &str) -> Result<Self, String> {
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         let fits = (1..=NAMESPACE_BYTES_MAX).contains(&text.len())
             && text.bytes().all(|byte| plain(byte) || byte == b'-')
@@ -106,7 +98,11 @@ impl FromStr for Namespace {
         if fits {
             return Ok(Self(text.into()));
         }
-        Err(ParseNamespaceError(text.chars().take(NAMESPACE_BYTES_MAX + 1).collect()))
+        let shown: String = text.chars().take(NAMESPACE_BYTES_MAX + 1).collect();
+        Err(format!(
+            "{shown:?} is not a valid namespace: it takes 1 to {NAMESPACE_BYTES_MAX} lower-case letters, digits and \
+             hyphens, with no hyphen at its ends"
+        ))
     }
 }
 

@@ -44,7 +44,7 @@ impl OpenBook {
             quipu_calc::formula::add_needed(&mut symbols.definitions, &[&own, &cluster_functions], formulas);
         });
         for (name, value) in variables {
-            if let Err(message) = book.set_variable(name, value.clone()) {
+            if let Err(message) = book.assign(name, value.clone()) {
                 book.refuse(&Default::default(), Code::BadWorkbook, format!("-v: {message}"));
             }
         }

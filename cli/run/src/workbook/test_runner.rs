@@ -42,7 +42,7 @@ pub(super) async fn run_all(open: &OpenBook, jobs: &mut BookJobs<'_>) -> Result<
 async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> Result<Vec<String>, Failure> {
     let (session, mut book) = (jobs.session, open.book.clone());
     for (name, value) in &test.variables {
-        book.set_variable(name, value.clone()).map_err(|error| Failure::usage(error.to_string()))?;
+        book.assign(name, value.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     }
     if let Some(name) = test.lookups.keys().find(|name| !book.lookups.contains_key(*name)) {
         return Err(Failure::usage(format!("the workbook has no lookup {name}")));
@@ -51,7 +51,7 @@ async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> R
     for (name, table) in book.tables() {
         if let Some(text) = name.as_ref().map_or(Some(&test.input), |name| test.lookups.get(name)) {
             tables
-                .add_text(name.as_deref(), &table, text.clone())
+                .add_inline(name.as_deref(), &table, text.clone())
                 .map_err(|error| Failure::usage(error.to_string()))?;
             continue;
         }

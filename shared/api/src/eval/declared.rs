@@ -46,8 +46,18 @@ impl EvalRequest {
         }
     }
 
+    /// The released form of [`Self::apply_types`].
+    #[doc(hidden)]
+    pub fn convert(&mut self, numbers: Numbers, types: &BTreeMap<String, ColumnType>) -> Result<(), String> {
+        self.apply_types(numbers, types).map_err(|error| error.to_string())
+    }
+
     /// Converts values according to the request's `numbers` and `types` members. Fails if a value cannot have its type.
-    pub fn convert(&mut self, numbers: Numbers, types: &BTreeMap<String, ColumnType>) -> Result<(), EvalRequestError> {
+    pub fn apply_types(
+        &mut self,
+        numbers: Numbers,
+        types: &BTreeMap<String, ColumnType>,
+    ) -> Result<(), EvalRequestError> {
         if numbers == Numbers::Written && types.is_empty() {
             return Ok(());
         }

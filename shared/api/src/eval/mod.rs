@@ -175,7 +175,7 @@ impl TryFrom<EvalBody> for EvalRequest {
         };
         let EvalBody { variables, types, numbers, symbols, cache, strict, namespace, .. } = body;
         let mut request = Self { subject, variables, symbols, cache, strict, namespace };
-        request.convert(numbers, &types)?;
+        request.apply_types(numbers, &types)?;
         Ok(request)
     }
 }

@@ -202,11 +202,11 @@ fn strings_convert_to_declared_dates() {
     let types = [("d".to_owned(), ColumnType::Date), ("t".to_owned(), ColumnType::Timestamp)].into();
     let mut request =
         read(r#"{"formula":"d","variables":{"d":"2024-02-29","t":"1970-01-01T01:00:00+01:00"}}"#).unwrap();
-    request.convert(Numbers::Written, &types).unwrap();
+    request.apply_types(Numbers::Written, &types).unwrap();
     assert_eq!(request.variables.0[0].1, Scalar::Date(19_782));
     assert_eq!(request.variables.0[1].1, Scalar::Timestamp(0));
     let mut request = read(r#"{"formula":"d","variables":{"d":"29.2.2024"}}"#).unwrap();
-    assert!(request.convert(Numbers::Written, &types).unwrap_err().to_string().contains("must be date"));
+    assert!(request.convert(Numbers::Written, &types).unwrap_err().contains("must be date"));
     let symbols = r#"{"vars_only":[["d","date"]]}"#;
     let mut request =
         read(&format!(r#"{{"formula":"d","columns":{{"d":["1970-01-02",null]}},"symbols":{symbols}}}"#)).unwrap();

@@ -236,7 +236,7 @@ impl Workbook {
     ///
     /// # Errors
     /// There is no such variable, or the value has another type.
-    pub fn set_variable(&mut self, name: &str, mut value: Scalar) -> Result<(), BookVariableError> {
+    pub fn assign(&mut self, name: &str, mut value: Scalar) -> Result<(), BookVariableError> {
         let Some((_, own)) = self.variables.get_mut(name) else {
             return Err(BookVariableError::Unknown(name.to_owned()));
         };
@@ -248,6 +248,12 @@ impl Workbook {
         }
         *own = value;
         Ok(())
+    }
+
+    /// The released form of [`Self::assign`].
+    #[doc(hidden)]
+    pub fn set_variable(&mut self, name: &str, value: Scalar) -> Result<(), String> {
+        self.assign(name, value).map_err(|error| error.to_string())
     }
 
     /// Calls `complete` with the symbol policy and the formulas, so that it can add the functions that they call and

@@ -22,7 +22,7 @@ pub use context::{Contexts, LOCAL as LOCAL_CONTEXT};
 pub use error::ConfigError;
 pub use layers::{ConfigSources, ContextUse, Loaded, Overrides, Shown};
 pub use limits::LimitsConfig;
-pub use network::{InvalidNetwork, Network};
+pub use network::Network;
 pub use reload::{Change, changes, is_live};
 pub use validate::{SLOTS_MAX, WEIGHT_MAX};
 

@@ -56,24 +56,20 @@ impl Network {
     }
 }
 
-/// Text that is not a [`Network`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is neither an address nor a network such as 10.0.0.0/8")]
-pub struct InvalidNetwork(String);
-
 impl FromStr for Network {
-    type Err = InvalidNetwork;
+    // The error type is part of the released interface.
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, InvalidNetwork> {
+    fn from_str(text: &str) -> Result<Self, String> {
         let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(|ip| ip.to_canonical().into()));
-        network.map(Self).map_err(|_| InvalidNetwork(text.to_owned()))
+        network.map(Self).map_err(|_| format!("{text:?} is neither an address nor a network such as 10.0.0.0/8"))
     }
 }
 
 impl TryFrom<String> for Network {
-    type Error = InvalidNetwork;
+    type Error = String;
 
-    fn try_from(text: String) -> Result<Self, InvalidNetwork> {
+    fn try_from(text: String) -> Result<Self, String> {
         text.parse()
     }
 }
@@ -105,7 +101,7 @@ mod tests {
             assert_eq!(text.parse::<Network>().unwrap().to_string(), text);
         }
         for bad in ["", "proxy.example", "10.0.0.0/33", "10.0.0/8"] {
-            assert!(bad.parse::<Network>().unwrap_err().to_string().contains("10.0.0.0/8"), "{bad:?}");
+            assert!(bad.parse::<Network>().unwrap_err().contains("10.0.0.0/8"), "{bad:?}");
         }
     }
 

@@ -106,6 +106,17 @@ impl Listing {
 }
 
 impl ObjectStores {
+    /// The released form of [`Self::list_within`], with the default scope.
+    #[doc(hidden)]
+    pub fn list(
+        &self,
+        prefix: &str,
+        count_max: usize,
+        is_wanted: impl Fn(&str) -> bool + Send + 'static,
+    ) -> Result<Vec<ListedObject>, ObjectError> {
+        self.list_within(prefix, &ListScope::default(), count_max, Box::new(is_wanted))
+    }
+
     /// Returns up to `count_max` objects below a prefix whose URLs are wanted, in any order. Requests only the keys within
     /// `scope`.
     pub fn list_within(

@@ -155,7 +155,7 @@ pub(super) fn evaluation(request: EvaluateRequest) -> Result<EvalRequest, Refusa
 /// Converts the request's variables to their declared types.
 fn typed(mut request: EvalRequest, types: BTreeMap<String, i32>) -> Result<EvalRequest, Refusal> {
     request
-        .convert(Numbers::Written, &column_types(types))
+        .apply_types(Numbers::Written, &column_types(types))
         .map_err(|error| Refusal::new(quipu_api::service::Code::BadField, error.to_string()))?;
     Ok(request)
 }
@@ -169,7 +169,7 @@ fn namespace(name: &str) -> Result<Namespace, Refusal> {
     if name.is_empty() {
         return Ok(Namespace::default());
     }
-    name.parse::<Namespace>().map_err(|error| Refusal::new(quipu_api::service::Code::BadField, error.to_string()))
+    name.parse().map_err(|problem: String| Refusal::new(quipu_api::service::Code::BadField, problem))
 }
 
 pub(super) fn eval_request(request: proto::EvalRequest) -> Result<EvalRequest, Refusal> {
