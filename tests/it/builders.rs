@@ -8,6 +8,7 @@ use quipu::{Error, Map, Output};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 
 #[derive(Debug, PartialEq)]
@@ -94,4 +95,16 @@ async fn map_builder_agrees_with_the_command() {
         let submitted = async { map.submit(&remote).await?.output().await };
         assert_eq!(builder_answer(submitted.await), expected, "submitted: {arguments}");
     }
+}
+
+#[test]
+fn released_error_types_and_unwind_safety_are_kept() {
+    fn is_unwind_safe<T: UnwindSafe + RefUnwindSafe>() {}
+    fn in_namespace(name: &str) -> Result<ClientConfig, String> {
+        Ok(ClientConfig { namespace: Some(name.parse()?), ..ClientConfig::new("http://127.0.0.1:1", None) })
+    }
+    is_unwind_safe::<quipu::dataset::OpenDataset>();
+    is_unwind_safe::<quipu::dataset::SharedStorage>();
+    assert!(in_namespace("team-a").is_ok());
+    assert!(in_namespace("Team A").is_err_and(|error| error.contains("not a valid namespace")));
 }

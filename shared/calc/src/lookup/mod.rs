@@ -27,6 +27,7 @@ use quipu_table::{arrow_schema, check_formula_inputs, check_schema, column_of};
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 /// The maximum number of lookups per job, and of keys per lookup.
@@ -61,6 +62,10 @@ impl KeptMemory for KeptIndex {
         self.0.lock().take_if(|index| Arc::strong_count(index) == 1);
     }
 }
+
+// An index is stored only when it is complete, so callers may pass a lookup into `catch_unwind`.
+impl UnwindSafe for LoadedLookup {}
+impl RefUnwindSafe for LoadedLookup {}
 
 impl LoadedLookup {
     /// Creates a lookup from the bytes of its table.

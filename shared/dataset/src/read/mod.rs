@@ -42,6 +42,7 @@ use quipu_spec::dataset::{Dataset, PartLocation, TablePart};
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupJoin;
 use std::collections::BTreeSet;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempPath;
@@ -103,6 +104,10 @@ pub struct OpenDataset {
     copies: Vec<TempPath>,
     unfinished: Mutex<Option<UnfinishedCopy>>,
 }
+
+// A panic cannot leave the locked `Option` inconsistent, so callers may pass a table into `catch_unwind`.
+impl UnwindSafe for OpenDataset {}
+impl RefUnwindSafe for OpenDataset {}
 
 /// The only part of a table, whose copy is still being written.
 pub struct UnfinishedCopy {

@@ -30,6 +30,7 @@ use object_store::{BackoffConfig, ClientOptions, GetOptions, ObjectMeta, ObjectS
 use parking_lot::Mutex;
 use quipu_spec::dataset::PinnedObject;
 use std::collections::HashMap;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock, OnceLock, mpsc};
 use std::time::Duration;
@@ -94,6 +95,10 @@ impl Client {
         }
     }
 }
+
+// The locks guard only caches, so callers may pass the library types that hold the stores into `catch_unwind`.
+impl UnwindSafe for ObjectStores {}
+impl RefUnwindSafe for ObjectStores {}
 
 /// Omits the clients, which hold credentials.
 impl fmt::Debug for ObjectStores {
