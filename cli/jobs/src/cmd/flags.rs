@@ -6,7 +6,8 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 macro_rules! options_from_flags {
     ($args:ident($options:ident) from $flags:ident { $($field:ident),+ $(,)? }) => {
         #[derive(Clone, Debug, Default)]
-        pub(crate) struct $args(pub $options);
+        #[allow(unreachable_pub, reason = "only some of these types are exported")]
+        pub struct $args(pub $options);
 
         impl std::ops::Deref for $args {
             type Target = $options;
