@@ -82,8 +82,10 @@ fn fill(cluster: &Cluster) -> String {
 }
 
 fn until_held(cluster: &Cluster, job: &str) {
+    const HELD: &str = "the job continues when space is available";
+    super::http::client(cluster).wait_until_explained(job.parse().expect("a job's id"), HELD);
     wait_for("a job that is held", START_TIMEOUT, || {
-        cluster.output(&["job", "explain", job]).contains("the job continues when space is available").then_some(())
+        cluster.output(&["job", "explain", job]).contains(HELD).then_some(())
     });
 }
 
@@ -206,11 +208,12 @@ fn result_quota_fails_only_its_own_job() {
 #[test]
 fn full_disk_loses_no_acknowledged_job() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(dir.path(), "40m") else { return };
+    let Some(disk) = SmallDisk::mount(dir.path(), "10m") else { return };
     let mut cluster = master_on(&disk, "0");
     let formulas = dir.path().join("formulas.txt");
-    // Long formulas fill the disk quickly.
-    let text: String = (0..60_000).map(|n| format!("{n} + {}\n", "1 + ".repeat(200) + "1")).collect();
+    // Long texts fill the disk quickly, and are cheap to compile.
+    let long = "a".repeat(800);
+    let text: String = (0..15_000).map(|n| format!("{n} + len(\"{long}\")\n")).collect();
     fs::write(&formulas, text).expect("file");
     let formulas = formulas.to_str().expect("UTF-8");
     let filled = cluster.run(&["submit", "eval", "-f", formulas, "--each", "--no-wait"]);

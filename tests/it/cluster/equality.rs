@@ -48,9 +48,9 @@ fn hostile_formulas_fail_alike_on_cluster() {
 
 #[test]
 fn results_match_on_any_tier_or_worker_count() {
-    let sweep = ["sweep", FORMULA, "--over", "x=-1.0:1.0/1500001", "--reduce", REDUCE, "-O", "json"];
+    let sweep = ["sweep", FORMULA, "--over", "x=-1.0:1.0/500001", "--reduce", REDUCE, "-O", "json"];
     let draw = "x=normal(0,1)";
-    let sample = ["sample", FORMULA, "-n", "700000", "--draw", draw, "--seed", "5", "--reduce", REDUCE, "-O", "json"];
+    let sample = ["sample", FORMULA, "-n", "250000", "--draw", draw, "--seed", "5", "--reduce", REDUCE, "-O", "json"];
     let rows = ["sweep", "x / 3.0", "--over", "x=0.0:1.0/50000", "-O", "csv"];
     let over = ["--over", "x=0.0:1.0/50000", "--set", "b=a * a - x", "--set", "a=math::sin(x)", "--let", "c=a + b"];
     let several = [&["sweep"][..], &over, &["--set", "d=if(c > 0.5, c, b)", "--select", "d,x,a", "-O", "csv"]].concat();

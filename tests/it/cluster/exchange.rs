@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 
-const ROWS: &str = "sweep --over i=0:200000 --set k=i*7919%50021 -O csv --direct --file-rows 4096";
+const ROWS: &str = "sweep --set k=i*7919%50021 -O csv --direct --file-rows 4096";
 const GROUPS: &str = "--by k --reduce sum(i*0.1)";
 const SORT: &str = "--sort k";
 const WINDOWS: &str = "--set a=cumsum(i*0.1,k%100) --set b=lead(a,2)";
@@ -43,7 +43,9 @@ impl ExchangeCluster {
 
     fn line(&self, job: &str, directory: &str) -> (String, PathBuf) {
         let path = self.out.path().join(directory).join(job.len().to_string());
-        (format!("{ROWS} {job} --overwrite -o {}/", path.display()), path)
+        // Groups and window arguments need many rows to span several shards. A plain sort spans several merge shards.
+        let rows = if job == SORT { 70_000 } else { 200_000 };
+        (format!("{ROWS} --over i=0:{rows} {job} --overwrite -o {}/", path.display()), path)
     }
 
     fn begin(&self, job: &str) -> Child {

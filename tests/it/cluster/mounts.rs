@@ -230,7 +230,7 @@ fn mount_lost_mid_job_loses_no_rows() {
     let Some(site) = Site::start(HEALTHY, &[("bad", HEALTHY), ("good", HEALTHY)]) else { return };
     let dataset = site.path("out/large/");
     let mut client = client(&site.cluster);
-    let job = site.output(&format!("submit sweep x --over x=0:1000000 --file-rows 4096 --direct -o {dataset}"));
+    let job = site.output(&format!("submit sweep x --over x=0:400000 --file-rows 4096 --direct -o {dataset}"));
     wait_for("a shard on the worker", START_TIMEOUT, || {
         let answer = client.get("/v1/nodes").ok()?.json();
         let worker = answer["nodes"].as_array()?.iter().find(|node| node["id"] == "bad")?;
@@ -242,7 +242,7 @@ fn mount_lost_mid_job_loses_no_rows() {
     site.output(&format!("job resume {}", job.trim()));
     site.output(&format!("job wait {}", job.trim()));
     site.wait_for_faults(&["bad"]);
-    assert!(run(&["map", &dataset, "--reduce", "n=count(x)"]).ok().contains("\"n\":1000000"));
+    assert!(run(&["map", &dataset, "--reduce", "n=count(x)"]).ok().contains("\"n\":400000"));
 }
 
 #[test]

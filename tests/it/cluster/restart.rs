@@ -1,6 +1,6 @@
 //! Commands that keep following their job while the master is killed and restarted.
 
-use crate::support::{Cluster, START_TIMEOUT, quipu, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};
@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
-/// The axis of a job that takes one slot about two seconds, which is many shards.
-const ROWS: &str = "x=0.0:1.0/1000000";
+/// The axis of a job that takes a slow worker about two seconds, which is many shards.
+const ROWS: &str = "x=0.0:1.0/120000";
 /// Number of terms in the job's formula.
-const TERMS: usize = 200;
+const TERMS: usize = 25;
 /// Start of the warning. "(the job continues)" follows, unless the request for the number of workers fails first.
 const AWAY: &str = "the master is unreachable; waiting for it";
 /// Timeout for the command: ten times what its job takes.
@@ -20,6 +20,16 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 fn formula() -> String {
     let terms: Vec<String> = (0..TERMS).map(|term| format!("math::sin(x * {term}.5)")).collect();
     terms.join(" + ")
+}
+
+/// Starts a master and a worker on the slowest tier, so that a job lasts although its rows are few.
+fn slow_cluster() -> Cluster {
+    let mut cluster = Cluster::master();
+    let mut command = cluster.worker_command(&cluster.master.address("gossip"));
+    command.env("QUIPU_WORKER__TIER", "evalexpr");
+    cluster.workers.push(Node::start(command, cluster.dir.path().join("worker.log")));
+    cluster.wait_for_workers(1);
+    cluster
 }
 
 struct Following {
@@ -81,7 +91,7 @@ fn embedded(args: &[&str], out: &Path) {
 }
 
 fn follows_over_a_restart(args: &[&str]) {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = slow_cluster();
     let (out, expected) = (cluster.dir.path().join("out.csv"), cluster.dir.path().join("expected.csv"));
     let mut command = Following::start(&cluster, &[args, &["-o", out.to_str().expect("a path")]].concat());
     lose_master(&mut cluster, &mut command);
@@ -105,10 +115,10 @@ fn reduction_is_awaited_across_restart() {
 
 #[test]
 fn interrupt_ends_wait_for_master() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = slow_cluster();
     let out = cluster.dir.path().join("out.csv");
-    let mut command =
-        Following::start(&cluster, &["sweep", &formula(), "--over", ROWS, "-o", out.to_str().expect("a path")]);
+    let endless = ["sweep", &formula(), "--over", "x=0.0:1.0/100000000", "-o", out.to_str().expect("a path")];
+    let mut command = Following::start(&cluster, &endless);
     lose_master(&mut cluster, &mut command);
     kill(Pid::from_raw(i32::try_from(command.child.id()).expect("a process id")), Signal::SIGINT).expect("is there");
     assert_eq!(command.wait().code(), Some(130), "{}", command.said());
@@ -123,7 +133,7 @@ fn interrupt_ends_wait_for_master() {
 
 #[test]
 fn quiet_command_waits_silently() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = slow_cluster();
     let out = cluster.dir.path().join("out.csv");
     let args = ["sweep", &formula(), "--over", ROWS, "--quiet", "-o", out.to_str().expect("a path")];
     let mut command = Following::start(&cluster, &args);

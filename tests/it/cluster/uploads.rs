@@ -84,9 +84,12 @@ fn restart_fails_job_with_unverified_upload() {
 #[test]
 fn pipelined_map_matches_embedded_run() {
     let cluster = Cluster::start(2);
-    for rows in [0, 10, 2_500_000] {
+    // The largest table has 22 MB. Its job starts once 16 MiB are sent.
+    let padding = "a".repeat(100);
+    for rows in [0, 10, 200_000] {
         let path = cluster.dir.path().join("table.csv");
-        std::fs::write(&path, table(10_000_000..10_000_000 + rows)).expect("a table");
+        let lines: String = (10_000_000..10_000_000 + rows).map(|x| format!("{x},{padding}\n")).collect();
+        std::fs::write(&path, format!("x,padding\n{lines}")).expect("a table");
         let job = ["map", "x / 3.0", &path.display().to_string(), "--types", "x=int", "--pipelined"];
         assert!(cluster.output(&job) == run(&job).ok(), "{rows} rows");
     }
@@ -97,7 +100,9 @@ fn reduction_uploads_only_its_columns() {
     let cluster = Cluster::start(1);
     let path = |name: &str| cluster.dir.path().join(name).display().to_string();
     let row = |n: u32| {
-        let noise: String = (0..7).map(|salt| blake3::hash(&(7 * n + salt).to_le_bytes()).to_string()).collect();
+        // Only files of 4 MiB are projected. The bulk follows the 10,000 rows from which every command infers types.
+        let hashes = if n < 10_000 { 1 } else { 128 };
+        let noise: String = (0..hashes).map(|salt| blake3::hash(&(128 * n + salt).to_le_bytes()).to_string()).collect();
         let price = if n.is_multiple_of(9) { String::new() } else { format!("{n}.25") };
         format!("\"{noise},\n\",k{},{price},2024-01-0{},{n},x\r\n", n % 3, 1 + n % 5)
     };
