@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const NOT_ALLOWED: Option<i32> = Some(77);
 
@@ -163,13 +163,14 @@ fn priority_cannot_starve_other_namespace() {
         jobs.iter().any(|job| job["rows_done"].as_u64().is_some_and(|rows| rows > 0)).then_some(())
     });
     for _ in 0..5 {
-        let begun = Instant::now();
         let small = client(&cluster, &b, &["eval", "--name", "small", "1 + 1"]);
-        let elapsed = begun.elapsed();
         assert_eq!(stdout(&small), "2\n", "{small:?}");
-        // Without fair shares, the job would never finish.
-        assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
     }
+    // Without fair shares, the small jobs would run only after the large ones.
+    let jobs = cluster.jobs();
+    let large = jobs.iter().filter(|job| job["kind"] == "sweep");
+    let unfinished = large.filter(|job| job["state"] == "running" || job["state"] == "queued");
+    assert_eq!(unfinished.count(), 3, "{jobs:?}");
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Namespace functions: the roles that may add and call them, and the version that a job uses.
 
+use crate::support::command::finish;
 use crate::support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use serde_json::Value;
 use std::fs;
-use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
 /// Creates a token, and returns a function that runs client commands with it.
 fn client(cluster: &Cluster, name: &str, args: &[&str]) -> impl Fn(&[&str]) -> Output + use<> {
@@ -96,6 +96,7 @@ fn endless_module_does_not_delay_cancel() {
     // Even on a busy machine, a synchronous evaluation must run out of fuel before it runs out of time.
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_LIMITS__EVAL_DEADLINE_MS", "60000");
+        command.env("QUIPU_LIMITS__FORMULA__FUEL_MAX", "100000000");
         command
     });
     cluster.add_worker();
@@ -118,11 +119,10 @@ fn endless_module_does_not_delay_cancel() {
         let shown: Value = serde_json::from_str(&cluster.output(&["job", "show", job, "-O", "json"])).ok()?;
         (shown["state"] == "running").then_some(())
     });
-    let begun = Instant::now();
     cluster.output(&["job", "cancel", job]);
-    assert_eq!(cluster.output(&["eval", "6 * 7", "--name", "next"]), "42\n", "its only slot is free again");
-    // Finishing the current block would take a minute.
-    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
+    // With this much fuel, the current block would far outlast the command's deadline.
+    let next = cluster.client(&["eval", "6 * 7", "--name", "next"]).stdout(Stdio::piped()).spawn();
+    assert_eq!(finish(next.expect("the client starts"), Vec::new()).ok(), "42\n", "its only slot is free again");
     assert_eq!(cluster.node_state(&cluster.workers[0].id()).as_deref(), Some("up"));
     let refused = cluster.run(&["eval", "f(1)", "--define", ENDLESS]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("fuel_max"), "{refused:?}");
