@@ -17,7 +17,8 @@ export class Visitor {
     const visitor = new Visitor();
     visitor.origin = origin;
     visitor.errors = [];
-    visitor.context = await browser.newContext({ baseURL: origin, viewport: { width: 1280, height: 900 }, ...options });
+    // Without a GPU, an endless animation keeps a core busy.
+    visitor.context = await browser.newContext({ baseURL: origin, viewport: { width: 1280, height: 900 }, reducedMotion: 'reduce', ...options });
     visitor.context.setDefaultTimeout(PATIENCE_MS);
     await visitor.context.route((url) => url.origin !== origin && url.protocol !== 'data:', (route) => {
       visitor.errors.push(`a request to ${route.request().url()}`);

@@ -89,10 +89,16 @@ export class Cluster {
     this.workers.set(id, child);
   }
 
-  /** Limits the workers to a small share of the CPU, for tests in which an endless job only has to be running. */
+  /** Limits the workers to a small share of the CPU, for tests in which a job only has to be running. */
   throttleWorkers(stop = true) {
     for (const child of this.workers.values()) child.kill(stop ? 'SIGSTOP' : 'SIGCONT');
-    setTimeout(() => this.throttleWorkers(!stop), stop ? THROTTLE_MS.stopped : THROTTLE_MS.running).unref();
+    this.throttle = setTimeout(() => this.throttleWorkers(!stop), stop ? THROTTLE_MS.stopped : THROTTLE_MS.running).unref();
+  }
+
+  /** Ends the limit of `throttleWorkers`. */
+  releaseWorkers() {
+    clearTimeout(this.throttle);
+    for (const child of this.workers.values()) child.kill('SIGCONT');
   }
 
   /** kill -9. */

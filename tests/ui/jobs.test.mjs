@@ -23,8 +23,11 @@ async function confirm(word) {
   await page.getByRole('dialog').getByRole('button', { name: `${word} job` }).click();
 }
 
-test('a job is watched to its end without a reload', async () => {
-  const id = await cluster.submit(sampleSpec(300_000_000, { name: 'watched', reductions: ['mean', { histogram: { lo: -2, hi: 4, bins: 20 } }] }));
+test('a job is watched to its end without a reload', async (t) => {
+  // The job runs slowly until its progress has been seen.
+  cluster.throttleWorkers();
+  t.after(() => cluster.releaseWorkers());
+  const id = await cluster.submit(sampleSpec(50_000_000, { name: 'watched', reductions: ['mean', { histogram: { lo: -2, hi: 4, bins: 20 } }] }));
   // However slow the browser is, it sees the job before its end.
   await cluster.change(id, 'pause');
   await page.goto(`/jobs/${id}`);
@@ -40,6 +43,7 @@ test('a job is watched to its end without a reload', async () => {
     seen.add(await page.locator('#progress .bar .num').innerText());
     return seen.size >= 4;
   });
+  cluster.releaseWorkers();
   await page.locator('#head .state.succeeded').waitFor();
   await page.locator('#link[data-state="ended"]').waitFor();
   assert.equal(await page.locator('#shards .grid .cell:not(.d8)').count(), 0);
