@@ -37,7 +37,7 @@ use std::time::Duration;
 
 openraft::declare_raft_types!(
     /// The types of the log in a simulation.
-    pub SimTypes: D = Proposal, R = Answer, NodeId = MemberId, AsyncRuntime = SimRuntime
+    pub(crate) SimTypes: D = Proposal, R = Answer, NodeId = MemberId, AsyncRuntime = SimRuntime
 );
 
 impl LogTypes for SimTypes {}
