@@ -60,7 +60,7 @@ fn overhead() {
         here.push(seconds);
         let (seconds, result) = timed(cluster.client(&refs(&args)));
         there.push(seconds);
-        assert_eq!(result, expected, "the same bits");
+        assert_eq!(result, expected, "the results are bit-identical");
     }
     let (here, there) = (median(here), median(there));
     println!("overhead/sweep/2e9: embedded {here:.2} s, two workers {there:.2} s, ratio {:.3}", there / here);
@@ -70,7 +70,7 @@ fn overhead() {
 fn formulas() {
     const COUNT: u32 = 100_000;
     let cluster = Cluster::start(2);
-    let path = cluster.folder.path().join("formulas.txt");
+    let path = cluster.dir.path().join("formulas.txt");
     let mut text = String::new();
     for index in 0..COUNT {
         writeln!(text, "{index} * 3 + {} - math::sqrt({index}.5)", index % 977).expect("text");
@@ -84,7 +84,7 @@ fn formulas() {
         "eval/formulas/1e5: {seconds:.3} s from start to end of the client, {rate:.0}/s; in the cluster {elapsed_ms} ms"
     );
     let dask = "import time\nfrom dask.distributed import LocalCluster, Client\ndef f(i): return i * 3 + i % 977 - (i + .5) ** .5\nif __name__ == '__main__':\n    with LocalCluster(n_workers=2, threads_per_worker=1, host='127.0.0.1', dashboard_address=None) as c, Client(c) as cl:\n        cl.gather(cl.map(f, range(10), pure=False)); n = 5000; t = time.perf_counter(); cl.gather(cl.map(f, range(n), pure=False)); print(n / (time.perf_counter() - t))\n";
-    let script = cluster.folder.path().join("peer.py");
+    let script = cluster.dir.path().join("peer.py");
     fs::write(&script, dask).expect("script");
     match Command::new("python3").arg(&script).stderr(Stdio::null()).output() {
         Ok(output) if output.status.success() => {
@@ -109,7 +109,7 @@ fn kill() {
     wait_for("the end", TIMEOUT, || client.try_wait().expect("waitable"));
     let seconds = start.elapsed().as_secs_f64();
     let output = client.wait_with_output().expect("output");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "the same bits");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "the results are bit-identical");
     let share = killed + (whole - killed) * 2.0;
     println!(
         "kill/worker/1 of 2: {whole:.2} s undisturbed, killed at {killed:.2} s, ended at {seconds:.2} s where its share \
@@ -198,8 +198,8 @@ fn peak_memory(mut command: Command) -> (f64, u64) {
 /// Maps a CSV of 1 GB embedded and on two workers, and compares time, memory and output.
 fn map() {
     let cluster = Cluster::start(2);
-    let folder = cluster.folder.path();
-    let (input, here, there) = (folder.join("in.csv"), folder.join("here.csv"), folder.join("there.csv"));
+    let dir = cluster.dir.path();
+    let (input, here, there) = (dir.join("in.csv"), dir.join("here.csv"), dir.join("there.csv"));
     let mut file = BufWriter::new(fs::File::create(&input).expect("file"));
     writeln!(file, "id,price,qty,discount,note").expect("written");
     let mut rows = 0_u64;

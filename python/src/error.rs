@@ -10,9 +10,9 @@ pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {
     let failure = failure.into();
     let mut text = Vec::new();
     failure::print(&failure, &mut text, false);
-    let position = failure.place.as_ref().map(|place| (place.line, place.column));
+    let position = failure.position.as_ref().map(|position| (position.line, position.column));
     let arguments =
-        (String::from_utf8_lossy(&text), failure.exit as u8, failure.code.as_deref(), failure.is_of_client, position);
+        (String::from_utf8_lossy(&text), failure.exit as u8, failure.code.as_deref(), failure.is_from_client, position);
     Python::attach(|py| {
         let error = py.import("quipu._errors").and_then(|errors| errors.call_method1("from_failure", arguments));
         error.map_or_else(|other| other, PyErr::from_value)
@@ -21,11 +21,11 @@ pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {
 
 /// Returns the exception for an invalid argument or variable.
 pub(crate) fn invalid(code: Code, message: impl ToString) -> PyErr {
-    raised(ServiceError::new(code, message.to_string()).of_kind(ErrorKind::Usage))
+    raised(ServiceError::new(code, message.to_string()).with_kind(ErrorKind::Usage))
 }
 
 /// Returns the exception for an error in compiling (`Exit::Data`) or evaluating (`Exit::Evaluation`) a formula.
-pub(crate) fn of_formula(text: &str, mut error: FormulaError, exit: Exit) -> PyErr {
+pub(crate) fn formula_error(text: &str, mut error: FormulaError, exit: Exit) -> PyErr {
     if exit == Exit::Data && error.line.is_none() {
         (error.line, error.column) = (Some(1), Some(1));
     }

@@ -27,7 +27,7 @@ fn start(hosts: Hosts) -> (Ensemble, Vec<Node>) {
     for (master, zone) in ZONES.into_iter().enumerate() {
         ensemble.start_with(master, &["--expect", "3", "--zone", zone]);
     }
-    // Two workers, so that each has a core, and both are far from the leader.
+    // Start two workers, so that each has a core, and both are far from the leader.
     let worker = |host: usize| {
         let args = ["worker", "--gossip", "0.0.0.0:0", "--slots", "1", "--zone", ZONES[host]];
         ensemble.launch(host, &format!("w{host}"), &args)
@@ -67,11 +67,11 @@ fn running_job_survives_lost_region() {
     };
     let local = quipu().args(JOB).args(["-O", "json"]).output().expect("runs");
     let expected = String::from_utf8(local.stdout).expect("UTF-8");
-    let (ensemble, _workers) = start(Hosts::of(&router, MASTERS));
+    let (ensemble, _workers) = start(Hosts::attach(&router, MASTERS));
     wait_for_preferred_leader(&ensemble);
     let near_s = timed(&ensemble, &expected);
 
-    let _delay = DelayedNetwork::start(&DELAYS_MS, ensemble.folder.path());
+    let _delay = DelayedNetwork::start(&DELAYS_MS, ensemble.dir.path());
     let (mut leader, spec) = (ensemble.client_of([2]), br#"{"kind":{"eval":{"formulas":["1"]}}}"#);
     let begun = Instant::now();
     assert_eq!(
@@ -87,7 +87,7 @@ fn running_job_survives_lost_region() {
     wait_for("progress", START_TIMEOUT, || {
         client.get(&format!("/v1/jobs/{}", job.trim())).ok()?.json()["rows_done"].as_u64().filter(|rows| *rows > 0)
     });
-    let hosts = Hosts::of(&router, MASTERS);
+    let hosts = Hosts::attach(&router, MASTERS);
     hosts.cable(2, "down");
     let cut = Instant::now();
     ensemble.output(&["submit", "eval", "1"]);

@@ -4,15 +4,16 @@ use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{Tra
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
 /// A span, with the resource attributes of the process that exported it.
 #[derive(Clone, Debug)]
-pub struct Collected {
+pub(crate) struct Collected {
     pub trace_id: String,
     pub id: String,
     pub parent: String,
@@ -27,20 +28,20 @@ pub struct Collected {
 }
 
 impl Collected {
-    pub fn service(&self) -> &str {
+    pub(crate) fn service(&self) -> &str {
         &self.resource["service.name"]
     }
 }
 
 /// A running collector, which stops on drop.
-pub struct Collector {
+pub(crate) struct Collector {
     pub url: String,
     spans: Arc<Mutex<Vec<Collected>>>,
     _runtime: tokio::runtime::Runtime,
 }
 
 impl Collector {
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         let spans = Arc::new(Mutex::new(Vec::new()));
@@ -54,8 +55,8 @@ impl Collector {
         Self { url, spans, _runtime: runtime }
     }
 
-    pub fn spans(&self) -> Vec<Collected> {
-        self.spans.lock().expect("no panic").clone()
+    pub(crate) fn spans(&self) -> Vec<Collected> {
+        self.spans.lock().clone()
     }
 }
 
@@ -67,10 +68,10 @@ impl TraceService for Keeper {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let mut kept = self.0.lock().expect("no panic");
-        for of_process in request.into_inner().resource_spans {
-            let resource = facts(of_process.resource.map(|resource| resource.attributes).unwrap_or_default());
-            for span in of_process.scope_spans.into_iter().flat_map(|scope| scope.spans) {
+        let mut kept = self.0.lock();
+        for process_spans in request.into_inner().resource_spans {
+            let resource = facts(process_spans.resource.map(|resource| resource.attributes).unwrap_or_default());
+            for span in process_spans.scope_spans.into_iter().flat_map(|scope| scope.spans) {
                 kept.push(Collected {
                     trace_id: hex(&span.trace_id),
                     id: hex(&span.span_id),

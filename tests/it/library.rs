@@ -1,14 +1,14 @@
 //! Namespace functions: the roles that may add and call them, and the version that a job uses.
 
+use crate::support::command::finish;
 use crate::support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use serde_json::Value;
 use std::fs;
-use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
 /// Creates a token, and returns a function that runs client commands with it.
 fn client(cluster: &Cluster, name: &str, args: &[&str]) -> impl Fn(&[&str]) -> Output + use<> {
-    let path = cluster.folder.path().join(name);
+    let path = cluster.dir.path().join(name);
     fs::write(&path, cluster.output(&[&["token", "new", name], args].concat())).expect("a token file");
     let address = cluster.master.address("http");
     move |args| {
@@ -46,7 +46,7 @@ fn namespace_functions_are_versioned() {
 
     for args in [&["eval", "twice(21)"][..], &["eval", "twice(21)", "--name", "job"]] {
         assert_eq!(ran(user(args)), "42\n", "{args:?}");
-        assert_ne!(text(&other(args)).0, Some(0), "it is not theirs");
+        assert_ne!(text(&other(args)).0, Some(0), "the function belongs to another namespace");
     }
     assert!(ran(user(&["explain", "twice(x)", "--types", "x=int"])).contains("type     int"));
     assert_eq!(ran(other(&["function", "list", "-O", "ndjson"])), "");
@@ -75,12 +75,14 @@ fn namespace_functions_are_versioned() {
     ran(lead(&["function", "remove", "twice", "g"]));
     assert_eq!(text(&user(&["eval", "twice(1)"])).0, Some(65));
 
-    let audit = cluster.folder.path().join("data/audit.ndjson");
+    let audit = cluster.dir.path().join("data/audit.ndjson");
     wait_for("the audit log", START_TIMEOUT, || {
         let text = fs::read_to_string(&audit).ok()?;
         let entries = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let of_lead = entries.filter(|entry| entry["caller"] == "lead" && entry["status"] == 200);
-        (of_lead.filter(|entry| entry["path"].as_str().is_some_and(|path| path.starts_with("/v1/library"))).count()
+        let lead_entries = entries.filter(|entry| entry["caller"] == "lead" && entry["status"] == 200);
+        (lead_entries
+            .filter(|entry| entry["path"].as_str().is_some_and(|path| path.starts_with("/v1/library")))
+            .count()
             == 4)
             .then_some(())
     });
@@ -94,6 +96,7 @@ fn endless_module_does_not_delay_cancel() {
     // Even on a busy machine, a synchronous evaluation must run out of fuel before it runs out of time.
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_LIMITS__EVAL_DEADLINE_MS", "60000");
+        command.env("QUIPU_LIMITS__FORMULA__FUEL_MAX", "100000000");
         command
     });
     cluster.add_worker();
@@ -116,11 +119,10 @@ fn endless_module_does_not_delay_cancel() {
         let shown: Value = serde_json::from_str(&cluster.output(&["job", "show", job, "-O", "json"])).ok()?;
         (shown["state"] == "running").then_some(())
     });
-    let begun = Instant::now();
     cluster.output(&["job", "cancel", job]);
-    assert_eq!(cluster.output(&["eval", "6 * 7", "--name", "next"]), "42\n", "its only slot is free again");
-    // Finishing the current block would take a minute.
-    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
+    // With this much fuel, the current block would far outlast the command's deadline.
+    let next = cluster.client(&["eval", "6 * 7", "--name", "next"]).stdout(Stdio::piped()).spawn();
+    assert_eq!(finish(next.expect("the client starts"), Vec::new()).ok(), "42\n", "its only slot is free again");
     assert_eq!(cluster.node_state(&cluster.workers[0].id()).as_deref(), Some("up"));
     let refused = cluster.run(&["eval", "f(1)", "--define", ENDLESS]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("fuel_max"), "{refused:?}");

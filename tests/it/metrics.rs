@@ -40,14 +40,14 @@ fn get(cluster: &Cluster, path: &str, accept: &str) -> (u16, Vec<u8>) {
     (status, answer.split_off(head))
 }
 
-pub fn scrape(cluster: &Cluster, accept: &str) -> String {
+pub(crate) fn scrape(cluster: &Cluster, accept: &str) -> String {
     let (status, body) = get(cluster, "/metrics", accept);
     assert_eq!(status, 200);
     String::from_utf8(body).expect("text")
 }
 
 /// Returns the sum of the series of `name` that have all of `labels`.
-pub fn sum(text: &str, name: &str, labels: &[&str]) -> f64 {
+pub(crate) fn sum(text: &str, name: &str, labels: &[&str]) -> f64 {
     let lines = text.lines().filter(|line| {
         let rest = line.strip_prefix(name).unwrap_or("x");
         (rest.starts_with('{') || rest.starts_with(' ')) && labels.iter().all(|label| rest.contains(label))
@@ -71,11 +71,11 @@ fn named(text: &str) -> BTreeSet<String> {
 
 /// Returns the names of all series that the families export.
 fn series(families: &BTreeSet<(String, String)>) -> BTreeSet<String> {
-    let of = |(name, kind): &(String, String)| match kind.as_str() {
+    let names = |(name, kind): &(String, String)| match kind.as_str() {
         "histogram" => ["_bucket", "_sum", "_count"].map(|suffix| format!("{name}{suffix}")).to_vec(),
         _ => vec![name.clone()],
     };
-    families.iter().flat_map(of).collect()
+    families.iter().flat_map(names).collect()
 }
 
 fn used() -> Cluster {
@@ -158,8 +158,11 @@ fn referenced_metrics_exist() {
     for panel in panels {
         assert!(ids.insert(panel["id"].as_u64().expect("an id")), "ids are unique: {panel}");
         assert!(!panel["title"].as_str().expect("a title").is_empty());
-        let place = &panel["gridPos"];
-        assert!(place["x"].as_u64().expect("x") + place["w"].as_u64().expect("w") <= 24, "{place} is on the grid");
+        let position = &panel["gridPos"];
+        assert!(
+            position["x"].as_u64().expect("x") + position["w"].as_u64().expect("w") <= 24,
+            "{position} is on the grid"
+        );
         for target in panel["targets"].as_array().into_iter().flatten() {
             asked += target["expr"].as_str().expect("an expression");
             asked.push('\n');
@@ -208,7 +211,7 @@ fn promtool_finds_nothing_wrong() {
     };
     check(&[]);
     let cluster = used();
-    let file = cluster.folder.path().join("metrics.txt");
+    let file = cluster.dir.path().join("metrics.txt");
     fs::write(&file, scrape(&cluster, "text/plain")).expect("written");
     check(&[Path::new("metrics"), &file]);
 }

@@ -36,7 +36,7 @@ impl Rogue {
         let (master, boot_id) = (cluster.master.address("rpc"), Uuid::new_v4());
         let id = NodeId::try_from("rogue".to_owned()).expect("a node id");
         let credentials = join(std::slice::from_ref(&master), &token, &id).await.expect("joined");
-        let trust = Arc::new(NodeTrust::of_joined(&credentials, boot_id).expect("a certificate"));
+        let trust = Arc::new(NodeTrust::for_joined_worker(&credentials, boot_id).expect("a certificate"));
         let (masters, known) = watch::channel(BTreeSet::from([master.parse().expect("an address")]));
         let link = WorkerLink::start(LinkConfig::new(trust), known).await.expect("a link");
         Self { id, boot_id, link, _masters: masters }
@@ -102,7 +102,7 @@ fn running(client: &mut Client, job: u64, node: &str) -> Option<(ShardId, Attemp
 async fn rogue_worker_cannot_touch_foreign_leases() {
     let mut cluster = Cluster::start(1);
     let honest = cluster.workers[0].id();
-    let table = cluster.folder.path().join("salaries.csv");
+    let table = cluster.dir.path().join("salaries.csv");
     std::fs::write(&table, format!("x\n{}", "7\n".repeat(4_000))).expect("a table");
     // Each row takes milliseconds, so the attempt outlasts the test.
     let long = "s = \"Σ\"; ".to_owned() + &"s = s + s; ".repeat(14) + &"str::to_lowercase(s); ".repeat(50) + "x";
@@ -142,7 +142,7 @@ async fn rogue_worker_cannot_touch_foreign_leases() {
         // Ignore errors, because the link's own send queue may be full.
         let _ = rogue.link.send(peer, WorkerEvent::ShardProgressed { lease: unknown, rows_done: 1 });
     }
-    assert_eq!(running(&mut client, job, &honest), Some((shard, attempt)), "the honest worker's attempt goes on");
+    assert_eq!(running(&mut client, job, &honest), Some((shard, attempt)), "the honest worker's attempt continues");
 
     cluster.output(&["node", "revoke", "rogue"]);
     rogue.is_put_out().await;

@@ -24,7 +24,7 @@ fn traced_cluster(url: &str) -> Cluster {
     });
     let mut worker = cluster.worker_command(&cluster.master.address("gossip"));
     worker.env(ENDPOINT, url);
-    cluster.workers.push(Node::start(worker, cluster.folder.path().join("worker.log")));
+    cluster.workers.push(Node::start(worker, cluster.dir.path().join("worker.log")));
     cluster.wait_for_workers(1);
     cluster
 }
@@ -180,11 +180,11 @@ fn unresponsive_collector_blocks_nothing() {
     });
     assert!(exporting < Duration::from_secs(15), "{exporting:?}");
     let complaints = |cluster: &Cluster| cluster.master.logged().matches("spans not exported").count();
-    wait_for("the master's word", START_TIMEOUT, || (complaints(&cluster) > 0).then_some(()));
+    wait_for("the master's log message", START_TIMEOUT, || (complaints(&cluster) > 0).then_some(()));
     let begun = Instant::now();
     cluster.master.signal(Signal::SIGTERM);
     let status = cluster.master.wait(START_TIMEOUT);
     assert!(status.success(), "{status}");
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
-    assert_eq!(complaints(&cluster), 1, "told once");
+    assert_eq!(complaints(&cluster), 1, "the export error is logged once");
 }

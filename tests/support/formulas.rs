@@ -13,19 +13,19 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// A source of random decisions.
-pub struct Choices<'a> {
+pub(crate) struct Choices<'a> {
     state: u64,
     /// The fuzzer's remaining input. Once it is used up, decisions come from `state`.
     bytes: &'a [u8],
 }
 
 impl<'a> Choices<'a> {
-    pub fn from_seed(seed: u64) -> Self {
+    pub(crate) fn from_seed(seed: u64) -> Self {
         Self { state: seed, bytes: &[] }
     }
 
     #[allow(dead_code, reason = "the fuzz target's entry")]
-    pub fn from_bytes(bytes: &'a [u8]) -> Self {
+    pub(crate) fn from_bytes(bytes: &'a [u8]) -> Self {
         Self { state: 0, bytes }
     }
 
@@ -201,7 +201,7 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     }
     let below = depth - 1;
     if choices.one_in(12) {
-        return of_any_type(choices, ty, below);
+        return untyped_expression(choices, ty, below);
     }
     let own = match ty {
         Type::Float => Some(("own_float", Type::Float)),
@@ -209,10 +209,10 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
         Type::Boolean => Some(("own_test", Type::Float)),
         Type::Date | Type::Timestamp | Type::Decimal | Type::Text => None,
     };
-    if let Some((function, of)) = own
+    if let Some((function, operand)) = own
         && choices.one_in(30)
     {
-        return format!("{function}({}, {})", expression(choices, of, below), expression(choices, of, below));
+        return format!("{function}({}, {})", expression(choices, operand, below), expression(choices, operand, below));
     }
     match ty {
         Type::Float => {
@@ -338,7 +338,7 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
 }
 
 /// Generates an expression that the engine computes by cases, by calls, or through evalexpr.
-fn of_any_type(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
+fn untyped_expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     let (a, b, int) =
         (expression(choices, ty, depth), expression(choices, ty, depth), expression(choices, Type::Int, depth));
     match (ty, choices.below(12)) {
@@ -573,7 +573,7 @@ fn texts(rows: usize, kind: usize, mut next: impl FnMut() -> u64) -> Texts {
 }
 
 /// Generates a block whose columns hold edge cases, ordinary values or both. Some columns have nulls.
-pub fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
+pub(crate) fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
     let mut columns = Vec::new();
     let mut nulls = Vec::new();
     for (_, ty) in COLUMNS {
@@ -616,28 +616,33 @@ pub fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
 ///
 /// # Panics
 /// If a tier differs from evalexpr in a value's bits, in its type, or in which rows fail.
-pub fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
+pub(crate) fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
     let text = formula(choices);
     let definitions = Definitions::parse(&DEFINITIONS.map(String::from), &FormulaLimits::default(), &[]);
     compare_formula(&text, &definitions.expect("definitions"), choices, block)
 }
 
 /// Runs the comparison of [`compare`] on the formula `text`.
-pub fn compare_formula(text: &str, definitions: &Arc<Definitions>, choices: &mut Choices<'_>, block: &Block) -> usize {
+pub(crate) fn compare_formula(
+    text: &str,
+    definitions: &Arc<Definitions>,
+    choices: &mut Choices<'_>,
+    block: &Block,
+) -> usize {
     let limits = FormulaLimits::default();
     let Ok(formula) = Formula::parse_with(text, &limits, definitions) else { return 0 };
     let columns = COLUMNS.map(|(name, ty)| (name.to_owned(), ty));
     let names = COLUMNS.map(|(name, _)| name.to_owned());
     let bindings = [("bound".to_owned(), Scalar::Float(-1.25))];
-    let plans = [TierChoice::Interpreter, TierChoice::Jit]
-        .map(|choice| (choice, Arc::new(Plan::new(&formula, &columns, &bindings, &limits, choice))));
-    if plans[0].1.vectorised().is_none() {
+    let plan = |choice| Arc::new(Plan::new(&formula, &columns, &bindings, &limits, choice));
+    let interpreted = plan(TierChoice::Interpreter);
+    if interpreted.vectorised().is_none() {
         let values = Evaluator::new(&formula, &names, &bindings, &limits).evaluate_where(
             block,
             Some(&first_rows(block)),
             OnError::Null,
         );
-        check_types(&values, plans[0].1.value_type(), text);
+        check_types(&values, interpreted.value_type(), text);
         return 0;
     }
     let on_error = choices.pick(&[OnError::Fail, OnError::Null, OnError::Skip]);
@@ -645,9 +650,9 @@ pub fn compare_formula(text: &str, definitions: &Arc<Definitions>, choices: &mut
         choices.one_in(4).then(|| (0..block.len).map(|_| !choices.word().is_multiple_of(3)).collect());
     let selected = selected.as_deref();
     let expected = Evaluator::new(&formula, &names, &bindings, &limits).evaluate_where(block, selected, on_error);
-    for (choice, plan) in &plans {
+    for (choice, plan) in [(TierChoice::Interpreter, interpreted), (TierChoice::Jit, plan(TierChoice::Jit))] {
         let mut values = Values::default();
-        Engine::new(plan).evaluate(block, selected, on_error, &mut values);
+        Engine::new(&plan).evaluate(block, selected, on_error, &mut values);
         assert_eq!(values.states, expected.states, "{choice:?}: states of {text}");
         let failed = |values: &Values| values.errors.iter().map(|error| error.row).collect::<Vec<_>>();
         assert_eq!(failed(&values), failed(&expected), "{choice:?}: failed rows of {text}");

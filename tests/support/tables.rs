@@ -5,7 +5,7 @@ use quipu_calc::memory::RunMemory;
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener, PathColumn, TableSummary, unite};
 use quipu_calc::table::{InferOptions, Inferred, TableError, infer_bytes, infer_columnar};
-use quipu_spec::dataset::{ByteRanges, PartPlace, TablePart};
+use quipu_spec::dataset::{ByteRanges, PartLocation, TablePart};
 use quipu_spec::job::TableFormat;
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ impl ByteRanges for Held {
 }
 
 impl PartOpener for Held {
-    fn open(&self, part: &TablePart, _folder: Option<&str>) -> Result<PartBytes, TableError> {
-        let PartPlace::Uploaded { offset, bytes } = part.place else { panic!("{part:?}") };
+    fn open(&self, part: &TablePart, _dir: Option<&str>) -> Result<PartBytes, TableError> {
+        let PartLocation::Uploaded { offset, bytes } = part.place else { panic!("{part:?}") };
         Ok(PartBytes::Ranges(Arc::new(Self(self.read(offset, bytes as usize)?))))
     }
 }
@@ -48,7 +48,7 @@ fn infer(file: &[u8]) -> Result<Inferred, TableError> {
 }
 
 /// Unites, indexes and reads two files. Every row that the index counts must be read once, or fail.
-pub fn read_dataset(bytes: &[u8]) -> Result<(), TableError> {
+pub(crate) fn read_dataset(bytes: &[u8]) -> Result<(), TableError> {
     let foreign = read_with_path_column(bytes, FOREIGN_NAME);
     read_with_path_column(bytes, "k").and(foreign)
 }
@@ -65,28 +65,20 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     )?
     .schema;
     let parts = files.map(|file| {
-        let place = PartPlace::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
-        TablePart { name: String::new(), place, values: vec![None], rewritten: false }
+        let location = PartLocation::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
+        TablePart { name: String::new(), place: location, values: vec![None], rewritten: false }
     });
     let index = DatasetIndex::new(parts.into(), schema.clone(), Arc::new(Held(bytes.to_vec())));
     index.build(|_, _| {})?;
     let rows = 0..index.rows_known().min(quipu_spec::BLOCK_ROWS);
-    let (pieces, memory) = (Arc::new(index.pieces(&rows)?), RunMemory::new(ByteBudget::new("memory", 64 << 20)));
-    pieces.places(&schema, &Vec::from_iter(rows.clone()))?;
-    let summary = TableSummary::of(pieces, &schema, rows.clone(), &memory)?;
-    if let Some(Some(of_path)) = summary.columns.last() {
+    let (chunks, memory) = (Arc::new(index.slices(&rows)?), RunMemory::new(ByteBudget::new("memory", 64 << 20)));
+    chunks.locations(&schema, &Vec::from_iter(rows.clone()))?;
+    let summary = TableSummary::from_slices(chunks, &schema, rows.clone(), &memory)?;
+    if let Some(Some(path_column)) = summary.columns.last() {
         // A JSON object keeps its own member of that name if the path supplies no value.
         let may_keep = name != FOREIGN_NAME && schema.format == TableFormat::Ndjson;
-        let counted = of_path.nulls + summary.failed;
+        let counted = path_column.nulls + summary.failed;
         assert!(counted == rows.end || (may_keep && counted < rows.end), "{counted}: {}", bytes.escape_ascii());
     }
     Ok(())
-}
-
-/// Returns the digests of a dataset's files in manifest order. The files' names differ between runs.
-pub fn dataset_digests(root: &std::path::Path) -> Vec<String> {
-    let read = |path: &str| std::fs::read(root.join(path)).expect("a file of the dataset");
-    let manifest: serde_json::Value = serde_json::from_slice(&read("_quipu/manifest.json")).expect("a manifest");
-    let files = manifest["runs"][0]["files"].as_array().expect("files").iter();
-    files.map(|file| blake3::hash(&read(file["path"].as_str().expect("a path"))).to_string()).collect()
 }

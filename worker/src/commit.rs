@@ -10,7 +10,6 @@ use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::error::Code;
 use std::io::ErrorKind;
-use std::sync::PoisonError;
 
 fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFailure> {
     let sink = job.sink.get().ok_or_else(|| RunError::Input("a commit came for a job without a sink".into()))?;
@@ -18,14 +17,14 @@ fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFa
 }
 
 /// Fails a job before it writes files that could not be committed.
-pub(crate) fn check(job: &OpenJob, storage: &SharedStorage) -> Result<(), AttemptFailure> {
+pub(crate) fn check(job: &OpenJob, first_row: u64, storage: &SharedStorage) -> Result<(), AttemptFailure> {
     if !job.spec.worker_commits() {
         return Ok(());
     }
     // The other executors wait for the result, instead of sending the same requests.
-    let mut has_passed = job.sink_checked.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut has_passed = job.sink_checked.lock();
     if !*has_passed {
-        run_of(job, storage)?.check()?;
+        run_of(job, storage)?.check_before_shard(first_row)?;
         *has_passed = true;
     }
     Ok(())

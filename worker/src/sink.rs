@@ -87,7 +87,7 @@ pub(crate) fn write_rows(
     estimates: ResultEstimates,
     memory: &RunMemory,
 ) -> Result<Bytes, AttemptFailure> {
-    let (spec, JobSink { dataset: sink, only_compares, .. }) = (&files.task.job.spec, files.sink);
+    let (spec, JobSink { dataset: sink, only_compares, enums, .. }) = (&files.task.job.spec, files.sink);
     let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
     let bytes = if is_decoded { split::decoded_bytes(&rows).map_err(bad_rows)? } else { 0 };
@@ -112,18 +112,23 @@ pub(crate) fn write_rows(
         codec: sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy),
     };
     let (mut written, mut failure) = (ShardFiles { estimates, ..ShardFiles::default() }, None);
-    let split = splitter.split_buffer(header.chain(rows), &mut |folders, bytes, rows| {
+    let split = splitter.split_buffer(header.chain(rows), &mut |dirs, bytes, rows| {
         if rows == 0 {
             return Ok(());
         }
+        let file = enums.conform_on_worker(bytes, spec, sink, files.storage).map_err(|error| {
+            failure = Some(AttemptFailure::from(error));
+            io::ErrorKind::Other
+        })?;
+        let bytes: &[u8] = &file;
         if spec.format == RowFormat::Parquet && written.files.is_empty() {
             written.types = types_of(bytes)?;
         }
         let blake3 = blake3::hash(bytes).to_string();
         let number = written.files.len() as u64;
         let (position, number) = (position + number / POSITION_FILES, number % POSITION_FILES);
-        let place = format!("{position:016x}-{number:04}-{}", &blake3[..DIGEST_DIGITS]);
-        let path = format!("{folders}{}", file_name(&sink.run, &place, spec.format));
+        let suffix = format!("{position:016x}-{number:04}-{}", &blake3[..DIGEST_DIGITS]);
+        let path = format!("{dirs}{}", file_name(&sink.run, &suffix, spec.format));
         if !only_compares {
             // A client that commits the job itself looks for the final paths.
             let stored = if spec.worker_commits() { staged_path(&path) } else { path.clone() };

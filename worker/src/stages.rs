@@ -10,7 +10,7 @@ use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError, group_file};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::range_index::{RangeIndex, index_range};
-use quipu_calc::table::dataset::{PartBytes, Pieces};
+use quipu_calc::table::dataset::{PartBytes, PartSlices};
 use quipu_dataset::encode::RunSorter;
 use quipu_net::wire::{FileRange, RunBytes};
 use quipu_spec::BLOCK_ROWS;
@@ -28,13 +28,13 @@ const RANGE_ADVICE: &str = "keys that agree in their first 200 bytes are never s
 pub(crate) fn index_file(task: &ShardTask, file: TableFile, range: &FileRange) -> Result<ProgramOutput, RunError> {
     let (file, bytes) = (PartBytes::File(Arc::new(file)), range.offset..range.offset.saturating_add(range.len));
     let index = index_range(&file, task.job.schema()?, bytes, &|| task.control.check().is_ok());
-    let index = index.map_err(|error| RunError::of_file(&range.path, error))?;
+    let index = index.map_err(|error| RunError::from_file_error(&range.path, error))?;
     index_output(task, index.as_ref().map(std::slice::from_ref))
 }
 
 /// Finds the records in byte ranges of a dataset's files.
-pub(crate) fn index_pieces(task: &ShardTask, pieces: &Pieces) -> Result<ProgramOutput, RunError> {
-    index_output(task, pieces.index(task.job.schema()?, &|| task.control.check().is_ok()).as_deref())
+pub(crate) fn index_spans(task: &ShardTask, spans: &PartSlices) -> Result<ProgramOutput, RunError> {
+    index_output(task, spans.index(task.job.schema()?, &|| task.control.check().is_ok()).as_deref())
 }
 
 fn index_output(task: &ShardTask, indexes: Option<&[RangeIndex]>) -> Result<ProgramOutput, RunError> {
@@ -93,7 +93,7 @@ pub(crate) fn with_sorter<T>(
 pub(crate) fn earlier_end(RunReader { task, memory, .. }: RunReader<'_>, output: &ProgramOutput) -> Option<u64> {
     let spec = &task.job.spec;
     // Attempts that replace or verify each other need the same rows.
-    let may_end = spec.selects_rows() && Stage::of(task.lease.job).is_none() && spec.queue.verify_permille == 0;
+    let may_end = spec.selects_rows() && Stage::from_id(task.lease.job).is_none() && spec.queue.verify_permille == 0;
     let parts = RunSorter::estimated_bytes(output.bytes.len() as u64, output.rows).div_ceil(memory.budget().max());
     (may_end && parts > 1 && output.rows > BLOCK_ROWS)
         .then(|| task.first_row + (output.rows / parts / BLOCK_ROWS).max(1) * BLOCK_ROWS)
@@ -128,7 +128,7 @@ pub(crate) fn write_run(
         io::Result::Ok(())
     };
     // The output's storage outlives this worker, so a job ends even if it outlasts every worker.
-    let was_lost = Stage::of(task.lease.job) == Some(Stage::Rows);
+    let was_lost = Stage::from_id(task.lease.job) == Some(Stage::Rows);
     if was_lost || !exchange.is_reachable() || hold().is_err() {
         let mut files = ShardWriter::new(task, sink, storage);
         files.put(&sink::run_path(sink, &summary.file), &bytes)?;
@@ -163,13 +163,15 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
         (ShardWriter::new(task, sink, storage), vec![Bytes::new(); ranges.len()], Vec::new());
     reader.read_all(&sources, &|read, index, run| index.read_range(run, wanted[read]), |parts| {
         for (position, range) in order.into_iter().take(if is_serial { 1 } else { usize::MAX }) {
-            let merged = match (is_serial, task.job.spec.reduces()) {
-                (true, true) => serial_merge::ordered_groups(reader, ranges, parts)?,
-                (true, false) => Ok((serial_merge::first_rows(reader, parts)?, ResultEstimates::default())),
-                (false, true) => merge_groups(reader, &mut parts.take(range.runs.len()))?,
-                (false, false) => {
-                    Ok((merge_rows(reader, &mut parts.take(range.runs.len()))?, ResultEstimates::default()))
-                }
+            let reduces = task.job.spec.reduces();
+            let merged = if is_serial && reduces {
+                serial_merge::ordered_groups(reader, ranges, parts)?
+            } else if is_serial {
+                Ok((serial_merge::first_rows(reader, parts)?, ResultEstimates::default()))
+            } else if reduces {
+                merge_groups(reader, &mut parts.take(range.runs.len()))?
+            } else {
+                Ok((merge_rows(reader, &mut parts.take(range.runs.len()))?, ResultEstimates::default()))
             };
             match merged {
                 Ok((rows, estimates)) => {

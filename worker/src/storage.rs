@@ -1,5 +1,5 @@
-//! Guards each attempt against storage that has changed since the master probed it, and tells a fault of this worker's
-//! storage from a fault of the job.
+//! Guards each attempt against storage that has changed since the master probed it, and distinguishes a fault of this
+//! worker's storage from a fault of the job.
 //!
 //! A directory is recognized by its mount, and a bucket by the worker's mark in it. Checking the mark takes a request,
 //! so ordinary shards skip it: the commit detects if their files went to another store.
@@ -7,14 +7,14 @@
 use crate::commit;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::program::{ProgramInput, ProgramOutput};
-use quipu_calc::table::dataset::Pieces;
+use quipu_calc::table::dataset::PartSlices;
 use quipu_dataset::SharedStorage;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::probe::ProbedStorage;
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
 use quipu_spec::stage::Stage;
-use quipu_spec::storage::{PinnedInput, StorageFault, StorageProblem, normalized_folder};
+use quipu_spec::storage::{PinnedInput, StorageFault, StorageProblem, normalized_dir};
 use std::sync::Arc;
 
 pub(crate) fn probed(storage: &SharedStorage) -> ProbedStorage {
@@ -29,34 +29,34 @@ pub(crate) fn guarded(
     execute: impl FnOnce() -> Result<ProgramOutput, AttemptFailure>,
 ) -> Result<ProgramOutput, AttemptFailure> {
     // An embedded worker has the storage of its master.
-    if storage.folders == SharedFolders::Any {
+    if storage.folders == SharedDirs::Any {
         return execute();
     }
     let own = probed(storage);
     let sink = task.job.sink.get().filter(|sink| !sink.only_compares);
-    let folder = sink.map(|sink| normalized_folder(&sink.dataset.folder));
+    let dir = sink.map(|sink| normalized_dir(&sink.dataset.folder));
     let output_fault = |problem| AttemptFailure::storage(StorageFault::Output(problem));
-    let (stage, proof) = (Stage::of(task.lease.job), task.proof.as_deref());
-    let check_mount = || match folder.as_ref().map(|folder| own.mount(folder)).transpose() {
+    let (stage, proof) = (Stage::from_id(task.lease.job), task.proof.as_deref());
+    let check_mount = || match dir.as_ref().map(|dir| own.mount(dir)).transpose() {
         Ok(Some(mount)) if proof.is_none_or(|proof| proof.mount != mount) => {
             Err(output_fault(StorageProblem::Remounted))
         }
         found => found.map(drop).map_err(output_fault),
     };
-    let has_mark = || match (&folder, proof.and_then(|proof| proof.mark)) {
-        (Some(folder), Some((probe, number))) => own.has_bucket_mark(folder, probe, number),
-        _ => Ok(true),
-    };
     // Check the mark for a commit and an abort, which decide the job's state, and for lost shards, which are repeated
     // only a few times.
     let needs_mark = matches!(stage, Some(Stage::Rows | Stage::Commit | Stage::Abort));
-    let check_mark = || match needs_mark.then(has_mark) {
-        None | Some(Ok(true)) => Ok(()),
-        Some(Ok(false)) => Err(output_fault(StorageProblem::Remounted)),
-        Some(Err(StorageProblem::Io(reason))) => {
+    let has_mark = || match (&dir, proof.and_then(|proof| proof.mark)) {
+        (Some(dir), Some((probe, number))) if needs_mark => own.has_bucket_mark(dir, probe, number),
+        _ => Ok(true),
+    };
+    let check_mark = || match has_mark() {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(output_fault(StorageProblem::Remounted)),
+        Err(StorageProblem::Io(reason)) => {
             Err(AttemptFailure::new(format!("check the output's storage: {reason:.400}"), None))
         }
-        Some(Err(problem)) => Err(output_fault(problem)),
+        Err(problem) => Err(output_fault(problem)),
     };
     check_mount()?;
     check_mark()?;
@@ -65,7 +65,7 @@ pub(crate) fn guarded(
     if result.is_ok() {
         check_mark()?;
         // The storage may have been exchanged and restored between the two checks.
-        if stage == Some(Stage::Commit) && folder.is_some() {
+        if stage == Some(Stage::Commit) && dir.is_some() {
             commit::confirm(&task.job, storage)?;
         }
     } else if !task.control.is_cancelled() && has_mark() == Ok(false) {
@@ -80,7 +80,7 @@ pub(crate) fn guarded(
             return Err(AttemptFailure::storage(StorageFault::Input(input, problem)));
         }
         // A full disk or an unreachable store is the same for all workers, and counts as a failed attempt.
-        if let Some(Err(problem @ StorageProblem::Denied(_))) = folder.map(|folder| own.check_writable(&folder)) {
+        if let Some(Err(problem @ StorageProblem::Denied(_))) = dir.map(|dir| own.check_writable(&dir)) {
             return Err(output_fault(problem));
         }
     }
@@ -90,15 +90,15 @@ pub(crate) fn guarded(
 /// Returns the files and objects that a shard reads in place.
 fn inputs_of(task: &ShardTask, storage: &Arc<SharedStorage>) -> Vec<PinnedInput> {
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
-    let has_pieces =
-        is_dataset && Stage::of(task.lease.job).is_none_or(|stage| stage == Stage::Index || stage.reads_rows());
+    let has_spans =
+        is_dataset && Stage::from_id(task.lease.job).is_none_or(|stage| stage == Stage::Index || stage.reads_rows());
     match &task.input {
         TaskInput::File(range) | TaskInput::Unindexed(range) => {
             vec![PinnedInput::File { path: range.path.clone(), version: range.version }]
         }
-        TaskInput::Here(ProgramInput::Records(list)) if has_pieces => {
-            let pieces = Pieces::parse(list, storage.clone());
-            pieces.iter().flat_map(Pieces::part_places).filter_map(PinnedInput::from_place).collect()
+        TaskInput::Here(ProgramInput::Records(list)) if has_spans => {
+            let spans = PartSlices::parse(list, storage.clone());
+            spans.iter().flat_map(PartSlices::part_locations).filter_map(PinnedInput::from_location).collect()
         }
         _ => Vec::new(),
     }

@@ -1,6 +1,7 @@
 //! The work of an executor: one attempt at one shard.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
 use quipu_calc::reduce::RunIndex;
@@ -15,7 +16,7 @@ use quipu_spec::stage::{KeyRange, Stage};
 use quipu_spec::storage::StorageFault;
 use quipu_spec::trace::{TraceParent, trace_id_of};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 #[derive(Debug)]
 pub struct JobSink {
@@ -23,6 +24,7 @@ pub struct JobSink {
     /// Set if the job verifies an earlier one, and so must not write: the dataset may have been replaced since.
     pub only_compares: bool,
     pub watch: quipu_dataset::RunWatch,
+    pub enums: quipu_dataset::EnumColumns,
 }
 
 #[derive(Debug)]
@@ -90,7 +92,7 @@ impl OpenJob {
     pub fn program(&self) -> Result<&JobProgram, CompileError> {
         self.program
             .get_or_init(|| {
-                let program = JobProgram::compile(&self.spec.of_shards(), &self.limits, self.tier)?;
+                let program = JobProgram::compile(&self.spec.shard_spec(), &self.limits, self.tier)?;
                 self.start.get().into_iter().try_fold(program, |program, start| program.in_pass(start))
             })
             .as_ref()
@@ -99,7 +101,7 @@ impl OpenJob {
 
     /// Compiles the job without its rows from `end_row` on.
     pub(crate) fn program_before(&self, end_row: u64) -> Result<JobProgram, CompileError> {
-        let spec = JobSpec { end_row: Some(end_row), ..self.spec.of_shards().into_owned() };
+        let spec = JobSpec { end_row: Some(end_row), ..self.spec.shard_spec().into_owned() };
         JobProgram::compile(&spec, &self.limits, self.tier)
     }
 }
@@ -139,18 +141,19 @@ pub struct RunByteCounter(Mutex<RunBytes>);
 
 impl RunByteCounter {
     pub(crate) fn add(&self, more: RunBytes) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).add(more);
+        self.0.lock().add(more);
     }
 
     pub(crate) fn total(&self) -> RunBytes {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 
 impl ShardTask {
     /// Returns whether the task has all the lookup tables that it needs.
-    pub fn has_lookups(&self) -> bool {
-        !Stage::of(self.lease.job).is_none_or(Stage::reads_rows) || self.lookups.len() == self.job.spec.lookups.len()
+    pub(crate) fn has_lookups(&self) -> bool {
+        !Stage::from_id(self.lease.job).is_none_or(Stage::reads_rows)
+            || self.lookups.len() == self.job.spec.lookups.len()
     }
 }
 

@@ -16,6 +16,7 @@ use crate::exchange::RunExchange;
 use crate::executor::{BeforeTask, Executor, ExecutorArgs};
 use crate::message::{AgentMessage, ExecutorMessage};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_dataset::SharedStorage;
@@ -24,7 +25,7 @@ use quipu_net::wire::SPARE_SLOTS;
 use quipu_spec::evaluation::FormulaLimits;
 use ractor::thread_local::{ThreadLocalActor, ThreadLocalActorSpawner};
 use ractor::{Actor, ActorRef, SpawnErr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -133,7 +134,7 @@ fn agent_child(
         async move {
             let (agent, _) = Actor::spawn_linked(None, Agent, args, supervisor).await?;
             sender.send_replace(Some(agent.clone()));
-            for executor in executors.lock().unwrap_or_else(PoisonError::into_inner).iter().flatten() {
+            for executor in executors.lock().iter().flatten() {
                 // If the executor has stopped, its successor finds the new agent by itself.
                 let _ = executor.cast(ExecutorMessage::ServeAgent(agent.clone()));
             }
@@ -158,7 +159,7 @@ fn executor_child(
             let args = args(slot, agent);
             let spawner = ThreadLocalActorSpawner::new();
             let (executor, _) = Executor::spawn_linked(None, args, supervisor, spawner).await?;
-            executors.lock().unwrap_or_else(PoisonError::into_inner)[slot] = Some(executor.clone());
+            executors.lock()[slot] = Some(executor.clone());
             Ok(executor.get_cell())
         }
         .boxed()
@@ -204,7 +205,7 @@ mod tests {
             embedded: true,
             retirement: Retirement::default(),
             memory_bytes_max: 1 << 20,
-            storage: SharedStorage::of_user(&Default::default()),
+            storage: SharedStorage::for_user(&Default::default()),
             exchange: RunExchange::embedded(crate::exchange::RunStore::new(&Default::default(), 0, false)),
             cache: None,
             before_task: Some(before_task),
@@ -217,14 +218,14 @@ mod tests {
         });
         agent.cast(AgentMessage::Connected(to_master)).expect("agent lives");
         assert!(matches!(next(&mut events).await, WorkerEvent::Joined(_)));
-        let tell = |command| agent.cast(AgentMessage::Core(CoreEvent::Commanded(command))).expect("agent lives");
-        tell(WorkerCommand::Welcome { epoch: Epoch(1), lease_ttl_ms: 1000, store: uuid::Uuid::nil() });
+        let send = |command| agent.cast(AgentMessage::Core(CoreEvent::Commanded(command))).expect("agent lives");
+        send(WorkerCommand::Welcome { epoch: Epoch(1), lease_ttl_ms: 1000, store: uuid::Uuid::nil() });
         let spec = Arc::new(JobSpec::new(JobKind::Eval { formulas: vec![] }));
-        tell(WorkerCommand::OpenJob { job: JobId(1), spec, limits: FormulaLimits::default(), traceparent: None });
+        send(WorkerCommand::OpenJob { job: JobId(1), spec, limits: FormulaLimits::default(), traceparent: None });
         let lease = |attempt| Lease { epoch: Epoch(1), job: JobId(1), shard: ShardId(0), attempt: AttemptId(attempt) };
         let run = |attempt| {
             let input = ShardInput::Formulas(vec!["1 + 2".into()]);
-            tell(WorkerCommand::LeaseShard {
+            send(WorkerCommand::LeaseShard {
                 lease: lease(attempt),
                 first_row: 0,
                 rows: 1,

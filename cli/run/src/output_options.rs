@@ -29,19 +29,19 @@ pub struct OutputOptions {
 
 /// The results that an encoder receives.
 #[derive(Clone, Copy)]
-pub struct Results<'a> {
+pub(crate) struct Results<'a> {
     /// Whether the results are rows in the format that [`Format::rows`] names, rather than a document of reductions.
     pub(crate) has_rows: bool,
     /// The delimiter of rows in CSV.
-    pub delimiter: u8,
+    pub(crate) delimiter: u8,
     /// The job's spec, which charts and xlsx need.
-    pub spec: Option<&'a JobSpec>,
+    pub(crate) spec: Option<&'a JobSpec>,
 }
 
 /// Returns the codec that the extension of a text file names.
 fn codec_of_file(path: &Path) -> Option<Codec> {
     match path.extension()?.to_str()? {
-        _ if Format::of_file(&path.with_extension("")).is_ok_and(|format| format.rows().is_columnar()) => None,
+        _ if Format::from_extension(&path.with_extension("")).is_ok_and(|format| format.rows().is_columnar()) => None,
         "gz" => Some(Codec::Gzip),
         "zst" => Some(Codec::Zstd),
         _ => None,
@@ -58,7 +58,7 @@ impl OutputOptions {
     }
 
     /// Returns the codec of `--compression`, or else of the file's extension.
-    pub fn codec(&self) -> Option<Codec> {
+    pub(crate) fn codec(&self) -> Option<Codec> {
         let given = Codec::NAMES.into_iter().find(|(name, _)| Some(*name) == self.compression.as_deref());
         given.map(|(_, codec)| codec).or_else(|| codec_of_file(self.file()?))
     }
@@ -73,14 +73,14 @@ impl OutputOptions {
     pub fn format_or_rendered(&self, rendered: Format) -> Result<Format, Failure> {
         match (&self.format, self.file()) {
             (Some(format), _) => Ok(*format),
-            (None, Some(path)) if quipu_dataset::is_folder(path) => Ok(Format::Parquet),
-            (None, Some(path)) if codec_of_file(path).is_some() => Format::of_file(&path.with_extension("")),
-            (None, Some(path)) if is_ordinary(path) => Format::of_file(path),
+            (None, Some(path)) if quipu_dataset::is_dir(path) => Ok(Format::Parquet),
+            (None, Some(path)) if codec_of_file(path).is_some() => Format::from_extension(&path.with_extension("")),
+            (None, Some(path)) if is_ordinary(path) => Format::from_extension(path),
             (None, _) => Ok(rendered),
         }
     }
 
-    pub fn file(&self) -> Option<&Path> {
+    pub(crate) fn file(&self) -> Option<&Path> {
         self.output.as_deref().filter(|p| *p != Path::new("-"))
     }
 
@@ -107,7 +107,7 @@ impl OutputOptions {
             (Format::Xlsx, false, Some(spec)) => {
                 encode::reductions_as_xlsx(spec, &session.formula_limits, self.warn(ui))
             }
-            (Format::Chart | Format::Svg, true, Some(spec)) => ChartEncoder::of(format, spec),
+            (Format::Chart | Format::Svg, true, Some(spec)) => ChartEncoder::for_rows(format, spec),
             (_, true, _) => for_rows(format),
             (_, false, _) => for_reductions(format),
         };
@@ -118,7 +118,7 @@ impl OutputOptions {
     }
 
     /// Opens the output.
-    pub fn open(&self, format: Format) -> Result<Destination, Failure> {
+    pub(crate) fn open(&self, format: Format) -> Result<Destination, Failure> {
         if self.file().is_none()
             && let Some(capture) = self.capture.clone()
         {
@@ -158,8 +158,8 @@ impl OutputOptions {
 
     fn formula_cells(&self) -> FormulaCells {
         let format_of = |path: &Path| match codec_of_file(path) {
-            Some(_) => Format::of_file(&path.with_extension("")).ok(),
-            None => Format::of_file(path).ok(),
+            Some(_) => Format::from_extension(&path.with_extension("")).ok(),
+            None => Format::from_extension(path).ok(),
         };
         match self.file().and_then(format_of) {
             _ if self.escape_formulas => FormulaCells::Escape,
@@ -169,7 +169,7 @@ impl OutputOptions {
     }
 
     /// Returns a function that prints the warnings of an encoder with the name of the output.
-    pub fn warn(&self, ui: &Terminal) -> Warn {
+    pub(crate) fn warn(&self, ui: &Terminal) -> Warn {
         let ui = ui.clone();
         let name = self.file().map_or_else(|| "standard output".into(), |path| path.display().to_string());
         Box::new(move |text| ui.warn(&format!("{name}: {text}")))

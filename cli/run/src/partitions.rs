@@ -37,13 +37,13 @@ pub(crate) async fn partial(query: Query, context: &Context) -> Result<Vec<u8>, 
     let run_error =
         |error: RunError| ServiceError::new(error.code().unwrap_or(Code::UnreadableTable), error.to_string());
     while !rows.is_empty() {
-        let input = ProgramInput::Pieces(table.pieces(&rows)?);
+        let input = ProgramInput::Dataset(table.spans(&rows)?);
         let output =
             program.run_with(rows.clone(), &input, &lookups, &Arc::default(), &table.memory).map_err(run_error)?;
         if let Some(first) = output.errors.first() {
             if spec.fails_with(output.failed) {
                 let code = first.code.parse().unwrap_or(Code::WrongType);
-                return Err(ServiceError::new(code, first.to_string()).of_kind(ErrorKind::Evaluation).into());
+                return Err(ServiceError::new(code, first.to_string()).with_kind(ErrorKind::Evaluation).into());
             }
             session.ui.warn(&format!("{} rows of a partition failed; first: {first}", output.failed));
         }
@@ -73,5 +73,5 @@ pub fn merge<'p>(partials: &[&'p [u8]]) -> Result<HostedOutput, Failure> {
         return Err(needs_whole_table("histogram(auto, ..), or an exact quantile of more than 65,536 values,"));
     }
     let bytes = program.result_shape().finish(merged, 0, 0, u64::MAX).map_err(reduce_failure)?;
-    HostedOutput::of_results(&spec, bytes, None)
+    HostedOutput::from_results(&spec, bytes, None)
 }

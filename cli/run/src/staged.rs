@@ -7,7 +7,7 @@ use crate::output::destination::Destination;
 use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
-use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_folder};
+use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_dir};
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
 use quipu_plan::JobTables;
@@ -70,7 +70,7 @@ impl DirectOutput {
                 Failure::usage("--compression of a directory applies only to Parquet").hint("add --rows-as parquet")
             );
         }
-        let target = match self.output.as_deref().filter(|path| is_folder(path)).and_then(Path::to_str) {
+        let target = match self.output.as_deref().filter(|path| is_dir(path)).and_then(Path::to_str) {
             Some(location) if self.dataset.direct => Some(self.dataset.clone().target(location, limits)?),
             _ if self.output.is_none() && self.dataset == DatasetOptions::default() => None,
             _ => {
@@ -119,32 +119,32 @@ async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Fail
 
 impl StagedOutput {
     /// Returns `None` for a local file or standard output. `rows` is the output format, if the output has rows.
-    pub fn of(
+    pub(crate) fn for_output(
         output: Option<&Path>,
         args: DatasetOptions,
         rows: Option<Format>,
         limits: &LimitsConfig,
     ) -> Result<Option<Self>, Failure> {
         let target = output.and_then(Path::to_str).unwrap_or_default();
-        let is_folder = is_folder(target.as_ref());
-        if !is_folder && args != DatasetOptions::default() {
+        let is_dir = is_dir(target.as_ref());
+        if !is_dir && args != DatasetOptions::default() {
             return Err(Failure::usage(
                 "--partition-by, --file-rows, --overwrite, --overwrite-partitions, --append, --direct and --unsafe-commit \
                  are for a directory",
             )
             .hint("end the path with a slash: -o DIR/"));
         }
-        if is_folder && rows.is_none() {
+        if is_dir && rows.is_none() {
             return Err(
                 Failure::usage("a directory takes rows, and --reduce without --by has one result").hint("name a file")
             );
         }
-        if is_folder && !matches!(rows, Some(Format::Parquet | Format::Csv | Format::Ndjson)) {
+        if is_dir && !matches!(rows, Some(Format::Parquet | Format::Csv | Format::Ndjson)) {
             return Err(
                 Failure::usage("a directory takes rows as parquet, csv or ndjson").hint("give -O, or name a file")
             );
         }
-        if !is_folder && !is_url(target) {
+        if !is_dir && !is_url(target) {
             return Ok(None);
         }
         Ok(Some(Self(args.target(target, limits)?)))
@@ -157,7 +157,7 @@ impl StagedOutput {
 
     /// Returns whether this output takes results as the service renders them, rather than encoded as one file.
     pub(crate) fn takes_results(&self) -> bool {
-        is_folder(self.0.location().as_ref())
+        is_dir(self.0.location().as_ref())
     }
 
     /// Returns whether the workers write the files.
@@ -166,7 +166,7 @@ impl StagedOutput {
     }
 
     /// Checks that the output may be written, and starts its thread. Sets `spec.sink` if workers write the files.
-    pub async fn start(
+    pub(crate) async fn start(
         self,
         session: &Session,
         spec: &mut JobSpec,
@@ -213,7 +213,7 @@ impl StagedOutput {
 
 impl Staging {
     /// Commits the output if the job has succeeded. The caller must have closed its [`Destination`].
-    pub async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
+    pub(crate) async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
         let staged = ended(self.0).await;
         match ran {
             Ok(ran) => {

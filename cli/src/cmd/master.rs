@@ -1,19 +1,15 @@
 //! `quipu master`: runs a master node.
 
-use super::reload::Follower;
+use super::masters::MasterCommand;
+use super::reload::ConfigReloader;
 use super::serve::{
     Lifeline, NodeParts, certificate_files, check_reach, export_traces, print_ready, secret_file, shutdown,
     until_a_seed_resolves,
 };
-use super::{Context, Session, health, parse};
-use crate::cmd::flags::choice;
-use crate::cmd::job::print_list;
+use super::{Context, health, parse};
 use crate::failure::{Exit, Failure};
-use crate::output::Format;
-use crate::output::destination::Destination;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use quipu_api::service::{Code, MasterChange, MasterView, ServiceError};
 use quipu_calc::formula::{Definitions, split_definitions};
 use quipu_master::node::{MasterNode, MasterNodeConfig, MasterNodeError};
 use quipu_master_eval::{EvalConfig, EvalEngine};
@@ -27,11 +23,8 @@ use quipu_node::config::{Config, GOSSIP_PORT, HTTP_PORT, Overrides, PEERS_PORT, 
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{NodeId, Role};
-use std::fs;
-use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -153,146 +146,6 @@ pub(crate) struct MasterArgs {
     lifeline: Lifeline,
 }
 
-/// The subcommands that manage the replicated masters of a running cluster.
-#[derive(Debug, clap::Subcommand)]
-pub(crate) enum MasterCommand {
-    /// List the masters that replicate the job log
-    List {
-        /// Output format
-        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
-        format: Format,
-    },
-    /// Report the health of the masters, with advice if it is degraded
-    ///
-    /// The contacted master answers even without a leader. Exit codes: 0 if all are healthy and one more could be lost;
-    /// 75 if there is a leader, but a master is unreachable, degraded or missing results, or fewer than three vote; 69 if
-    /// there is no leader. A master counts as unreachable after 3 s. A single master that does not replicate its job log
-    /// gives an empty list and exit code 0.
-    #[command(after_long_help = "Examples:\n  quipu master status\n  quipu master status -O json")]
-    Status {
-        /// Output format
-        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
-        format: Format,
-    },
-    /// Promote a master started with --join --standby to a voter
-    ///
-    /// Waits until it has replicated all jobs, results and uploads.
-    #[command(after_long_help = "Examples:\n  quipu master add master-4")]
-    Add {
-        /// The master's node ID
-        #[arg(value_name = "NODE")]
-        node: String,
-    },
-    /// Back up a running cluster to one file
-    ///
-    /// The file is a consistent snapshot of jobs, results, uploads, schedules, functions and tokens, with any number of
-    /// masters. Restore it with `quipu store import`.
-    #[command(after_long_help = "Examples:\n  quipu master backup backup.tar")]
-    Backup {
-        /// The backup file, which is written atomically; - is standard output
-        #[arg(value_name = "FILE")]
-        file: PathBuf,
-    },
-    /// Remove a master from the cluster, whether or not it is running
-    ///
-    /// To replace it, start a master with a new data directory and --expect or --join.
-    Remove {
-        /// The master's node ID
-        #[arg(value_name = "NODE")]
-        node: String,
-    },
-    /// Transfer leadership to another master, for example before maintenance
-    Transfer {
-        /// The master's node ID
-        #[arg(value_name = "NODE")]
-        node: String,
-    },
-}
-
-const HEADER: [&str; 8] = ["master", "leads", "votes", "up", "behind", "missing", "version", "address"];
-
-impl MasterCommand {
-    async fn run(&self, context: &Context) -> Result<(), Failure> {
-        context.require_cluster()?;
-        let session = Session::open(context).await?;
-        match self {
-            Self::List { format } => print(*format, &session.service.masters().await?)?,
-            Self::Status { format } => {
-                let masters = session.service.masters_at_hand().await?;
-                print(*format, &masters)?;
-                verdict(&masters)?;
-            }
-            Self::Backup { file } => backup(&session, file).await?,
-            Self::Add { node } => session.service.change_master(node.clone(), MasterChange::Add).await?,
-            Self::Remove { node } => session.service.change_master(node.clone(), MasterChange::Remove).await?,
-            Self::Transfer { node } => session.service.change_master(node.clone(), MasterChange::Lead).await?,
-        }
-        Ok(())
-    }
-}
-
-fn print(format: Format, masters: &[MasterView]) -> Result<(), Failure> {
-    print_list(format, masters, &HEADER, cells, &mut io::stdout().lock())
-        .map_err(|error| Failure::write(&error, &"standard output"))
-}
-
-/// Returns an error that describes the problems of `masters`, if there are any.
-fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
-    if let [MasterView { votes: false, trouble: Some(trouble), .. }] = masters {
-        return Err(
-            ServiceError::new(Code::NoLeader, format!("this master has not joined the others yet: {trouble}")).into()
-        );
-    }
-    if !masters.is_empty() && !masters.iter().any(|master| master.leader) {
-        let voters = masters.iter().filter(|master| master.votes);
-        let (all, up) = (voters.clone().count(), voters.filter(|master| master.up).count());
-        let message =
-            format!("there is no leader: {up} of {all} voting masters are up, and a quorum is {}", all / 2 + 1);
-        let hint = "start the unreachable masters; if they are permanently lost, see `quipu store recover --help`";
-        return Err(Failure::from(ServiceError::new(Code::NoLeader, message)).hint(hint));
-    }
-    let lacks = |master: &MasterView| {
-        let missing = master.missing.filter(|missing| *missing > 0)?;
-        Some(format!("master {} still lacks {missing} outputs or uploads", master.id))
-    };
-    let mut wrong: Vec<String> =
-        masters.iter().filter_map(|master| master.warning().or_else(|| lacks(master))).collect();
-    if let voters @ 1..3 = masters.iter().filter(|master| master.votes).count() {
-        wrong.push(format!(
-            "the loss of a master would stop the cluster: it takes 3 voting masters to tolerate that, and it has {voters}"
-        ));
-    }
-    if wrong.is_empty() { Ok(()) } else { Err(Failure::new(Exit::TryAgain, wrong.join("; "))) }
-}
-
-async fn backup(session: &Session, file: &Path) -> Result<(), Failure> {
-    let mut out = Destination::open(Some(file))?;
-    session.signals.leftover(out.temporary());
-    if let Some(temporary) = out.temporary() {
-        // A backup contains the data of every namespace.
-        fs::set_permissions(temporary, fs::Permissions::from_mode(0o600)).map_err(|error| out.failure(&error))?;
-    }
-    let mut pieces = session.service.backup().await?;
-    while let Some(piece) = pieces.next().await {
-        out.write_all(&piece?).map_err(|error| out.failure(&error))?;
-    }
-    out.commit()
-}
-
-fn cells(master: &MasterView) -> Vec<String> {
-    let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
-    vec![
-        master.id.clone(),
-        yes(master.leader),
-        yes(master.votes),
-        yes(master.up),
-        master.behind.map(|entries| entries.to_string()).unwrap_or_default(),
-        master.missing.map(|blobs| blobs.to_string()).unwrap_or_default(),
-        master.version.clone().unwrap_or_default(),
-        master.address.clone().unwrap_or_default(),
-    ]
-}
-
 impl MasterArgs {
     pub(crate) fn override_config(&self, overrides: &mut Overrides) {
         overrides
@@ -326,7 +179,7 @@ impl MasterArgs {
         let functions = split_definitions(&config.functions.define);
         Definitions::parse(&functions, &config.limits.formula, &[])
             .map_err(|error| Failure::new(Exit::Config, format!("functions.define is invalid: {error}")))?;
-        make_room_for_connections(config.limits.connections_max);
+        reserve_files_for_connections(config.limits.connections_max);
         let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Internal, error.to_string());
         let node_id = config.master.node_id.clone();
         let mut parts = NodeParts::new(config, Role::Master, node_id, config.master.gossip, 0).await?;
@@ -445,11 +298,12 @@ impl MasterArgs {
         .map_err(failure)?;
         health::follow(node.readiness());
         let tuner = node.tuner();
-        let follower = Follower::new(Role::Master, context.sources.clone(), context.loaded.clone()).showing(settings);
-        let mut follower = follower.watch(certificate_files(config), move || trust.renew());
+        let reloader =
+            ConfigReloader::new(Role::Master, context.sources.clone(), context.loaded.clone()).showing(settings);
+        let mut reloader = reloader.watch(certificate_files(config), move || trust.renew());
         if let Some(file) = secret_file(&config.cluster) {
             let cluster_id = config.cluster.id.clone();
-            follower = follower.watch(vec![file.clone()], move || match ClusterSecret::read(&file) {
+            reloader = reloader.watch(vec![file.clone()], move || match ClusterSecret::read(&file) {
                 Ok(new) if new != *secret.get() => {
                     tokens.set(new.http_tokens(&cluster_id));
                     session_keys.set(new.session_keys(&cluster_id));
@@ -463,7 +317,7 @@ impl MasterArgs {
             });
         }
         let apply = move |config: &Config| tuner.apply(&config.limits, &config.scheduler, &config.namespaces);
-        follower.spawn(apply).map_err(|error| failed(&error))?;
+        reloader.spawn(apply).map_err(|error| failed(&error))?;
         let url = format!("{}://{}", if secure { "https" } else { "http" }, node.http_addr());
         tokio::select! {
             has_joined = node.joined() => if has_joined {
@@ -482,7 +336,7 @@ impl MasterArgs {
 }
 
 /// File descriptors that a master needs in addition to its connections: for links, tables, results and the store.
-const FILES_BESIDE: u64 = 1_024;
+const EXTRA_FILES: u64 = 1_024;
 
 /// Raises this process's limit of open files as far as the system allows: many systems start services with 1,024.
 /// Returns the limit if it stays below `wanted`.
@@ -492,8 +346,8 @@ pub(super) fn raise_file_limit(wanted: u64) -> Option<u64> {
     Some(if raised { hard } else { soft }).filter(|limit| *limit < wanted)
 }
 
-fn make_room_for_connections(connections: usize) {
-    if let Some(files) = raise_file_limit(connections as u64 + FILES_BESIDE) {
+fn reserve_files_for_connections(connections: usize) {
+    if let Some(files) = raise_file_limit(connections as u64 + EXTRA_FILES) {
         tracing::warn!(
             files,
             connections,

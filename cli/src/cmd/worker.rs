@@ -2,7 +2,7 @@
 
 use super::join::Joining;
 use super::parse::duration;
-use super::reload::Follower;
+use super::reload::ConfigReloader;
 use super::serve::{
     Lifeline, NodeParts, certificate_files, check_reach, export_traces, identity, print_ready, shutdown,
 };
@@ -149,7 +149,7 @@ impl WorkerArgs {
             0 => std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1)),
             slots => slots,
         };
-        RunStore::check_directory(&config.worker).map_err(|message| Failure::new(Exit::Config, message))?;
+        RunStore::check_directory(&config.worker).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         let joining = config.worker.join.as_ref().map(|token| Joining::new(config, token)).transpose()?;
         let mut masters = MasterSearch::Dial(config.worker.masters.clone());
         let mut advertise = None;
@@ -162,7 +162,7 @@ impl WorkerArgs {
                     () = &mut shutdown => return Ok(()),
                 };
                 let (boot_id, worker) = (Uuid::new_v4(), credentials.worker().clone());
-                let trust = NodeTrust::of_joined(&credentials, boot_id).map_err(|error| failed(&error))?;
+                let trust = NodeTrust::for_joined_worker(&credentials, boot_id).map_err(|error| failed(&error))?;
                 let identity = identity(worker.node_id, Role::Worker, slots, worker.zone, boot_id);
                 (identity, Arc::new(trust), Some((credentials, file)), shutdown)
             }
@@ -211,18 +211,18 @@ impl WorkerArgs {
             exchange: if trust.holds_secret() { config.worker.exchange } else { None },
             advertise,
             storage: SharedStorage {
-                folders: config.shared_folders(),
-                output_folders: config.output_folders(),
+                folders: config.shared_dirs(),
+                output_folders: config.output_dirs(),
                 stores: config.worker_stores().into(),
             },
-            cache: ShardCache::of(&config.worker),
+            cache: ShardCache::from_config(&config.worker),
         })
         .await
         .map_err(failure)?;
-        let follower = Follower::new(Role::Worker, context.sources.clone(), context.loaded.clone());
-        let follower = follower.watch(certificate_files(config), move || trust.renew());
+        let reloader = ConfigReloader::new(Role::Worker, context.sources.clone(), context.loaded.clone());
+        let reloader = reloader.watch(certificate_files(config), move || trust.renew());
         // A running worker can only change its log level.
-        follower.spawn(|_| {}).map_err(|error| failed(&error))?;
+        reloader.spawn(|_| {}).map_err(|error| failed(&error))?;
         let seeds = if config.worker.masters.is_empty() { &config.gossip.seeds[..] } else { &[] };
         service_manager::starting("looking for a master");
         let (gossip, mut linked) = (node.gossip_addr(), node.linked());

@@ -1,6 +1,6 @@
 //! Feeds keys to the app, and checks its requests and screens, without a terminal, a cluster or a clock.
 
-use super::app::{App, AppInput, Key, Overlay, Pane, Request, Seen};
+use super::app::{App, AppInput, ClusterSnapshot, Key, Overlay, Pane, Request};
 use super::view;
 use quipu_api::service::{Code, JobState, JobView, NodeState, NodeView, ServiceError, ShardCounts};
 use quipu_spec::block::RowError;
@@ -65,12 +65,12 @@ fn job(id: u64, name: &str, state: JobState, done: u64, total: Option<u64>) -> J
     }
 }
 
-fn seen() -> Seen {
+fn snapshot() -> ClusterSnapshot {
     let mut failed = job(2, "risk", JobState::Failed, 10, Some(40));
     failed.rows_failed = 1;
     failed.row_errors = vec![RowError::new(9, Code::DivisionByZero, "1 / 0")];
     failed.error = Some(ServiceError::new(Code::DivisionByZero, "row 9: division by zero"));
-    Seen {
+    ClusterSnapshot {
         nodes: vec![
             node("master-1", Role::Master, NodeState::Up, 0, 0),
             node("worker-1", Role::Worker, NodeState::Up, 4, 2),
@@ -95,7 +95,7 @@ struct User {
 impl User {
     fn at(width: u16, height: u16) -> Self {
         let mut app = App::new("http://127.0.0.1:7402".into(), true);
-        app.step(Duration::ZERO, AppInput::Seen(Box::new(seen())));
+        app.step(Duration::ZERO, AppInput::ClusterSnapshot(Box::new(snapshot())));
         let terminal = Terminal::new(TestBackend::new(width, height)).expect("a terminal");
         Self { app, now: Duration::ZERO, terminal }
     }
@@ -133,9 +133,9 @@ impl User {
 #[test]
 fn full_layout_fits_80_by_24() {
     let mut user = User::at(80, 24);
-    let mut later = seen();
+    let mut later = snapshot();
     later.jobs[1].rows_done = 750_000;
-    user.later(AppInput::Seen(Box::new(later)));
+    user.later(AppInput::ClusterSnapshot(Box::new(later)));
     let expected = [
         "quipu top  http://127.0.0.1:7402  workers 1 up, 1 down  2/4 slots busy",
         "250.0 k rows/s  1 running  1 waiting  1 failed",
@@ -176,7 +176,7 @@ fn small_screen_shows_only_focused_pane() {
     let screen = user.screen();
     assert_eq!(screen, expected, "{}", screen.join("\n"));
     user.press(Key::Tab);
-    assert!(user.sees("worker-2") && !user.sees("pricing"), "the other pane takes its place");
+    assert!(user.sees("worker-2") && !user.sees("pricing"), "the other pane is shown instead");
     for (width, height) in [(1, 1), (3, 2), (20, 4), (300, 100)] {
         User::at(width, height).screen();
     }
@@ -187,14 +187,18 @@ fn selection_survives_list_changes() {
     let mut user = User::at(80, 24);
     user.press(Key::Down);
     assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(3)));
-    let mut more = seen();
+    let mut more = snapshot();
     more.jobs.insert(0, job(9, "new", JobState::Running, 0, None));
-    user.later(AppInput::Seen(Box::new(more)));
+    user.later(AppInput::ClusterSnapshot(Box::new(more)));
     assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(3)));
-    let mut gone = seen();
+    let mut gone = snapshot();
     gone.jobs.retain(|job| job.id != JobId(3));
-    user.later(AppInput::Seen(Box::new(gone)));
-    assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(4)), "the first one, where it has gone");
+    user.later(AppInput::ClusterSnapshot(Box::new(gone)));
+    assert_eq!(
+        user.app.chosen_job().map(|job| job.id),
+        Some(JobId(4)),
+        "the first job is selected once the selected one is gone"
+    );
     for (key, expected) in [(Key::End, 1), (Key::Char('k'), 2), (Key::Home, 4), (Key::Up, 4), (Key::PageDown, 1)] {
         user.press(key);
         assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(expected)), "{key:?}");
@@ -214,9 +218,9 @@ fn cancel_requires_confirmation() {
     user.later(AppInput::Notice("job 3 is being cancelled".into()));
     assert!(user.sees("job 3 is being cancelled"));
     for _ in 0..6 {
-        user.later(AppInput::Seen(Box::new(seen())));
+        user.later(AppInput::ClusterSnapshot(Box::new(snapshot())));
     }
-    assert!(!user.sees("job 3 is being cancelled"), "a notice goes by itself");
+    assert!(!user.sees("job 3 is being cancelled"), "a notice expires");
     user.press(Key::End);
     assert_eq!(user.press(Key::Char('c')), None);
     assert!(user.sees("job 1 has ended: succeeded"), "an ended job can't be cancelled");
@@ -255,7 +259,7 @@ fn filter_requires_every_word() {
     user.press(Key::Enter);
     assert_eq!(user.app.overlay, Overlay::None);
     assert!(user.sees("jobs (1 of 4)") && user.sees("only \"FAILED risk\""));
-    assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(2)), "what is shown is chosen");
+    assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(2)), "the selection moves to a visible job");
     user.press(Key::Esc);
     assert!(user.sees("jobs (4)"));
 }
@@ -270,7 +274,11 @@ fn details_describe_selected_item() {
     for text in ["> job 2", "10 of 40, 1 failed", "row 9: division by zero", "row 10: 1 / 0", "it has ended: failed"] {
         assert!(user.sees(text), "{text}: {}", user.screen().join("\n"));
     }
-    assert_eq!(user.later(AppInput::Seen(Box::new(seen()))), Some(Request::Explain(JobId(2))), "while it is looked at");
+    assert_eq!(
+        user.later(AppInput::ClusterSnapshot(Box::new(snapshot()))),
+        Some(Request::Explain(JobId(2))),
+        "the explanation is refreshed while it is shown"
+    );
     assert_eq!(user.press(Key::Up), Some(Request::Explain(JobId(3))));
     assert!(user.sees("> job 3"));
     user.press(Key::Esc);
@@ -285,15 +293,15 @@ fn details_describe_selected_item() {
 #[test]
 fn unreachable_master_shows_reconnecting() {
     let mut user = User::at(80, 24);
-    user.later(AppInput::Trouble("connection refused".into()));
+    user.later(AppInput::Error("connection refused".into()));
     assert!(user.sees("reconnecting to http://127.0.0.1:7402: connection refused"));
-    assert!(user.sees("pricing"), "the last picture stays");
-    user.later(AppInput::Seen(Box::new(seen())));
+    assert!(user.sees("pricing"), "the last snapshot stays visible");
+    user.later(AppInput::ClusterSnapshot(Box::new(snapshot())));
     assert!(!user.sees("reconnecting"));
     for _ in 0..3 {
         user.later(AppInput::Tick);
     }
-    assert!(user.sees("reconnecting"), "silence is no news");
+    assert!(user.sees("reconnecting"), "a silent master counts as unreachable");
 }
 
 #[test]
@@ -328,8 +336,8 @@ fn selection_is_visible_without_colour() {
 #[test]
 fn job_names_cannot_inject_escape_codes() {
     let mut user = User::at(80, 24);
-    let mut evil = seen();
+    let mut evil = snapshot();
     evil.jobs[0].name = Some("a\u{1b}[2Jb".into());
-    user.later(AppInput::Seen(Box::new(evil)));
+    user.later(AppInput::ClusterSnapshot(Box::new(evil)));
     assert!(user.screen().iter().all(|line| !line.contains('\u{1b}')));
 }

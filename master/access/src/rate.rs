@@ -9,9 +9,9 @@ const DEBT_MAX: Duration = Duration::from_secs(60);
 
 /// A limit in units per second, with a burst of one second's units.
 #[derive(Debug)]
-pub struct UnitRate {
+pub(crate) struct UnitRate {
     begun: Instant,
-    /// Time for one unit.
+    /// Nanoseconds in which the budget regains one unit.
     interval_ns: u64,
     /// Time since `begun` up to which all used units are paid for. The budget is spent when this is one second ahead of
     /// the clock.
@@ -20,18 +20,18 @@ pub struct UnitRate {
 
 impl UnitRate {
     /// Creates a limiter. A rate of zero is treated as one.
-    pub fn per_second(units: u32) -> Self {
+    pub(crate) fn per_second(units: u32) -> Self {
         let interval_ns = SECOND_NS / u64::from(units.max(1));
         Self { begun: Instant::now(), interval_ns: interval_ns.max(1), paid_ns: AtomicU64::new(0) }
     }
 
     /// Takes one unit. If the budget is spent, returns the time to wait as the error.
-    pub fn take_one(&self) -> Result<(), Duration> {
+    pub(crate) fn take_one(&self) -> Result<(), Duration> {
         self.take_one_at(self.now_ns())
     }
 
     /// Charges units that were already used, even if that exceeds the budget.
-    pub fn charge(&self, units: u64) {
+    pub(crate) fn charge(&self, units: u64) {
         self.charge_at(units, self.now_ns());
     }
 
@@ -72,7 +72,7 @@ mod tests {
         assert_eq!(rate.take_one_at(SECOND_NS / 4), Err(Duration::from_millis(250)));
         // Unused units are not saved up.
         let later = 100 * SECOND_NS;
-        assert_eq!((0..9).filter(|_| rate.take_one_at(later).is_ok()).count(), 4);
+        assert_eq!((0..9).filter_map(|_| rate.take_one_at(later).ok()).count(), 4);
     }
 
     #[test]
@@ -85,6 +85,6 @@ mod tests {
         let wait = rate.take_one_at(0).expect_err("used up");
         assert!(wait > DEBT_MAX && wait < DEBT_MAX + Duration::from_secs(1), "{wait:?}");
         rate.charge_at(1, 0);
-        assert_eq!(rate.take_one_at(0), Err(wait), "it gets no worse");
+        assert_eq!(rate.take_one_at(0), Err(wait), "the debt is capped");
     }
 }

@@ -10,7 +10,7 @@ use quipu_master_store::record::JoinTokenRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::{Store, StoreError, store_error};
 use quipu_net::link::{JoinApplication, JoinRefusal, WorkerRegistry};
-use quipu_net::membership::identity::LABEL_BYTES_MAX;
+use quipu_net::membership::LABEL_BYTES_MAX;
 use quipu_net::trust::{Fingerprint, JoinToken, JoinedWorker};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::{
@@ -71,7 +71,7 @@ impl JoinedWorkers {
         let count = good.filter(|(_, record)| record.expires_at_ms > now_ms).count();
         if count >= self.tokens_max {
             let message = format!("there are {count} join tokens already (limits.tokens_max); revoke some");
-            return Err(ServiceError::new(Code::TooManyTokens, message).of_kind(ErrorKind::TooLarge));
+            return Err(ServiceError::new(Code::TooManyTokens, message).with_kind(ErrorKind::TooLarge));
         }
         let secret = JoinToken::new_secret()
             .map_err(|cause| ServiceError::new(Code::NoRandom, format!("make a join token: {cause}")))?;
@@ -136,10 +136,10 @@ impl JoinedWorkers {
 #[async_trait]
 impl WorkerRegistry for JoinedWorkers {
     async fn join(&self, application: JoinApplication<'_>) -> Result<JoinedWorker, JoinRefusal> {
-        let trouble = |error: StoreError| JoinRefusal::Trouble(error.to_string());
+        let store_failure = |error: StoreError| JoinRefusal::Unavailable(error.to_string());
         let JoinApplication { token, secret, node_id, request } = application;
-        // Check the token with a read first, so that a caller without one causes no write.
-        let known = self.store.join_token(token).map_err(trouble)?;
+        // Check the token with a read first, so that an invalid token causes no write.
+        let known = self.store.join_token(token).map_err(store_failure)?;
         let is_right = |record: &JoinTokenRecord| blake3::Hash::from(record.digest) == blake3::Hash::from(secret);
         if !known.as_ref().is_some_and(is_right) {
             return Err(JoinRefusal::BadToken);
@@ -147,7 +147,7 @@ impl WorkerRegistry for JoinedWorkers {
         // A worker that has lost its key keeps its membership: with the former request id, the store sees a repeated
         // request.
         let is_valid = known.is_some_and(|record| record.uses_left > 0 && record.expires_at_ms > unix_ms());
-        let former = self.store.joined_worker(node_id).map_err(trouble)?;
+        let former = self.store.joined_worker(node_id).map_err(store_failure)?;
         let former = former.filter(|former| is_valid && former.token == token && !self.nodes.is_connected(node_id));
         let request = former.as_ref().map_or(request, |former| former.request);
         let command = Command::Join(Box::new(JoinCommand {
@@ -157,7 +157,7 @@ impl WorkerRegistry for JoinedWorkers {
             workers_max: self.workers_max,
             expires_at_ms: self.certificate_ends_ms(),
         }));
-        match self.decide(command).await.map_err(trouble)? {
+        match self.decide(command).await.map_err(store_failure)? {
             CommandOutcome::Joined { number, zone } => {
                 tracing::info!(%node_id, zone, token = %token, "worker joined with a token");
                 let worker = JoinedWorker { node_id: node_id.clone(), number, zone };
@@ -175,7 +175,7 @@ impl WorkerRegistry for JoinedWorkers {
     async fn renew(&self, worker: &JoinedWorker) -> Result<(), JoinRefusal> {
         let (node_id, number) = (worker.node_id.clone(), worker.number);
         let command = Command::RenewWorker { node_id, number, expires_at_ms: self.certificate_ends_ms() };
-        match self.decide(command).await.map_err(|error| JoinRefusal::Trouble(error.to_string()))? {
+        match self.decide(command).await.map_err(|error| JoinRefusal::Unavailable(error.to_string()))? {
             CommandOutcome::Done => Ok(()),
             _ => Err(JoinRefusal::NotMember(worker.node_id.clone())),
         }

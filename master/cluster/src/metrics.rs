@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 /// The maximum number of workers with their own metrics, at ten lines each. The others appear only in the totals.
-pub const NODES_EXPORTED_MAX: usize = 1_000;
+const NODES_EXPORTED_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub struct NodesCollector {
@@ -38,8 +38,8 @@ impl Collector for NodesCollector {
         }
         let by_state = by_state.into_iter().map(|((role, state), count)| ([("role", role), ("state", state)], count));
         gauges(encoder, "quipu_nodes", "Nodes, by role and state", by_state)?;
-        let rivals = i64::try_from(self.nodes.rivals().len()).unwrap_or(i64::MAX);
-        gauge(encoder, "quipu_rival_masters", "Masters with this cluster id that lead a different job log", rivals)?;
+        let conflicts = i64::try_from(self.nodes.conflicts().len()).unwrap_or(i64::MAX);
+        gauge(encoder, "quipu_rival_masters", "Masters with this cluster id that lead a different job log", conflicts)?;
         let has_leader = i64::from(self.nodes.has_leader());
         gauge(encoder, "quipu_leader_known", "Whether this master can reach a leader", has_leader)?;
         let workers: Vec<&NodeView> = nodes
@@ -119,7 +119,7 @@ fn role_name(role: Role) -> &'static str {
 }
 
 pub struct LinkCollector {
-    /// A link that has been stopped is no longer exported.
+    /// A weak reference, so that a stopped link's metrics are no longer exported.
     pub link: Weak<MasterLink>,
 }
 

@@ -3,8 +3,9 @@
 //!
 //! Departed nodes stay listed for a while, in memory only: a restarted master does not know them.
 
+use crate::conflicts::ConflictingMaster;
 use crate::leadership::{Lead, Leadership};
-use crate::rivals::Rival;
+use parking_lot::Mutex;
 use quipu_api::detail::{NODES_REPORTED_MAX, StorageFaultView};
 use quipu_api::service::{BreakerState, Code, NodeState, NodeView, ServiceError};
 use quipu_master_store::sequencer::unix_ms;
@@ -13,8 +14,8 @@ use quipu_net::wire::Hello;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::ids::{NodeId, Role};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Weight of the newest shard in a worker's measured rate.
 const RATE_WEIGHT: f64 = 0.2;
@@ -38,7 +39,7 @@ pub struct NodeTable {
     nodes: Mutex<BTreeMap<NodeId, NodeView>>,
     /// How long a departed node stays listed, in milliseconds.
     gone_ms: u64,
-    rivals: Mutex<Vec<Rival>>,
+    conflicts: Mutex<Vec<ConflictingMaster>>,
     storage_faults: Mutex<Vec<StorageFaultView>>,
     /// This master's id, and its view of the leadership.
     led: OnceLock<(NodeId, Leadership)>,
@@ -50,7 +51,7 @@ impl Default for NodeTable {
     }
 }
 
-fn become_state(node: &mut NodeView, state: NodeState) {
+fn set_state(node: &mut NodeView, state: NodeState) {
     if node.state != state {
         (node.state, node.since_ms) = (state, unix_ms());
     }
@@ -61,7 +62,7 @@ impl NodeTable {
         Self {
             nodes: Mutex::default(),
             gone_ms,
-            rivals: Mutex::default(),
+            conflicts: Mutex::default(),
             storage_faults: Mutex::default(),
             shard_us: AtomicU64::new(0),
             led: OnceLock::new(),
@@ -70,12 +71,12 @@ impl NodeTable {
 
     /// Starts tracking `leadership`, so that the leader is marked in the list.
     pub fn follow(&self, me: NodeId, leadership: Leadership) {
-        // A second call would set the same value.
+        // Ignore a second call, which would set the same value.
         let _ = self.led.set((me, leadership));
     }
 
     /// Returns whether this master can reach a leader. A single master always can.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.led.get().is_none() || self.leader().is_some()
     }
 
@@ -88,17 +89,13 @@ impl NodeTable {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeView>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn all(&self) -> Vec<NodeView> {
         self.all_at(unix_ms())
     }
 
     /// Returns the nodes at `now_ms`, after forgetting those that departed more than `gone_ms` ago.
     fn all_at(&self, now_ms: u64) -> Vec<NodeView> {
-        let (leader, mut nodes) = (self.leader(), self.lock());
+        let (leader, mut nodes) = (self.leader(), self.nodes.lock());
         nodes.retain(|_, node| !node.state.is_gone() || now_ms.saturating_sub(node.since_ms) < self.gone_ms);
         let faults = self.storage_faults();
         let shown = |node: &NodeView| {
@@ -114,7 +111,7 @@ impl NodeTable {
 
     /// Removes a departed node.
     pub fn forget(&self, id: &NodeId) -> Result<(), ServiceError> {
-        let mut nodes = self.lock();
+        let mut nodes = self.nodes.lock();
         match nodes.get(id).map(|node| node.state) {
             Some(state) if state.is_gone() => {
                 nodes.remove(id);
@@ -131,30 +128,30 @@ impl NodeTable {
         }
     }
 
-    /// Returns the masters of this cluster that lead another store.
-    pub fn rivals(&self) -> Vec<Rival> {
-        self.rivals.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns the masters of this cluster that lead a separate store.
+    pub fn conflicts(&self) -> Vec<ConflictingMaster> {
+        self.conflicts.lock().clone()
     }
 
-    pub fn set_rivals(&self, rivals: Vec<Rival>) {
-        *self.rivals.lock().unwrap_or_else(PoisonError::into_inner) = rivals;
+    pub(crate) fn set_conflicts(&self, conflicts: Vec<ConflictingMaster>) {
+        *self.conflicts.lock() = conflicts;
     }
 
     pub fn storage_faults(&self) -> Vec<StorageFaultView> {
-        self.storage_faults.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.storage_faults.lock().clone()
     }
 
     pub fn set_storage_faults(&self, mut faults: Vec<StorageFaultView>) {
         faults.truncate(NODES_REPORTED_MAX);
-        let mut shown = self.storage_faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.storage_faults.lock();
         for StorageFaultView { node_id, path, problem } in faults.iter().filter(|fault| !shown.contains(fault)) {
             tracing::warn!(%node_id, path, problem, "worker cannot use shared storage, and gets no shards that need it");
         }
         *shown = faults;
     }
 
-    pub fn is_connected(&self, id: &NodeId) -> bool {
-        self.lock().get(id).is_some_and(|node| matches!(node.state, NodeState::Up | NodeState::Draining))
+    pub(crate) fn is_connected(&self, id: &NodeId) -> bool {
+        self.nodes.lock().get(id).is_some_and(|node| matches!(node.state, NodeState::Up | NodeState::Draining))
     }
 
     /// Returns the term in which this master leads, if it does.
@@ -169,11 +166,11 @@ impl NodeTable {
 
     /// Returns whether any worker is connected and not draining.
     pub fn has_worker(&self) -> bool {
-        self.lock().values().any(|node| node.role == Role::Worker && node.state == NodeState::Up)
+        self.nodes.lock().values().any(|node| node.role == Role::Worker && node.state == NodeState::Up)
     }
 
     fn change(&self, id: &NodeId, change: impl FnOnce(&mut NodeView)) {
-        let mut nodes = self.lock();
+        let mut nodes = self.nodes.lock();
         if !nodes.contains_key(id) && nodes.len() >= NODES_MAX {
             let gone = nodes.values().filter(|node| node.state.is_gone()).min_by_key(|node| node.since_ms);
             match gone.map(|node| node.id.clone()) {
@@ -203,7 +200,7 @@ impl NodeTable {
         change(node);
     }
 
-    /// Notes that gossip has found a node. That makes a master up; a worker is up only once it is linked.
+    /// Records that gossip has found a node. A master is then up; a worker is up only once it is linked.
     pub fn gossiped(&self, seen: &GossipNode) {
         self.change(&seen.id, |node| {
             node.role = seen.role;
@@ -212,29 +209,28 @@ impl NodeTable {
             node.version.clone_from(&seen.version);
             node.gossip = Some(seen.gossip.clone());
             if seen.role == Role::Master {
-                become_state(node, NodeState::Up);
+                set_state(node, NodeState::Up);
             } else if node.state.is_gone() {
-                become_state(node, NodeState::Known);
+                set_state(node, NodeState::Known);
             }
         });
     }
 
-    /// Notes that gossip has lost a node, or that the node has left. That is only a hint: a worker whose link is open
-    /// stays up.
+    /// Records that gossip reports a node as lost or departed. A worker whose link is open stays up.
     pub fn gossiped_down(&self, id: &NodeId, has_left: bool) {
         let gone = if has_left { NodeState::Left } else { NodeState::Lost };
-        let mut nodes = self.lock();
+        let mut nodes = self.nodes.lock();
         if let Some(node) = nodes.get_mut(id)
             && (node.role == Role::Master || node.state == NodeState::Known)
         {
-            become_state(node, gone);
+            set_state(node, gone);
         }
     }
 
     pub fn joined(&self, hello: &Hello) {
         self.change(&hello.node_id, |node| {
             node.role = Role::Worker;
-            become_state(node, NodeState::Up);
+            set_state(node, NodeState::Up);
             node.slots = hello.slots;
             node.zone.clone_from(&hello.zone);
             node.version.clone_from(&hello.version);
@@ -266,7 +262,7 @@ impl NodeTable {
     /// Notes that a worker was refused because it has another version.
     pub fn refused(&self, hello: &Hello, reason: &str) {
         self.change(&hello.node_id, |node| {
-            become_state(node, NodeState::Known);
+            set_state(node, NodeState::Known);
             node.slots = hello.slots;
             node.zone.clone_from(&hello.zone);
             node.version.clone_from(&hello.version);
@@ -285,14 +281,14 @@ impl NodeTable {
     }
 
     pub fn draining(&self, id: &NodeId) {
-        self.change(id, |node| become_state(node, NodeState::Draining));
+        self.change(id, |node| set_state(node, NodeState::Draining));
     }
 
     /// Notes that a worker's link is closed. `next` is [`NodeState::Left`] or [`NodeState::Lost`], or
     /// [`NodeState::Known`] if its process has a newer link.
     pub fn unlinked(&self, id: &NodeId, next: NodeState) {
         self.change(id, |node| {
-            become_state(node, next);
+            set_state(node, next);
             node.leased = 0;
             (node.breaker, node.note) = (BreakerState::Closed, None);
             (node.cpu_pressure, node.memory_pressure, node.memory_available_bytes) = (None, None, None);
@@ -300,12 +296,12 @@ impl NodeTable {
     }
 
     /// Marks all workers as unlinked, because their links ended with the dispatcher. Live workers reconnect to the next
-    /// one, possibly on another master; the rest must not be listed as up when this master leads again.
+    /// dispatcher, possibly on another master; the other workers must not be listed as up when this master leads again.
     pub fn unlink_all(&self) {
         self.set_storage_faults(Vec::new());
         let is_linked =
             |node: &&NodeView| node.role == Role::Worker && matches!(node.state, NodeState::Up | NodeState::Draining);
-        let linked: Vec<NodeId> = self.lock().values().filter(is_linked).map(|node| node.id.clone()).collect();
+        let linked: Vec<NodeId> = self.nodes.lock().values().filter(is_linked).map(|node| node.id.clone()).collect();
         for id in linked {
             self.unlinked(&id, NodeState::Known);
         }
@@ -382,10 +378,10 @@ mod tests {
     fn only_departed_node_can_be_forgotten() {
         let table = NodeTable::default();
         let id = seen(&table, "a", Role::Worker);
-        assert_eq!(table.forget(&id).expect_err("it is there").code, "node_is_there");
+        assert_eq!(table.forget(&id).expect_err("the node has not departed").code, "node_is_there");
         table.unlinked(&id, NodeState::Lost);
         table.forget(&id).expect("forgotten");
-        assert_eq!(table.forget(&id).expect_err("it is not known").code, "unknown_node");
+        assert_eq!(table.forget(&id).expect_err("the node is unknown").code, "unknown_node");
         // Late gossip does not add the node again.
         table.gossiped_down(&id, false);
         assert_eq!(table.all(), []);

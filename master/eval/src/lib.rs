@@ -25,7 +25,7 @@ mod tests;
 use cache::{Caches, FormulaKey, Notes, ValueKey, outcome_bytes};
 use pool::{Pool, PoolTask};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Evaluated, Outcome, VARIABLES_MAX};
-use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
+use quipu_api::service::{Code, ErrorKind, FormulaPosition, ServiceError};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
 use quipu_calc::render::EvalFailure;
 use quipu_master_access::permits::NamespacePermits;
@@ -206,7 +206,7 @@ impl EvalEngine {
     pub async fn check(self: &Arc<Self>, payer: Payer<'_>, request: CheckRequest) -> Result<CheckAnswer, ServiceError> {
         let deadline = Instant::now() + Duration::from_millis(self.config.limits.eval_deadline_ms);
         // The cost of building the intermediate representation is not known in advance, so always use the pool.
-        self.in_pool(payer, deadline, move |engine, _| Some(CheckAnswer::of(&request, &engine.config.limits.formula)))
+        self.in_pool(payer, deadline, move |engine, _| Some(CheckAnswer::new(&request, &engine.config.limits.formula)))
             .await
     }
 
@@ -331,7 +331,7 @@ impl EvalEngine {
         };
         let shared = &*request.variables.0;
         match &request.subject {
-            EvalSubject::One(text) => Some(vec![price(text, Names::of(shared, &[]), 1)?]),
+            EvalSubject::One(text) => Some(vec![price(text, Names::new(shared, &[]), 1)?]),
             EvalSubject::Rows(text, columns) => {
                 let is_plain = |values: &[Scalar]| values.iter().all(|own| is_scalar(own) && is_alike(own, &values[0]));
                 if !columns.iter().all(|(_, values)| is_plain(values)) {
@@ -343,7 +343,7 @@ impl EvalEngine {
                 .iter()
                 .map(|one| {
                     let own = &*one.variables.0;
-                    all_scalars(own).then(|| price(&one.formula, Names::of(shared, own), 1))?
+                    all_scalars(own).then(|| price(&one.formula, Names::new(shared, own), 1))?
                 })
                 .collect(),
         }
@@ -371,7 +371,7 @@ impl EvalEngine {
         };
         match &request.subject {
             EvalSubject::One(text) => {
-                if let Some(one) = self.one(text, parsed.next(), shared, Names::of(shared, &[]), request) {
+                if let Some(one) = self.one(text, parsed.next(), shared, Names::new(shared, &[]), request) {
                     push(done, 0, one);
                 }
             }
@@ -386,13 +386,15 @@ impl EvalEngine {
                         }
                     }
                     let own = &*one.variables.0;
-                    let variables = match (shared.is_empty(), own.is_empty()) {
-                        (true, _) => Cow::Borrowed(own),
-                        (_, true) => Cow::Borrowed(shared),
+                    let variables = if shared.is_empty() {
+                        Cow::Borrowed(own)
+                    } else if own.is_empty() {
+                        Cow::Borrowed(shared)
+                    } else {
                         // If a name occurs twice, the last one counts.
-                        _ => Cow::Owned([shared, own].concat()),
+                        Cow::Owned([shared, own].concat())
                     };
-                    let names = Names::of(shared, own);
+                    let names = Names::new(shared, own);
                     let Some(one) = self.one(&one.formula, parsed.next(), &variables, names, request) else { return };
                     answer_bytes += push(done, index, one);
                 }
@@ -414,7 +416,9 @@ impl EvalEngine {
                     }
                     for ((_, value), (_, values)) in variables[shared.len()..].iter_mut().zip(columns) {
                         // The formula is checked for the types of each row, as if that were sent alone.
-                        formula.take_if(|_| !is_alike(value, &values[row]));
+                        if !is_alike(value, &values[row]) {
+                            formula = None;
+                        }
                         value.clone_from(&values[row]);
                     }
                     let names = Names { shared, own: &[], columns, row };
@@ -469,7 +473,7 @@ impl EvalEngine {
     fn parse(&self, text: &str, names: Names<'_>, request: &PreparedRequest, key: FormulaKey) -> Parsed {
         add(&self.counters.formula_misses, 1);
         let (limits, policy) = (&self.config.limits.formula, &request.symbols);
-        let definitions = request.definitions.get_or_init(|| Definitions::of_policy(policy, limits, &[]));
+        let definitions = request.definitions.get_or_init(|| Definitions::from_policy(policy, limits, &[]));
         let formula = Formula::parse_with(text, limits, definitions.as_ref().map_err(Clone::clone)?)?;
         let policy = SymbolPolicy { definitions: Vec::new(), ..policy.clone() };
         let mut symbols = Symbols { policy, ..Symbols::default() };
@@ -586,7 +590,7 @@ struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    fn of(shared: &'a [(String, Scalar)], own: &'a [(String, Scalar)]) -> Self {
+    fn new(shared: &'a [(String, Scalar)], own: &'a [(String, Scalar)]) -> Self {
         Self { shared, own, columns: &[], row: 0 }
     }
 
@@ -642,7 +646,7 @@ fn too_long() -> EvalFailure {
 /// Converts a formula's failure into the error of a single-formula request.
 pub fn failure_error(formula: &str, failure: EvalFailure) -> ServiceError {
     let kind = if failure.is_refusal() { ErrorKind::Invalid } else { ErrorKind::Evaluation };
-    let place = failure.line.zip(failure.column);
-    let place = place.map(|(line, column)| Place { formula: formula.to_owned(), line, column });
-    ServiceError { kind, code: failure.code, message: failure.message, place, retry_after_s: None }
+    let position = failure.line.zip(failure.column);
+    let position = position.map(|(line, column)| FormulaPosition { formula: formula.to_owned(), line, column });
+    ServiceError { kind, code: failure.code, message: failure.message, place: position, retry_after_s: None }
 }

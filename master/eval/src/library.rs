@@ -2,6 +2,7 @@
 //! memory for admission. Admission copies the definitions that a job calls into its spec, so later changes do not
 //! affect the job.
 
+use parking_lot::RwLock;
 use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::formula::{Definitions, FunctionLibrary, add_needed, defined_name};
@@ -16,19 +17,19 @@ use quipu_node::config::LimitsConfig;
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::evaluation::FormulaLimits;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use tokio::sync::Mutex;
 
 /// The maximum length in bytes of a function's note.
 const NOTE_BYTES_MAX: usize = 1024;
-/// A namespace may use at most one part in this many of the limit on functions, so that it leaves some to others.
+/// A namespace may have at most the limit on functions divided by this, so that some remain for other namespaces.
 const NAMESPACE_PART: usize = 2;
 
 /// The functions of each namespace, and the cluster-wide ones.
 #[derive(Debug, Default)]
 pub struct LibraryTable {
     /// The cluster-wide functions from the configuration.
-    of_all: FunctionLibrary,
+    global: FunctionLibrary,
     namespaces: RwLock<BTreeMap<Namespace, Own>>,
     /// A lock held from the check of a change until it is recorded, so that no other change invalidates the check.
     changing: Mutex<()>,
@@ -44,8 +45,8 @@ struct Own {
 }
 
 impl LibraryTable {
-    pub fn new(of_all: FunctionLibrary, records: Vec<FunctionRecord>) -> Self {
-        let table = Self { of_all, ..Self::default() };
+    pub fn new(global: FunctionLibrary, records: Vec<FunctionRecord>) -> Self {
+        let table = Self { global, ..Self::default() };
         let functions = records.into_iter().map(|record| (record.namespace.clone(), record.name.clone(), Some(record)));
         table.change(functions.collect());
         table
@@ -59,7 +60,7 @@ impl LibraryTable {
     }
 
     fn change(&self, functions: Vec<(Namespace, String, Option<FunctionRecord>)>) {
-        let mut namespaces = self.namespaces.write().unwrap_or_else(PoisonError::into_inner);
+        let mut namespaces = self.namespaces.write();
         let mut changed = Vec::new();
         for (namespace, name, record) in functions {
             let own = namespaces.entry(namespace.clone()).or_default();
@@ -79,12 +80,8 @@ impl LibraryTable {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Namespace, Own>> {
-        self.namespaces.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn has_own(&self, namespace: &Namespace) -> bool {
-        self.read().contains_key(namespace)
+        self.namespaces.read().contains_key(namespace)
     }
 
     /// Adds to `definitions` the library functions that `formulas` call and that are not defined yet. The namespace's
@@ -95,13 +92,13 @@ impl LibraryTable {
         definitions: &mut Vec<String>,
         formulas: impl Iterator<Item = &'f str>,
     ) {
-        let own = self.read().get(namespace).map(|own| Arc::clone(&own.library)).unwrap_or_default();
-        add_needed(definitions, &[&own, &self.of_all], formulas);
+        let own = self.namespaces.read().get(namespace).map(|own| Arc::clone(&own.library)).unwrap_or_default();
+        add_needed(definitions, &[&own, &self.global], formulas);
     }
 
     /// Returns the functions of a namespace, or of all namespaces, ordered by name.
     pub fn all(&self, namespace: Option<&Namespace>) -> Vec<FunctionView> {
-        let namespaces = self.read();
+        let namespaces = self.namespaces.read();
         let seen = namespaces.iter().filter(|(owner, _)| namespace.is_none_or(|wanted| wanted == *owner));
         seen.flat_map(|(_, own)| own.records.values().map(view_of)).collect()
     }
@@ -140,11 +137,11 @@ impl LibraryTable {
             texts.insert(name.clone(), definition);
             names.push(name);
         }
-        self.check_room(&namespace, &texts, limits)?;
+        self.check_limits(&namespace, &texts, limits)?;
         let formula_limits = limits.formula.clone();
         self.check(texts.clone(), &formula_limits).await?;
         let is_known = |name: &String| {
-            let namespaces = self.read();
+            let namespaces = self.namespaces.read();
             let known = namespaces.get(&namespace).and_then(|own| own.records.get(name));
             known.is_some_and(|known| known.definition == texts[name] && known.note == note)
         };
@@ -162,7 +159,7 @@ impl LibraryTable {
         if !commands.is_empty() {
             store.decide(commands).await.map_err(store_error)?;
         }
-        let namespaces = self.read();
+        let namespaces = self.namespaces.read();
         let records = namespaces.get(&namespace).map(|own| &own.records);
         Ok(names.iter().filter_map(|name| records?.get(name).map(view_of)).collect())
     }
@@ -176,7 +173,7 @@ impl LibraryTable {
         name: &str,
     ) -> Result<FunctionView, ServiceError> {
         let _one = self.changing.lock().await;
-        let known = self.read().get(namespace).and_then(|own| own.records.get(name)).map(view_of);
+        let known = self.namespaces.read().get(namespace).and_then(|own| own.records.get(name)).map(view_of);
         let Some(known) = known else { return Err(unknown_function(namespace, name)) };
         let mut texts = self.texts(namespace);
         texts.remove(name);
@@ -193,12 +190,12 @@ impl LibraryTable {
 
     /// Returns the definitions of a namespace, keyed by name.
     fn texts(&self, namespace: &Namespace) -> BTreeMap<String, String> {
-        let namespaces = self.read();
+        let namespaces = self.namespaces.read();
         let records = namespaces.get(namespace).into_iter().flat_map(|own| &own.records);
         records.map(|(name, record)| (name.clone(), record.definition.clone())).collect()
     }
 
-    fn check_room(
+    fn check_limits(
         &self,
         namespace: &Namespace,
         texts: &BTreeMap<String, String>,
@@ -206,7 +203,7 @@ impl LibraryTable {
     ) -> Result<(), ServiceError> {
         let refuse = |message| Err(ServiceError::new(Code::TooManyFunctions, message));
         let (mut count, mut bytes) = (texts.len(), texts.values().map(String::len).sum::<usize>() as u64);
-        for (_, own) in self.read().iter().filter(|(owner, _)| *owner != namespace) {
+        for (_, own) in self.namespaces.read().iter().filter(|(owner, _)| *owner != namespace) {
             count += own.records.len();
             bytes += own.records.values().map(|record| record.definition.len() as u64).sum::<u64>();
         }
@@ -236,10 +233,10 @@ impl LibraryTable {
     /// arguments.
     async fn check(&self, texts: BTreeMap<String, String>, limits: &FormulaLimits) -> Result<(), ServiceError> {
         let mut definitions: Vec<String> = texts.values().cloned().collect();
-        add_needed(&mut definitions, &[&self.of_all], std::iter::empty());
+        add_needed(&mut definitions, &[&self.global], std::iter::empty());
         let limits = limits.clone();
         let check = move || {
-            let refuse = |code, message| ServiceError::new(code, message).of_kind(ErrorKind::Invalid);
+            let refuse = |code, message| ServiceError::new(code, message).with_kind(ErrorKind::Invalid);
             let parsed =
                 Definitions::parse(&definitions, &limits, &[]).map_err(|error| refuse(error.code, error.message))?;
             let odd = texts.keys().find(|name| !parsed.names().any(|known| known == *name));
@@ -272,11 +269,10 @@ mod tests {
 
     async fn with_table() -> (Arc<LibraryTable>, tempfile::TempDir, Store) {
         let table = Arc::new(LibraryTable::new(FunctionLibrary::read("half(x) = x / 2"), Vec::new()));
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let observer = Arc::clone(&table);
-        let store =
-            Opened::on_disk(folder.path()).expect("opens").start(Arc::new(move |changes| observer.apply(changes)));
-        (table, folder, store.expect("starts"))
+        let store = Opened::on_disk(dir.path()).expect("opens").start(Arc::new(move |changes| observer.apply(changes)));
+        (table, dir, store.expect("starts"))
     }
 
     fn new(definitions: &[&str]) -> NewFunctions {
@@ -286,7 +282,7 @@ mod tests {
     #[tokio::test]
     async fn changes_keep_library_consistent() {
         let limits = LimitsConfig { library_functions_max: 6, ..LimitsConfig::default() };
-        let (table, _folder, store) = with_table().await;
+        let (table, _dir, store) = with_table().await;
         let add = async |definitions: &[&str]| {
             let added = table.add(&store, &limits, &Caller::cluster(), new(definitions)).await;
             added
@@ -294,12 +290,16 @@ mod tests {
                 .map_err(|error| error.code)
         };
         assert_eq!(add(&["f(x) = g(x) + half(x)", "g(x) = 1"]).await, Ok(vec![1, 1]));
-        assert_eq!(add(&["g(x) = 1", "f(x) = g(x)"]).await, Ok(vec![1, 2]), "what is the same stays");
+        assert_eq!(add(&["g(x) = 1", "f(x) = g(x)"]).await, Ok(vec![1, 2]), "an unchanged function keeps its version");
         assert_eq!(add(&["g(x, y) = 1"]).await, Err(Code::WrongArgumentCount.into()), "f calls it with one");
         assert_eq!(add(&["g(x) = f(x)"]).await, Err(Code::BadFunction.into()), "they would call each other");
         assert_eq!(add(&["h(x) = none(x)"]).await, Err(Code::UnknownFunction.into()));
         assert_eq!(add(&["/* h */ h(x) = 1"]).await, Err(Code::BadFunction.into()));
-        assert_eq!(add(&["a(x) = 1", "b(x) = 1"]).await, Err(Code::TooManyFunctions.into()), "half is for others");
+        assert_eq!(
+            add(&["a(x) = 1", "b(x) = 1"]).await,
+            Err(Code::TooManyFunctions.into()),
+            "a namespace gets half of the limit"
+        );
         let namespace = Namespace::default();
         let remove = async |name: &str| {
             table.remove(&store, &limits, &namespace, name).await.map(|old| old.version).map_err(|error| error.code)
@@ -313,7 +313,7 @@ mod tests {
     #[tokio::test]
     async fn namespace_function_shadows_global_one() {
         let limits = LimitsConfig::default();
-        let (table, _folder, store) = with_table().await;
+        let (table, _dir, store) = with_table().await;
         let namespace: Namespace = "a".parse().expect("a name");
         let half = NewFunctions { namespace: namespace.clone(), ..new(&["half(x) = x * 0.5"]) };
         table.add(&store, &limits, &Caller::cluster(), half).await.expect("added");

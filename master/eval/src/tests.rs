@@ -291,7 +291,7 @@ struct Panics;
 
 impl PoolTask for Panics {
     fn run(&mut self, _: Instant) -> bool {
-        panic!("told to panic")
+        panic!("injected panic")
     }
 
     fn refuse(self: Box<Self>) {}
@@ -355,7 +355,7 @@ async fn failure_error_keeps_position() {
     ] {
         let outcome = evaluate(&engine(), EvalRequest::one(formula, Default::default())).await.unwrap().pop().unwrap();
         let error = failure_error(formula, outcome.unwrap_err());
-        assert_eq!((error.kind, error.place.map(|place| place.column)), (kind, column), "{formula}");
+        assert_eq!((error.kind, error.place.map(|position| position.column)), (kind, column), "{formula}");
     }
 }
 

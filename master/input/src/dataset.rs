@@ -6,14 +6,14 @@ use super::table_index::{IndexProgress, PulledShard, TableIndex, TableLocation, 
 use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
 use quipu_calc::table::{TableError, TableFile};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectError, ObjectStores};
-use quipu_spec::dataset::{ByteRanges, Dataset, PartPlace, TablePart};
+use quipu_spec::dataset::{ByteRanges, Dataset, PartLocation, TablePart};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A shorter table is indexed by the master in less time than a stage takes.
+/// The minimum size of a table that workers index. The master indexes a smaller one faster than a stage would.
 const WORKERS_BYTES_MIN: u64 = 4 << 20;
 /// Maximum number of objects checked while a client waits. Each takes one request.
 const OBJECTS_CHECKED_MAX: usize = 100;
@@ -22,7 +22,7 @@ const OBJECTS_CHECKED_MAX: usize = 100;
 #[derive(Debug)]
 pub enum RowIndex {
     File(Box<TableIndex>),
-    /// Workers pull the list of their pieces, wherever the bytes are.
+    /// A table of several files. Workers pull the list of their byte ranges, wherever the files are stored.
     Dataset(Box<DatasetIndex>),
 }
 
@@ -80,9 +80,9 @@ impl RowIndex {
         };
         let bytes = |part: &TablePart| match &part.place {
             _ if schema.format.is_columnar() => None,
-            PartPlace::Shared { version, .. } => version.map(|version| version.bytes),
-            PartPlace::Object(object) => Some(object.bytes),
-            PartPlace::Uploaded { .. } => None,
+            PartLocation::Shared { version, .. } => version.map(|version| version.bytes),
+            PartLocation::Object(object) => Some(object.bytes),
+            PartLocation::Uploaded { .. } => None,
         };
         parts.iter().map(bytes).collect()
     }
@@ -143,7 +143,7 @@ impl RowIndex {
 fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
     let (parts, schema, _) = index.table();
     // The master needs the footer of an uploaded part to send its row groups.
-    let has_upload = parts.iter().any(|part| matches!(part.place, PartPlace::Uploaded { .. }));
+    let has_upload = parts.iter().any(|part| matches!(part.place, PartLocation::Uploaded { .. }));
     let identity = (schema.format.is_columnar() && !has_upload).then(|| dataset_identity(index)).flatten();
     let cached = identity.and_then(|identity| ROW_COUNTS.get(&identity)).inspect(|parts| index.adopt(parts, &[]));
     let built = index.build(|rows, last| report(IndexProgress { rows, last }));
@@ -155,12 +155,12 @@ fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) ->
     built.map_err(|error| ServiceError::new(table_code(&error), error.to_string()))
 }
 
-/// Returns the URL of an object that was replaced or removed, among the first ones of a dataset. A job fails when it reads
-/// such an object, so this only finds the failure earlier. Blocks.
+/// Returns the URL of an object that was replaced or removed, checking only a dataset's first objects. A job fails when
+/// it reads such an object, so this only finds the failure earlier. Blocks.
 pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option<&'a str> {
     let objects = dataset.parts.iter().filter_map(|part| match &part.place {
-        PartPlace::Object(object) => Some(object),
-        PartPlace::Shared { .. } | PartPlace::Uploaded { .. } => None,
+        PartLocation::Object(object) => Some(object),
+        PartLocation::Shared { .. } | PartLocation::Uploaded { .. } => None,
     });
     for object in objects.take(OBJECTS_CHECKED_MAX) {
         match stores.head(&object.url) {
@@ -177,29 +177,29 @@ pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option
 #[derive(Debug)]
 pub struct AdmittedParts {
     /// The shared directories of the job's namespace.
-    pub folders: SharedFolders,
-    pub stores: Arc<ObjectStores>,
-    pub upload: Option<Arc<TableFile>>,
+    dirs: SharedDirs,
+    stores: Arc<ObjectStores>,
+    upload: Option<Arc<TableFile>>,
 }
 
 impl AdmittedParts {
     pub fn new(
-        folders: SharedFolders,
+        dirs: SharedDirs,
         stores: Arc<ObjectStores>,
         upload: Option<TableLocation>,
     ) -> Result<Self, ServiceError> {
-        Ok(Self { folders, stores, upload: upload.map(|place| place.open().map(Arc::new)).transpose()? })
+        Ok(Self { dirs, stores, upload: upload.map(|location| location.open().map(Arc::new)).transpose()? })
     }
 }
 
 impl PartOpener for AdmittedParts {
-    fn open(&self, part: &TablePart, _folder: Option<&str>) -> Result<PartBytes, TableError> {
+    fn open(&self, part: &TablePart, _dir: Option<&str>) -> Result<PartBytes, TableError> {
         match part.place {
-            PartPlace::Shared { ref path, version } => {
-                PartBytes::of_file(self.folders.open(None, Path::new(path)).map_err(io::Error::other)?, version)
+            PartLocation::Shared { ref path, version } => {
+                PartBytes::from_file(self.dirs.open(None, Path::new(path)).map_err(io::Error::other)?, version)
             }
-            PartPlace::Object(ref object) => Ok(PartBytes::Ranges(self.stores.open(object))),
-            PartPlace::Uploaded { offset, bytes } => {
+            PartLocation::Object(ref object) => Ok(PartBytes::Ranges(self.stores.open(object))),
+            PartLocation::Uploaded { offset, bytes } => {
                 let upload = self.upload.clone().filter(|file| offset.saturating_add(bytes) <= file.version().bytes);
                 let upload = upload.ok_or_else(|| TableError::Parts("it is not within the upload".into()))?;
                 Ok(PartBytes::Ranges(Arc::new(UploadedBytes { upload, offset, bytes })))
@@ -207,9 +207,9 @@ impl PartOpener for AdmittedParts {
         }
     }
 
-    fn folder(&self, part: &TablePart) -> Option<String> {
-        let PartPlace::Shared { path, .. } = &part.place else { return None };
-        Some(self.folders.folder_of(Path::new(path)).ok()??.to_str()?.to_owned())
+    fn dir(&self, part: &TablePart) -> Option<String> {
+        let PartLocation::Shared { path, .. } = &part.place else { return None };
+        Some(self.dirs.dir_of(Path::new(path)).ok()??.to_str()?.to_owned())
     }
 }
 
@@ -250,7 +250,7 @@ mod tests {
     impl PartOpener for CountingOpener {
         fn open(&self, _: &TablePart, _: Option<&str>) -> Result<PartBytes, TableError> {
             self.0.fetch_add(1, Ordering::Relaxed);
-            PartBytes::of_file(File::open(TABLE)?, None)
+            PartBytes::from_file(File::open(TABLE)?, None)
         }
     }
 
@@ -259,8 +259,8 @@ mod tests {
         let source = Source::file(File::open(TABLE).unwrap()).unwrap();
         let (bytes, schema) = (source.len(), infer_columnar(TableFormat::Parquet, source).unwrap().schema);
         let parts = ["s3://lake/a", "s3://lake/b"].into_iter().zip(etags).map(|(url, etag)| {
-            let place = PartPlace::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
-            TablePart { name: url.into(), place, values: Vec::new(), rewritten: false }
+            let location = PartLocation::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
+            TablePart { name: url.into(), place: location, values: Vec::new(), rewritten: false }
         });
         let (opener, mut last) = (Arc::new(CountingOpener::default()), None);
         let index = DatasetIndex::new(parts.collect(), schema, opener.clone());

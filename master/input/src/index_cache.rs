@@ -6,25 +6,27 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::{DatasetIndex, JoinedPart, PartBytes};
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::TableSchema;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
-/// Enough for 5 billion rows.
+/// The size of the cache of text indexes: enough for 5 billion rows.
 const CACHE_BYTES_MAX: u64 = 32 << 20;
-/// Enough for 200,000 files.
+/// The size of the cache of row counts: enough for 200,000 files.
 const COUNT_BYTES_MAX: u64 = 8 << 20;
-/// File times are coarse, so a file that changed this recently could change again and keep its identity.
+/// The minimum age of a cached file. File times are coarse, so a newer file could change and keep its identity.
 const AGE_MIN: Duration = Duration::from_secs(2);
 
-/// Identifies one version of a file, with the dialect in which it is read. Unlike the modification time, the change time
-/// cannot be set. Returns `None` if the file may not be cached yet.
+/// Identifies one version of a file, with the dialect in which it is read. Unlike the modification time, the change
+/// time cannot be set. Returns `None` if the file may not be cached yet.
 pub(crate) fn file_identity(file: &TableFile, schema: &TableSchema) -> Option<blake3::Hash> {
     let facts = file.file().metadata().ok()?;
     let changed = Duration::new(facts.ctime().try_into().ok()?, facts.ctime_nsec().try_into().ok()?);
-    ((SystemTime::UNIX_EPOCH + changed).elapsed().ok()? >= AGE_MIN).then_some(())?;
+    if (SystemTime::UNIX_EPOCH + changed).elapsed().ok()? < AGE_MIN {
+        return None;
+    }
     let identity = ("file", file.path(), facts.ino(), facts.len(), changed, schema.format, schema.delimiter);
     Some(blake3::hash(&postcard::to_stdvec(&identity).ok()?))
 }
@@ -37,7 +39,7 @@ pub(crate) fn dataset_identity(index: &DatasetIndex) -> Option<blake3::Hash> {
     hasher.update(&postcard::to_stdvec(&("dataset", schema.format, schema.delimiter, names)).ok()?);
     for part in parts {
         hasher.update(&postcard::to_stdvec(&(&part.place, part.values.len())).ok()?);
-        if matches!(part.place, PartPlace::Shared { .. })
+        if matches!(part.place, PartLocation::Shared { .. })
             && let PartBytes::File(file) = opener.open(part, None).ok()?
         {
             hasher.update(file_identity(&file, schema)?.as_bytes());

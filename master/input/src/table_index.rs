@@ -4,6 +4,7 @@
 use super::assembly::IndexAssembly;
 use super::index_cache::file_identity;
 use super::uploads::ArrivingTable;
+use parking_lot::RwLock;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Packing, ShardColumns, Source};
 use quipu_calc::table::dataset::range_index::BlockStart;
@@ -18,7 +19,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
@@ -38,7 +39,7 @@ pub struct IndexProgress {
 pub struct TableLocation {
     pub path: PathBuf,
     /// The directory that the path must not escape through a symbolic link.
-    pub folder: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
     /// The version that the job was submitted with, if other processes may write to the file.
     pub version: Option<FileVersion>,
 }
@@ -47,8 +48,8 @@ impl TableLocation {
     /// Opens the file as it was when its job was submitted.
     pub fn open(&self) -> Result<TableFile, ServiceError> {
         let name = name_of(&self.path);
-        let file = match &self.folder {
-            Some(folder) => open_below(folder, &self.path).map_err(|error| shared_file_error(&error))?,
+        let file = match &self.dir {
+            Some(dir) => open_below(dir, &self.path).map_err(|error| shared_file_error(&error))?,
             None => File::open(&self.path).map_err(|error| table_error(&name, &error.into()))?,
         };
         TableFile::new(name.clone(), file, self.version).map_err(|error| table_error(&name, &error))
@@ -95,7 +96,7 @@ impl PulledShard {
 
 #[derive(Debug)]
 pub struct TableIndex {
-    place: TableLocation,
+    location: TableLocation,
     schema: TableSchema,
     blocks: RwLock<Blocks>,
     /// The open file of a columnar table. Its footer has the number of rows.
@@ -122,10 +123,10 @@ fn exactly_at(offset: &u64) -> BlockStart {
 
 impl TableIndex {
     /// Creates an empty index; [`Self::build`] reads the file.
-    pub fn new(place: TableLocation, schema: TableSchema) -> Self {
+    pub fn new(location: TableLocation, schema: TableSchema) -> Self {
         let (blocks, file) = (RwLock::default(), OnceLock::new());
         Self {
-            place,
+            location,
             schema,
             blocks,
             file,
@@ -136,40 +137,40 @@ impl TableIndex {
     }
 
     /// Creates an empty index for a text upload that is still arriving.
-    pub fn of_arriving(upload: ArrivingTable, schema: TableSchema) -> Self {
+    pub fn from_arriving(upload: ArrivingTable, schema: TableSchema) -> Self {
         let path = upload.path.clone();
-        Self { arriving: Some(upload), ..Self::new(TableLocation { path, folder: None, version: None }, schema) }
+        Self { arriving: Some(upload), ..Self::new(TableLocation { path, dir: None, version: None }, schema) }
     }
 
-    pub fn place(&self) -> &TableLocation {
-        &self.place
+    pub fn location(&self) -> &TableLocation {
+        &self.location
     }
 
     /// Measures the memory that [`Self::build`] allocates up front; the rest grows gradually. Read errors are ignored
     /// here, because `build` reports them.
-    pub fn measure(&self) {
+    pub(crate) fn measure(&self) {
         if self.schema.format.is_columnar() {
             self.footer_bytes.store(self.opened_bytes().unwrap_or(0), Ordering::Relaxed);
         }
     }
 
     fn opened_bytes(&self) -> Option<u64> {
-        let source = Source::file(self.place.open().ok()?.file().try_clone().ok()?).ok()?;
+        let source = Source::file(self.location.open().ok()?.file().try_clone().ok()?).ok()?;
         ColumnarFile::opened_bytes(self.schema.format, &source).ok()
     }
 
     /// Returns the approximate memory use of the index.
-    pub fn memory_bytes(&self) -> u64 {
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let blocks = self.blocks.read();
         size_of_val(&*blocks.starts) as u64 + self.footer_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the number of rows whose offsets are known.
-    pub fn rows_known(&self) -> u64 {
+    pub(crate) fn rows_known(&self) -> u64 {
         if let Some(file) = self.file.get() {
             return file.rows();
         }
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        let blocks = self.blocks.read();
         match blocks.end {
             Some(_) => blocks.rows,
             None => (blocks.starts.len() as u64).saturating_sub(1) * BLOCK_ROWS,
@@ -177,17 +178,17 @@ impl TableIndex {
     }
 
     /// Makes [`Self::build`] return early.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
     /// Reads the file and reports rows as their offsets become known. Blocks. Fails if the file can't be read or a
     /// record exceeds the limit; the message names the file and the row. A fully indexed file is not read again.
-    pub fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+    pub(crate) fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         if let Some(upload) = &self.arriving {
             return self.follow(upload, report);
         }
-        let table = self.place.open()?;
+        let table = self.location.open()?;
         let built = if self.schema.format.is_columnar() {
             self.open_columns(&table, report)
         } else {
@@ -199,23 +200,23 @@ impl TableIndex {
 
     /// Whether all rows of a text file are known.
     pub(crate) fn is_built(&self) -> bool {
-        self.blocks.read().unwrap_or_else(PoisonError::into_inner).end.is_some()
+        self.blocks.read().end.is_some()
     }
 
     /// Returns the length of the file, if it is a shared text file.
     pub(crate) fn shared_text_bytes(&self) -> Option<u64> {
-        if self.schema.format.is_columnar() { None } else { self.place.version.map(|version| version.bytes) }
+        if self.schema.format.is_columnar() { None } else { self.location.version.map(|version| version.bytes) }
     }
 
     /// Checks the header, and returns the file's key in the cache of indexes. Blocks.
     pub(crate) fn identity(&self) -> Result<Option<blake3::Hash>, ServiceError> {
-        let table = self.place.open()?;
+        let table = self.location.open()?;
         table.check_columns(&self.schema).map_err(|error| table_error(table.path(), &error))?;
         Ok(file_identity(&table, &self.schema))
     }
 
     pub(crate) fn adopt(&self, assembly: &IndexAssembly) {
-        let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.write();
         let known = blocks.starts.len();
         blocks.starts.extend_from_slice(assembly.blocks().get(known..).unwrap_or_default());
         if let Some(rows) = assembly.rows() {
@@ -224,17 +225,21 @@ impl TableIndex {
     }
 
     fn read_file(&self, table: &TableFile, report: impl FnMut(IndexProgress)) -> Result<(), TableError> {
-        if self.place.version.is_some() {
+        if self.location.version.is_some() {
             table.check_columns(&self.schema)?;
         }
-        let read = |buffer: &mut [u8]| match (table.is_complete()?, table.file().read(buffer)) {
-            (true, Ok(0)) => table.check().map(|()| Some(0)),
-            (false, Ok(0)) => {
-                std::thread::sleep(ARRIVAL_PAUSE);
-                Ok(None)
+        let read = |buffer: &mut [u8]| {
+            // Check before reading, because the file may grow and become complete after an empty read.
+            let is_complete = table.is_complete()?;
+            match table.file().read(buffer) {
+                Ok(0) if is_complete => table.check().map(|()| Some(0)),
+                Ok(0) => {
+                    std::thread::sleep(ARRIVAL_PAUSE);
+                    Ok(None)
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
+                read => Ok(Some(read?)),
             }
-            (_, Err(error)) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
-            (_, read) => Ok(Some(read?)),
         };
         self.read_rows(read, report)
     }
@@ -253,7 +258,7 @@ impl TableIndex {
             Ok(len)
         };
         let built = self.read_rows(read, report);
-        built.map_err(|error| broken.unwrap_or_else(|| table_error(&name_of(&self.place.path), &error)))
+        built.map_err(|error| broken.unwrap_or_else(|| table_error(&name_of(&self.location.path), &error)))
     }
 
     /// Indexes the bytes that `read` supplies. `read` returns their number: 0 at the end, or `None` to be called again.
@@ -263,7 +268,7 @@ impl TableIndex {
         mut report: impl FnMut(IndexProgress),
     ) -> Result<(), TableError> {
         let known = {
-            let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+            let blocks = self.blocks.read();
             blocks.end.map(|_| blocks.rows)
         };
         if let Some(rows) = known {
@@ -277,7 +282,7 @@ impl TableIndex {
             let Some(len) = read(&mut buffer)? else { continue };
             if len == 0 {
                 let RecordIndex { blocks, records, bytes } = indexer.finish()?;
-                *self.blocks.write().unwrap_or_else(PoisonError::into_inner) =
+                *self.blocks.write() =
                     Blocks { starts: blocks.iter().map(exactly_at).collect(), end: Some(bytes), rows: records };
                 report(IndexProgress { rows: records, last: true });
                 return Ok(());
@@ -287,7 +292,7 @@ impl TableIndex {
             // The bytes of a block are known when the next one begins.
             let whole = (found.len() as u64).saturating_sub(1) * BLOCK_ROWS;
             if whole > known {
-                let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+                let mut blocks = self.blocks.write();
                 // Another pass may be further ahead: a new one starts after a hold, and with each new dispatcher.
                 if let Some(new) = found.get(blocks.starts.len()..) {
                     blocks.starts.extend(new.iter().map(exactly_at));
@@ -311,7 +316,7 @@ impl TableIndex {
 
     /// Returns the number of bytes that a worker pulls for `shard` if it can't open the file. The shard's rows must be
     /// aligned as for [`Self::range`].
-    pub fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
+    pub(crate) fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
         match self.file.get() {
             Some(file) => Some(shard.packing(file).bytes()),
             None => self.range(shard.first_row, shard.rows).map(|[start, end]| end.offset - start.offset),
@@ -320,7 +325,7 @@ impl TableIndex {
 
     /// Reads up to `len` bytes of the shard's input, starting at `offset`. Blocks. Fails if the file can't be read, or
     /// the rows' offset is not known.
-    pub fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         if let Some(file) = self.file.get() {
             return shard.packing(file).read(file.source(), offset, len);
         }
@@ -331,7 +336,7 @@ impl TableIndex {
         let mut out = vec![0; left.min(len)];
         match &self.arriving {
             Some(upload) => upload.file().read_exact_at(&mut out, first + offset)?,
-            None => File::open(&self.place.path)?.read_exact_at(&mut out, first + offset)?,
+            None => File::open(&self.location.path)?.read_exact_at(&mut out, first + offset)?,
         }
         Ok(out)
     }
@@ -343,7 +348,7 @@ impl TableIndex {
             // The worker finds the rows in the file.
             return self.file.get().map(|file| [exactly_at(&0), exactly_at(&file.bytes())]);
         }
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        let blocks = self.blocks.read();
         let start = *blocks.starts.get(usize::try_from(first_row / BLOCK_ROWS).ok()?)?;
         let next_block = usize::try_from((first_row + rows).div_ceil(BLOCK_ROWS)).ok()?;
         let end = match blocks.starts.get(next_block) {
@@ -372,25 +377,25 @@ mod tests {
         std::fs::write(file.path(), "x\n".to_owned() + &"1\n".repeat(rows as usize)).expect("written");
         let column = TableColumn::new("x", "x", ColumnType::Int);
         let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: vec![column], arrow: None };
-        let place = TableLocation { path: file.path().to_owned(), folder: None, version: None };
-        let index = TableIndex::new(place, schema);
+        let location = TableLocation { path: file.path().to_owned(), dir: None, version: None };
+        let index = TableIndex::new(location, schema);
         let read = |meanwhile: &dyn Fn()| {
-            let mut told = Vec::new();
+            let mut reports = Vec::new();
             let report = |progress| {
-                if told.is_empty() {
+                if reports.is_empty() {
                     meanwhile();
                 }
-                told.push(progress);
+                reports.push(progress);
             };
             index.build(report).expect("an index");
-            assert_eq!(told.last(), Some(&IndexProgress { rows, last: true }));
+            assert_eq!(reports.last(), Some(&IndexProgress { rows, last: true }));
             assert_eq!(
                 index.range(BLOCK_ROWS, BLOCK_ROWS),
                 Some([2 + 2 * BLOCK_ROWS, 2 + 4 * BLOCK_ROWS].each_ref().map(exactly_at))
             );
-            told.len()
+            reports.len()
         };
         assert!(read(&|| assert!(read(&|| {}) > 1)) > 1, "two passes at once");
-        assert_eq!(read(&|| {}), 1, "all of it is known");
+        assert_eq!(read(&|| {}), 1, "a complete index is reported once");
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// Polling interval for the leadership, which is also checked on every change of the vote.
-pub const PERIOD: Duration = Duration::from_millis(100);
+pub(crate) const PERIOD: Duration = Duration::from_millis(100);
 /// Polling interval while there is no leader.
 const ELECTION_PERIOD: Duration = Duration::from_millis(10);
 
@@ -36,7 +36,7 @@ struct LogView {
 }
 
 /// Holds back a new log until the expected number of masters vote, so that no job is acknowledged with one copy.
-pub struct Forming {
+pub(crate) struct Forming {
     pub expected: u16,
     /// Whether the log is founded with an existing store by this process.
     pub has_own_store: bool,
@@ -52,7 +52,7 @@ impl Forming {
 impl LogView {
     /// Derives the view from Raft's metrics. A leader counts as deposed once no quorum has answered it for `lease`, or
     /// once `silent`, the time since this master heard from it, reaches `lease`.
-    fn of(now: &RaftMetrics<Types>, lease: Duration, silent: Duration) -> Self {
+    fn new(now: &RaftMetrics<Types>, lease: Duration, silent: Duration) -> Self {
         // Until an entry of this term is applied, the tables may lack what the previous leader acknowledged.
         let has_applied = now.last_applied.is_some_and(|last| last.leader_id.term == now.current_term);
         let mut voters = now.membership_config.voter_ids();
@@ -82,7 +82,7 @@ impl LogView {
 
 /// Keeps `lead` up to date, and announces by gossip when this master starts or stops leading. Returns the reason when
 /// the log ends.
-pub async fn follow(
+pub(crate) async fn follow(
     members: Arc<Members>,
     lease: Duration,
     mut forming: Option<Forming>,
@@ -95,7 +95,7 @@ pub async fn follow(
     loop {
         let (mut view, stopped) = {
             let metrics = metrics.borrow_watched();
-            let view = LogView::of(&metrics, lease, members.leader_silence());
+            let view = LogView::new(&metrics, lease, members.leader_silence());
             (view, metrics.running_state.as_ref().err().map(ToString::to_string))
         };
         let (has_store, is_hung) = (view.votes, members.log().vitals.is_disk_hung());
@@ -158,7 +158,7 @@ async fn role_changed(
 }
 
 /// Transfers leadership to a healthy voter in the preferred zone whenever this master, which is outside it, leads.
-pub async fn yield_to_zone(members: Arc<Members>, leadership: Leadership, gossip: GossipHandle, zone: String) {
+pub(crate) async fn yield_to_zone(members: Arc<Members>, leadership: Leadership, gossip: GossipHandle, zone: String) {
     loop {
         let term = leadership.won().await;
         sleep(TERM_MIN).await;
@@ -209,11 +209,7 @@ mod tests {
         let directory = Directory::default();
         let view = LogView { me: 1, term: 7, leader: Some(1), has_lease: true, votes: true };
         assert_eq!(view.lead(&directory), Lead::Here { term: 7 });
-        assert_eq!(
-            LogView { has_lease: false, ..view }.lead(&directory),
-            Lead::Unknown,
-            "nobody has answered it lately"
-        );
+        assert_eq!(LogView { has_lease: false, ..view }.lead(&directory), Lead::Unknown, "the lease has expired");
 
         let follower = LogView { me: 1, term: 7, leader: Some(2), has_lease: false, votes: true };
         assert_eq!(follower.lead(&directory), Lead::Unknown, "gossip does not know it yet");
@@ -223,10 +219,6 @@ mod tests {
 
         let lone = LogView { leader: None, ..follower };
         assert_eq!(lone.lead(&directory), Lead::Unknown, "a voter does not believe gossip");
-        assert_eq!(
-            LogView { votes: false, ..lone }.lead(&directory),
-            elsewhere(3),
-            "who does not vote has nobody else to ask"
-        );
+        assert_eq!(LogView { votes: false, ..lone }.lead(&directory), elsewhere(3), "a learner relies on gossip");
     }
 }

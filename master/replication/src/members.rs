@@ -9,6 +9,7 @@ use crate::raft::{LogMember, MemberChange, MemberId, Raft};
 use async_trait::async_trait;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use quipu_api::service::MasterChange;
 use quipu_api::service::{Code, MasterView, ServiceError};
 use quipu_master_core::service::MasterGroup;
@@ -20,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a joining master may take to receive the state, before it asks again.
@@ -64,7 +65,7 @@ pub enum ChangeError {
     #[error("{0} does not vote yet, and can't lead")]
     NoVoter(String),
     #[error("{0} is unreachable; see `quipu master status`")]
-    Away(String),
+    Unreachable(String),
     #[error("the remaining masters would have no quorum; start or replace the unreachable ones first")]
     NoQuorum,
     #[error("{0} has not caught up: {1}")]
@@ -82,7 +83,7 @@ impl From<ChangeError> for ServiceError {
             | ChangeError::NameTaken(_)
             | ChangeError::NameInUse(_)
             | ChangeError::Unfit(..)
-            | ChangeError::Away(_)
+            | ChangeError::Unreachable(_)
             | ChangeError::NoQuorum
             | ChangeError::Behind(..)
             | ChangeError::Last(_)
@@ -152,12 +153,12 @@ impl Members {
         Self { log: repair.replicas.log.clone(), directory, repair, monitor, leader_heard_at, changing }
     }
 
-    pub fn heard_leader(&self) {
-        *self.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    pub(crate) fn heard_leader(&self) {
+        *self.leader_heard_at.lock() = Some(Instant::now());
     }
 
-    pub fn leader_silence(&self) -> Duration {
-        self.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner).map_or(Duration::MAX, |at| at.elapsed())
+    pub(crate) fn leader_silence(&self) -> Duration {
+        self.leader_heard_at.lock().map_or(Duration::MAX, |at| at.elapsed())
     }
 
     pub fn me(&self) -> MemberId {
@@ -178,7 +179,7 @@ impl Members {
     }
 
     /// Returns whether there is no log yet, or its only master has not finished its first snapshot.
-    pub fn is_founding(&self) -> bool {
+    pub(crate) fn is_founding(&self) -> bool {
         let metrics = self.raft().metrics();
         let now = metrics.borrow_watched();
         now.purged.is_none() && now.membership_config.nodes().all(|(member, _)| *member == self.me())
@@ -272,7 +273,7 @@ impl Members {
     }
 
     /// Waits until this master has applied entry `index`, and fetches its missing blobs. Serves [`LogCall::CatchUp`].
-    pub async fn catch_up(&self, index: Option<u64>) -> io::Result<()> {
+    pub(crate) async fn catch_up(&self, index: Option<u64>) -> io::Result<()> {
         self.raft()
             .wait(Some(JOIN_TIMEOUT))
             .applied_index_at_least(index, "the leader's entries")
@@ -335,10 +336,10 @@ impl Members {
             return Ok(());
         }
         if !self.ask_health(next.member).await {
-            return Err(ChangeError::Away(next.name.clone()));
+            return Err(ChangeError::Unreachable(next.name.clone()));
         }
-        if let Some(trouble) = self.monitor.health.get(next.member).and_then(|health| health.trouble) {
-            return Err(ChangeError::Unfit(next.name.clone(), trouble));
+        if let Some(problem) = self.monitor.health.get(next.member).and_then(|health| health.problem) {
+            return Err(ChangeError::Unfit(next.name.clone(), problem));
         }
         self.raft().trigger().transfer_leader(next.member).await.map_err(refused)?;
         let led = self.raft().wait(Some(TRANSFER_TIMEOUT)).current_leader(next.member, "the next leader").await;
@@ -349,12 +350,12 @@ impl Members {
     pub async fn hand_over(&self) -> Result<(), ChangeError> {
         let mut others = self.list();
         others.retain(|master| {
-            master.votes && self.monitor.health.get(master.member).is_some_and(|health| health.trouble.is_none())
+            master.votes && self.monitor.health.get(master.member).is_some_and(|health| health.problem.is_none())
         });
         others.sort_by_key(|master| master.has);
         while let Some(next) = others.pop() {
             match self.transfer_to(&next).await {
-                Err(ChangeError::Away(_) | ChangeError::Unfit(..)) => {}
+                Err(ChangeError::Unreachable(_) | ChangeError::Unfit(..)) => {}
                 done => return done,
             }
         }
@@ -422,7 +423,7 @@ pub fn votes(log: &LogMember) -> bool {
 
 impl Candidate {
     /// Returns whether this master has the role that it asked for: voter or standby.
-    pub fn is_taken_in(&self, log: &LogMember) -> bool {
+    pub(crate) fn is_taken_in(&self, log: &LogMember) -> bool {
         votes(log) || self.standby && log.members().membership().get_node(&self.member).is_some()
     }
 }

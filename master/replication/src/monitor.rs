@@ -7,13 +7,14 @@ use crate::network::LogCall;
 use crate::raft::{LogMember, MemberId};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use quipu_api::service::MasterView;
 use quipu_master_cluster::leadership::ReplicaState;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::wire::FEATURE_LEVEL;
 use quipu_spec::ids::NodeId;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
@@ -52,23 +53,19 @@ impl Monitor {
         Self { me, boot: Uuid::new_v4(), health: HealthTable::default(), own }
     }
 
-    fn own(&self) -> MutexGuard<'_, OwnState> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn set_obstacle(&self, obstacle: Option<String>) {
-        self.own().obstacle = obstacle;
+        self.own.lock().obstacle = obstacle;
     }
 
     /// Publishes the masters with which this one would found a log.
     pub(crate) fn set_candidates(&self, candidates: BTreeSet<MemberId>) {
-        self.own().candidates = candidates;
+        self.own.lock().candidates = candidates;
     }
 }
 
 impl Members {
-    pub fn fitness(&self) -> Fitness {
-        self.monitor.own().fitness
+    pub(crate) fn fitness(&self) -> Fitness {
+        self.monitor.own.lock().fitness
     }
 
     /// Updates this master's fitness, and enables its elections accordingly. `leads` is the term in which it is the
@@ -94,7 +91,7 @@ impl Members {
             has_lease: leads.is_some(),
             peers: monitor.health.reachable(),
         };
-        let mut own = monitor.own();
+        let mut own = monitor.own.lock();
         own.leads = leads;
         own.fitness.observe(&now);
         log.vitals.set_verified_start(own.fitness.verified_start_ms());
@@ -106,20 +103,20 @@ impl Members {
     }
 
     /// Returns why this master should not lead.
-    pub(crate) fn own_trouble(&self) -> Option<&'static str> {
+    pub(crate) fn own_problem(&self) -> Option<&'static str> {
         if self.log().vitals.is_disk_hung() {
             Some("its disk hangs: a sync has not returned")
         } else if self.repair.replicas.local.ledger.disk().promise(0, 0).is_err() {
             Some("its disk has no space for results (limits.disk_free_min_bytes)")
         } else {
-            self.fitness().trouble()
+            self.fitness().problem()
         }
     }
 
-    pub fn own_health(&self) -> MasterHealth {
+    pub(crate) fn own_health(&self) -> MasterHealth {
         let (log, monitor, store) = (self.log(), &self.monitor, &self.repair.replicas.local.store);
         let (fitness, leads, candidates) = {
-            let own = monitor.own();
+            let own = monitor.own.lock();
             (own.fitness, own.leads, own.candidates.clone())
         };
         let applied = self.raft().metrics().borrow_watched().last_applied.map(|last| last.index);
@@ -144,7 +141,7 @@ impl Members {
             feature_level: FEATURE_LEVEL,
             now_ms: unix_ms(),
             missing: self.repair.missing(),
-            trouble: self.own_trouble().map(Into::into),
+            problem: self.own_problem().map(Into::into),
             replica: Some(replica),
         }
     }
@@ -175,23 +172,24 @@ impl Members {
             let answers = join_all(others.iter().map(|member| self.ask_health(*member))).await;
             table.retain(|member| others.contains(&member));
             self.repair.replicas.local.store.limit_features(table.feature_level().unwrap_or(FEATURE_LEVEL));
-            let trouble = self.own_trouble();
-            match (std::mem::replace(&mut logged, trouble) != trouble, trouble) {
-                (true, Some(trouble)) => tracing::warn!(trouble, "this master is degraded"),
-                (true, None) => tracing::info!("this master is healthy again"),
-                (false, _) => {}
+            let problem = self.own_problem();
+            if std::mem::replace(&mut logged, problem) != problem {
+                match problem {
+                    Some(problem) => tracing::warn!(trouble = problem, "this master is degraded"),
+                    None => tracing::info!("this master is healthy again"),
+                }
             }
             // With a hung disk, Raft may not answer.
             if self.log().leading_term().is_some() && !self.log().vitals.is_disk_hung() {
-                if let Some(trouble) = trouble
+                if let Some(problem) = problem
                     && matches!(timeout(health::SILENCE_MAX, self.hand_over()).await, Ok(Ok(())))
                 {
-                    tracing::warn!(trouble, "this master has transferred leadership");
+                    tracing::warn!(trouble = problem, "this master has transferred leadership");
                 }
                 // A change that is not decided in time is tried again.
                 let _ = timeout(health::PERIOD, self.update_members(&me)).await;
             }
-            let period = if trouble.is_some() || answers.contains(&false) { health::PERIOD } else { HEALTHY_PERIOD };
+            let period = if problem.is_some() || answers.contains(&false) { health::PERIOD } else { HEALTHY_PERIOD };
             sleep(if self.fitness().is_current() { period } else { STARTUP_PERIOD }).await;
         }
     }
@@ -229,13 +227,13 @@ impl Members {
                 behind: last.zip(master.has).map(|(last, has)| last - has),
                 missing: health.as_ref().map(|health| health.missing),
                 version: health.as_ref().map(|health| health.version.clone()),
-                trouble: health.and_then(|health| health.trouble),
+                trouble: health.and_then(|health| health.problem),
             }
         };
         let mut views: Vec<MasterView> = masters.into_iter().map(view).collect();
         if is_outside && let [own] = &mut views[..] {
             own.trouble =
-                Some(self.monitor.own().obstacle.clone().unwrap_or_else(|| "it is copying the job log".into()));
+                Some(self.monitor.own.lock().obstacle.clone().unwrap_or_else(|| "it is copying the job log".into()));
         }
         views.sort_by(|a, b| a.id.cmp(&b.id));
         views

@@ -20,7 +20,8 @@ use openraft::raft::{
 };
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
-use quipu_master_store::blobs::PIECE_BYTES;
+use parking_lot::Mutex;
+use quipu_master_store::blobs::CHUNK_BYTES;
 use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
 use serde::Serialize;
@@ -28,7 +29,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -83,7 +84,7 @@ quipu_spec::named!(LogCall {
 /// The traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// Only Raft dials it, so its task runs on Raft's runtime, and a heartbeat waits for no other work.
+    /// Heartbeats. Only Raft dials this connection, so its task runs on Raft's runtime and waits for no other work.
     Heartbeats,
     /// Entries, votes and other small requests.
     Entries,
@@ -109,7 +110,7 @@ impl LogNetwork {
     }
 
     fn peer(&self, member: MemberId, entry: Option<&BasicNode>, purpose: Purpose) -> LogPeer {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         let slot = Arc::clone(slots.entry((member, purpose)).or_default());
         let fallback = entry.and_then(read_entry).map(|(_, address)| address);
         let (channel, directory, vitals) = (self.channel.clone(), self.directory.clone(), Arc::clone(&self.vitals));
@@ -226,7 +227,7 @@ impl LogPeer {
     }
 
     /// Sends a request like [`Self::call`], but reports any failure as unreachable, so that openraft backs off.
-    async fn tell<A: DeserializeOwned>(
+    async fn send_rpc<A: DeserializeOwned>(
         &self,
         call: LogCall,
         message: &impl Serialize,
@@ -272,7 +273,7 @@ impl RaftNetworkV2<Types> for LogPeer {
             return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("this master's disk hangs"))));
         }
         let time_limit = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
-        let reply: AppendReply = self.tell(LogCall::Append, &request, time_limit).await?;
+        let reply: AppendReply = self.send_rpc(LogCall::Append, &request, time_limit).await?;
         reply.into_result(&request).map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
@@ -281,7 +282,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.tell(LogCall::Vote, &VoteMessage::new(request), option.soft_ttl()).await
+        self.send_rpc(LogCall::Vote, &VoteMessage::new(request), option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -289,7 +290,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.tell(LogCall::PreVote, &VoteMessage::new(request), option.soft_ttl()).await
+        self.send_rpc(LogCall::PreVote, &VoteMessage::new(request), option.soft_ttl()).await
     }
 
     async fn transfer_leader(
@@ -297,7 +298,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.tell(LogCall::TransferLeader, &request, option.soft_ttl()).await
+        self.send_rpc(LogCall::TransferLeader, &request, option.soft_ttl()).await
     }
 
     /// Sends a snapshot without a timeout. Pings detect a dead receiver.
@@ -330,18 +331,18 @@ impl RaftNetworkV2<Types> for LogPeer {
 }
 
 /// Returns a body of a length-prefixed `head`, followed by `bytes` as [`read_body`] streams them.
-pub fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
+pub(crate) fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
     let head = postcard::to_stdvec(head).map_err(io::Error::other)?;
     Ok(read_body(io::Cursor::new([&(head.len() as u32).to_le_bytes()[..], &head].concat()).chain(bytes)))
 }
 
 /// Returns a body that reads `bytes` as they are sent. No thread waits for a slow receiver.
-pub fn read_body(bytes: impl Read + Send + 'static) -> Body {
+pub(crate) fn read_body(bytes: impl Read + Send + 'static) -> Body {
     Body::from_stream(stream::try_unfold(bytes, |mut bytes| async move {
         let read = move || {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            (&mut bytes).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-            io::Result::Ok((!piece.is_empty()).then_some((piece, bytes)))
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            (&mut bytes).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            io::Result::Ok((!chunk.is_empty()).then_some((chunk, bytes)))
         };
         tasks::spawn_blocking(read).await?
     }))

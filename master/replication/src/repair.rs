@@ -5,6 +5,7 @@
 //! latter.
 
 use super::replicas::{ASKED_MAX, Replicas};
+use parking_lot::Mutex;
 use quipu_master_cluster::leadership::{Lead, Leadership};
 use quipu_master_core::jobs::entry::JobTable;
 use quipu_master_core::schedules::{ScheduledUploads, spec_of};
@@ -18,8 +19,8 @@ use quipu_net::tasks;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -51,12 +52,8 @@ impl Noted {
 pub struct RepairNotes(Arc<Mutex<Noted>>);
 
 impl RepairNotes {
-    fn lock(&self) -> MutexGuard<'_, Noted> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn apply(&self, changes: &Changes) {
-        let mut noted = self.lock();
+        let mut noted = self.0.lock();
         noted.outputs.extend(&changes.outputs);
         noted.uploads |= changes.schedules;
         for (job, record) in &changes.jobs {
@@ -80,7 +77,7 @@ pub struct Repair {
 
 impl Repair {
     pub fn new(replicas: Arc<Replicas>, jobs: Arc<JobTable>, notes: RepairNotes) -> Self {
-        notes.lock().everything = true;
+        notes.0.lock().everything = true;
         Self { replicas, jobs, notes, missing: tokio::sync::Mutex::default(), missing_count: AtomicU64::new(0) }
     }
 
@@ -92,7 +89,7 @@ impl Repair {
     /// Notes a received blob for collection, since it may have arrived after the tombstone of its job.
     pub fn received(&self, blob: &Blob) {
         if let Blob::Output(output) = blob {
-            self.notes.lock().jobs.insert(output.job);
+            self.notes.0.lock().jobs.insert(output.job);
         }
     }
 
@@ -100,7 +97,7 @@ impl Repair {
     pub async fn run(self: Arc<Self>, leadership: Leadership) {
         let (mut swept_at, mut has_failed) = (Instant::now(), false);
         loop {
-            let is_idle = self.missing() == 0 && self.notes.lock().is_empty();
+            let is_idle = self.missing() == 0 && self.notes.0.lock().is_empty();
             let passed = if is_idle { Ok(()) } else { self.pass().await };
             if let (Err(error), false) = (&passed, has_failed) {
                 tracing::warn!(%error, missing = self.missing(), "results and uploads are not repaired yet");
@@ -118,7 +115,7 @@ impl Repair {
     }
 
     /// Verifies every blob against its digest once per `period`, until the task is aborted.
-    pub async fn scrub(self: Arc<Self>, period: Duration) {
+    pub(crate) async fn scrub(self: Arc<Self>, period: Duration) {
         loop {
             sleep(period).await;
             let named = self.blocking(|repair| {
@@ -135,7 +132,7 @@ impl Repair {
                     let _ = self.replicas.fetch(blob).await;
                 }
             }
-            self.notes.lock().everything = true;
+            self.notes.0.lock().everything = true;
         }
     }
 
@@ -149,14 +146,14 @@ impl Repair {
 
     async fn compare_and_fetch(self: &Arc<Self>) -> io::Result<()> {
         let mut missing = self.missing.lock().await;
-        let (noted, before) = (std::mem::take(&mut *self.notes.lock()), std::mem::take(&mut *missing));
+        let (noted, before) = (std::mem::take(&mut *self.notes.0.lock()), std::mem::take(&mut *missing));
         let compared = self.blocking(move |repair| repair.compare(noted, before)).await;
-        *missing = compared.inspect_err(|_| self.notes.lock().everything = true)?;
+        *missing = compared.inspect_err(|_| self.notes.0.lock().everything = true)?;
         self.missing_count.store(missing.len() as u64, Ordering::Relaxed);
         let mut outcome = Ok(());
         for blobs in Vec::from_iter(missing.clone()).chunks(ASKED_MAX) {
             let holders = self.replicas.holders(blobs, &BTreeSet::new()).await;
-            for (blob, holder) in blobs.iter().zip(holders.of_blobs) {
+            for (blob, holder) in blobs.iter().zip(holders.by_blob) {
                 let is_fetched = match holder {
                     Some(holder) if self.replicas.fetch_from(holder, blob).await.is_ok() => Ok(true),
                     Some(_) => self.replicas.fetch(blob.clone()).await.map_err(io::Error::other),
@@ -192,7 +189,7 @@ impl Repair {
     fn compare(&self, mut noted: Noted, before: BTreeSet<Blob>) -> Result<BTreeSet<Blob>, StoreError> {
         let local = &self.replicas.local;
         let mut missing = BTreeSet::new();
-        let mut look = |blob: Blob| missing.extend(local.locate(&blob).is_none().then_some(blob));
+        let mut check = |blob: Blob| missing.extend(local.locate(&blob).is_none().then_some(blob));
         for blob in before {
             match blob {
                 Blob::Output(output) => noted.outputs.push(output),
@@ -201,17 +198,17 @@ impl Repair {
         }
         if noted.everything {
             noted.jobs.extend(blobs::jobs(&local.results));
-            blobs::all_outputs(&local.store, &mut |output| look(Blob::Output(output)))?;
+            blobs::all_outputs(&local.store, &mut |output| check(Blob::Output(output)))?;
         }
         for OutputBlob { job, first_row, .. } in noted.outputs {
             // Read the record again, since the job may have been removed meanwhile.
             let Some(first_row) = first_row else { continue };
             let recorded =
-                local.store.output(job, first_row)?.and_then(|output| OutputBlob::of(job, first_row, &output));
-            recorded.map(Blob::Output).into_iter().for_each(&mut look);
+                local.store.output(job, first_row)?.and_then(|output| OutputBlob::from_record(job, first_row, &output));
+            recorded.map(Blob::Output).into_iter().for_each(&mut check);
         }
         if noted.uploads || noted.everything {
-            self.uploads()?.into_iter().for_each(&mut look);
+            self.uploads()?.into_iter().for_each(&mut check);
         }
         noted.jobs.into_iter().try_for_each(|job| self.collect(job))?;
         Ok(missing)
@@ -232,8 +229,8 @@ impl Repair {
         let removed = match kept {
             None => blobs::remove(&local.results, job).map(|()| local.ledger.results_removed(job)),
             Some(record) => {
-                let files = std::fs::read_dir(blobs::folder(&local.results, job)).into_iter().flatten().flatten();
-                // Files with other names are being written.
+                let files = std::fs::read_dir(blobs::job_dir(&local.results, job)).into_iter().flatten().flatten();
+                // A file that is not named by a digest is still being written.
                 let whole = files.filter(|file| blake3::Hash::from_hex(file.file_name().as_encoded_bytes()).is_ok());
                 let removed = whole
                     .map(|file| file.path())
@@ -259,7 +256,7 @@ impl Repair {
     fn scheduled(&self) -> Result<ScheduledUploads, StoreError> {
         let schedules = self.replicas.local.store.schedules()?;
         let specs: Vec<_> = schedules.iter().filter_map(|(_, record)| spec_of(record).ok()).collect();
-        Ok(ScheduledUploads::of(&specs))
+        Ok(ScheduledUploads::from_schedules(&specs))
     }
 
     fn sweep_uploads(&self) -> Result<(), StoreError> {

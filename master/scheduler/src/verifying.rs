@@ -38,7 +38,7 @@ impl Scheduler {
         let node = self.workers.get(worker).map_or(0, |worker| worker.node);
         let result = ShardResult { attempt: lease.attempt, worker, node, digest };
         let (rows, results) = (shard.rows, shard.results.clone());
-        // A node confirms its own result only where no other can.
+        // A node may confirm its own result only if no other node is available.
         let is_for_others = results.first().is_some_and(|first| first.node == node)
             && self.pool(lease.job).has_eligible_where(|other| other != node && !shard.failed_on.contains(&other));
         let is_same = |other: &ShardResult| other.digest == digest;
@@ -64,12 +64,15 @@ impl Scheduler {
                 self.await_result(lease.job, first_row, result);
             }
             [first, second, ..] => {
-                let wrong = match (is_same(&first), is_same(&second)) {
-                    // A node does not settle its own dispute.
-                    _ if [first.node, second.node].contains(&node) => None,
-                    (true, _) => Some(second.worker),
-                    (_, true) => Some(first.worker),
-                    _ => None,
+                let wrong = if [first.node, second.node].contains(&node) {
+                    // A node cannot decide a dispute about its own result.
+                    None
+                } else if is_same(&first) {
+                    Some(second.worker)
+                } else if is_same(&second) {
+                    Some(first.worker)
+                } else {
+                    None
                 };
                 let workers = (first.worker, second.worker);
                 self.end_job(lease.job, JobOutcome::Disputed { first_row, rows, workers, wrong });

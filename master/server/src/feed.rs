@@ -5,6 +5,7 @@
 //! supervisor: if it ends early, the next watcher restarts it.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_api::detail::{ClusterView, JobTally, RUNNING_REPORTED_MAX, RunningJob, StorageView};
 use quipu_api::service::{JobService, ServiceError};
 use quipu_net::tasks;
@@ -12,7 +13,7 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -79,17 +80,13 @@ struct Watched {
 }
 
 impl ClusterFeed {
-    pub fn new(service: Arc<dyn JobService>, stop: CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(service: Arc<dyn JobService>, stop: CancellationToken) -> Arc<Self> {
         Arc::new(Self { service, stop, watched: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Watched> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Subscribes to snapshots of the cluster, now and at each change, filtered for `scope`.
-    pub fn watch(self: &Arc<Self>, scope: Scope) -> watch::Receiver<Option<Arc<Snapshot>>> {
-        let mut watched = self.lock();
+    pub(crate) fn watch(self: &Arc<Self>, scope: Scope) -> watch::Receiver<Option<Arc<Snapshot>>> {
+        let mut watched = self.watched.lock();
         let snapshots = watched.scopes.entry(scope).or_insert_with(|| watch::channel(None).0);
         let mut receiver = snapshots.subscribe();
         // Send the current snapshot to a new watcher at once.
@@ -101,7 +98,7 @@ impl ClusterFeed {
     }
 
     fn watchers(&self) -> (Vec<Scope>, usize) {
-        let mut watched = self.lock();
+        let mut watched = self.watched.lock();
         watched.scopes.retain(|_, snapshots| snapshots.receiver_count() > 0);
         let count = watched.scopes.values().map(watch::Sender::receiver_count).sum();
         if count == 0 {
@@ -126,7 +123,7 @@ impl ClusterFeed {
                     for scope in &scopes {
                         number += 1;
                         match seen(&*self.service, &view, scope).await {
-                            Ok(view) => self.tell(scope, number, view),
+                            Ok(view) => self.publish(scope, number, view),
                             Err(error) => tracing::debug!(error = %error, "count the jobs of a namespace"),
                         }
                     }
@@ -142,8 +139,8 @@ impl ClusterFeed {
     }
 
     /// Sends a snapshot to the watchers of a scope, if it differs from the last one.
-    fn tell(&self, scope: &Scope, number: u64, view: ClusterView) {
-        let watched = self.lock();
+    fn publish(&self, scope: &Scope, number: u64, view: ClusterView) {
+        let watched = self.watched.lock();
         let Some(snapshots) = watched.scopes.get(scope) else { return };
         snapshots.send_if_modified(|last| {
             let news = last.as_ref().is_none_or(|last| last.view != view);
@@ -165,7 +162,7 @@ struct FeedTask<'a> {
 impl Drop for FeedTask<'_> {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.feed.lock().is_running = false;
+            self.feed.watched.lock().is_running = false;
         }
     }
 }
@@ -246,11 +243,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn feed_stops_without_watchers() {
         let master = TestMaster::start().await;
-        let looks = || master.spy.calls().cluster_reads;
+        let polls = || master.spy.calls().cluster_reads;
         let feed = ClusterFeed::new(master.spy.clone(), CancellationToken::new());
         let second = Duration::from_secs(1);
         let watchers = (feed.watch(None), feed.watch(None));
-        while looks() < 2 {
+        while polls() < 2 {
             tokio::time::advance(second).await;
         }
         drop(watchers);
@@ -258,9 +255,9 @@ mod tests {
         while Arc::strong_count(&feed) > 1 {
             tokio::time::advance(second).await;
         }
-        let before = looks();
+        let before = polls();
         let _again = feed.watch(None);
-        while looks() == before {
+        while polls() == before {
             tokio::time::advance(second).await;
         }
     }
@@ -269,8 +266,8 @@ mod tests {
     fn rate_converges_to_measurements() {
         let begun = Instant::now();
         let mut rate = JobRate { at: begun, rows: 0, rows_per_s: 0.0 };
-        for look in 1..=40 {
-            let (at, rows) = (begun + Duration::from_millis(500 * look), 1_000 * look);
+        for poll in 1..=40 {
+            let (at, rows) = (begun + Duration::from_millis(500 * poll), 1_000 * poll);
             rate = JobRate { at, rows, rows_per_s: rate.next(rows, at) };
         }
         assert!((rate.rows_per_s - 2_000.0).abs() < 20.0, "{}", rate.rows_per_s);

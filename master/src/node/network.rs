@@ -6,8 +6,8 @@ use super::error::MasterNodeError;
 use super::gossip::follow_gossip;
 use super::pump::pump;
 use super::tuner::MasterTuner;
+use quipu_master_cluster::conflicts::{ConflictWatcher, ConflictingMaster};
 use quipu_master_cluster::metrics::{GossipCollector, LinkCollector};
-use quipu_master_cluster::rivals::{ConflictWatcher, Rival};
 use quipu_master_core::tree::NodeTree;
 use quipu_master_replication::SharedLog;
 use quipu_master_server::http::{self, HttpConfig};
@@ -66,15 +66,15 @@ impl NetworkStage {
         let mut gossip_config = config.gossip;
         gossip_config.identity.rpc = Some(rpc_addr);
         gossip_config.identity.http = Some(http_addr);
-        let (lookout, rival) = start_gossip(gossip_config, store, log.as_ref()).await?;
-        let gossip = lookout.gossip.clone();
+        let (watcher, conflict) = start_gossip(gossip_config, store, log.as_ref()).await?;
+        let gossip = watcher.gossip.clone();
         metrics.add(GossipCollector { gossip: gossip.clone() });
 
-        if let Some(rival) = rival {
+        if let Some(conflict) = conflict {
             // The store may be discarded, so nothing may write to it afterwards.
             let tasks = Vec::new();
             Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks }.stop().await;
-            return Err(MasterNodeError::Rival(rival));
+            return Err(MasterNodeError::Conflict(conflict));
         }
 
         let messages_per_s_max = config.limits.worker_messages_per_s_max;
@@ -87,7 +87,7 @@ impl NetworkStage {
                 messages_per_s_max,
             )),
             tasks::spawn(follow_gossip(gossip.clone(), Arc::clone(&nodes))),
-            tasks::spawn(lookout.watch(nodes, leadership)),
+            tasks::spawn(watcher.watch(nodes, leadership)),
         ];
         if let Some(log) = &log {
             tasks.extend(log.follow(&gossip));
@@ -134,15 +134,15 @@ async fn start_gossip(
     mut config: GossipConfig,
     store: Arc<Store>,
     log: Option<&SharedLog>,
-) -> Result<(ConflictWatcher, Option<Rival>), MasterNodeError> {
+) -> Result<(ConflictWatcher, Option<ConflictingMaster>), MasterNodeError> {
     config.identity.log = log.map(SharedLog::address);
     // A master that has not joined the replicated log yet has no jobs of its own to lose.
     let has_store = log.is_none_or(SharedLog::has_store);
     config.identity.store = has_store.then(|| store.id());
     let verdict = config.verdict_after();
     let has_seeds = !config.seeds.is_empty();
-    let lookout = ConflictWatcher { gossip: Gossip::start(config).await?, store, verdict };
+    let watcher = ConflictWatcher { gossip: Gossip::start(config).await?, store, verdict };
     let yields = has_store && has_seeds && !log.is_some_and(SharedLog::has_peers);
-    let rival = if yields { lookout.first().await } else { None };
-    Ok((lookout, rival))
+    let conflict = if yields { watcher.first().await } else { None };
+    Ok((watcher, conflict))
 }

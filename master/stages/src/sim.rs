@@ -21,6 +21,7 @@ use quipu_spec::stage::{KeyRange, Stage, StageRun};
 use rand::prelude::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::LazyLock;
 
 const JOB: JobId = JobId(1);
 const ROWS: u64 = 24;
@@ -58,8 +59,10 @@ fn span(units: RowRange) -> Range<u64> {
     units.first_row..units.first_row + units.rows
 }
 
-fn keys(units: RowRange) -> impl Iterator<Item = [u8; 8]> {
-    (span(units).start * KEYS_PER_ROW..span(units).end * KEYS_PER_ROW).map(u64::to_be_bytes)
+/// Returns the keys of these rows, in ascending order.
+fn keys(units: RowRange) -> &'static [[u8; 8]] {
+    static ALL: LazyLock<Vec<[u8; 8]>> = LazyLock::new(|| (0..ROWS * KEYS_PER_ROW).map(u64::to_be_bytes).collect());
+    &ALL[(span(units).start * KEYS_PER_ROW) as usize..(span(units).end * KEYS_PER_ROW) as usize]
 }
 
 struct SimAttempt {
@@ -111,7 +114,7 @@ impl SimLeader {
 }
 
 struct SimCluster {
-    chance: StdRng,
+    rng: StdRng,
     now: u64,
     leader: SimLeader,
     workers: Vec<WorkerId>,
@@ -139,9 +142,9 @@ fn cancelled() -> ServiceError {
 impl SimCluster {
     fn new(seed: u64) -> Self {
         let (stored, job_log, outputs, recovered) = Default::default();
-        let (chance, workers) = (StdRng::seed_from_u64(seed), (0..=seed % 4).map(WorkerId).collect());
+        let (rng, workers) = (StdRng::seed_from_u64(seed), (0..=seed % 4).map(WorkerId).collect());
         Self {
-            chance,
+            rng,
             now: 10,
             leader: SimLeader::new(1),
             workers,
@@ -177,17 +180,17 @@ impl SimCluster {
             self.now += 10;
             let is_eventful = self.cancelled_in.is_some() && (self.leader.is_ending || self.is_in(Stage::Commit));
             let may_fail = is_eventful || self.cancelled_in != Some(Stage::Commit);
-            if faults > 0 && may_fail && self.chance.random_bool(if is_eventful { 0.3 } else { 0.06 }) {
+            if faults > 0 && may_fail && self.rng.random_bool(if is_eventful { 0.3 } else { 0.06 }) {
                 faults -= 1;
                 self.fault();
-            } else if self.cancelled_in.is_some_and(|stage| self.is_in(stage)) && self.chance.random_bool(0.3) {
+            } else if self.cancelled_in.is_some_and(|stage| self.is_in(stage)) && self.rng.random_bool(0.3) {
                 self.stop(cancelled());
-            } else if !self.late_commits.is_empty() && self.chance.random_bool(0.2) {
+            } else if !self.late_commits.is_empty() && self.rng.random_bool(0.2) {
                 self.wake();
             } else if let Some(record) = self.leader.proposals.pop_front() {
                 self.record(record);
             } else if !self.leader.attempts.is_empty() {
-                let attempt = self.leader.attempts.swap_remove(self.chance.random_range(..self.leader.attempts.len()));
+                let attempt = self.leader.attempts.swap_remove(self.rng.random_range(..self.leader.attempts.len()));
                 if let Err(error) = self.execute(&attempt) {
                     self.stop(error);
                 }
@@ -219,7 +222,7 @@ impl SimCluster {
         self.workers.clone().into_iter().for_each(|worker| self.join(worker));
     }
 
-    /// Takes attempts away from the leader. Their commits still happen later.
+    /// Removes the attempts of paused workers from the leader. Their commits still happen later.
     fn pause(&mut self, is_paused: impl Fn(&SimAttempt) -> bool) {
         let paused = self.leader.attempts.extract_if(.., |attempt| is_paused(attempt));
         let commits = paused.filter(|attempt| attempt.lease.job == Stage::Commit.id(JOB));
@@ -232,7 +235,7 @@ impl SimCluster {
         }
     }
 
-    /// Returns false if the run is fenced.
+    /// Commits the files. Returns false if the run is fenced.
     fn commit(&mut self, file_list: Bytes) -> bool {
         if self.run == SimRun::Uncommitted {
             self.run = SimRun::Committed(file_list);
@@ -248,7 +251,7 @@ impl SimCluster {
         self.stop_stages();
         self.leader.events.push_back(SchedulerEvent::JobCancelled { job: JOB });
         self.pause(|attempt| attempt.lease.job == Stage::Commit.id(JOB));
-        let ends_at = self.now + self.chance.random_range(0..50);
+        let ends_at = self.now + self.rng.random_range(0..50);
         assert!(self.leader.outputs.abort(JOB, error.clone().into(), ends_at), "a shard was leased");
         self.leader.error = Some(error);
         // The leases of paused workers expire.
@@ -274,7 +277,9 @@ impl SimCluster {
                 self.output_state = state;
             }
             SimRecord::End(end) => {
-                self.output_state.take_if(|_| end.is_ok());
+                if end.is_ok() {
+                    self.output_state = None;
+                }
                 assert_eq!(self.end.replace(end), None, "a job ends once");
             }
         }
@@ -302,7 +307,7 @@ impl SimCluster {
     }
 
     fn fault(&mut self) {
-        let (kind, victim) = (self.chance.random_range(0..4), self.chance.random_range(..self.workers.len()));
+        let (kind, victim) = (self.rng.random_range(0..4), self.rng.random_range(..self.workers.len()));
         let worker = self.workers[victim];
         if kind == 0 {
             return self.elect();
@@ -352,15 +357,15 @@ impl SimCluster {
         match effect {
             Effect::LeaseShard { worker, lease, .. }
                 if lease.job != abort
-                    && (*is_ending || Stage::of(lease.job).is_some_and(|stage| !graph.is_active(stage))) =>
+                    && (*is_ending || Stage::from_id(lease.job).is_some_and(|stage| !graph.is_active(stage))) =>
             {
                 events.push_back(SchedulerEvent::ShardRejected { worker, lease });
             }
             Effect::LeaseShard { worker, lease, first_row, rows, .. } => {
-                let (stage, units) = (Stage::of(lease.job).unwrap_or(Stage::Rows), RowRange { first_row, rows });
+                let (stage, units) = (Stage::from_id(lease.job).unwrap_or(Stage::Rows), RowRange { first_row, rows });
                 let ranges =
                     if stage == Stage::Merge { graph.key_ranges(units, &node(worker)).unwrap() } else { Vec::new() };
-                let sources = graph.sources(stage, units, &ranges).expect("its inputs are computed");
+                let sources = graph.sources(stage, units, &ranges).expect("the stage's inputs are computed");
                 if stage != Stage::Abort {
                     outputs.leased(lease.job);
                 }
@@ -375,7 +380,7 @@ impl SimCluster {
             }
             Effect::RecordCompletion { job, lease, first_row, rows, .. } => {
                 let (units, output) = (RowRange { first_row, rows }, self.outputs.remove(&lease).unwrap());
-                match Stage::of(job) {
+                match Stage::from_id(job) {
                     Some(Stage::Abort) => *abort_output = output.bytes,
                     Some(stage) => graph.add_output(stage, units, output)?,
                     None => self.job_log.push((units, output)),
@@ -383,7 +388,7 @@ impl SimCluster {
             }
             Effect::EndJob { job, .. } if job == abort => {
                 // An abort may also fail after it has taken effect.
-                let has_failed = self.chance.random_bool(0.2);
+                let has_failed = self.rng.random_bool(0.2);
                 let outcome =
                     if has_failed { AbortOutcome::Failed } else { AbortOutcome::Answered(abort_output.clone()) };
                 outputs.abort_ended(JOB, outcome, self.now);
@@ -399,7 +404,7 @@ impl SimCluster {
                 self.follow();
             }
             Effect::EndJob { job, outcome } if outcome != JobOutcome::Cancelled => {
-                if let Some(file_list) = graph.end(Stage::of(job).unwrap(), outcome, "")? {
+                if let Some(file_list) = graph.end(Stage::from_id(job).unwrap(), outcome, "")? {
                     *is_ending = true;
                     outputs.succeeded(JOB);
                     proposals.push_back(SimRecord::End(Ok(file_list)));
@@ -416,14 +421,14 @@ impl SimCluster {
         let read = |source: &RunSource| {
             let holder = source.holder.map(|holder| sources.holders[holder as usize].node.clone());
             let units =
-                [holder, None].into_iter().find_map(|place| self.stored.get(&(place, source.stage, source.run)));
+                [holder, None].into_iter().find_map(|location| self.stored.get(&(location, source.stage, source.run)));
             units.map(|units| (source.stage, *units)).ok_or(*source)
         };
         let event = match sources.runs.iter().map(read).collect::<Result<Vec<_>, _>>() {
             Ok(inputs) => {
                 let output = self.compute(attempt, &inputs);
                 let (failed_row, busy_us) =
-                    (output.first_error.as_ref().map(|error| error.row), self.chance.random_range(1..200_000));
+                    (output.first_error.as_ref().map(|error| error.row), self.rng.random_range(1..200_000));
                 self.outputs.insert(lease, StageOutput { made_by: Some(node(worker)), ..output });
                 SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row, digest: [0; 32], rows_left: 0 }
             }
@@ -442,7 +447,7 @@ impl SimCluster {
 
     /// Checks that a shard was given each unit of the stages that it reads exactly once, and returns its output.
     fn compute(&mut self, attempt: &SimAttempt, inputs: &[(Stage, RowRange)]) -> StageOutput {
-        let (stage, units) = (Stage::of(attempt.lease.job).unwrap_or(Stage::Rows), attempt.units);
+        let (stage, units) = (Stage::from_id(attempt.lease.job).unwrap_or(Stage::Rows), attempt.units);
         let read = |from| {
             Vec::from_iter(inputs.iter().filter(|(stage, _)| *stage == from).flat_map(|(_, units)| span(*units)))
         };
@@ -467,8 +472,9 @@ impl SimCluster {
         }
         let mut entries = Vec::new();
         keys(units)
+            .iter()
             .step_by(if stage == Stage::Rows { 1 } else { KEYS_PER_ROW as usize })
-            .for_each(|key| write_entry(&mut entries, &key, &[]));
+            .for_each(|key| write_entry(&mut entries, key, &[]));
         let (_, summary) = row_file(entries, units.first_row).unwrap().unwrap();
         let holder = (attempt.lease.job != Stage::Rows.id(JOB)).then(|| node(attempt.worker));
         self.stored.extend(self.keeps_runs.then_some(((holder, stage, summary.file), units)));
@@ -477,10 +483,12 @@ impl SimCluster {
 
     fn merge(&self, ranges: &[KeyRange], inputs: &[(Stage, RowRange)]) -> StageOutput {
         let line = |range: &KeyRange| {
-            let is_inside =
-                |key: &[u8; 8]| *range.start <= key[..] && range.end.as_ref().is_none_or(|end| key[..] < **end);
+            let count_inside = |keys: &[[u8; 8]]| {
+                let start = keys.partition_point(|key| key[..] < *range.start);
+                keys[start..].partition_point(|key| range.end.as_ref().is_none_or(|end| key[..] < **end)) as u64
+            };
             let runs = inputs.iter().filter(|(_, units)| range.runs.contains(&units.first_row));
-            let rows = runs.flat_map(|(_, units)| keys(*units)).filter(is_inside).count() as u64;
+            let rows = runs.map(|(_, units)| count_inside(keys(*units))).sum::<u64>();
             let files = vec![DatasetFile { path: range.number.to_string(), rows, bytes: 0, blake3: String::new() }];
             serde_json::to_string(&ShardFiles { files, ..ShardFiles::default() }).unwrap() + "\n"
         };

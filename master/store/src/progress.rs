@@ -1,12 +1,11 @@
 //! The progress of a job. The store counts completions into its record, the dispatcher into its copy while the job
-//! runs; both use [`Progress::complete`] and [`merge_partial`], so that a job looks the same before and after a
-//! restart.
+//! runs; both use [`Progress::complete`], so that a job looks the same before and after a restart.
 
 use super::command::Completion;
 use super::record::OutputRecord;
 #[cfg(doc)]
 use super::record::Table;
-use super::shard_key::{PieceId, ShardKey};
+use super::shard_key::{ChunkId, ShardKey};
 use crate::appended::Appended;
 use bytes::Bytes;
 use quipu_calc::reduce::{JobReducers, ReduceError};
@@ -25,13 +24,13 @@ pub struct Progress {
     pub next_shard: u64,
     pub failed: u64,
     /// The first failed rows, in row order.
-    #[serde(with = "super::record::form::row_errors")]
+    #[serde(with = "super::record::remote::row_errors")]
     pub errors: Vec<RowError>,
     /// The merged partials of all shards except the unmerged ones.
     pub partial: Option<Bytes>,
     /// Shards whose partials are in [`Table::Shards`] until they are merged.
     pub unmerged: u32,
-    /// Set from the first [`OutputRecord::Run`] of a pass onwards. If `None`, the field is not stored.
+    /// The job's checkpoints, from the first [`OutputRecord::Run`] of a pass onwards. `None` is not stored.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "runs_at_end")]
     pub runs: Option<StoredRuns>,
 }
@@ -65,16 +64,16 @@ pub struct StoredRuns {
 pub struct Checkpoint {
     /// Number of rows covered. Rows are only added during a pass, so two checkpoints with the same count are equal.
     pub rows: u64,
-    pub pieces: Range<PieceId>,
+    pub chunks: Range<ChunkId>,
 }
 
 impl Checkpoint {
-    pub fn without_pieces(rows: u64, first_piece: PieceId) -> Self {
-        Self { rows, pieces: first_piece..first_piece }
+    pub(crate) fn without_chunks(rows: u64, first_chunk: ChunkId) -> Self {
+        Self { rows, chunks: first_chunk..first_chunk }
     }
 
-    pub fn piece_count(&self) -> u64 {
-        self.pieces.end.0 - self.pieces.start.0
+    pub(crate) fn chunk_count(&self) -> u64 {
+        self.chunks.end.0 - self.chunks.start.0
     }
 }
 
@@ -84,7 +83,7 @@ impl Progress {
     pub fn counts(&self, position: u64) -> bool {
         match ShardKey::at(position) {
             ShardKey::Shard { .. } => true,
-            ShardKey::Piece(piece) => self.runs.as_ref().is_some_and(|runs| runs.present.pieces.contains(&piece)),
+            ShardKey::Chunk(chunk) => self.runs.as_ref().is_some_and(|runs| runs.present.chunks.contains(&chunk)),
         }
     }
 
@@ -118,7 +117,7 @@ impl Progress {
         self.errors.truncate(ERRORS_KEPT_MAX);
         self.unmerged += u32::from(done.output.partial().is_some());
         if self.runs.is_none() && matches!(done.output, OutputRecord::Run(_)) {
-            let none = Checkpoint::without_pieces(0, PieceId::FIRST);
+            let none = Checkpoint::without_chunks(0, ChunkId::FIRST);
             self.runs = Some(StoredRuns { present: none.clone(), coming: none });
         }
         true
@@ -130,7 +129,7 @@ impl Progress {
     }
 
     /// Reverts the completion of a shard whose output is lost. The shard must have no failed rows.
-    pub fn take_back(&mut self, first_row: u64, end_row: u64) {
+    pub(crate) fn take_back(&mut self, first_row: u64, end_row: u64) {
         let left = |&(first, end): &(u64, u64)| [(first, end.min(first_row)), (first.max(end_row), end)];
         self.ranges = self.ranges.iter().flat_map(left).filter(|(first, end)| first < end).collect();
         self.shards = self.shards.saturating_sub(1);
@@ -153,7 +152,7 @@ impl Progress {
 
 /// Merges one more serialised partial into `merged`. Merging is exact, so the order does not matter. Fails if the bytes
 /// are not a partial, or belong to other reductions.
-pub fn merge_partial(merged: &mut Option<JobReducers>, bytes: &[u8]) -> Result<(), ReduceError> {
+pub(crate) fn merge_partial(merged: &mut Option<JobReducers>, bytes: &[u8]) -> Result<(), ReduceError> {
     let partial = JobReducers::from_bytes(bytes)?;
     match merged {
         Some(merged) => merged.merge(partial),
@@ -206,10 +205,10 @@ mod tests {
     #[test]
     fn shard_is_counted_once() {
         let errors = (4..9).map(|row| RowError::new(row, Code::IntOverflow, "m")).collect();
-        let (output, place) = (OutputRecord::Partial(Bytes::new()), None);
+        let (output, spool) = (OutputRecord::Partial(Bytes::new()), None);
         let (job, epoch, shard) = (JobId(1), Epoch(1), ShardId(7));
         let done =
-            Completion { job, epoch, shard, first_row: 4, rows: 8, failed: 5, errors, output, made_by: None, place };
+            Completion { job, epoch, shard, first_row: 4, rows: 8, failed: 5, errors, output, made_by: None, spool };
         let mut progress = Progress::default();
         assert!(progress.complete(&done));
         let counted = progress.clone();

@@ -10,9 +10,10 @@ use super::record::Meta;
 use crate::disk_space::DiskWatch;
 use crate::metrics::StoreMetrics;
 use futures_util::future::BoxFuture;
+use parking_lot::{Condvar, Mutex};
 use quipu_spec::ids::JobId;
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -21,7 +22,7 @@ const GROUP_COMMANDS_MAX: usize = 20_000;
 /// Maximum bytes per commit, unless a single proposal is larger.
 const GROUP_BYTES_MAX: usize = 16 << 20;
 /// Polling interval for free disk space while a commit waits for it.
-const ROOM_PERIOD: Duration = Duration::from_millis(200);
+const SPACE_POLL_PERIOD: Duration = Duration::from_millis(200);
 
 /// Called with the outcomes of proposed commands, in their order. It must not propose anything itself.
 pub type Decided = Box<dyn FnOnce(Result<Vec<CommandOutcome>, StoreError>) + Send>;
@@ -101,7 +102,7 @@ pub(super) struct Immediate {
 
 impl Sequencer for Immediate {
     fn propose(&self, commands: Vec<Command>, decided: Decided) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         decided(state.decide(vec![commands]).map(|mut outcomes| outcomes.pop().unwrap_or_default()));
     }
 
@@ -135,14 +136,8 @@ struct Queue {
     failure: Option<StoreError>,
 }
 
-impl CommitQueue {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl GroupCommit {
-    pub fn start(state: State) -> std::io::Result<Self> {
+    pub(crate) fn start(state: State) -> std::io::Result<Self> {
         let shared = Arc::new(CommitQueue::default());
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("store".into()).spawn(move || run(&theirs, state))?;
@@ -152,7 +147,7 @@ impl GroupCommit {
 
 impl Drop for GroupCommit {
     fn drop(&mut self) {
-        self.shared.lock().closed = true;
+        self.shared.queue.lock().closed = true;
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             // A panic of the thread was logged where it happened.
@@ -164,7 +159,7 @@ impl Drop for GroupCommit {
 impl Sequencer for GroupCommit {
     fn propose(&self, commands: Vec<Command>, decided: Decided) {
         let bytes = commands.iter().map(bytes_of).sum();
-        let mut queue = self.shared.lock();
+        let mut queue = self.shared.queue.lock();
         if let Some(failure) = &queue.failure {
             let failure = failure.clone();
             drop(queue);
@@ -177,11 +172,11 @@ impl Sequencer for GroupCommit {
     }
 
     fn waiting_bytes(&self) -> usize {
-        self.shared.lock().bytes
+        self.shared.queue.lock().bytes
     }
 
     fn failure(&self) -> Option<StoreError> {
-        self.shared.lock().failure.clone()
+        self.shared.queue.lock().failure.clone()
     }
 }
 
@@ -193,12 +188,12 @@ fn run(shared: &CommitQueue, mut state: State) {
             waiting.push(decided);
             bytes += proposed_bytes;
         }
-        wait_for_room(shared, &state.disk);
+        wait_for_space(shared, &state.disk);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| state.decide(commands)))
             .unwrap_or_else(|_| Err(StoreError::Stopped("an internal error; see the log".into())));
         match outcome {
             Ok(outcomes) => {
-                shared.lock().bytes -= bytes;
+                shared.queue.lock().bytes -= bytes;
                 for (decided, outcomes) in waiting.into_iter().zip(outcomes) {
                     decided(Ok(outcomes));
                 }
@@ -206,7 +201,7 @@ fn run(shared: &CommitQueue, mut state: State) {
             Err(error) => {
                 tracing::error!(error = %error, "the store has failed; nothing more is accepted");
                 let stopped = StoreError::Stopped(error.to_string());
-                let mut queue = shared.lock();
+                let mut queue = shared.queue.lock();
                 queue.failure = Some(stopped.clone());
                 queue.bytes = 0;
                 let rest = std::mem::take(&mut queue.proposals);
@@ -221,14 +216,14 @@ fn run(shared: &CommitQueue, mut state: State) {
 }
 
 /// Waits until the disk has space for a commit, or the store is closed. Proposers get no answer until then.
-fn wait_for_room(shared: &CommitQueue, disk: &DiskWatch) {
-    if disk.has_log_room() {
+fn wait_for_space(shared: &CommitQueue, disk: &DiskWatch) {
+    if disk.has_log_space() {
         return;
     }
     tracing::error!("the disk of the data directory is full: the job log waits for space");
-    let mut queue = shared.lock();
-    while !queue.closed && !disk.has_log_room() {
-        (queue, _) = shared.changed.wait_timeout(queue, ROOM_PERIOD).unwrap_or_else(PoisonError::into_inner);
+    let mut queue = shared.queue.lock();
+    while !queue.closed && !disk.has_log_space() {
+        shared.changed.wait_for(&mut queue, SPACE_POLL_PERIOD);
     }
     tracing::info!("the job log has resumed");
 }
@@ -237,12 +232,12 @@ type CommitGroup = Vec<(Vec<Command>, usize, Decided)>;
 
 /// Takes the next commands that fit one commit. Returns `None` when the store is closed and the queue is empty.
 fn next_group(shared: &CommitQueue) -> Option<CommitGroup> {
-    let mut queue = shared.lock();
+    let mut queue = shared.queue.lock();
     while queue.proposals.is_empty() {
         if queue.closed {
             return None;
         }
-        queue = shared.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
+        shared.changed.wait(&mut queue);
     }
     let (mut group, mut commands, mut bytes) = (CommitGroup::new(), 0, 0);
     while let Some((proposed, proposed_bytes, _)) = queue.proposals.front() {
@@ -271,7 +266,7 @@ pub fn bytes_of(command: &Command) -> usize {
             OutputRecord::None | OutputRecord::Spooled { .. } | OutputRecord::Filed { .. } => 0,
         },
         Command::Plan(step) => step.spec.len() + step.totals.as_ref().map_or(0, |job| job.spec.len()),
-        Command::AddPiece(piece) => piece.partial.len(),
+        Command::AddChunk(chunk) => chunk.partial.len(),
         Command::Conclude(end) => match &end.result {
             Some(ResultHead::Document(bytes)) => bytes.len().min(COUNTED_RESULT_BYTES_MAX),
             _ => 0,
@@ -286,7 +281,7 @@ pub fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Ends the process here in crash tests.
+/// A failpoint, at which crash tests abort the process.
 #[inline]
 fn failpoint(_name: &str) {
     #[cfg(test)]

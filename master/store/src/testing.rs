@@ -100,7 +100,7 @@ pub fn complete(job: u64, epoch: Epoch, first_row: u64, rows: u64, output: Outpu
         errors: Vec::new(),
         output,
         made_by: None,
-        place: None,
+        spool: None,
     }))
 }
 
@@ -122,7 +122,7 @@ pub fn decide(store: &Store, commands: Vec<Command>) -> Vec<CommandOutcome> {
     try_decide(store, commands).expect("decided")
 }
 
-pub fn try_decide(store: &Store, commands: Vec<Command>) -> Result<Vec<CommandOutcome>, super::StoreError> {
+fn try_decide(store: &Store, commands: Vec<Command>) -> Result<Vec<CommandOutcome>, super::StoreError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     store.propose(commands, Box::new(move |decided| drop(sender.send(decided))));
     receiver.recv().expect("an answer")
@@ -139,24 +139,34 @@ pub fn start(opened: Opened) -> Store {
     opened.start(Arc::new(|_| {})).expect("starts")
 }
 
+/// Returns a temporary directory on tmpfs if the system has one. Creating a store syncs dozens of files, which is slow
+/// on a disk and has no effect that a test without a power failure can observe.
+pub fn tmpfs_dir() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory")
+}
+
 pub fn open(data_dir: &Path) -> Store {
     start(Opened::on_disk(data_dir).expect("opens"))
 }
 
-pub fn journal(folder: &Path) -> std::path::PathBuf {
-    let tables = Layout::new(folder).store().join("tables");
+pub fn journal(dir: &Path) -> std::path::PathBuf {
+    let tables = Layout::new(dir).store().join("tables");
     let files = fs::read_dir(tables).expect("tables").map(|file| file.expect("entry").path());
-    files.filter(|path| path.extension().is_some_and(|ending| ending == "jnl")).max().expect("a journal")
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "jnl")).max().expect("a journal")
 }
 
 /// Returns the written length of a journal, without its preallocated zeros.
 pub fn written_len(bytes: &[u8]) -> usize {
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
+    // Skip whole blocks first: an unoptimised loop over 64 MiB of zeros takes most of a second.
+    let zeros = [0_u8; 4096];
+    let blocks = bytes.chunks(zeros.len()).rposition(|block| *block != zeros[..block.len()]).map_or(0, |at| at + 1);
+    let written = &bytes[..bytes.len().min(blocks * zeros.len())];
+    written.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 
 /// Truncates the journal to the first half of its written bytes.
-pub fn cut_journal(folder: &Path) {
-    let path = journal(folder);
+pub fn cut_journal(dir: &Path) {
+    let path = journal(dir);
     let bytes = fs::read(&path).expect("read");
     fs::write(&path, &bytes[..written_len(&bytes) / 2]).expect("cut");
 }

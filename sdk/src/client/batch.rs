@@ -13,27 +13,31 @@ use reqwest::header::CONTENT_TYPE;
 /// Maximum number of jobs per request: half of the master's default limit.
 const REQUEST_JOBS_MAX: usize = 5_000;
 /// Maximum size of a request: half of the master's default limit. A single job may exceed it.
-const REQUEST_BYTES_MAX: usize = 8 << 20;
+pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 type Answers = Vec<Result<JobId, ServiceError>>;
 
 /// Submits requests one after the other, so that jobs are numbered in the given order. If a request fails as a whole,
 /// so do all its jobs and all later ones; jobs that were accepted before are still reported.
-pub(super) async fn submit(client: &HttpClient, mut requests: Vec<SubmitRequest>) -> Result<Answers, ServiceError> {
+pub(super) async fn submit(
+    client: &HttpClient,
+    mut requests: Vec<SubmitRequest>,
+    request_bytes_max: usize,
+) -> Result<Answers, ServiceError> {
     let mut answers = Vec::with_capacity(requests.len());
     let (mut left, mut body, mut jobs) = (requests.len(), Vec::new(), 0);
     // Choose the idempotency keys before the first try, so that a repeated request creates no duplicate jobs.
     for request in &mut requests {
         request.idempotency_key = Some(chosen(request.idempotency_key.take())?);
-        client.place(&mut request.spec.queue.namespace);
+        client.apply_namespace(&mut request.spec.queue.namespace);
     }
     for request in requests {
         let before = body.len();
         write(&mut body, &request)?;
-        if jobs > 0 && (jobs == REQUEST_JOBS_MAX || body.len() > REQUEST_BYTES_MAX) {
+        if jobs > 0 && (jobs == REQUEST_JOBS_MAX || body.len() > request_bytes_max) {
             let next = body.split_off(before);
             if let Err(error) = send(client, std::mem::replace(&mut body, next), jobs, &mut answers).await {
-                return told(answers, left, error);
+                return fail_remaining(answers, left, error);
             }
             left -= jobs;
             jobs = 0;
@@ -43,14 +47,14 @@ pub(super) async fn submit(client: &HttpClient, mut requests: Vec<SubmitRequest>
     if jobs > 0
         && let Err(error) = send(client, body, jobs, &mut answers).await
     {
-        return told(answers, left, error);
+        return fail_remaining(answers, left, error);
     }
     Ok(answers)
 }
 
 /// Reports `error` for each of the `left` remaining jobs, so that the earlier answers are not lost. Fails with `error`
 /// if there are none.
-fn told(mut answers: Answers, left: usize, error: ServiceError) -> Result<Answers, ServiceError> {
+fn fail_remaining(mut answers: Answers, left: usize, error: ServiceError) -> Result<Answers, ServiceError> {
     if answers.is_empty() {
         return Err(error);
     }
@@ -71,7 +75,7 @@ async fn send(client: &HttpClient, body: Vec<u8>, jobs: usize, answers: &mut Ans
         let request = client.request(Method::POST, BATCH_PATH);
         request.header(CONTENT_TYPE, NDJSON_MEDIA_TYPE).body(body.clone())
     };
-    let answer = client.ask_bytes(make, Busy::Tell).await?;
+    let answer = client.ask_bytes(make, Busy::Fail).await?;
     let bad = |problem: &str| {
         let message = format!("read the answer of {}: {problem}; is it a Quipu master of this version?", client.base());
         ServiceError::new(Code::BadAnswer, message)

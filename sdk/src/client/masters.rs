@@ -56,10 +56,10 @@ impl Masters {
 
     /// On the first call, selects the nearest healthy master: the first to report that it is ready.
     pub(super) async fn prefer_nearest(&self) {
-        let probe = |(place, master): (usize, &Master)| {
+        let probe = |(index, master): (usize, &Master)| {
             let request = master.http.get(format!("{}{}", master.base, READY_PATH.trim_start_matches('/')));
             // Reading the body lets the next request reuse the connection.
-            Box::pin(async move { request.send().await?.error_for_status()?.bytes().await.map(|_| place) })
+            Box::pin(async move { request.send().await?.error_for_status()?.bytes().await.map(|_| index) })
         };
         let choose = async || {
             let probes = select_ok(self.all.iter().enumerate().map(probe));
@@ -72,10 +72,10 @@ impl Masters {
         }
     }
 
-    /// Lets a test decide which master is asked first.
+    /// Skips the readiness probes, so that a test's masters are tried in the given order.
     #[cfg(test)]
     pub(super) fn keep_order(&self) {
-        self.is_probed.set(()).expect("nothing was asked yet");
+        self.is_probed.set(()).expect("no request was sent yet");
     }
 
     pub(super) fn count(&self) -> u32 {
@@ -118,7 +118,7 @@ impl Master {
             // Reading the system's authorities takes time, and fails where there are none.
             _ if base.scheme() == "http" => http.tls_certs_only([]),
             Some(pem) => http.tls_backend_preconfigured(
-                trust::identity::http_client_config(pem).map_err(|e| ServiceError::new(Code::BadCa, e.to_string()))?,
+                trust::http_client_config(pem).map_err(|e| ServiceError::new(Code::BadCa, e.to_string()))?,
             ),
             None => http,
         };

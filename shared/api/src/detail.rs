@@ -25,7 +25,7 @@ pub struct JobDetail {
     pub formulas: u64,
     /// How the formula is evaluated; absent if the job has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub form: Option<FormulaForm>,
+    pub form: Option<FormulaPlanView>,
     /// Warnings that the result may not be what was intended: from the client, about the formulas, and about estimates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -33,7 +33,8 @@ pub struct JobDetail {
 
 /// How a formula is evaluated, as `quipu explain` shows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct FormulaForm {
+#[schema(as = FormulaForm)]
+pub struct FormulaPlanView {
     /// The type of the formula's value; absent if it depends on the row.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub value_type: Option<String>,
@@ -53,7 +54,7 @@ pub struct FormulaForm {
 pub struct ShardMap {
     /// The total number of rows, or the number known so far.
     pub rows: u64,
-    /// Rows of every cell but the last.
+    /// The number of rows in every cell but the last.
     pub rows_per_cell: u64,
     /// The parts in row order; empty if it is no longer known which rows were done.
     pub cells: Vec<ShardCell>,
@@ -209,7 +210,7 @@ pub struct ClusterView {
     pub jobs_running: u64,
     /// Unfinished jobs, including running ones.
     pub jobs_pending: u64,
-    /// What is paused.
+    /// The paused queue, namespaces and jobs.
     #[serde(default)]
     pub paused: PausedView,
     /// Bytes that the master stores; absent for a token that is scoped to a namespace.
@@ -250,7 +251,7 @@ pub struct JobTally {
     pub total: StateCounts,
     /// The counts by namespace, for at most [`NAMESPACES_REPORTED_MAX`] namespaces with the most unfinished jobs.
     pub namespaces: BTreeMap<Namespace, StateCounts>,
-    /// What is paused.
+    /// The paused queue, namespaces and jobs.
     #[serde(default)]
     pub paused: PausedView,
 }
@@ -286,7 +287,7 @@ pub struct StateCounts {
 }
 
 impl StateCounts {
-    pub fn of(&mut self, state: JobState) -> &mut u64 {
+    pub fn count_mut(&mut self, state: JobState) -> &mut u64 {
         match state {
             JobState::Scheduled => &mut self.scheduled,
             JobState::Waiting => &mut self.waiting,
@@ -296,6 +297,12 @@ impl StateCounts {
             JobState::Failed => &mut self.failed,
             JobState::Cancelled => &mut self.cancelled,
         }
+    }
+
+    /// The released name of [`Self::count_mut`].
+    #[doc(hidden)]
+    pub fn of(&mut self, state: JobState) -> &mut u64 {
+        self.count_mut(state)
     }
 
     /// Returns the number of unfinished jobs.
@@ -309,7 +316,7 @@ impl JobTally {
     pub fn new(mut counts: Vec<(Namespace, StateCounts)>) -> Self {
         let mut total = StateCounts::default();
         for (_, counts) in &mut counts {
-            JobState::ALL.into_iter().for_each(|state| *total.of(state) += *counts.of(state));
+            JobState::ALL.into_iter().for_each(|state| *total.count_mut(state) += *counts.count_mut(state));
         }
         counts.sort_by(|(a, ours), (b, theirs)| theirs.pending().cmp(&ours.pending()).then(a.cmp(b)));
         counts.truncate(NAMESPACES_REPORTED_MAX);
@@ -347,7 +354,7 @@ impl ShardMap {
     pub fn new(rows: u64, granule: u64) -> Self {
         let granule = granule.max(1);
         let rows_per_cell = rows.div_ceil(CELLS_MAX).div_ceil(granule).max(1).saturating_mul(granule);
-        // At most CELLS_MAX.
+        // The cast is safe: there are at most `CELLS_MAX` cells.
         let cells = vec![ShardCell::default(); rows.div_ceil(rows_per_cell) as usize];
         Self { rows, rows_per_cell, cells }
     }
@@ -384,7 +391,7 @@ mod tests {
         let tally = JobTally::new((0..=NAMESPACES_REPORTED_MAX as u64).map(counts).collect());
         assert_eq!((tally.total.queued, tally.total.failed), (5_050, 101));
         assert_eq!(tally.namespaces.len(), NAMESPACES_REPORTED_MAX);
-        assert!(!tally.namespaces.contains_key(&"ns-0".parse().unwrap()), "it has the fewest");
+        assert!(!tally.namespaces.contains_key(&"ns-0".parse().unwrap()), "ns-0 has the fewest unfinished jobs");
     }
 
     #[test]

@@ -3,14 +3,14 @@
 use quipu_kernel::syntax::{leading_quoted, split_with_blanks, unquoted};
 use quipu_reduce::split_name;
 
-/// A list of renames is not of the form `OLD=NEW,..`.
+/// A list of renames does not have the syntax `OLD=NEW,..`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write it as OLD=NEW, such as qty=quantity")]
 pub struct RenameSyntaxError;
 
 /// Splits a group key `NAME=FORMULA` into its parts, which keep their blanks. A comparison has no name, and neither has a
 /// chain of assignments, or a formula with an `=` in a comment.
-pub fn parse_key(text: &str) -> (Option<String>, String) {
+pub(crate) fn parse_key(text: &str) -> (Option<String>, String) {
     let split = match leading_quoted(text) {
         Some((name, length)) => {
             let rest = text[length..].trim_start().strip_prefix('=').filter(|rest| !rest.starts_with('='));
@@ -37,22 +37,22 @@ fn bare(name: &str) -> String {
     unquoted(name.trim()).unwrap_or_else(|| name.trim().to_owned())
 }
 
-/// Reads `NAME,..`.
+/// Parses a list `NAME,..`.
 pub fn parse_names(text: &str) -> Vec<String> {
     parts(text).into_iter().map(bare).collect()
 }
 
-/// Reads `OLD=NEW,..`. A text with a single `=` is one rename, whatever commas it has.
+/// Parses a list `OLD=NEW,..`. A text with a single `=` is one rename, whatever commas it has.
 ///
 /// # Errors
 /// An entry has no `=`.
 pub fn parse_renames(text: &str) -> Result<Vec<(String, String)>, RenameSyntaxError> {
     let rename = |part: &str| {
         let part = part.trim();
-        let (old, new) = match (leading_quoted(part), part.ends_with('`')) {
-            (Some((_, length)), _) => (&part[..length], part[length..].trim_start().strip_prefix('=')?),
-            (None, true) => part.split_once('=')?,
-            (None, false) => part.rsplit_once('=')?,
+        let (old, new) = match leading_quoted(part) {
+            Some((_, length)) => (&part[..length], part[length..].trim_start().strip_prefix('=')?),
+            None if part.ends_with('`') => part.split_once('=')?,
+            None => part.rsplit_once('=')?,
         };
         Some((bare(old), bare(new)))
     };

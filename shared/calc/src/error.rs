@@ -1,10 +1,10 @@
-//! Why a job does not compile, and why a shard has no output.
+//! The errors of compiling a job and of running a shard.
 
 use quipu_formula::FormulaError;
 use quipu_kernel::budget::OverBudget;
 use quipu_kernel::control::Interrupted;
 use quipu_reduce::ReduceError;
-use quipu_spec::error::{Code, ErrorKind, Place, ServiceError};
+use quipu_spec::error::{Code, ErrorKind, FormulaPosition, ServiceError};
 use quipu_table::TableError;
 
 /// The reason why a job spec does not compile.
@@ -34,8 +34,9 @@ impl From<CompileError> for ServiceError {
             CompileError::Formula { text, error } => (text, error),
             CompileError::Spec { code, message } => return Self::new(code, message),
         };
-        let place = error.line.zip(error.column).map(|(line, column)| Place { formula: text, line, column });
-        Self::new(error.code, error.message).of_kind(ErrorKind::Invalid).at(place)
+        let location =
+            error.line.zip(error.column).map(|(line, column)| FormulaPosition { formula: text, line, column });
+        Self::new(error.code, error.message).with_kind(ErrorKind::Invalid).at(location)
     }
 }
 
@@ -66,7 +67,7 @@ pub enum RunError {
     Memory {
         /// First row of the shard, from 1.
         first: u64,
-        /// The charge that did not fit.
+        /// The allocation that exceeded the budget.
         over: OverBudget,
     },
     /// The table is damaged. Every worker that reads it would fail.
@@ -91,13 +92,13 @@ pub enum RunError {
 
 impl RunError {
     /// Converts an error from reading the local file at `path`.
-    pub fn of_file(path: &str, error: TableError) -> Self {
+    pub fn from_file_error(path: &str, error: TableError) -> Self {
         let message = format!("{path}: {error}");
         if matches!(error, TableError::Changed) { Self::Changed(message) } else { Self::Input(message) }
     }
 
     /// Converts an error that already names its file.
-    pub fn of_table(error: TableError) -> Self {
+    pub fn from_table_error(error: TableError) -> Self {
         match error.cause() {
             TableError::Changed => Self::Changed(error.to_string()),
             TableError::Io(_) => Self::Input(error.to_string()),
@@ -119,7 +120,7 @@ impl RunError {
     }
 }
 
-/// Why a step of a run failed, before the run adds its rows to the message.
+/// The error of one step of a shard. The caller adds the shard's row range to a memory error.
 pub(crate) enum StepError {
     Memory(OverBudget),
     Run(RunError),
@@ -158,6 +159,6 @@ impl From<TableError> for StepError {
         if let TableError::Memory(over) = error {
             return Self::Memory(over);
         }
-        Self::Run(RunError::of_table(error))
+        Self::Run(RunError::from_table_error(error))
     }
 }

@@ -10,9 +10,9 @@ mod ticks;
 pub use choice::{ChartKeys, charts_of};
 pub use svg::svg_document;
 
-/// Most bytes of a result that are charted. An image could not show more.
+/// Maximum size in bytes of a result that is charted. An image could not show more.
 pub const CHART_BYTES_MAX: usize = 8 << 20;
-/// Most lines of a chart, and most charts of a result.
+/// Maximum number of lines in a chart, and of charts for a result.
 const SERIES_MAX: usize = 6;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,8 +27,9 @@ pub enum ChartError {
 
 #[derive(Debug)]
 pub struct Chart {
-    /// The name of the plotted value. `over` names what it is plotted against.
+    /// The name of the plotted value.
     name: String,
+    /// The name of the key or axis that the value is plotted against.
     over: String,
     shape: ChartShape,
 }
@@ -187,10 +188,10 @@ pub fn number_text(value: f64, scale: f64) -> String {
 }
 
 /// Truncates a text, and replaces control characters and those that XML forbids.
-fn clipped(text: &str, letters_max: usize) -> String {
-    let is_long = text.chars().nth(letters_max).is_some();
-    let harmless = |letter: char| {
+fn clipped(text: &str, chars_max: usize) -> String {
+    let is_long = text.chars().nth(chars_max).is_some();
+    let sanitize = |letter: char| {
         if letter.is_control() || matches!(letter, '\u{fffe}' | '\u{ffff}') { '\u{fffd}' } else { letter }
     };
-    text.chars().take(letters_max - usize::from(is_long)).map(harmless).chain(is_long.then_some('…')).collect()
+    text.chars().take(chars_max - usize::from(is_long)).map(sanitize).chain(is_long.then_some('…')).collect()
 }

@@ -12,7 +12,7 @@ use arrow_array::types::{
 };
 use arrow_schema::{DataType, TimeUnit};
 use quipu_kernel::columns::{bounds, make_canonical};
-use quipu_kernel::decimal::{nearest_float, of_float, with_places};
+use quipu_kernel::decimal::{from_float, nearest_float, with_places};
 use quipu_kernel::math::canonical;
 use quipu_spec::block::{Column, Decimals, RowError, Texts};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
@@ -23,7 +23,7 @@ use quipu_table_base::STRING_CELL_BYTES_MAX;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A block with this many bytes of text is searched for rows that share a string.
+/// Minimum bytes of text in a block for deduplicating the strings that its rows share.
 const SHARED_BYTES_MIN: u64 = 1024 * 1024;
 
 const MILLISECONDS_A_DAY: i64 = 86_400_000;
@@ -31,7 +31,7 @@ const MILLISECONDS_A_DAY: i64 = 86_400_000;
 /// The errors of cells, each with its row's index in the block.
 pub(crate) type Faults = Vec<(usize, RowError)>;
 
-/// Fills a column of a block. A null has an arbitrary value, and a cell that does not fit is a fault of its row.
+/// Fills a column of a block. A null has an arbitrary value, and a cell that does not fit fails its row.
 pub fn fill(
     array: &dyn Array,
     column: &TableColumn,
@@ -240,7 +240,7 @@ impl Cells<'_> {
         values.resize(self.array.len(), 0.0);
     }
 
-    /// Reads numbers as decimals, keeping all their digits.
+    /// Reads the array's numbers as decimals, without rounding.
     fn exactly(&self, values: &mut Decimals, faults: &mut Faults) {
         let places = if let ColumnType::Decimal(places) = self.column.ty { places } else { None };
         if let (DataType::Decimal128(_, own), Some(places)) = (self.array.data_type(), places)
@@ -268,7 +268,7 @@ impl Cells<'_> {
         };
         macro_rules! units {
             ($ty:ty, $scale:expr) => {
-                self.primitive::<$ty>().iter().for_each(|value| push(of_units(i128::from(*value), *$scale)))
+                self.primitive::<$ty>().iter().for_each(|value| push(decimal_from_units(i128::from(*value), *$scale)))
             };
         }
         macro_rules! whole {
@@ -283,9 +283,9 @@ impl Cells<'_> {
             DataType::Decimal256(_, scale) => self
                 .primitive::<Decimal256Type>()
                 .iter()
-                .for_each(|value| push(value.to_i128().and_then(|units| of_units(units, *scale)))),
+                .for_each(|value| push(value.to_i128().and_then(|units| decimal_from_units(units, *scale)))),
             DataType::UInt64 => units!(UInt64Type, &0),
-            DataType::Float64 => self.primitive::<Float64Type>().iter().for_each(|value| push(of_float(*value))),
+            DataType::Float64 => self.primitive::<Float64Type>().iter().for_each(|value| push(from_float(*value))),
             // Use the shortest digits of the f32 itself, not those of its f64 value.
             DataType::Float32 => self
                 .primitive::<Float32Type>()
@@ -354,7 +354,7 @@ impl Cells<'_> {
 }
 
 /// Returns the decimal `units * 10^-scale`. The scale may be negative.
-fn of_units(units: i128, scale: i8) -> Option<Decimal> {
+fn decimal_from_units(units: i128, scale: i8) -> Option<Decimal> {
     match u8::try_from(scale) {
         Ok(scale) => Decimal::new(units, scale),
         Err(_) => Decimal::new(units.checked_mul(*POWERS_OF_TEN.get(usize::from(scale.unsigned_abs()))?)?, 0),
@@ -377,7 +377,7 @@ mod tests {
     use super::decimal;
 
     #[test]
-    fn decimals_are_rounded_once() {
+    fn decimals_round_to_nearest_float() {
         for (digits, scale, text) in [
             ("12345", 2, "123.45"),
             ("-5", 1, "-0.5"),

@@ -74,7 +74,9 @@ fn common_type(one: &DataType, other: &DataType, conflict: Conflict<'_>) -> Opti
             let (T::Struct(one), T::Struct(other)) = (entry.data_type(), other.data_type()) else { return None };
             let fields = one.iter().zip(other).map(|(one, other)| common(one, other)).collect();
             let entry = Field::clone(entry).with_data_type(T::Struct(fields));
-            conflict_in(&entry).is_none().then_some(())?;
+            if conflict_in(&entry).is_some() {
+                return None;
+            }
             T::Map(Arc::new(entry), false)
         }
         (T::Utf8 | T::LargeUtf8 | T::Utf8View, T::Utf8 | T::LargeUtf8 | T::Utf8View) => T::LargeUtf8,
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn append_keeps_kind_of_value() {
+    fn append_requires_same_formula_type() {
         assert!(may_append(&DataType::Date64, &DataType::Date32));
         assert!(may_append(&DataType::Decimal128(3, 2), &DataType::Decimal128(9, 4)));
         assert!(!may_append(&DataType::Int64, &DataType::Float64));

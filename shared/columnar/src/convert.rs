@@ -116,8 +116,12 @@ pub fn null_bytes(ty: &DataType) -> u64 {
     match ty {
         DataType::FixedSizeBinary(bytes) => size(bytes),
         DataType::FixedSizeList(field, len) => null_bytes(field.data_type()).saturating_mul(size(len)),
-        DataType::Struct(fields) => fields.iter().map(|of| null_bytes(of.data_type())).fold(1, u64::saturating_add),
-        DataType::Union(fields, _) => fields.iter().map(|of| null_bytes(of.1.data_type())).fold(1, u64::saturating_add),
+        DataType::Struct(fields) => {
+            fields.iter().map(|child| null_bytes(child.data_type())).fold(1, u64::saturating_add)
+        }
+        DataType::Union(fields, _) => {
+            fields.iter().map(|child| null_bytes(child.1.data_type())).fold(1, u64::saturating_add)
+        }
         ty => ty.primitive_width().unwrap_or(size_of::<u128>()) as u64,
     }
 }
@@ -232,7 +236,9 @@ fn rescaled(array: &ArrayRef, times: i128, per: i128, ty: &DataType) -> Option<A
         DataType::Date32 | DataType::Time32(_) => Int32Array::new(narrow::<i32>(values)?.into(), nulls).to_data(),
         DataType::Decimal128(digits, _) => {
             let end = POWERS_OF_TEN.get(usize::from(*digits))?.unsigned_abs();
-            values.iter().all(|value| value.unsigned_abs() < end).then_some(())?;
+            if values.iter().any(|value| value.unsigned_abs() >= end) {
+                return None;
+            }
             Decimal128Array::new(values.into(), nulls).to_data()
         }
         DataType::Decimal256(..) => {

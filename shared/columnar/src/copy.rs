@@ -17,13 +17,13 @@ use quipu_table_base::TableError;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// If the average row group is smaller, the rows are re-encoded into larger groups instead of copied.
+/// Minimum average number of rows per row group for copying. Smaller groups are re-encoded into larger ones.
 const GROUP_ROWS_MIN: u64 = 16_384;
-/// A shard holds whole row groups of the output in memory.
+/// Limits on a row group that is copied, because a shard holds whole row groups of the output in memory.
 const GROUP_BYTES_MAX: i64 = 64 << 20;
 const GROUP_ROWS_MAX: i64 = 2 << 20;
 
-/// An output that has every row of its input.
+/// The columns of an output that keeps every row of its input, and so may copy column chunks.
 #[derive(Clone, Debug)]
 pub struct CopyTarget {
     /// For each output column, the input column that it passes through, if any.
@@ -47,10 +47,12 @@ impl ChunkCopy {
         let groups = file.metadata().row_groups();
         let (_, written) = parquet_schemas(types).ok()?;
         let is_flat = types.fields().iter().all(|field| !field.data_type().is_nested());
-        (is_flat && file.rows() >= GROUP_ROWS_MIN * groups.len().max(1) as u64).then_some(())?;
+        if !is_flat || file.rows() < GROUP_ROWS_MIN * groups.len().max(1) as u64 {
+            return None;
+        }
         let is_duckdb = file.metadata().file_metadata().created_by().is_some_and(|name| name.starts_with("DuckDB"));
-        let leaf = |(place, cell): (usize, &Option<usize>)| {
-            let (column, field) = ((*cell)?, types.fields().get(place)?);
+        let leaf = |(position, cell): (usize, &Option<usize>)| {
+            let (column, field) = ((*cell)?, types.fields().get(position)?);
             let leaf = file.leaf_of(column)?;
             if with_parquet_units(field).data_type() != field.data_type() {
                 return None;
@@ -62,7 +64,8 @@ impl ChunkCopy {
                 group.column(leaf).encodings().any(|encoding| encoding == Encoding::DELTA_BINARY_PACKED)
             };
             let may_overflow = is_duckdb && stored.physical_type() == Type::INT32 && groups.iter().any(has_deltas);
-            (is_snappy && !may_overflow && is_alike(&stored, &written.column(place), field.data_type())).then_some(leaf)
+            (is_snappy && !may_overflow && is_alike(&stored, &written.column(position), field.data_type()))
+                .then_some(leaf)
         };
         let leaves: Vec<Option<usize>> = cells.iter().enumerate().map(leaf).collect();
         let is_small = groups.iter().all(|group| {
@@ -134,12 +137,13 @@ pub fn closed_chunk(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnC
     }
 }
 
-/// Whether the pages of one column are valid pages of the other, with the same values of type `ty`.
+/// Whether the pages of the column `stored` are valid pages of `written`, with the same values of type `ty`.
 fn is_alike(stored: &ColumnDescriptor, written: &ColumnDescriptor, ty: &DataType) -> bool {
     let layout = |leaf: &ColumnDescriptor| {
         (leaf.physical_type(), leaf.type_length().max(0), leaf.max_def_level(), leaf.max_rep_level())
     };
-    // Writers annotate these types in different ways, so their logical types are not compared.
+    // Writers annotate integers, decimals, strings and dates in different ways, so their logical types are not
+    // compared.
     let is_plain = ty.is_integer() || ty.is_decimal() || ty.is_string() || *ty == DataType::Date32;
     layout(stored) == layout(written) && (is_plain || stored.logical_type_ref() == written.logical_type_ref())
 }

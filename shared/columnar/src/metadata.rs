@@ -21,11 +21,11 @@ const PANDAS_ATTRIBUTES: &str = "PANDAS_ATTRS";
 const GEO: &str = "geo";
 /// The features of Hugging Face's datasets, such as class labels and images.
 const FEATURES: &str = "huggingface";
-/// Spark reads only the columns of this schema, so it is never kept.
+/// The key of Spark's schema. It is never kept, because Spark would read only the columns that it lists.
 const SPARK: &str = "org.apache.spark.sql.parquet.row.metadata";
-/// The [`MetadataLoss`]es of a job's table. No output has this key.
+/// The key that lists the [`MetadataLoss`]es of a job's table. It is never written to an output.
 const LOSSES: &str = "quipu:losses";
-/// A longer value is dropped, because every job carries the metadata.
+/// Maximum length of a metadata value. A longer one is dropped, because every job carries the metadata.
 const VALUE_BYTES_MAX: usize = 256 * 1024;
 
 /// Metadata of the input that other programs use, and that an output will lack.
@@ -37,12 +37,12 @@ pub(super) struct MetadataLoss {
 }
 
 impl MetadataLoss {
-    pub(super) fn of_table(warning: String) -> Self {
+    pub(super) fn for_table(warning: String) -> Self {
         Self { column: None, warning }
     }
 
     /// Creates a loss for a column. `predicate` continues a sentence that begins with the column's name.
-    pub(super) fn of_column(name: &str, predicate: &str) -> Self {
+    pub(super) fn for_column(name: &str, predicate: &str) -> Self {
         Self { column: Some(name.to_owned()), warning: format!("column {name:?} {predicate}") }
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn with_retained_metadata(types: Schema, stored: &Metadata, format: T
     metadata.retain(|_, value| value.len() <= VALUE_BYTES_MAX);
     let is_dropped = |key: &&str| stored.contains_key(key) && !metadata.contains_key(key);
     let dropped = [PANDAS, PANDAS_ATTRIBUTES, GEO, FEATURES].into_iter().filter(is_dropped).map(|key| {
-        MetadataLoss::of_table(format!(
+        MetadataLoss::for_table(format!(
             "the schema metadata {key:?} is dropped, because it is invalid or longer than {VALUE_BYTES_MAX} bytes; \
              write the input without it"
         ))
@@ -114,7 +114,7 @@ fn user_defined_types(stored: &Metadata) -> Vec<MetadataLoss> {
     let predicate = "has a user-defined type of Spark, which the output does not declare; leave it out with --select";
     fields
         .filter(|field| field["type"].to_string().contains(r#""type":"udt""#))
-        .filter_map(|field| Some(MetadataLoss::of_column(field["name"].as_str()?, predicate)))
+        .filter_map(|field| Some(MetadataLoss::for_column(field["name"].as_str()?, predicate)))
         .collect()
 }
 
@@ -145,7 +145,8 @@ pub fn united_types(parts: &[Schema], fields: Vec<Field>) -> Schema {
     types.with_metadata(united.into_metadata())
 }
 
-/// Drops what is true only for all rows of one file in their order: a range index of pandas, and bounding boxes.
+/// Drops the metadata that holds only for all rows of one file in their order: a range index of pandas, and bounding
+/// boxes.
 fn without_row_metadata(metadata: &Metadata) -> Metadata {
     let mut known = KnownMetadata::parse(metadata);
     known.losses.extend(known.pandas.as_mut().and_then(PandasMetadata::drop_range));
@@ -215,7 +216,9 @@ pub fn output_losses(schema: &TableSchema, unchanged: &[usize], adds_columns: bo
     if adds_columns {
         losses.extend(pandas.as_ref().and_then(PandasMetadata::lost_labels));
     }
-    losses.retain(|_| format.is_columnar());
+    if !format.is_columnar() {
+        losses.clear();
+    }
     let categoricals = pandas.as_ref().map(PandasMetadata::categoricals).unwrap_or_default();
     let fields: Vec<&FieldRef> = unchanged.iter().filter_map(|column| types.fields().get(*column)).collect();
     for field in &fields {
@@ -237,7 +240,7 @@ pub fn output_losses(schema: &TableSchema, unchanged: &[usize], adds_columns: bo
         };
         let has_geo = geo.as_ref().is_some_and(|geo| geo.describes(field.name()));
         let predicates = categories.map(str::to_owned).into_iter().chain(lost_logical_type(field, format, has_geo));
-        losses.extend(predicates.map(|predicate| MetadataLoss::of_column(field.name(), &predicate)));
+        losses.extend(predicates.map(|predicate| MetadataLoss::for_column(field.name(), &predicate)));
     }
     let names: HashSet<&String> = fields.iter().map(|field| field.name()).collect();
     losses.retain(|loss| loss.column.as_ref().is_none_or(|name| names.contains(name)));

@@ -20,7 +20,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 /// Minimum similarity of a suggested name; 1 means identical.
-const LIKENESS_MIN: f64 = 0.75;
+const SIMILARITY_MIN: f64 = 0.75;
 /// Maximum number of errors of each kind that are reported together.
 pub const ERRORS_EACH_MAX: usize = 16;
 
@@ -70,7 +70,7 @@ pub fn become_type(value: &mut Scalar, ty: ColumnType) {
 fn as_decimal(value: &Scalar, places: Option<u8>) -> Option<Decimal> {
     let found = match value {
         Scalar::Int(int) => Decimal::from(*int),
-        Scalar::Float(float) => decimal::of_float(*float)?,
+        Scalar::Float(float) => decimal::from_float(*float)?,
         Scalar::String(text) => Decimal::parse(text.trim().as_bytes())?,
         Scalar::Decimal(decimal) => *decimal,
         _ => return None,
@@ -145,7 +145,7 @@ impl Formula {
                 Err(error) => errors.push(error),
             }
         }
-        unknown.sort_by_key(|(place, _)| *place);
+        unknown.sort_by_key(|(token_index, _)| *token_index);
         let known = || symbols.variables.iter().map(|(name, _)| name.as_str());
         errors.extend(unknown.iter().take(each_max).map(|(_, name)| self.unknown_variable(name, known())));
         let mut calls = Vec::new();
@@ -286,12 +286,18 @@ pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<It
     format!("unknown function {}: {hint}", echo(name))
 }
 
+/// The error for a name that no built-in function has. Its message suggests the most similar name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownFunctionError(String);
+
 /// Returns the function of this name, or an error that suggests the most similar one.
-pub fn function_named(name: &str) -> Result<&'static FunctionInfo, String> {
+pub fn function_named(name: &str) -> Result<&'static FunctionInfo, UnknownFunctionError> {
     functions::find(name).ok_or_else(|| {
         let near = help::for_function(name).or_else(|| nearest(name, FUNCTIONS.iter().map(|info| info.name)));
         let hint = near.map_or_else(String::new, |near| format!(": did you mean {near}?"));
-        help::for_window_function(name).unwrap_or_else(|| format!("there is no function {}{hint}", echo(name)))
+        let message = help::for_window_function(name);
+        UnknownFunctionError(message.unwrap_or_else(|| format!("there is no function {}{hint}", echo(name))))
     })
 }
 
@@ -321,7 +327,7 @@ pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> O
     known
         .filter(|known| known.len() <= 64)
         .map(|known| (strsim::normalized_damerau_levenshtein(&folded, &known.to_lowercase()), known))
-        .filter(|(likeness, _)| *likeness >= LIKENESS_MIN)
+        .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .map(|(_, known)| known)
 }

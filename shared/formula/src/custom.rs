@@ -30,8 +30,8 @@ enum CustomBody {
 
 /// A function that formulas may call beside the built-in ones.
 ///
-/// It should be pure, because the number of calls is not guaranteed. Its arguments and result count against the limits,
-/// like those of built-in functions. The work inside its body is not metered.
+/// The function should be pure, because the number of calls is not guaranteed. Its arguments and result count
+/// against the limits, like those of built-in functions. The work inside its body is not metered.
 #[derive(Clone)]
 pub struct CustomFunction {
     name: Arc<str>,
@@ -102,7 +102,7 @@ impl CustomFunction {
 
     /// Wraps a function of a WebAssembly module.
     #[cfg(feature = "wasm")]
-    pub(super) fn of_module(name: &str, function: WasmFunction) -> Result<Self, CustomFunctionError> {
+    pub(super) fn from_wasm(name: &str, function: WasmFunction) -> Result<Self, CustomFunctionError> {
         check_name(name)?;
         let arguments = Arguments::Exactly(function.parameters().len());
         let (types, result) = (Some(function.parameters().into()), Some(function.result()));
@@ -123,7 +123,7 @@ impl CustomFunction {
         self.types.as_deref().zip(self.result)
     }
 
-    /// Returns whether a call can run without waiting for compilation. Blocks for it until the deadline `until`.
+    /// Returns whether a call can run without waiting for compilation. Blocks at most until `until`.
     #[cfg_attr(not(feature = "wasm"), expect(unused_variables, reason = "only modules are compiled"))]
     pub(super) fn is_compiled(&self, owner: &str, until: Instant) -> bool {
         match &self.body {
@@ -149,9 +149,9 @@ impl CustomFunction {
         self.result
     }
 
-    /// Returns the declared type of the parameter at index `place`.
-    pub(super) fn parameter(&self, place: usize) -> Option<ColumnType> {
-        self.types.as_deref()?.get(place).copied()
+    /// Returns the declared type of the parameter at `index`.
+    pub(super) fn parameter(&self, index: usize) -> Option<ColumnType> {
+        self.types.as_deref()?.get(index).copied()
     }
 
     /// Returns the name that formulas call.

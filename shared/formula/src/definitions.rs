@@ -9,15 +9,16 @@ use super::grammar;
 use super::library::defined_name;
 use super::modules::{self, MODULES_BYTES_MAX, MODULES_MAX, is_module};
 use super::names::NameTable;
-use super::parse::{Names, build_tree};
+use super::parse::build_tree;
 use super::scan::{self, FormulaToken, Kind};
+use super::usage::Names;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Division, SymbolPolicy};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Maximum total size in bytes of the definitions that formulas can see.
-pub const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
+const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of parameters of a function.
 const PARAMETERS_MAX: usize = 64;
 
@@ -56,8 +57,8 @@ impl Definitions {
         functions: &[CustomFunction],
     ) -> Result<Arc<Self>, FormulaError> {
         let limits = limits.effective();
-        let (of_modules, texts): (Vec<&String>, Vec<&String>) = texts.iter().partition(|text| is_module(text));
-        for (texts, max) in [(&texts, DEFINITIONS_BYTES_MAX), (&of_modules, MODULES_BYTES_MAX)] {
+        let (module_texts, texts): (Vec<&String>, Vec<&String>) = texts.iter().partition(|text| is_module(text));
+        for (texts, max) in [(&texts, DEFINITIONS_BYTES_MAX), (&module_texts, MODULES_BYTES_MAX)] {
             let bytes: usize = texts.iter().map(|text| text.len()).sum();
             if bytes > max {
                 let message = format!(
@@ -67,13 +68,13 @@ impl Definitions {
                 return Err(FormulaError::new(ErrorCode::FormulaTooLong, message));
             }
         }
-        if of_modules.len() > MODULES_MAX {
+        if module_texts.len() > MODULES_MAX {
             let message =
-                format!("there are {} functions in WebAssembly where {MODULES_MAX} are allowed", of_modules.len());
+                format!("there are {} functions in WebAssembly where {MODULES_MAX} are allowed", module_texts.len());
             return Err(FormulaError::new(ErrorCode::FormulaTooLong, message));
         }
         let mut definitions = Self::default();
-        for text in of_modules {
+        for text in module_texts {
             let function = modules::function_of(text)?;
             if functions.iter().chain(&definitions.modules).any(|known| known.name() == function.name()) {
                 return Err(bad_function(format!("the function {} is defined twice", echo(function.name()))));
@@ -95,11 +96,11 @@ impl Definitions {
         Ok(Arc::new(definitions))
     }
 
-    /// Parses the definitions of a policy, and takes its meaning of `/`.
+    /// Parses the definitions of a policy, with the policy's meaning of `/`.
     ///
     /// # Errors
     /// As [`Self::parse`].
-    pub fn of_policy(
+    pub fn from_policy(
         policy: &SymbolPolicy,
         limits: &FormulaLimits,
         functions: &[CustomFunction],
@@ -109,18 +110,18 @@ impl Definitions {
         Ok(definitions)
     }
 
-    /// Returns the same context with other names.
+    /// Returns a copy of this context with another name table.
     pub fn with_names(&self, table: NameTable) -> Arc<Self> {
         let (all, by_name, modules) = (self.all.clone(), self.by_name.clone(), self.modules.clone());
         Arc::new(Self { all, by_name, modules, division: self.division, table })
     }
 
-    /// The names of the job.
+    /// Returns the job's columns and variables.
     pub fn name_table(&self) -> &NameTable {
         &self.table
     }
 
-    /// The names of the functions.
+    /// Returns the names of the user-defined functions.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.all.iter().map(|definition| definition.name.as_str()).chain(self.modules.iter().map(CustomFunction::name))
     }
@@ -143,14 +144,14 @@ impl Definitions {
 
     /// Gives an error the span of `token`. For an inlined token that is the span of the call, and the message gives the
     /// position inside the function.
-    pub(super) fn placed(&self, error: FormulaError, text: &str, token: &FormulaToken) -> FormulaError {
+    pub(super) fn locate_error(&self, error: FormulaError, text: &str, token: &FormulaToken) -> FormulaError {
         let error = match token.inside.and_then(|inside| Some((inside, self.all.get(inside.function)?))) {
             Some((inside, function)) => {
-                error.with_place(&function.text, inside.start..inside.end).in_function(&function.name)
+                error.with_span(&function.text, inside.start..inside.end).in_function(&function.name)
             }
             None => error,
         };
-        error.with_place(text, token.start..token.end)
+        error.with_span(text, token.start..token.end)
     }
 
     /// Returns the name of the function that an inlined token comes from, and the token's source text.
@@ -187,12 +188,12 @@ impl Definitions {
             for (at, token) in definition.tokens.iter().enumerate().filter(|(_, token)| token.kind == Kind::Function) {
                 let name = token.name.as_str();
                 let own = || functions.iter().map(CustomFunction::name);
-                let message = match self.by_name.get(name) {
+                let error = match self.by_name.get(name) {
                     Some(called) => {
                         let given = elements(argument(&definition.tokens[at + 1..])).len();
                         match self.all[*called].check_count(given) {
                             Ok(()) => continue,
-                            Err(message) => FormulaError::new(ErrorCode::WrongArgumentCount, message),
+                            Err(error) => error,
                         }
                     }
                     None if functions::find(name).is_some() || own().any(|own| own == name) => continue,
@@ -202,7 +203,7 @@ impl Definitions {
                         FormulaError::new(ErrorCode::UnknownFunction, message)
                     }
                 };
-                return Err(message.with_place(&definition.text, token.start..token.end).in_function(&definition.name));
+                return Err(error.with_span(&definition.text, token.start..token.end).in_function(&definition.name));
             }
         }
         Ok(())
@@ -280,7 +281,7 @@ impl Definition {
         }
         let names = grammar::check(text, &tokens, limits)
             .and_then(|()| build_tree(text, &text[begin..], &tokens, limits))
-            .map(|tree| Names::of(&tree, &tokens))
+            .map(|tree| Names::new(&tree, &tokens))
             .map_err(|error| error.in_function(&name))?;
         let is_known = |input: &&String| {
             let is_constant = functions::constant(input).is_some() && !names.assigned.contains(input);
@@ -294,7 +295,7 @@ impl Definition {
             let message = format!("unknown variable {}: {hint}", echo(unknown));
             let error = FormulaError::new(ErrorCode::UnknownVariable, message);
             let token = tokens.iter().find(|token| token.name == *unknown);
-            let error = token.map_or(error.clone(), |token| error.with_place(text, token.start..token.end));
+            let error = token.map_or(error.clone(), |token| error.with_span(text, token.start..token.end));
             return Err(error.in_function(&name));
         }
         let assigned = names.assigned.into_iter().collect();
@@ -302,9 +303,12 @@ impl Definition {
     }
 
     /// Rejects a call with the wrong number of arguments.
-    pub(super) fn check_count(&self, given: usize) -> Result<(), String> {
+    pub(super) fn check_count(&self, given: usize) -> Result<(), FormulaError> {
         let arguments = Arguments::Exactly(self.parameters.len());
-        if arguments.takes(given) { Ok(()) } else { Err(arguments.count_message(&self.name, given)) }
+        if arguments.takes(given) {
+            return Ok(());
+        }
+        Err(FormulaError::new(ErrorCode::WrongArgumentCount, arguments.count_message(&self.name, given)))
     }
 }
 

@@ -13,7 +13,6 @@
 //! - The [`Evaluator`] runs a [`program`] one [`row`] at a time, within a budget.
 //! - [`typed`] is the intermediate representation that the engine interprets or compiles.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod call_sites;
@@ -60,26 +59,24 @@ mod text;
 mod tree;
 pub mod typed;
 mod types;
+mod usage;
 mod value;
 #[cfg(feature = "wasm")]
 pub mod wasm;
 mod window_help;
 
 pub use call_sites::{CallSite, call_sites};
-pub use check::ERRORS_EACH_MAX;
-pub use check::{Symbols, become_type, declare, element_types, function_named};
+pub use check::{ERRORS_EACH_MAX, Symbols, UnknownFunctionError, become_type, declare, element_types, function_named};
 pub use custom::{CustomFunction, CustomFunctionError, ValueRef};
-pub use definitions::{DEFINITIONS_BYTES_MAX, Definitions};
+pub use definitions::Definitions;
 pub use error::{ErrorCode, FormulaError};
-pub use evaluate::Evaluator;
-pub use evaluate::ValueCharge;
-pub use functions::constant;
-pub use functions::{Arguments, CONSTANTS, FunctionInfo};
+pub use evaluate::{Evaluator, ValueCharge};
+pub use functions::{Arguments, CONSTANTS, FunctionInfo, constant};
 pub use help::FunctionHelp;
 pub use library::{FunctionLibrary, add_needed, defined_name, split_definitions};
 pub use literal::parse_literal;
 pub use modules::{define_module, module_file, shown_definition};
-pub use names::{NameTable, NamedColumn, text_view, viewed_column};
+pub use names::{NameTable, NamedColumn, viewed_column};
 pub use parse::Formula;
 pub use pruning::Conjuncts;
 pub use quipu_spec::evaluation::FormulaLimits;

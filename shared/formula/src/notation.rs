@@ -1,8 +1,8 @@
 //! Warnings about notation that is valid here, but means something else in spreadsheets, SQL, Python or everyday
 //! writing.
 //!
-//! They depend on spelling and spacing, so they are found in the tokens. Warnings that depend on types are in
-//! [`types`](super::types).
+//! These warnings depend on spelling and spacing, so they are found in the tokens. Warnings that depend on types are
+//! in [`types`](super::types).
 
 use super::error::echo;
 use super::functions::{self, Arguments};
@@ -11,7 +11,7 @@ use super::parse::Formula;
 use super::scan::{FormulaToken, Kind};
 use std::ops::RangeInclusive;
 
-/// The years for which three numbers are taken for a date.
+/// The range of years in which `a-b-c` is reported as a likely date.
 const YEARS: RangeInclusive<u32> = 1900..=2199;
 
 /// Returns the warnings about a formula and the user-defined functions that it calls.
@@ -20,14 +20,14 @@ pub(super) fn notes<'a>(
     is_variable: &'a dyn Fn(&str) -> bool,
 ) -> impl Iterator<Item = String> + 'a {
     let bodies = formula.definitions().bodies_called_by(formula.given_tokens());
-    let of_bodies = bodies.flat_map(|(name, text, tokens)| {
+    let body_notes = bodies.flat_map(|(name, text, tokens)| {
         // The parameters come before the first token of the body.
         let head = tokens.first().and_then(|first| text.get(..first.start)).unwrap_or_default();
         let is_parameter = |word: &str| head.split(|letter| !is_name_letter(letter)).any(|own| own == word);
         let notes = Source { text, tokens }.notes(&is_parameter);
         notes.into_iter().map(move |note| format!("in the function {}: {note}", echo(name)))
     });
-    Source { text: formula.text(), tokens: formula.given_tokens() }.notes(is_variable).into_iter().chain(of_bodies)
+    Source { text: formula.text(), tokens: formula.given_tokens() }.notes(is_variable).into_iter().chain(body_notes)
 }
 
 /// Returns whether a comment in the formula may be meant as a division.

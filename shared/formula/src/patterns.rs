@@ -23,18 +23,21 @@ const PATTERNS_KEPT: usize = 16;
 /// Fuel for a compilation. The default `fuel_max` allows 50 calls per row.
 const COMPILE_UNITS: usize = 20_000;
 /// Number of pattern states that one unit of fuel matches against one byte of text.
-const PLACES_PER_UNIT: usize = 4;
+const STATES_PER_UNIT: usize = 4;
+
+/// A pattern, or the reason why it is invalid. Failures are cached too, because they take as long to compute.
+type CompiledPattern = Result<Rc<Pattern>, String>;
 
 thread_local! {
-    /// The cache of compiled patterns, most recently used last.
-    static PATTERNS: RefCell<Vec<(String, Rc<Pattern>)>> = const { RefCell::new(Vec::new()) };
+    /// The cache of compilations, most recently used last.
+    static PATTERNS: RefCell<Vec<(String, CompiledPattern)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A compiled pattern. It is shared and never cloned, because a cloned [`Regex`] must rebuild its search cache.
 struct Pattern {
     regex: Regex,
     /// The number of states that can be active at once, which bounds the cost per byte of text.
-    places: usize,
+    states: usize,
 }
 
 impl Pattern {
@@ -47,27 +50,27 @@ impl Pattern {
         let mut builder = RegexBuilder::new(text);
         let regex = builder.size_limit(PATTERN_BYTES_MAX).dfa_size_limit(RUN_BYTES_MAX).build();
         let regex = regex.map_err(|_| "it is too large: repeat less in it".to_owned())?;
-        Ok(Self { regex, places: places(&hir) })
+        Ok(Self { regex, states: states(&hir) })
     }
 
     /// Charges fuel for searching `bytes` bytes.
     fn pay(&self, meter: &Meter, bytes: usize) -> Result<(), ValueFailure> {
-        meter.charge(bytes.saturating_mul(1 + self.places / PLACES_PER_UNIT))
+        meter.charge(bytes.saturating_mul(1 + self.states / STATES_PER_UNIT))
     }
 }
 
-fn places(hir: &Hir) -> usize {
+fn states(hir: &Hir) -> usize {
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => 0,
         HirKind::Literal(literal) => literal.0.len(),
         HirKind::Class(_) => 1,
         HirKind::Repetition(repetition) => {
             let times = repetition.max.unwrap_or(repetition.min).max(1);
-            places(&repetition.sub).saturating_mul(usize::try_from(times).unwrap_or(usize::MAX))
+            states(&repetition.sub).saturating_mul(usize::try_from(times).unwrap_or(usize::MAX))
         }
-        HirKind::Capture(capture) => places(&capture.sub),
+        HirKind::Capture(capture) => states(&capture.sub),
         HirKind::Concat(parts) | HirKind::Alternation(parts) => {
-            parts.iter().fold(0, |sum, part| sum.saturating_add(places(part)))
+            parts.iter().fold(0, |sum, part| sum.saturating_add(states(part)))
         }
     }
 }
@@ -75,22 +78,19 @@ fn places(hir: &Hir) -> usize {
 /// Charges fuel for a compilation, and returns the compiled pattern.
 fn pattern(info: &FunctionInfo, text: &str, meter: &Meter) -> Result<Rc<Pattern>, ValueFailure> {
     meter.charge(COMPILE_UNITS)?;
-    PATTERNS.with_borrow_mut(|kept| {
-        if let Some(at) = kept.iter().position(|(known, _)| known == text) {
-            let found = kept.remove(at);
-            let pattern = Rc::clone(&found.1);
-            kept.push(found);
-            return Ok(pattern);
-        }
-        let pattern = Pattern::compile(text)
-            .map_err(|reason| out_of_range(info, &format!("can't use the pattern \"{}\": {reason}", echo(text))))?;
+    let compiled = PATTERNS.with_borrow_mut(|kept| {
+        let entry = match kept.iter().position(|(known, _)| known == text) {
+            Some(at) => kept.remove(at),
+            None => (text.to_owned(), Pattern::compile(text).map(Rc::new)),
+        };
         if kept.len() == PATTERNS_KEPT {
-            kept.remove(0);
+            drop(kept.remove(0));
         }
-        let pattern = Rc::new(pattern);
-        kept.push((text.to_owned(), Rc::clone(&pattern)));
-        Ok(pattern)
-    })
+        let compiled = entry.1.clone();
+        kept.push(entry);
+        compiled
+    });
+    compiled.map_err(|reason| out_of_range(info, &format!("can't use the pattern \"{}\": {reason}", echo(text))))
 }
 
 pub(super) fn regex_matches(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {

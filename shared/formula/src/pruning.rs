@@ -19,8 +19,8 @@ pub struct Conjuncts {
 
 impl Conjuncts {
     /// Splits a condition. One that does not parse has no conjuncts; its job reports the error.
-    pub fn of(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
-        let Ok(definitions) = Definitions::of_policy(symbols, limits, &[]) else { return Self::default() };
+    pub fn new(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
+        let Ok(definitions) = Definitions::from_policy(symbols, limits, &[]) else { return Self::default() };
         let condition = Formula::parse_with(condition, limits, &definitions).ok();
         let formulas = condition.and_then(|condition| condition.conjuncts(limits, &definitions)).unwrap_or_default();
         Self { formulas, symbols: symbols.clone(), limits: limits.clone() }
@@ -38,8 +38,8 @@ impl Conjuncts {
 }
 
 impl Formula {
-    /// Returns the operands of its outermost `&&` operators from left to right, or the formula itself if it has none.
-    /// `limits` and `definitions` are those that it was parsed with. `None` if an operand does not parse on its own.
+    /// Returns the operands of the outermost `&&` operators in source order, or the formula itself if there are none.
+    /// `limits` and `definitions` must be those of the original parse. Returns `None` if an operand does not parse.
     pub fn conjuncts(&self, limits: &FormulaLimits, definitions: &Arc<Definitions>) -> Option<Vec<Self>> {
         let (mut pending, mut conjuncts) = (vec![self.clone()], Vec::new());
         while let Some(formula) = pending.pop() {

@@ -1,6 +1,6 @@
 //! Functions of inline tables and sets: `lookup(size, ("S", 1), ("M", 2), 0)`.
 //!
-//! Their tuples are argument lists, not values: no tuple is built, and the numbers in them cost no fuel.
+//! The entries are argument lists, not values: no tuple is built, and the numbers in them cost no fuel.
 //! `typed::lower::tables` lowers them.
 
 use super::calls::{Outcome, arguments, describe, number, wrong_count, wrong_type};
@@ -24,7 +24,7 @@ pub(super) enum TableRole {
 
 impl TableRole {
     /// Returns the role of the argument at `index`, of `count` arguments.
-    pub(super) fn of(info: &FunctionInfo, index: usize, count: usize) -> Self {
+    pub(super) fn new(info: &FunctionInfo, index: usize, count: usize) -> Self {
         match (info.lowering, index) {
             (Lowering::Contains, 1) | (Lowering::Lookup | Lowering::Step | Lowering::Interpolate, 0) => Self::Subject,
             (Lowering::Step, 1) => Self::Default,

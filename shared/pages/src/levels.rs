@@ -96,10 +96,10 @@ impl Bits<'_> {
         if count > count_max {
             return None;
         }
-        // The decoder adds in 32 bits, too.
+        // Sum in 32 bits, as the `parquet` crate's decoder does.
         let mut value = self.zigzag()? as i32;
         let mut longest = u32::try_from(value).ok()?;
-        let of_mini = block.checked_div(minis).filter(|values| *values > 0)?;
+        let per_mini = block.checked_div(minis).filter(|values| *values > 0)?;
         let mut left = count.saturating_sub(1);
         while left > 0 {
             let least = self.zigzag()? as i32;
@@ -113,12 +113,12 @@ impl Bits<'_> {
                 self.at = widths + mini * 8;
                 let width = self.take(8).filter(|width| *width <= 64)? as u32;
                 self.at = start;
-                for _ in 0..of_mini.min(left) {
+                for _ in 0..per_mini.min(left) {
                     value = value.wrapping_add(least).wrapping_add(self.take(width)? as i32);
                     longest = longest.max(u32::try_from(value).ok()?);
                 }
-                left = left.saturating_sub(of_mini);
-                self.at = start.checked_add(of_mini.checked_mul(u64::from(width))?)?;
+                left = left.saturating_sub(per_mini);
+                self.at = start.checked_add(per_mini.checked_mul(u64::from(width))?)?;
             }
         }
         Some(longest.into())
@@ -136,9 +136,9 @@ mod tests {
         assert_eq!(longest_record(&levels, 1, 7), 7);
         assert_eq!(longest_record(&levels, 1, 15), 7);
         assert_eq!(longest_record(&levels[4..], 1, 8), 4);
-        assert_eq!(longest_record(&[200, 1, 0], 1, 100), 1, "one value a row");
-        assert_eq!(longest_record(&levels[..3], 1, 15), 15, "what is cut off may be anything");
-        assert_eq!(longest_record(&[0, 0], 1, 15), 15, "a run of nothing does not end");
+        assert_eq!(longest_record(&[200, 1, 0], 1, 100), 1, "each row has one value");
+        assert_eq!(longest_record(&levels[..3], 1, 15), 15, "truncated levels give the upper bound");
+        assert_eq!(longest_record(&[0, 0], 1, 15), 15, "an empty run counts as damage");
     }
 
     #[test]

@@ -6,13 +6,14 @@
 //!
 //! Schemas, logical types, statistics and the errors of a table do not belong here.
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod buffers;
+mod charges;
 mod codecs;
 mod deltas;
 mod direct;
+mod headers;
 mod kept;
 mod legacy;
 mod levels;
@@ -21,19 +22,28 @@ mod pages;
 mod source;
 mod thrift;
 
+pub use charges::PageCharges;
 pub use codecs::Codec;
 pub use direct::{ChunkReader, DecodedCells, PageBuffers, Storage};
+pub use headers::{ChunkDamage, check_chunk};
 pub use kept::{Decoded, KeptPages};
 pub use legacy::{decode_footer, without_bounds};
-pub use pages::{CheckedPages, PageCharges, check_chunk, general, value_bytes};
+pub use pages::{CheckedPages, value_bytes};
 pub use source::{SharedSource, Source, SourceRead};
 pub use thrift::{ThriftError, check_footer, check_structure};
 
-/// Most nodes of a file's schema, counting columns and everything nested in them.
-pub const SCHEMA_NODES_MAX: usize = 65_536;
-/// Most levels that columns may nest. Decoders recurse, so a file must not control the stack depth.
-pub const SCHEMA_DEPTH_MAX: usize = 32;
+use parquet::errors::ParquetError;
+
+/// Maximum number of nodes in a file's schema, counting columns and everything nested in them.
+const SCHEMA_NODES_MAX: usize = 65_536;
+/// Maximum nesting depth of columns. Decoders recurse, so a file must not control the stack depth.
+const SCHEMA_DEPTH_MAX: usize = 32;
 /// Largest decompressed page, in bytes. Writers make pages of about a megabyte, and of 100 MiB at most.
-pub const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
+const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Largest page header, in bytes. A header may hold the page's minimum and maximum string.
-pub const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;
+const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;
+
+/// Returns an error of the `parquet` crate with this message.
+pub fn general(reason: impl Into<String>) -> ParquetError {
+    ParquetError::General(reason.into())
+}

@@ -1,10 +1,10 @@
 //! Tells a client how a large table or result could bypass the master.
 
 use crate::{OpenTable, Planner};
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use std::path::Path;
 
-/// An upload of this size takes a second or more.
+/// The smallest table for which `--shared` is suggested. Uploading it takes a second or more.
 const ADVISED_BYTES_MIN: u64 = 50_000_000;
 
 impl Planner {
@@ -15,7 +15,7 @@ impl Planner {
             return;
         }
         let paths = Vec::from_iter(table.parts().iter().filter_map(|part| match &part.place {
-            PartPlace::Shared { path, .. } => Some(Path::new(path)),
+            PartLocation::Shared { path, .. } => Some(Path::new(path)),
             _ => None,
         }));
         let bytes: u64 = paths.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum();
@@ -44,12 +44,12 @@ impl Planner {
     /// Notes that `--direct` would keep this many bytes of results off the master, and which configuration that needs.
     pub async fn advise_direct(&self, bytes: u64) {
         let storage = self.service.storage(self.config.client.namespace.as_ref()).await.unwrap_or_default();
-        let place = match storage.output_paths.iter().chain(&storage.output_urls).next() {
+        let advice = match storage.output_paths.iter().chain(&storage.output_urls).next() {
             Some(first) => format!("DIR/ can be below {first}"),
             None => "that needs a directory in cluster.output_paths or a prefix in cluster.output_urls".into(),
         };
         self.opener.observer.note(&format!(
-            "{} MB of results passed through the master; with -o DIR/ --direct, the workers write them in parallel; {place}",
+            "{} MB of results passed through the master; with -o DIR/ --direct, the workers write them in parallel; {advice}",
             bytes / 1_000_000
         ));
     }

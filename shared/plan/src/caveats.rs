@@ -10,7 +10,7 @@ use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use std::collections::BTreeSet;
 
-/// What to report if a job computes with a column, or groups, joins or sorts by it.
+/// A warning or error that applies if a job computes with a column, or groups, joins or sorts by it.
 #[derive(Clone, Debug)]
 pub struct ColumnCaveat {
     /// The lookup that has the column, or `None` for the job's own table.
@@ -36,7 +36,7 @@ pub fn column_warnings(
     keeps_types: bool,
     limits: &FormulaLimits,
 ) -> Result<Vec<String>, ServiceError> {
-    let caveats = [known, &of_schemas(spec)].concat();
+    let caveats = [known, &schema_caveats(spec)].concat();
     if caveats.is_empty() {
         return Ok(Vec::new());
     }
@@ -49,14 +49,16 @@ pub fn column_warnings(
         }
     };
     let warning = |caveat: &ColumnCaveat| match caveat.message.clone() {
-        message if caveat.is_error => Err(ServiceError::new(Code::UnreadableColumn, message).of_kind(ErrorKind::Usage)),
+        message if caveat.is_error => {
+            Err(ServiceError::new(Code::UnreadableColumn, message).with_kind(ErrorKind::Usage))
+        }
         message => Ok(message),
     };
     caveats.iter().filter(applies).map(warning).collect()
 }
 
 /// Returns the caveats of the job's table and lookups that their schemas reveal.
-fn of_schemas(spec: &JobSpec) -> Vec<ColumnCaveat> {
+fn schema_caveats(spec: &JobSpec) -> Vec<ColumnCaveat> {
     let own = if let JobKind::Map { schema, .. } = &spec.kind { Some((None, schema)) } else { None };
     let lookups = spec.lookups.iter().map(|(name, lookup)| (Some(name), &lookup.table.schema));
     let mut caveats = Vec::new();
@@ -75,7 +77,7 @@ fn of_schemas(spec: &JobSpec) -> Vec<ColumnCaveat> {
     caveats
 }
 
-/// The headers of the columns that a job uses of its own table.
+/// The headers of the input columns that a job reads or copies.
 #[derive(Default)]
 struct UsedColumns {
     read: BTreeSet<String>,

@@ -19,9 +19,10 @@ const TYPES: [ColumnType; 6] = [
     ColumnType::Int,
     ColumnType::Boolean,
 ];
-/// The most combinations of types that are compiled. It bounds the time that a job takes to be refused if no types fit.
+/// The maximum number of type combinations to compile. It bounds the time that a job takes to be refused if no types fit.
 const ATTEMPTS_MAX: usize = 2_500;
-/// How often an error recurs before columns that it does not name are changed: once for each pair of types.
+/// The number of repeats of an error after which the search also changes columns that the error does not name. It equals
+/// the number of type pairs.
 const REPEATS_BEFORE_OTHERS: usize = TYPES.len().pow(2);
 
 /// A column's lookup (`None` for the job's own table), and its index in the schema.
@@ -30,11 +31,11 @@ type EmptyColumn = (Option<String>, usize);
 /// If the job does not compile, searches for types of its empty string columns with which it does. `empty` lists the
 /// empty columns of its own table, and `lookups` holds the open tables of its lookups.
 pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &OpenLookups, limits: &FormulaLimits) {
-    let compile = |spec: &JobSpec| JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto).map(drop);
-    let mut columns: Vec<EmptyColumn> = empty.iter().map(|place| (None, *place)).collect();
+    let compile = |spec: &JobSpec| JobProgram::compile(&spec.shard_spec(), limits, TierChoice::Auto).map(drop);
+    let mut columns: Vec<EmptyColumn> = empty.iter().map(|index| (None, *index)).collect();
     for (name, table) in lookups {
-        let is_text = |place: &&usize| table.schema.columns[**place].ty == ColumnType::String;
-        columns.extend(table.empty.iter().filter(is_text).map(|place| (Some(name.clone()), *place)));
+        let is_text = |index: &&usize| table.schema.columns[**index].ty == ColumnType::String;
+        columns.extend(table.empty.iter().filter(is_text).map(|index| (Some(name.clone()), *index)));
     }
     if columns.is_empty() || fit(spec, &columns, &compile) || !has_earlier_pass(spec, limits) {
         return;
@@ -124,11 +125,11 @@ fn search(names: &[String], mut attempt: impl FnMut(&[usize]) -> Result<(), Stri
     }
 }
 
-fn column_mut<'s>(spec: &'s mut JobSpec, (lookup, place): &EmptyColumn) -> Option<&'s mut TableColumn> {
+fn column_mut<'s>(spec: &'s mut JobSpec, (lookup, index): &EmptyColumn) -> Option<&'s mut TableColumn> {
     let schema = match (lookup, &mut spec.kind) {
         (Some(name), _) => &mut spec.lookups.get_mut(name)?.table.schema,
         (None, JobKind::Map { schema, .. }) => schema,
         (None, _) => return None,
     };
-    schema.columns.get_mut(*place)
+    schema.columns.get_mut(*index)
 }

@@ -15,9 +15,9 @@ pub enum PlanError {
     /// The query or one of its tables is invalid.
     #[error("{error}")]
     Input {
-        /// What is wrong.
+        /// The underlying error.
         error: ServiceError,
-        /// What to do about it.
+        /// A suggested fix.
         hint: Option<&'static str>,
     },
     /// The cluster or the job compiler rejected the query.
@@ -76,7 +76,7 @@ impl From<PlanError> for ServiceError {
 impl From<DatasetError> for PlanError {
     fn from(error: DatasetError) -> Self {
         let (code, kind) = classify(&error);
-        Self::Input { hint: error.hint(), error: ServiceError::new(code, error.to_string()).of_kind(kind) }
+        Self::Input { hint: error.hint(), error: ServiceError::new(code, error.to_string()).with_kind(kind) }
     }
 }
 

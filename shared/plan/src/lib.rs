@@ -8,7 +8,6 @@
 //!
 //! Does not belong here: argument parsing, printing and signals. Warnings and progress go to a [`PlanObserver`].
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod advice;
@@ -43,4 +42,4 @@ pub use shared::{TableAccess, check_sources, resolve_shared};
 pub use upload::UploadEnd;
 pub use warnings::{checkable_jobs, formula_warnings, job_warnings, stored_warnings};
 pub use workbook::{open_shared_tables, workbook_table_use};
-pub use workbook_dir::{WorkbookDir, read_workbook_text};
+pub use workbook_dir::{WorkbookDir, WorkbookPathError, read_workbook_text};

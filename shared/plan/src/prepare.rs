@@ -14,7 +14,7 @@ use quipu_calc::totals::{has_earlier_pass, with_placeholders};
 use quipu_dataset::{SharedStorage, TableUse};
 use quipu_net::tasks;
 use quipu_node::config::Config;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::is_url;
 use quipu_spec::access::Namespace;
 use quipu_spec::error::{Code, ErrorKind, ServiceError};
@@ -42,30 +42,30 @@ pub struct Planner {
 /// When a job may start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JobStart {
-    /// After its whole input is ready.
+    /// The job starts after its whole input is ready.
     #[default]
     AfterInput,
-    /// After the columns that it reads are uploaded. The spec may then not fit the local table.
+    /// The job starts after the columns that it reads are uploaded. The spec may then not fit the local table.
     AfterColumns,
-    /// While its table is being uploaded.
+    /// The job may start while its table is being uploaded.
     DuringUpload,
-    /// While its table is being unpacked or converted.
+    /// The job may start while its table is being unpacked or converted.
     DuringCopy,
 }
 
 /// When the shared tables of a job are resolved. Uploads are always snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Resolution {
-    /// Now, for a client that follows the job. That client binds its totals, and sorts and limits its rows.
+    /// Resolved now, for a client that follows the job. That client binds its totals, and sorts and limits its rows.
     #[default]
     Foreground,
-    /// Now, for all runs.
+    /// Resolved once, now, for all runs.
     Frozen,
-    /// Now for the first run, and again for each retry.
+    /// Resolved now for the first run, and again for each retry.
     FirstRun,
-    /// When the job starts, because the jobs that it waits for may write the tables.
+    /// Resolved when the job starts, because the jobs that it waits for may write the tables.
     AfterDependencies,
-    /// At the start of each run of a schedule. If the tables exist now, the job is checked against them.
+    /// Resolved at the start of each run of a schedule. If the tables exist now, the job is checked against them.
     EachRun,
 }
 
@@ -177,7 +177,7 @@ impl Planner {
             // A function of the cluster hides a total or window function of the same name, and a sort needs its type.
             self.add_cluster_functions(&mut spec).await?;
         }
-        self.hand_over_lookups(&mut spec, &tables).await?;
+        self.provide_lookups(&mut spec, &tables).await?;
         if !spec.lookups.is_empty() && !sources.is_points {
             let config = Arc::clone(&self.config);
             let probe =
@@ -194,14 +194,14 @@ impl Planner {
                 self.advise_shared(table, may_probe).await;
             }
             let may_project = options.start == JobStart::AfterColumns && !has_totals && !options.is_repeatable;
-            let projected = if may_project { self.hand_over_columns(table, &spec).await? } else { None };
+            let projected = if may_project { self.upload_columns(table, &spec).await? } else { None };
             if let JobKind::Map { schema, input, .. } = &mut spec.kind {
                 match projected {
                     Some(projected) => (*input, *schema) = projected,
                     None if options.start == JobStart::DuringUpload && !has_totals => {
-                        (*input, upload) = self.begin_hand_over(table).await?;
+                        (*input, upload) = self.begin_upload(table).await?;
                     }
-                    None => *input = self.hand_over(table).await?,
+                    None => *input = self.provide_table(table).await?,
                 }
             }
         }
@@ -209,12 +209,12 @@ impl Planner {
         Ok(PreparedJob { spec, tables, upload })
     }
 
-    async fn hand_over_lookups(&self, spec: &mut JobSpec, tables: &JobTables) -> Result<(), PlanError> {
+    async fn provide_lookups(&self, spec: &mut JobSpec, tables: &JobTables) -> Result<(), PlanError> {
         for (name, lookup) in &mut spec.lookups {
             let Some(table) = tables.lookups.get(name) else { continue };
             // Cached results are found by the digest of the table's bytes.
             let location = if self.is_remote || spec.queue.cache {
-                self.hand_over_lookup(table).await?
+                self.provide_lookup(table).await?
             } else {
                 let path = self.opener.lookup_file(table)?.path;
                 describe_file(table.schema.clone(), path.to_string_lossy().into_owned())
@@ -239,7 +239,7 @@ impl Planner {
                     .err()
                     .is_none_or(|error| error.kind() == ErrorKind::NotFound))
             };
-            // The first run opens the table in any case, and finds out then.
+            // `FirstRun` skips the trial, because it opens the table anyway and then sees whether a copy is needed.
             table.shared = resolution == Resolution::FirstRun || self.blocking(needs_no_copy).await?;
         }
         Ok(marked)
@@ -252,15 +252,15 @@ impl Planner {
             return Ok(None);
         }
         let NamespaceStorage { shared_paths, .. } = self.service.storage(self.namespace(spec).as_ref()).await?;
-        let folders = SharedFolders::Below(shared_paths.into_iter().map(PathBuf::from).collect());
+        let dirs = SharedDirs::Below(shared_paths.into_iter().map(PathBuf::from).collect());
         let (mut shared, lookups) = (sources.clone(), spec.lookups.clone());
         let select = move |opener: &TableOpener| {
             for table in shared.table.iter_mut().chain(shared.lookups.values_mut()) {
                 table.shared |= is_table_shared.is_some();
-                make_absolute(table, &folders)?;
+                make_absolute(table, &dirs)?;
             }
             let confined =
-                TableOpener { storage: SharedStorage { folders, ..opener.storage.clone() }, ..opener.clone() };
+                TableOpener { storage: SharedStorage { folders: dirs, ..opener.storage.clone() }, ..opener.clone() };
             let is_in_place = |name: &String, source: &mut TableSource| {
                 source.shared
                     && source.paths.iter().all(|path| is_local(path))
@@ -296,7 +296,7 @@ impl Planner {
             self.add_cluster_functions(&mut trial).await?;
             self.blocking(move |opener| try_current_files(opener, trial, &shared)).await?;
         }
-        self.hand_over_lookups(&mut spec, &tables).await?;
+        self.provide_lookups(&mut spec, &tables).await?;
         spec.sources = Some(Box::new(shared));
         Ok(PreparedJob { spec, tables, upload: None })
     }
@@ -320,21 +320,21 @@ fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSourc
     };
     // The cluster applies its own limits to each run.
     let limits = &FormulaLimits::CEILING;
-    JobProgram::compile(&with_placeholders(&spec, limits)?.0.of_shards(), limits, TierChoice::Auto)?;
+    JobProgram::compile(&with_placeholders(&spec, limits)?.0.shard_spec(), limits, TierChoice::Auto)?;
     job_warnings(&spec, limits)?.iter().for_each(|warning| opener.observer.warn(warning));
     Ok(())
 }
 
-/// Makes the paths of a table independent of the working directory. Symbolic links that nodes can follow within `folders`
+/// Makes the paths of a table independent of the working directory. Symbolic links that nodes can follow within `dirs`
 /// stay, because a later run may find a new target.
-fn make_absolute(table: &mut TableSource, folders: &SharedFolders) -> Result<(), PlanError> {
+fn make_absolute(table: &mut TableSource, dirs: &SharedDirs) -> Result<(), PlanError> {
     let needs_resolving = |path: &Path| {
         let is_absolute_link = path.read_link().is_ok_and(|target| target.is_absolute());
-        path.ends_with("..") || is_absolute_link || (path.is_symlink() && folders.folder_of(path).is_err())
+        path.ends_with("..") || is_absolute_link || (path.is_symlink() && dirs.dir_of(path).is_err())
     };
     let absolute = |path: &Path| -> io::Result<PathBuf> {
         let whole = std::path::absolute(path)?;
-        let is_configured = |own: &Path| folders.folder_of(own).is_ok_and(|folder| folder == Some(own));
+        let is_configured = |own: &Path| dirs.dir_of(own).is_ok_and(|dir| dir == Some(own));
         let mut ancestors = whole.ancestors().take_while(|ancestor| !is_configured(ancestor));
         let plain = match ancestors.find(|ancestor| needs_resolving(ancestor)) {
             Some(last) if last == whole => last.canonicalize()?,

@@ -28,7 +28,7 @@ impl JobTables {
     }
 }
 
-/// What a spec does not say about the use of its table.
+/// Facts about the use of a table that the spec does not record.
 #[derive(Default)]
 pub(crate) struct ResolveHints {
     /// The columns by which a client partitions the output.
@@ -73,7 +73,7 @@ impl TableOpener {
 
     fn table_use(&self, spec: &JobSpec, sources: &JobSources, lookups: &OpenLookups, hints: &ResolveHints) -> TableUse {
         let partitions = spec.sink.as_ref().map_or(&hints.partition_by, |sink| &sink.partition_by);
-        let mut usage = TableUse::of_partitioned(spec, partitions, &self.limits);
+        let mut usage = TableUse::for_partitioned(spec, partitions, &self.limits);
         usage.replaced_nulls = sources.null_as.iter().map(|(name, _)| name.clone()).collect();
         keep_text_keys(&mut usage, spec, lookups);
         let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return usage };
@@ -91,11 +91,11 @@ impl TableOpener {
 
     /// Adds to `spec` the facts about its input that workers need in order to write its output.
     pub(crate) fn fit_sink(&self, spec: &mut JobSpec, tables: &JobTables) {
-        let (Some(sink), folders) = (&spec.sink, &self.storage.folders) else { return };
+        let (Some(sink), dirs) = (&spec.sink, &self.storage.folders) else { return };
         if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
-            spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, folders);
+            spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, dirs);
         }
-        spec.copied_group_rows = copied_group_rows(spec, folders, &self.limits.formula);
+        spec.copied_group_rows = copied_group_rows(spec, dirs, &self.limits.formula);
     }
 }
 

@@ -12,7 +12,7 @@ use quipu_calc::table::TableProjection;
 use quipu_dataset::words_of;
 use quipu_net::tasks;
 use quipu_spec::access::Namespace;
-use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
+use quipu_spec::dataset::{Dataset, PartLocation, TablePart};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableInput, TableSchema};
 use quipu_spec::lookup::LookupTable;
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 /// Bytes per chunk of an upload.
 const UPLOAD_BYTES: u64 = 256 * 1024;
-/// A smaller file is uploaded whole.
+/// The smallest file of which only the needed columns are uploaded.
 const PROJECTED_BYTES_MIN: u64 = 4 << 20;
 /// The maximum number of attempts at an upload whose master becomes unreachable or loses its leadership.
 const UPLOAD_TRIES_MAX: u32 = 5;
@@ -33,10 +33,10 @@ const UPLOAD_TRIES_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The longest plausible election. An attempt that finds no leader for longer is not retried.
 const ELECTION_MAX: Duration = Duration::from_secs(20);
-/// More bytes than sockets buffer: once they are sent, the master has begun to receive the upload.
+/// The number of sent bytes after which the master must have begun to receive an upload. It exceeds the socket buffers.
 const UPLOAD_BEGUN_BYTES: usize = 16 << 20;
 
-/// The end of an upload that continues while its job runs.
+/// A future for the completion of an upload that continues while its job runs.
 pub type UploadEnd = Shared<BoxFuture<'static, Result<Upload, ServiceError>>>;
 
 type Chunks = BoxStream<'static, io::Result<Bytes>>;
@@ -46,7 +46,7 @@ impl Planner {
     ///
     /// # Errors
     /// A file cannot be read, or the upload fails.
-    pub async fn hand_over(&self, table: &OpenTable) -> Result<TableInput, PlanError> {
+    pub async fn provide_table(&self, table: &OpenTable) -> Result<TableInput, PlanError> {
         let mut parts = table.parts().to_vec();
         let upload = if self.uploads(table) { self.upload_parts(&table.name, &mut parts).await? } else { None };
         Ok(match (table.local_file(), upload) {
@@ -61,7 +61,7 @@ impl Planner {
     ///
     /// # Errors
     /// The table is not a single local file, is too large or unreadable, or the upload fails.
-    pub async fn hand_over_lookup(&self, table: &OpenTable) -> Result<LookupTable, PlanError> {
+    pub async fn provide_lookup(&self, table: &OpenTable) -> Result<LookupTable, PlanError> {
         if !self.is_remote {
             return self.opener.describe_lookup(table);
         }
@@ -76,7 +76,7 @@ impl Planner {
     }
 
     /// Uploads only the columns that `spec` reads, and returns them as a table. Returns `None` if that does not apply.
-    pub(crate) async fn hand_over_columns(
+    pub(crate) async fn upload_columns(
         &self,
         table: &OpenTable,
         spec: &JobSpec,
@@ -100,15 +100,12 @@ impl Planner {
         Ok(Some((TableInput::Uploaded { digest: upload.digest }, schema)))
     }
 
-    /// Like `hand_over`, but returns as soon as a job may read the upload of a single text file, which is tried once.
-    pub(crate) async fn begin_hand_over(
-        &self,
-        table: &OpenTable,
-    ) -> Result<(TableInput, Option<UploadEnd>), PlanError> {
+    /// Like `provide_table`, but returns as soon as a job may read the upload of a single text file, which is tried once.
+    pub(crate) async fn begin_upload(&self, table: &OpenTable) -> Result<(TableInput, Option<UploadEnd>), PlanError> {
         let is_early = self.uploads(table) && !table.schema.format.is_columnar();
         let path = if is_early { table.local_file() } else { None };
         let Some(path) = path else {
-            return Ok((self.hand_over(table).await?, None));
+            return Ok((self.provide_table(table).await?, None));
         };
         let (path, name) = (path.to_owned(), table.name.clone());
         let digested = move || -> io::Result<_> {
@@ -137,10 +134,10 @@ impl Planner {
     async fn upload_parts(&self, name: &str, parts: &mut [TablePart]) -> Result<Option<String>, PlanError> {
         let (mut files, mut offset) = (Vec::new(), 0);
         for part in parts {
-            let PartPlace::Shared { path, .. } = &part.place else { continue };
+            let PartLocation::Shared { path, .. } = &part.place else { continue };
             let bytes = fs::metadata(path).map_err(|error| PlanError::read(&part.name, error))?.len();
             files.push((path.clone(), bytes));
-            part.place = PartPlace::Uploaded { offset, bytes };
+            part.place = PartLocation::Uploaded { offset, bytes };
             offset += bytes;
         }
         if files.is_empty() {
@@ -157,7 +154,7 @@ impl Planner {
         Ok(Some(upload.digest))
     }
 
-    /// Uploads what `open` reads, and starts again after a change of leader. Uploading the same bytes twice yields one
+    /// Uploads the stream that `open` returns, and restarts after a leader change. Uploading the same bytes twice yields one
     /// upload.
     async fn upload(&self, open: &(dyn Fn() -> Chunks + Sync)) -> Result<Upload, ServiceError> {
         // The default namespace stands for the client's own namespace, if it has one.

@@ -21,8 +21,9 @@ pub use runs::{RunFile, RunStorage};
 use super::aggregators::{Accumulators, PassNeed};
 use super::job::{JobReducers, NamedResult};
 use super::key_column::KeyColumn;
+use super::limits::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
 use super::prefetch::prefetch;
-use super::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX, ReduceError, parse};
+use super::{ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, RowFormat};
@@ -35,7 +36,7 @@ use table::KeyTable;
 pub(super) const GROUPS: u8 = 0xf2;
 /// A shard whose groups take more memory ends after the current block, and its other rows go to a new shard.
 const SHARD_BYTES_MAX: u64 = 32 << 20;
-/// Entries whose bytes are fetched into the cache together.
+/// Entries that are prefetched and written as one batch.
 const WRITTEN_AT_ONCE: usize = 64;
 /// Runs are left unmerged up to this count and this total size.
 const RUNS_MAX: usize = 512;
@@ -112,13 +113,13 @@ impl GroupPlan {
     }
 }
 
-/// Returns the result type of a reduction over values of type `of`. A result with several values is JSON text.
-pub fn result_type(reduction: &Reduction, of: ColumnType) -> ColumnType {
+/// Returns the result type of a reduction over values of type `ty`. A result with several values is JSON text.
+pub fn result_type(reduction: &Reduction, ty: ColumnType) -> ColumnType {
     use Reduction as R;
     match reduction {
         R::Count | R::Distinct => ColumnType::Int,
-        R::Sum | R::Min | R::Max if of == ColumnType::Boolean => ColumnType::Int,
-        R::Sum | R::Min | R::Max | R::First | R::Last => of,
+        R::Sum | R::Min | R::Max if ty == ColumnType::Boolean => ColumnType::Int,
+        R::Sum | R::Min | R::Max | R::First | R::Last => ty,
         R::Any | R::All => ColumnType::Boolean,
         R::Top { .. } | R::Bottom { .. } | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram { .. } => {
             ColumnType::String
@@ -169,7 +170,7 @@ impl CompactedRuns {
     ) -> impl Iterator<Item = Result<Vec<u8>, ReduceError>> + use<> {
         let head = job.head_of_groups();
         let partial = move |run: Vec<u8>| [&head[..], &run, &(run.len() as u64).to_le_bytes()].concat();
-        Arc::clone(&self.run).pieces(bytes_min).map(move |run| run.map(&partial))
+        Arc::clone(&self.run).chunks(bytes_min).map(move |run| run.map(&partial))
     }
 }
 
@@ -180,10 +181,10 @@ impl GroupReducers {
     /// As [`GroupPlan::check`].
     pub fn new(plan: GroupPlan) -> Result<Self, ReduceError> {
         plan.check()?;
-        Ok(Self::of_runs(Arc::new(plan), Vec::new()))
+        Ok(Self::from_runs(Arc::new(plan), Vec::new()))
     }
 
-    fn of_runs(plan: Arc<GroupPlan>, runs: Vec<Arc<SortedRun>>) -> Self {
+    fn from_runs(plan: Arc<GroupPlan>, runs: Vec<Arc<SortedRun>>) -> Self {
         Self {
             states: plan.accumulators(0),
             plan,
@@ -245,7 +246,7 @@ impl GroupReducers {
         states: &[RowState],
         offsets: Option<&[u32]>,
     ) -> Result<(), ReduceError> {
-        // A further pass starts from states that say what to look for.
+        // A further pass begins with runs that hold its initial states, so move them into the table.
         for run in std::mem::take(&mut self.runs) {
             for entry in entries_of(&run.read_all()?) {
                 let group = self.table.group_of((entry.prefix, entry.key));
@@ -435,7 +436,7 @@ impl GroupReducers {
             Ok(())
         })?;
         let runs = vec![SortedRun::new(run.into())?];
-        Ok(is_wanted.then(|| Self::of_runs(Arc::clone(&self.plan), runs)))
+        Ok(is_wanted.then(|| Self::from_runs(Arc::clone(&self.plan), runs)))
     }
 
     /// Renders a row for each group, in key order.

@@ -12,7 +12,6 @@
 //! An exact set adds every value and its square to wide accumulators, so that `sum`, `mean`, `variance` and `stddev`
 //! are the correctly rounded true values. Its quantiles may take further passes ([`JobReducers::next_pass`]).
 
-#![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
 mod aggregators;
@@ -54,10 +53,8 @@ pub use groups::{
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use json::scalar_json;
 pub use key_column::KeyColumn;
-pub use limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
+pub use limits::{DISTINCT_EXACT_MAX, REDUCTIONS_MAX};
 pub use numbered::NumberedGroups;
-pub use parse::{
-    RANKED_ROWS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list,
-};
+pub use parse::{aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list};
 pub use parse::{check_aggregates, is_reduction, median_option, ranked_rows, split_name};
 pub use set::ReducerSet;

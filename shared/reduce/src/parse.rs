@@ -7,7 +7,7 @@ use quipu_kernel::syntax::split_at_commas;
 use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
 
 /// Most rows of `top` and `bottom`.
-pub const RANKED_ROWS_MAX: u32 = 1_000;
+const RANKED_ROWS_MAX: u32 = 1_000;
 
 const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
                      first last distinct product geomean cov(y,x) corr(y,x) slope(y,x) intercept(y,x) top(k) bottom(k)";
@@ -98,7 +98,7 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         ("histogram", [_, _, _, _] | [_, "auto", _]) => arguments.split_at(1),
         ("quantile", [_, p, ..]) if !is_quantile_option(p) => arguments.split_at(1),
         // A column may well be called `lower` or `estimate`; see `median_option`.
-        ("median", [of, ..]) if *of != "exact" => arguments.split_at(1),
+        ("median", [first, ..]) if *first != "exact" => arguments.split_at(1),
         ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
         _ => arguments.split_at(arguments.len()),
     };
@@ -112,8 +112,8 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         reduction => reduction,
     };
     check_formulas(&reduction, formulas.len())?;
-    let [of, with] = [0, 1].map(|place| formulas.get(place).map(|text: &&str| (*text).to_owned()));
-    Ok(Aggregate { reduction, of, with, name })
+    let [first, second] = [0, 1].map(|index| formulas.get(index).map(|text: &&str| (*text).to_owned()));
+    Ok(Aggregate { reduction, of: first, with: second, name })
 }
 
 /// Rejects `top` and `bottom` if the names of their rows' inputs alone would make the result too large.
@@ -141,11 +141,14 @@ pub fn ranked_rows(reduction: &Reduction) -> Option<usize> {
 
 fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError> {
     let name = base_name(reduction);
-    match (reduction.takes_two(), count) {
-        (true, 2) | (false, 0 | 1) => Ok(()),
-        (true, _) => Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)"))),
-        (false, _) => Err(argument(name, "it takes one formula, as in sum(price * qty)")),
+    if reduction.takes_two() {
+        if count != 2 {
+            return Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)")));
+        }
+    } else if count > 1 {
+        return Err(argument(name, "it takes one formula, as in sum(price * qty)"));
     }
+    Ok(())
 }
 
 /// Returns the name of a result: the given one, or else the reduction as it is written.
@@ -178,9 +181,9 @@ pub fn check_aggregates(aggregates: &[Aggregate]) -> Result<(), ReduceError> {
     if aggregates.len() > REDUCTIONS_MAX {
         return Err(ReduceError::TooMany(aggregates.len()));
     }
-    for (place, aggregate) in aggregates.iter().enumerate() {
+    for (index, aggregate) in aggregates.iter().enumerate() {
         let name = aggregate_name(aggregate);
-        if aggregates[..place].iter().any(|earlier| aggregate_name(earlier) == name) {
+        if aggregates[..index].iter().any(|earlier| aggregate_name(earlier) == name) {
             return Err(ReduceError::Repeated(name));
         }
         check(std::slice::from_ref(&aggregate.reduction))?;
@@ -195,7 +198,7 @@ pub fn split_list(text: &str) -> Result<Vec<&str>, ReduceError> {
     if text.trim().is_empty() {
         return Err(ReduceError::Empty);
     }
-    split_at_commas(text).map_err(|problem| ReduceError::Syntax { text: text.to_owned(), problem: problem.to_owned() })
+    split_at_commas(text).map_err(|error| ReduceError::Syntax { text: text.to_owned(), problem: error.to_string() })
 }
 
 /// Returns the name of a reduction's result: `sum`, `histogram`, `quantile(0.5)`.
@@ -510,7 +513,7 @@ mod tests {
             ("count", None),
             ("histogram(x)", Some("x")),
         ];
-        assert_eq!(found, expected.map(|(name, of)| (name.to_owned(), of)));
+        assert_eq!(found, expected.map(|(name, formula)| (name.to_owned(), formula)));
         for text in [
             "sum(a,b)",
             "corr(a)",

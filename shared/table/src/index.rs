@@ -37,7 +37,7 @@ impl RecordIndex {
     }
 }
 
-/// The state at the end of the bytes so far.
+/// The indexer's position relative to records, after the bytes pushed so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScanState {
     /// At the start of the file, after this many bytes that all match a byte order mark.
@@ -46,7 +46,7 @@ enum ScanState {
     Between,
     /// In a line of CSV that has only blanks and delimiters so far, and is a record only if more follows.
     Leading,
-    /// In a record.
+    /// Within a record.
     Within,
 }
 
@@ -80,7 +80,7 @@ impl RecordIndexer {
     }
 
     /// Creates an indexer for a file whose schema is not known yet.
-    pub fn with_format(format: TableFormat, delimiter: u8) -> Result<Self, TableError> {
+    pub(crate) fn with_format(format: TableFormat, delimiter: u8) -> Result<Self, TableError> {
         if format == TableFormat::Csv {
             check_delimiter(delimiter)?;
         }
@@ -108,7 +108,7 @@ impl RecordIndexer {
     }
 
     /// Numbers the rows as if `records` rows of other files preceded them.
-    pub(super) fn behind(self, records: u64) -> Self {
+    pub(super) fn after_records(self, records: u64) -> Self {
         Self { records, ..self }
     }
 
@@ -312,7 +312,7 @@ impl RecordIndexer {
     fn check_length(&self, end: u64, in_quotes: bool) -> Result<(), TableError> {
         if end - self.record_start > RECORD_BYTES_MAX {
             return Err(TableError::RecordTooLong {
-                place: if self.header { "the header".to_string() } else { format!("row {}", self.records) },
+                record: if self.header { "the header".to_string() } else { format!("row {}", self.records) },
                 line: self.record_line,
                 max: RECORD_BYTES_MAX,
                 hint: if in_quotes { "a quote is opened and never closed" } else { "is this a table of text?" },

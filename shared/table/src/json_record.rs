@@ -8,6 +8,16 @@ use std::ops::Range;
 /// Maximum length of a parser's message that is passed on, because the message may quote the input.
 const REASON_CHARS_MAX: usize = 200;
 
+/// Why a record is not a JSON object.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason} at byte {byte}")]
+pub(crate) struct InvalidObject {
+    /// The parser's message, without its position.
+    reason: String,
+    /// The position of the error in the record, from 1.
+    byte: usize,
+}
+
 /// Whether `byte` is JSON whitespace other than a line feed.
 pub(crate) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r')
@@ -57,15 +67,15 @@ pub(crate) trait KeySink<'a> {
 
 /// Parses one object. The whole record is validated, including skipped values. `NaN`, `Infinity` and `-Infinity`, which
 /// Python writes, count as numbers; in that case the sink may receive a member twice.
-pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), String> {
-    scan_strictly(record, sink).or_else(|reason| {
-        let masked = MaskedJson::of(record).ok_or(reason)?;
-        let mut tell = |key: &str, value: &str| {
+pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), InvalidObject> {
+    scan_strictly(record, sink).or_else(|error| {
+        let masked = MaskedJson::new(record).ok_or(error)?;
+        let mut visit = |key: &str, value: &str| {
             if let Some(slot) = sink.key(key) {
                 sink.value(slot, masked.original(value));
             }
         };
-        scan_strictly(&masked.bytes, &mut Members { key: String::new(), tell: &mut tell })
+        scan_strictly(&masked.bytes, &mut Members { key: String::new(), visit: &mut visit })
     })
 }
 
@@ -76,8 +86,8 @@ pub(super) struct MaskedJson<'a> {
 }
 
 impl<'a> MaskedJson<'a> {
-    /// Returns `None` if there is nothing to replace.
-    pub(super) fn of(original: &'a [u8]) -> Option<Self> {
+    /// Masks `original`. Returns `None` if it has no bare `NaN` or `Infinity`.
+    pub(super) fn new(original: &'a [u8]) -> Option<Self> {
         let (mut bytes, mut is_text, mut at) = (Vec::new(), false, 0);
         while let Some(byte) = original.get(at) {
             match byte {
@@ -110,15 +120,14 @@ impl<'a> MaskedJson<'a> {
     }
 }
 
-fn scan_strictly<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), String> {
+fn scan_strictly<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), InvalidObject> {
     let mut deserializer = serde_json::Deserializer::from_slice(record);
     let result = deserializer.deserialize_map(ObjectVisitor(sink)).and_then(|()| deserializer.end());
     result.map_err(|error| {
         let text = error.to_string();
         // The record is one line, so the parser's line number would only mislead.
         let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
-        let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
-        format!("{reason} at byte {}", error.column())
+        InvalidObject { reason: reason.chars().take(REASON_CHARS_MAX).collect(), byte: error.column() }
     })
 }
 
@@ -164,14 +173,14 @@ impl<'a, S: KeySink<'a>> Visitor<'a> for KeySeed<'_, S> {
     }
 }
 
-/// Calls `tell` with the key and the value's text of each member. Returns false if the record is not an object.
-pub(super) fn each_member<'a>(record: &'a [u8], tell: &mut dyn FnMut(&str, &'a str)) -> bool {
-    scan_object(record, &mut Members { key: String::new(), tell }).is_ok()
+/// Calls `visit` with the key and the value's text of each member. Returns false if the record is not an object.
+pub(super) fn each_member<'a>(record: &'a [u8], visit: &mut dyn FnMut(&str, &'a str)) -> bool {
+    scan_object(record, &mut Members { key: String::new(), visit }).is_ok()
 }
 
 struct Members<'t, 'a> {
     key: String,
-    tell: &'t mut dyn FnMut(&str, &'a str),
+    visit: &'t mut dyn FnMut(&str, &'a str),
 }
 
 impl<'a> KeySink<'a> for Members<'_, 'a> {
@@ -181,7 +190,7 @@ impl<'a> KeySink<'a> for Members<'_, 'a> {
     }
 
     fn value(&mut self, _slot: usize, json: &'a str) {
-        (self.tell)(&self.key, json);
+        (self.visit)(&self.key, json);
     }
 }
 
@@ -213,7 +222,7 @@ mod tests {
 
     #[test]
     fn non_object_record_is_error() {
-        let reason = |text: &[u8]| scan_object(text, &mut Collect::default()).unwrap_err();
+        let reason = |text: &[u8]| scan_object(text, &mut Collect::default()).unwrap_err().to_string();
         assert!(reason(b"[1]").contains("expected a JSON object"), "{}", reason(b"[1]"));
         assert_eq!(reason(br#"{"a":1"#), "EOF while parsing an object at byte 6");
         assert!(reason(br#"{"a":1} {}"#).starts_with("trailing characters"));
@@ -246,10 +255,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn scanner_agrees_with_serde_json(bytes in proptest::collection::vec(any::<u8>(), 0..40), soup in r#"[{}",:a1\[\]\\]{0,12}"#) {
+        fn scanner_agrees_with_serde_json(bytes in proptest::collection::vec(any::<u8>(), 0..40), json_like in r#"[{}",:a1\[\]\\]{0,12}"#) {
             let _ = scan_object(&bytes, &mut Collect::default());
-            let object = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&soup);
-            prop_assert_eq!(scan_object(soup.as_bytes(), &mut Collect::default()).is_ok(), object.is_ok());
+            let object = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&json_like);
+            prop_assert_eq!(scan_object(json_like.as_bytes(), &mut Collect::default()).is_ok(), object.is_ok());
         }
     }
 }

@@ -1,14 +1,14 @@
 //! Writes some columns of a table as a table of their own, without parsing a value.
 
-use crate::csv_marks::{ChunkMarks, FieldRuns, copy_fields};
-use crate::quotes::has_joined_rows;
 use crate::{BOM, TableError, arrow_schema};
 use quipu_columnar::{encode_types, project_parquet};
 use quipu_spec::job::{TableFormat, TableSchema};
+use quipu_table_base::csv_marks::{ChunkMarks, FieldRuns, copy_fields};
+use quipu_table_base::stray_quotes::has_joined_rows;
 use std::fs::File;
 use std::io::{self, Read, Write};
 
-/// Text is read in chunks of this size. A file with a longer record is not projected.
+/// Size of the chunks in which CSV is read. A file with a longer record is not projected.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A subset of the columns of a CSV or Parquet table. It has the same rows, and the same cells fail.
@@ -21,7 +21,7 @@ pub struct TableProjection {
 }
 
 impl TableProjection {
-    /// `columns` are ascending indexes. Returns `None` for other formats, and for no columns.
+    /// Selects the ascending `columns` of `source`. Returns `None` if there are none, or unless it is CSV or Parquet.
     pub fn new(source: &TableSchema, columns: Vec<usize>) -> Option<Self> {
         let arrow = match source.format {
             _ if columns.is_empty() => return None,
@@ -84,6 +84,7 @@ mod tests {
     use super::*;
     use crate::CsvCursor;
     use proptest::prelude::*;
+    use proptest::string::string_regex;
     use quipu_spec::job::{ColumnType, TableColumn};
 
     fn project(text: &str, columns: &[usize], chunk_bytes: usize) -> Option<Vec<u8>> {
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_in_other_columns_are_not_hidden() {
+    fn malformed_source_is_not_projected() {
         for last in ["1,2", "1,2,3,4", "1,2,\"3\n", "1,2,\"\n,,5\"x", "1,2,3333333333333333333"] {
             assert_eq!(project(&format!("a,b,c\n{last}"), &[0], 16), None, "{last}");
         }
@@ -119,7 +120,8 @@ mod tests {
         #[test]
         fn cells_survive_any_chunk_size(
             rows in prop::collection::vec(
-                (prop::array::uniform3("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"|\"(,|\"\"|z){0,3}\"w"), "\n|\r\n|\r|\n \n"),
+                (prop::array::uniform3(string_regex("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"|\"(,|\"\"|z){0,3}\"w").unwrap()),
+                 string_regex("\n|\r\n|\r|\n \n").unwrap()),
                 0..80,
             ),
             columns in prop::sample::subsequence(vec![0, 1, 2], 1..=2),

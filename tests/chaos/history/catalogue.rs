@@ -22,7 +22,7 @@ const HEAVY: &str =
 /// Many reductions. The quantile names its method, because the default differs between the releases of an upgrade.
 const MANY: &str = "count,sum,mean,min,max,argmin,argmax,variance,histogram(-10,10,20),quantile(0.9,exact)";
 
-pub struct Known {
+pub(super) struct Known {
     /// The job's spec, without its name and queue options.
     pub spec: JobSpec,
     /// The job's expected outcome.
@@ -30,20 +30,20 @@ pub struct Known {
     size: Size,
 }
 
-pub struct Catalogue {
+pub(super) struct Catalogue {
     /// The CSV input of the `map` jobs, which the caller uploads.
     pub table: Vec<u8>,
     jobs: Vec<Known>,
 }
 
 impl Catalogue {
-    pub fn job(&self, plan: &JobPlan) -> &Known {
+    pub(super) fn job(&self, plan: &JobPlan) -> &Known {
         let fit: Vec<&Known> = self.jobs.iter().filter(|job| job.size == plan.size).collect();
         fit[(plan.pick % fit.len() as u64) as usize]
     }
 
     /// Makes the `map` jobs read the upload with `digest`.
-    pub fn use_upload(&mut self, digest: &str) {
+    pub(super) fn use_upload(&mut self, digest: &str) {
         for job in &mut self.jobs {
             if let JobKind::Map { input, .. } = &mut job.spec.kind {
                 *input = TableInput::Uploaded { digest: digest.to_owned() };
@@ -51,9 +51,9 @@ impl Catalogue {
         }
     }
 
-    pub fn make(folder: &Path) -> Self {
+    pub(super) fn make(dir: &Path) -> Self {
         let table = table();
-        let path = folder.join("table.csv");
+        let path = dir.join("table.csv");
         fs::write(&path, &table).expect("table");
         let input = TableInput::Shared { path: path.to_str().expect("a path").to_owned(), version: None };
         let mut schema = infer(&table[..], InferOptions::default()).expect("a table").schema;
@@ -97,12 +97,12 @@ async fn end_of(cluster: &Cluster, spec: JobSpec) -> End {
     let view = running.view().await.expect("the job");
     match (output, view.state) {
         (Ok(output), JobState::Succeeded) => {
-            End::Succeeded { result: output.text().as_bytes().into(), failed: FailedRows::of(&view) }
+            End::Succeeded { result: output.text().as_bytes().into(), failed: FailedRows::from_view(&view) }
         }
         (Err(_), JobState::Failed) => {
-            let failed = FailedRows::of(&view);
+            let failed = FailedRows::from_view(&view);
             let code = view.error.expect("a reason").code;
-            assert!(failed.count == 1 && failed.first.is_some(), "what fails here fails by its lowest row: {code}");
+            assert!(failed.count == 1 && failed.first.is_some(), "a failing job reports its lowest failed row: {code}");
             End::Failed { code: code.into(), failed: Some(failed) }
         }
         (output, state) => panic!("{state:?} with {output:?}"),
@@ -142,8 +142,8 @@ fn eval(formulas: Vec<String>, on_error: OnError) -> JobSpec {
     })
 }
 
-fn formulas(of: &[&str]) -> Vec<String> {
-    of.iter().map(|&formula| formula.to_owned()).collect()
+fn formulas(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(|&formula| formula.to_owned()).collect()
 }
 
 fn generated() -> Vec<(Size, JobSpec)> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// The outcome of a job.
 #[derive(Clone, Debug, PartialEq)]
-pub enum End {
+pub(super) enum End {
     /// The job succeeds with `result`, although the rows in `failed` have errors.
     Succeeded { result: Arc<[u8]>, failed: FailedRows },
     /// The job fails with `code`. If a row is the cause, `failed` names the lowest such row.
@@ -18,7 +18,7 @@ pub enum End {
 }
 
 #[derive(Clone, Debug)]
-pub struct Expected {
+pub(super) struct Expected {
     /// The job's outcome if it runs.
     pub end: End,
     /// Whether a client may have cancelled the job.
@@ -57,7 +57,7 @@ impl<'a> JobHistory<'a> {
 }
 
 /// Returns the violations in a history, which is none if the master kept its guarantees.
-pub fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<String> {
+pub(super) fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut names = Names::default();
     let mut stories: BTreeMap<u64, JobHistory<'_>> = BTreeMap::new();
@@ -115,7 +115,7 @@ pub fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<Str
             continue;
         };
         let Some(expected) = expected.get(key) else {
-            wrong.push(format!("job {id} has the key {key}, which nobody chose"));
+            wrong.push(format!("job {id} has the key {key}, which no client submitted"));
             continue;
         };
         check_states(*id, story, expected, &kills, &mut wrong);
@@ -238,7 +238,7 @@ fn check_end(
     }
     if last.state == JobState::Cancelled {
         if !expected.may_be_cancelled {
-            wrong.push(format!("job {id} ({key}) is cancelled, and nobody asked for that"));
+            wrong.push(format!("job {id} ({key}) is cancelled, but no client asked for that"));
         }
         return;
     }
@@ -260,8 +260,9 @@ fn check_end(
             }
         }
         End::Failed { code, failed } => {
-            let told = last.code.as_ref() == Some(code) && failed.as_ref().is_none_or(|failed| last.failed == *failed);
-            if last.state != JobState::Failed || !told {
+            let has_expected_error =
+                last.code.as_ref() == Some(code) && failed.as_ref().is_none_or(|failed| last.failed == *failed);
+            if last.state != JobState::Failed || !has_expected_error {
                 wrong.push(format!("job {id} ({key}) should have failed with {code} and {failed:?}: {last:?}"));
             }
         }

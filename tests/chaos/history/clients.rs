@@ -3,10 +3,11 @@
 
 use super::catalogue::Catalogue;
 use super::events::{Event, FailedRows, JobObservation, Moment, Recorder};
-use super::plan::{Chore, JobPlan, Submission};
+use super::plan::{JobOperation, JobPlan, Submission};
 use crate::support::clock::Clock;
 use crate::support::http::{Answer, Client};
 use crate::support::wait_for;
+use parking_lot::Mutex;
 use quipu::spec::{Dependency, DependencyEnd, JobSpec, QueueOptions};
 use quipu_api::api::{BATCH_PATH, IDEMPOTENCY_KEY_HEADER, JOBS_PATH, JobPage, NDJSON_MEDIA_TYPE, UPLOADS_PATH};
 use quipu_api::selection::ChangedJobs;
@@ -15,11 +16,10 @@ use quipu_spec::ids::JobId;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Timeout for a request and its retries: ten times the longest planned fault.
-pub const TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause before a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between two polling rounds of an observer.
@@ -29,7 +29,7 @@ const LOOKS: usize = 40;
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// Returns the idempotency key for the retry of the job with `key`.
-pub fn again(key: &str) -> String {
+pub(super) fn again(key: &str) -> String {
     format!("{key}-again")
 }
 
@@ -39,7 +39,7 @@ fn key_of(view: &JobView) -> String {
     if view.retry_of.is_some() { again(&name) } else { name }
 }
 
-pub struct Clients<'a> {
+pub(super) struct Clients<'a> {
     /// The template from which each client is copied.
     model: Client,
     pub clock: Clock,
@@ -58,54 +58,50 @@ pub struct Clients<'a> {
     stop: AtomicBool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-pub fn wait_until(moment: Instant) {
+pub(super) fn wait_until(moment: Instant) {
     while let Some(left) = moment.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
         std::thread::park_timeout(left);
     }
 }
 
 impl<'a> Clients<'a> {
-    pub fn new(model: Client, clock: Clock, catalogue: &'a Catalogue, recorder: &'a Recorder) -> Self {
+    pub(super) fn new(model: Client, clock: Clock, catalogue: &'a Catalogue, recorder: &'a Recorder) -> Self {
         let (open, ended, settled, retried, forgotten, ids, stop) = Default::default();
         Self { model, clock, catalogue, recorder, open, ended, settled, retried, forgotten, ids, stop }
     }
 
-    pub fn client(&self) -> Client {
+    pub(super) fn client(&self) -> Client {
         self.model.another()
     }
 
     /// Allows finished jobs to be forgotten, since no request of the new round refers to them.
-    pub fn begin_round(&self) {
-        let mut ended = std::mem::take(&mut *lock(&self.ended));
-        lock(&self.settled).append(&mut ended);
+    pub(super) fn begin_round(&self) {
+        let mut ended = std::mem::take(&mut *self.ended.lock());
+        self.settled.lock().append(&mut ended);
     }
 
-    pub fn retried(&self) -> BTreeSet<String> {
-        lock(&self.retried).clone()
+    pub(super) fn retried(&self) -> BTreeSet<String> {
+        self.retried.lock().clone()
     }
 
-    pub fn forgotten(&self) -> usize {
+    pub(super) fn forgotten(&self) -> usize {
         self.forgotten.load(Ordering::Relaxed)
     }
 
-    pub fn stop(&self) {
+    pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(super) fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    pub fn open(&self) -> BTreeSet<u64> {
-        lock(&self.open).clone()
+    pub(super) fn open(&self) -> BTreeSet<u64> {
+        self.open.lock().clone()
     }
 
-    pub fn ids(&self) -> Vec<u64> {
-        lock(&self.ids).values().copied().collect()
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.ids.lock().values().copied().collect()
     }
 
     fn odd(&self, what: String) {
@@ -114,7 +110,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Repeats a request until it gets a response other than "busy". Returns `None` after a timeout.
-    pub fn insist(
+    pub(super) fn insist(
         &self,
         client: &mut Client,
         method: &str,
@@ -136,7 +132,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Uploads the table, and returns its digest.
-    pub fn upload(mut client: Client, table: &[u8]) -> String {
+    pub(super) fn upload(mut client: Client, table: &[u8]) -> String {
         let headers = [("content-type", "application/octet-stream")];
         let answer = wait_for("an upload", TIMEOUT, || {
             client.ask("PUT", UPLOADS_PATH, &headers, table).ok().filter(|answer| !answer.is_busy())
@@ -145,7 +141,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Submits one lane's jobs of a round at their planned times.
-    pub fn submit_all(&self, begun: Instant, submissions: &[Submission]) {
+    pub(super) fn submit_all(&self, begun: Instant, submissions: &[Submission]) {
         let mut client = self.client();
         let mut repeats = Vec::new();
         for submission in submissions {
@@ -175,7 +171,7 @@ impl<'a> Clients<'a> {
         let now = self.clock.now().duration_since(SystemTime::UNIX_EPOCH).expect("a clock");
         let after = plan.after.iter().filter_map(|(key, success)| {
             let on = if *success { DependencyEnd::Success } else { DependencyEnd::Any };
-            Some(Dependency { job: JobId(*lock(&self.ids).get(key)?), on })
+            Some(Dependency { job: JobId(*self.ids.lock().get(key)?), on })
         });
         let queue = QueueOptions {
             namespace: Default::default(),
@@ -242,8 +238,8 @@ impl<'a> Clients<'a> {
 
     fn acknowledged(&self, key: &str, id: u64) {
         self.recorder.record(Event::Acknowledged { key: key.to_owned(), id });
-        if lock(&self.ids).insert(key.to_owned(), id).is_none() {
-            lock(&self.open).insert(id);
+        if self.ids.lock().insert(key.to_owned(), id).is_none() {
+            self.open.lock().insert(id);
         }
     }
 
@@ -276,27 +272,27 @@ impl<'a> Clients<'a> {
             key: key_of(view),
             state: view.state,
             code: view.error.as_ref().map(|error| error.code.to_string()),
-            failed: FailedRows::of(view),
+            failed: FailedRows::from_view(view),
         };
         self.recorder.record(Event::Seen { asked, id: view.id.0, sight });
     }
 
     /// Performs a round's operator actions on jobs at their planned times.
-    pub fn do_chores(&self, begun: Instant, chores: &[(Duration, Chore)]) {
+    pub(super) fn run_operations(&self, begun: Instant, operations: &[(Duration, JobOperation)]) {
         let mut client = self.client();
-        for (at, chore) in chores {
+        for (at, operation) in operations {
             wait_until(begun + *at);
-            match *chore {
-                Chore::Retry(pick) => self.retry(&mut client, pick),
-                Chore::Forget => self.forget(&mut client),
-                Chore::Pause(pick, milliseconds) => self.pause(&mut client, pick, milliseconds),
+            match *operation {
+                JobOperation::Retry(pick) => self.retry(&mut client, pick),
+                JobOperation::Forget => self.forget(&mut client),
+                JobOperation::Pause(pick, milliseconds) => self.pause(&mut client, pick, milliseconds),
             }
         }
     }
 
     fn retry(&self, client: &mut Client, pick: u64) {
         let view = {
-            let mut settled = lock(&self.settled);
+            let mut settled = self.settled.lock();
             // Skip jobs with dependencies, which would be retried with them, and jobs that are retries already.
             let fits =
                 |view: &&JobView| view.state != JobState::Succeeded && view.after.is_empty() && view.retry_of.is_none();
@@ -311,7 +307,7 @@ impl<'a> Clients<'a> {
         let name = key_of(&view);
         let key = again(&name);
         self.recorder.record(Event::Submitted { key: key.clone() });
-        lock(&self.retried).insert(name);
+        self.retried.lock().insert(name);
         let (asked, path) = (self.recorder.now(), format!("{JOBS_PATH}/{}:retry", view.id.0));
         if let Some(answer) = self.insist(client, "POST", &path, &[(IDEMPOTENCY_KEY_HEADER, &key)], b"") {
             self.accepted(asked, &key, &answer);
@@ -320,7 +316,7 @@ impl<'a> Clients<'a> {
 
     fn forget(&self, client: &mut Client) {
         let ids: BTreeSet<u64> = {
-            let mut settled = lock(&self.settled);
+            let mut settled = self.settled.lock();
             let half = settled.len() / 2;
             (0..half).filter_map(|_| settled.pop_first()).map(|(id, _)| id).collect()
         };
@@ -388,7 +384,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Reads the result of a job that has succeeded. Returns false if the caller should retry.
-    pub fn read_result(&self, client: &mut Client, id: u64) -> bool {
+    pub(super) fn read_result(&self, client: &mut Client, id: u64) -> bool {
         match self.try_result(client, id) {
             None => false,
             Some(answer) if answer.status == 200 => true,
@@ -401,7 +397,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Polls the open jobs until the clients stop, and reads the result of each job that has succeeded.
-    pub fn observe(&self, mut client: Client, number: usize) {
+    pub(super) fn observe(&self, mut client: Client, number: usize) {
         let mut round = number;
         while !self.is_stopped() {
             let open: Vec<u64> = self.open().into_iter().collect();
@@ -411,8 +407,8 @@ impl<'a> Clients<'a> {
             for &id in open.iter().cycle().skip(from).take(LOOKS.min(open.len())) {
                 let Some(view) = self.look(&mut client, id).filter(|view| view.state.is_final()) else { continue };
                 let is_closed = view.state != JobState::Succeeded || self.read_result(&mut client, id);
-                if is_closed && lock(&self.open).remove(&id) {
-                    lock(&self.ended).insert(id, view);
+                if is_closed && self.open.lock().remove(&id) {
+                    self.ended.lock().insert(id, view);
                 }
             }
             std::thread::park_timeout(LOOK_PAUSE);
@@ -420,7 +416,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Lists all pages of jobs, and returns those that clients submitted. Returns `None` if the listing fails.
-    pub fn list(&self) -> Option<BTreeMap<u64, JobState>> {
+    pub(super) fn list(&self) -> Option<BTreeMap<u64, JobState>> {
         let mut client = self.client();
         let mut states = BTreeMap::new();
         let asked = self.recorder.now();

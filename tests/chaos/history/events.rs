@@ -1,15 +1,16 @@
 //! The clients' observations, in the order in which they were made.
 
+use parking_lot::Mutex;
 use quipu_api::service::{JobState, JobView};
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-pub type Moment = usize;
+pub(super) type Moment = usize;
 
 /// The state of a job in one response.
 #[derive(Clone, Debug, PartialEq)]
-pub struct JobObservation {
+pub(super) struct JobObservation {
     /// The job's name, which equals its idempotency key.
     pub key: String,
     pub state: JobState,
@@ -19,7 +20,7 @@ pub struct JobObservation {
 
 /// A summary of the failed rows that a job reports.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct FailedRows {
+pub(super) struct FailedRows {
     pub count: u64,
     pub first: Option<u64>,
     /// Hash of all reported rows, codes and messages.
@@ -27,7 +28,7 @@ pub struct FailedRows {
 }
 
 impl FailedRows {
-    pub fn of(view: &JobView) -> Self {
+    pub(super) fn from_view(view: &JobView) -> Self {
         let mut hasher = DefaultHasher::new();
         for error in &view.row_errors {
             (error.row, &error.code, &error.message).hash(&mut hasher);
@@ -39,7 +40,7 @@ impl FailedRows {
 /// An action or observation of a client. `asked` is the moment just before the request was sent. A response may be
 /// older than events that were recorded meanwhile, but not older than `asked`.
 #[derive(Clone, Debug)]
-pub enum Event {
+pub(super) enum Event {
     Submitted {
         key: String,
     },
@@ -89,7 +90,7 @@ pub enum Event {
 
 /// A thread-safe log of events.
 #[derive(Default)]
-pub struct Recorder {
+pub(super) struct Recorder {
     events: Mutex<Recorded>,
 }
 
@@ -101,27 +102,23 @@ struct Recorded {
 }
 
 impl Recorder {
-    fn lock(&self) -> MutexGuard<'_, Recorded> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the current moment, which is the index of the next event.
-    pub fn now(&self) -> Moment {
-        self.lock().events.len()
+    pub(super) fn now(&self) -> Moment {
+        self.events.lock().events.len()
     }
 
-    pub fn record(&self, event: Event) {
-        self.lock().events.push(event);
+    pub(super) fn record(&self, event: Event) {
+        self.events.lock().events.push(event);
     }
 
-    pub fn record_result(&self, id: u64, bytes: &[u8]) {
-        let mut recorded = self.lock();
+    pub(super) fn record_result(&self, id: u64, bytes: &[u8]) {
+        let mut recorded = self.events.lock();
         let bytes = recorded.results.get(bytes).cloned().unwrap_or_else(|| bytes.into());
         recorded.results.insert(Arc::clone(&bytes));
         recorded.events.push(Event::Result { id, bytes });
     }
 
-    pub fn events(&self) -> Vec<Event> {
-        self.lock().events.clone()
+    pub(super) fn events(&self) -> Vec<Event> {
+        self.events.lock().events.clone()
     }
 }

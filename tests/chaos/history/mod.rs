@@ -78,7 +78,7 @@ fn on_hosts(test: &str, count: usize, rounds: u64, run: fn(&Part, Option<Hosts>)
         without: env::var("QUIPU_CHAOS_WITHOUT").iter().flat_map(|steps| steps.split(',')).map(str::to_owned).collect(),
     };
     if let Ok(host) = env::var(INSIDE) {
-        return run(&part, Some(Hosts::of(&host, count)));
+        return run(&part, Some(Hosts::attach(&host, count)));
     }
     let hosts = match Hosts::new(count) {
         Ok(hosts) => hosts,
@@ -91,7 +91,7 @@ fn on_hosts(test: &str, count: usize, rounds: u64, run: fn(&Part, Option<Hosts>)
     inside.args(["--exact", test, "--include-ignored", "--nocapture"]);
     inside.env(INSIDE, hosts.master());
     let status = hosts.on(&hosts.master(), &inside).status().expect("runs");
-    assert!(status.success(), "the run in the master's namespace says why");
+    assert!(status.success(), "the run in the master's namespace failed; see its output");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-pub const LANES: usize = 3;
-pub const WORKERS: usize = 3;
+pub(super) const LANES: usize = 3;
+pub(super) const WORKERS: usize = 3;
 /// Time within which a round's jobs are submitted and its faults begin.
 const ROUND_MS: u64 = 3_500;
 /// Length of a cycle of rounds. Its last `QUIET` rounds have only operator actions and maintenance, during which alerts
@@ -20,10 +20,10 @@ const LONG: Duration = Duration::from_secs(9);
 const BATCH_JOBS_MAX: u64 = 12;
 
 /// A `SplitMix64` generator, implemented here so that no dependency update changes a seed's schedule.
-pub struct Dice(u64);
+pub(super) struct Dice(u64);
 
 impl Dice {
-    pub fn new(seed: u64, round: u64, purpose: u64) -> Self {
+    pub(super) fn new(seed: u64, round: u64, purpose: u64) -> Self {
         let mut dice =
             Self(seed ^ round.wrapping_mul(0xa076_1d64_78bd_642f) ^ purpose.wrapping_mul(0xe703_7ed1_a0b4_28db));
         dice.next();
@@ -38,33 +38,33 @@ impl Dice {
         x ^ (x >> 31)
     }
 
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
     /// Returns true with a probability of `percent` in 100.
-    pub fn percent(&mut self, percent: u64) -> bool {
+    pub(super) fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
+    pub(super) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len() as u64) as usize]
     }
 }
 
 /// How much work a job is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
-    /// Up to some milliseconds.
+pub(super) enum Size {
+    /// A job of a few milliseconds at most.
     Small,
-    /// Up to a tenth of a second, or a result of some hundred KiB.
+    /// A job of up to a tenth of a second, or with a result of a few hundred KiB.
     Medium,
-    /// About a second.
+    /// A job of about a second.
     Large,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct JobPlan {
+pub(super) struct JobPlan {
     pub key: String,
     pub size: Size,
     /// A random number that selects one of the catalogue's jobs of this size.
@@ -84,7 +84,7 @@ pub struct JobPlan {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Submission {
+pub(super) struct Submission {
     /// Time since the start of the round.
     pub at: Duration,
     pub jobs: Vec<JobPlan>,
@@ -92,7 +92,7 @@ pub struct Submission {
 
 /// A fault, an operator's action, or the end of either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(super) enum Action {
     KillMaster,
     /// Restarts the master on the same addresses and data.
     StartMaster,
@@ -121,7 +121,7 @@ pub enum Action {
     /// Clients get a new token, and the old one is revoked.
     RenewToken,
     /// Limits the free space on the master's disk until `FreeDisk` or the end of the round.
-    FillDisk(Room),
+    FillDisk(FreeSpace),
     FreeDisk,
     /// Moves all clocks forward by this number of minutes.
     Jump(i64),
@@ -132,16 +132,16 @@ pub enum Action {
 
 /// The free space that remains on a filled disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
-    /// Enough to finish the accepted jobs.
+pub(super) enum FreeSpace {
+    /// Enough space to finish the accepted jobs.
     Little,
-    /// Not even enough for the job log.
+    /// Too little space even for the job log.
     None,
 }
 
 /// An operator's action on jobs, independent of the faults of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Chore {
+pub(super) enum JobOperation {
     /// Retries a failed or cancelled job, which the number selects.
     Retry(u64),
     /// Forgets half of the finished jobs of earlier rounds.
@@ -152,7 +152,7 @@ pub enum Chore {
 
 /// A misconfigured process, which runs until the end of the round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mistake {
+pub(super) enum Mistake {
     /// A second worker with this worker's node id.
     SameName(usize),
     /// A worker with the secret of another cluster.
@@ -164,15 +164,15 @@ pub enum Mistake {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Round {
+pub(super) struct Round {
     pub lanes: Vec<Vec<Submission>>,
     pub actions: Vec<(Duration, Action)>,
-    pub chores: Vec<(Duration, Chore)>,
+    pub operations: Vec<(Duration, JobOperation)>,
 }
 
 impl Round {
     /// Keeps the jobs of the first `lanes` clients, and makes all but one of them small.
-    pub fn lightened(mut self, lanes: usize) -> Self {
+    pub(super) fn lightened(mut self, lanes: usize) -> Self {
         self.lanes.truncate(lanes);
         let jobs = self.lanes.iter_mut().flatten().flat_map(|submission| &mut submission.jobs);
         jobs.filter(|job| job.size != Size::Small).skip(1).for_each(|job| job.size = Size::Small);
@@ -180,14 +180,14 @@ impl Round {
     }
 }
 
-pub fn round(seed: u64, number: u64) -> Round {
+pub(super) fn round(seed: u64, number: u64) -> Round {
     let lanes = (0..LANES as u64).map(|lane| submissions(seed, number, lane)).collect();
     let is_quiet = number % SEASON >= SEASON - QUIET;
     let mut actions = if is_quiet { Vec::new() } else { faults(&mut Dice::new(seed, number, 100)) };
     actions.extend(operators(&mut Dice::new(seed, number, 101)));
     actions.extend(upkeep(&mut Dice::new(seed, number, 102)));
     actions.sort_by_key(|(at, _)| *at);
-    Round { lanes, actions, chores: chores(&mut Dice::new(seed, number, 103)) }
+    Round { lanes, actions, operations: operations(&mut Dice::new(seed, number, 103)) }
 }
 
 fn submissions(seed: u64, round: u64, lane: u64) -> Vec<Submission> {
@@ -279,13 +279,13 @@ fn upkeep(dice: &mut Dice) -> Vec<(Duration, Action)> {
             let minutes = 1 + dice.below(90).cast_signed();
             actions.extend([(second, Action::SetBack(minutes)), (soon, Action::SetRight)]);
         }
-        3..=4 => actions.extend([(second, Action::FillDisk(Room::Little)), (soon, Action::FreeDisk)]),
-        5..=6 => actions.extend([(second, Action::FillDisk(Room::None)), (soon, Action::FreeDisk)]),
+        3..=4 => actions.extend([(second, Action::FillDisk(FreeSpace::Little)), (soon, Action::FreeDisk)]),
+        5..=6 => actions.extend([(second, Action::FillDisk(FreeSpace::None)), (soon, Action::FreeDisk)]),
         7..=8 => actions.push((second, Action::Upgrade)),
         9..=10 => actions.push((second, Action::RotateSecret)),
         11 => actions.push((second, Action::RenewToken)),
         // These two faults last long enough to require an alert.
-        12 => actions.extend([(first, Action::FillDisk(Room::Little)), (first + LONG, Action::FreeDisk)]),
+        12 => actions.extend([(first, Action::FillDisk(FreeSpace::Little)), (first + LONG, Action::FreeDisk)]),
         13 => {
             for worker in 0..WORKERS {
                 actions.extend([(first, Action::KillWorker(worker)), (first + LONG / 2, Action::StartWorker(worker))]);
@@ -296,18 +296,18 @@ fn upkeep(dice: &mut Dice) -> Vec<(Duration, Action)> {
     actions
 }
 
-fn chores(dice: &mut Dice) -> Vec<(Duration, Chore)> {
-    let mut chores = Vec::new();
+fn operations(dice: &mut Dice) -> Vec<(Duration, JobOperation)> {
+    let mut operations = Vec::new();
     for _ in 0..dice.below(3) {
-        let chore = match dice.below(5) {
-            0..=1 => Chore::Retry(dice.below(1 << 32)),
-            2 => Chore::Forget,
-            _ => Chore::Pause(dice.below(1 << 32), dice.below(1_000)),
+        let operation = match dice.below(5) {
+            0..=1 => JobOperation::Retry(dice.below(1 << 32)),
+            2 => JobOperation::Forget,
+            _ => JobOperation::Pause(dice.below(1 << 32), dice.below(1_000)),
         };
-        chores.push((Duration::from_millis(dice.below(ROUND_MS)), chore));
+        operations.push((Duration::from_millis(dice.below(ROUND_MS)), operation));
     }
-    chores.sort_by_key(|(at, _)| *at);
-    chores
+    operations.sort_by_key(|(at, _)| *at);
+    operations
 }
 
 fn faults(dice: &mut Dice) -> Vec<(Duration, Action)> {

@@ -19,14 +19,14 @@ use std::time::{Duration, Instant};
 /// Number of threads that poll jobs.
 const OBSERVERS: usize = 2;
 /// Number of open jobs at which a round waits before it ends, so that a slow machine does not fall ever further behind.
-pub const OPEN_MAX: usize = 150;
+pub(super) const OPEN_MAX: usize = 150;
 /// Timeout for all open jobs to finish: ten times what they take on a busy machine.
-pub const END_TIMEOUT: Duration = Duration::from_secs(200);
+pub(super) const END_TIMEOUT: Duration = Duration::from_secs(200);
 /// Largest number of violations that a failure prints.
-pub const SHOWN_MAX: usize = 40;
+pub(super) const SHOWN_MAX: usize = 40;
 
 /// Stops the observers on drop, because `thread::scope` joins its threads before it propagates a panic.
-pub struct Stop<'a>(pub &'a Clients<'a>);
+pub(super) struct Stop<'a>(pub &'a Clients<'a>);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
@@ -35,7 +35,7 @@ impl Drop for Stop<'_> {
 }
 
 /// Which part of a seed's schedule is played.
-pub struct Part {
+pub(super) struct Part {
     pub seed: u64,
     pub first: u64,
     pub rounds: u64,
@@ -55,17 +55,17 @@ impl Part {
     }
 }
 
-pub fn run(part: &Part, hosts: Option<Hosts>) {
+pub(super) fn run(part: &Part, hosts: Option<Hosts>) {
     let begun = Instant::now();
     let recorder = Recorder::default();
     let mut arena = Arena::start(hosts, &recorder);
-    let mut catalogue = Catalogue::make(arena.folder.path());
+    let mut catalogue = Catalogue::make(arena.dir.path());
     let digest = Clients::upload(arena.client(), &catalogue.table);
     catalogue.use_upload(&digest);
     let mut expected = BTreeMap::new();
     let mut recurring = Recurring::start(arena.client(), arena.clock.unix_s());
     let clients = Clients::new(arena.client(), arena.clock.clone(), &catalogue, &recorder);
-    let alerts = Alerts::new(arena.troubles.clone());
+    let alerts = Alerts::new(arena.faults.clone());
     let mut wrong = Vec::new();
     let result = thread::scope(|scope| {
         let stop = Stop(&clients);
@@ -89,7 +89,9 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
                 break;
             }
             clients.list();
-            wait_for("open jobs to become fewer", END_TIMEOUT, || (clients.open().len() < OPEN_MAX).then_some(()));
+            wait_for("the number of open jobs to fall", END_TIMEOUT, || {
+                (clients.open().len() < OPEN_MAX).then_some(())
+            });
             let seconds = begun.elapsed().as_secs();
             eprintln!(
                 "round {number} ended at {seconds} s: {} acknowledged, {} open",
@@ -104,7 +106,7 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
     wrong.extend(result.err());
     wrong.extend(judge(&clients, expected));
     wrong.extend(arena.defects());
-    match alerts.judge(arena.folder.path()) {
+    match alerts.judge(arena.dir.path()) {
         Ok(judgement) => {
             let (due, wrong_ones) = (judgement.due, judgement.wrong.len());
             eprintln!("alerts: {due} were due, {wrong_ones} false or missed; steps of 15 s: {:?}", judgement.fired);
@@ -126,20 +128,20 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
         arena.verify_store();
         return;
     }
-    arena.folder.disable_cleanup(true);
+    arena.dir.disable_cleanup(true);
     let shown: Vec<String> = wrong.iter().take(SHOWN_MAX).cloned().collect();
     panic!(
         "seed {}: {} things are wrong (logs are in {}):\n{}\nto play the same again: {}",
         part.seed,
         wrong.len(),
-        arena.folder.path().display(),
+        arena.dir.path().display(),
         shown.join("\n"),
         part.command()
     );
 }
 
 /// Reads all jobs and results once more, and returns the violations in the whole history.
-pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) -> Vec<String> {
+pub(super) fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) -> Vec<String> {
     let mut wrong = Vec::new();
     for key in clients.retried() {
         let job = Expected { may_be_cancelled: false, ..expected[&key].clone() };
@@ -164,7 +166,7 @@ pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) ->
 }
 
 /// Adds the expected outcomes of a round's jobs to `expected`.
-pub fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<String, Expected>) {
+pub(super) fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<String, Expected>) {
     for plan in round.lanes.iter().flatten().flat_map(|submission| &submission.jobs) {
         let job = Expected {
             end: catalogue.job(plan).end.clone(),
@@ -180,14 +182,14 @@ pub fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<Stri
 type Step = (String, Duration, Action);
 
 /// Runs a round's clients, and meanwhile calls `meanwhile` with the round's start time.
-pub fn while_submitting(round: &Round, clients: &Clients<'_>, meanwhile: impl FnOnce(Instant)) {
+pub(super) fn while_submitting(round: &Round, clients: &Clients<'_>, meanwhile: impl FnOnce(Instant)) {
     clients.begin_round();
     let begun = Instant::now();
     thread::scope(|scope| {
         for lane in &round.lanes {
             scope.spawn(move || clients.submit_all(begun, lane));
         }
-        scope.spawn(move || clients.do_chores(begun, &round.chores));
+        scope.spawn(move || clients.run_operations(begun, &round.operations));
         meanwhile(begun);
     });
 }
@@ -208,7 +210,7 @@ fn play(round: &Round, actions: &[Step], arena: &mut Arena, clients: &Clients<'_
     });
 }
 
-pub fn settle(clients: &Clients<'_>) -> Result<(), String> {
+pub(super) fn settle(clients: &Clients<'_>) -> Result<(), String> {
     let deadline = Instant::now() + END_TIMEOUT;
     while !clients.open().is_empty() {
         if Instant::now() > deadline {

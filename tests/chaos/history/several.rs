@@ -19,7 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const WORKERS: usize = 4;
-pub const HOSTS: usize = MASTERS + WORKERS;
+pub(super) const HOSTS: usize = MASTERS + WORKERS;
 /// Size of each master's disk, which holds all results of a run.
 const DISK: &str = "2g";
 /// Round trips of 15 to 36 ms between the masters, with reordering and loss, as arguments of `delay.py`.
@@ -88,7 +88,7 @@ fn fault_of(seed: u64, round: u64) -> MasterFault {
 
 /// The nodes of a run.
 struct FaultCluster {
-    /// Declared first, so that the disks are unmounted before the ensemble removes their directory.
+    /// The masters' disks. Declared first, so that they are unmounted before the ensemble removes their directory.
     disks: Vec<SmallDisk>,
     ensemble: Ensemble,
     /// Whether two builds are running, in which case a leader may refuse the other build's workers.
@@ -263,11 +263,11 @@ impl FaultCluster {
     /// Plays the rounds, calling `meanwhile` in each, and checks the history.
     fn play(mut self, part: &Part, adapt: impl Fn(Round) -> Round, mut meanwhile: impl FnMut(&mut Self, u64)) {
         let (begun, recorder, mut expected) = (Instant::now(), Recorder::default(), BTreeMap::new());
-        let mut catalogue = Catalogue::make(self.ensemble.folder.path());
+        let mut catalogue = Catalogue::make(self.ensemble.dir.path());
         self.ensemble.start_all(WORKERS);
         catalogue.use_upload(&Clients::upload(self.ensemble.client(), &catalogue.table));
         let clients =
-            &Clients::new(self.ensemble.client(), Clock::true_one(self.ensemble.folder.path()), &catalogue, &recorder);
+            &Clients::new(self.ensemble.client(), Clock::true_one(self.ensemble.dir.path()), &catalogue, &recorder);
         let settled = thread::scope(|scope| {
             let _stop = Stop(clients);
             for master in 0..MASTERS {
@@ -279,7 +279,9 @@ impl FaultCluster {
                 let round = adapt(plan::round(part.seed, number));
                 expect(&round, &catalogue, &mut expected);
                 while_submitting(&round, clients, |_| meanwhile(&mut self, number));
-                wait_for("open jobs to become fewer", END_TIMEOUT, || (clients.open().len() < OPEN_MAX).then_some(()));
+                wait_for("the number of open jobs to fall", END_TIMEOUT, || {
+                    (clients.open().len() < OPEN_MAX).then_some(())
+                });
                 clients.list();
                 let (seconds, jobs, open) = (begun.elapsed().as_secs(), clients.ids().len(), clients.open().len());
                 eprintln!("round {number} ended at {seconds} s: {jobs} acknowledged, {open} open");
@@ -307,13 +309,13 @@ impl FaultCluster {
     }
 }
 
-pub fn faults(part: &Part, hosts: Option<Hosts>) {
+pub(super) fn faults(part: &Part, hosts: Option<Hosts>) {
     inject_faults(part, hosts, |round| round);
 }
 
 /// Injects faults with delay and loss between the masters. TCP then carries less than 1 MB/s, and a replaced master
 /// copies every result, so only one job of a round may have a large result.
-pub fn faults_on_lossy_network(part: &Part, hosts: Hosts, clients: usize) {
+pub(super) fn faults_on_lossy_network(part: &Part, hosts: Hosts, clients: usize) {
     assert!((1..=LANES).contains(&clients), "there are 1 to {LANES} clients");
     let (directory, seed) = (tempfile::tempdir().expect("a directory"), part.seed.to_string());
     let network = DelayedNetwork::start(&[&LOSSY_NETWORK[..], &["--seed", &seed]].concat(), directory.path());
@@ -353,7 +355,7 @@ fn inject_faults(part: &Part, hosts: Option<Hosts>, adapt: impl Fn(Round) -> Rou
 /// Half of the workers change before the masters, so that every leader has workers of its own version. Each combination
 /// runs for `rounds`, in which the masters lead in turn. While the masters' builds differ, each build also sends a
 /// snapshot to the other.
-pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
+pub(super) fn upgrade(seed: u64, rounds: u64, old: &OsString) {
     let up: [&[usize]; 5] = [&[MASTERS, MASTERS + 1], &[0], &[1], &[2], &[MASTERS + 2, MASTERS + 3]];
     let steps: Vec<&[usize]> = up.into_iter().chain(up.into_iter().rev()).collect();
     let mut victims = FaultCluster { has_two_builds: true, ..FaultCluster::new(None) };

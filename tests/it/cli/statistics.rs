@@ -20,7 +20,9 @@ const PAGE_ROWS: usize = 500;
 /// Returns a table with ascending columns, in which the pages of the row groups in `damaged` are overwritten.
 fn table(statistics: EnabledStatistics, damaged: &[usize]) -> Vec<u8> {
     let (mut bytes, footer) = written(WriterProperties::builder().set_statistics_enabled(statistics));
-    for (start, len) in damaged.iter().flat_map(|group| footer.row_group(*group).columns()).map(|of| of.byte_range()) {
+    for (start, len) in
+        damaged.iter().flat_map(|group| footer.row_group(*group).columns()).map(|chunk| chunk.byte_range())
+    {
         bytes[start as usize..(start + len) as usize].fill(0xff);
     }
     bytes
@@ -70,7 +72,7 @@ fn written(properties: WriterPropertiesBuilder) -> (Vec<u8>, ParquetMetaData) {
 
 #[test]
 fn pruned_pages_are_not_read() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
     for (condition, read) in [
         ("id >= 2600 && id < 4100", 2_500..4_500),
@@ -92,7 +94,7 @@ fn pruned_pages_are_not_read() {
 
 #[test]
 fn pruned_row_groups_are_not_read() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     files.write("whole/k=1/t.parquet", table(EnabledStatistics::None, &[]));
     for (condition, unread) in [
         ("id >= 6000 && id < 9001", &[0, 1, 4, 5, 6][..]),
@@ -107,27 +109,27 @@ fn pruned_row_groups_are_not_read() {
         files.write("cut/k=1/t.parquet", table(EnabledStatistics::Chunk, unread));
         for (path, output) in [("", "-O csv"), ("", "--reduce count,variance,argmin"), ("/k=1/t.parquet", "-O ndjson")]
         {
-            let run = |folder: &str| {
-                files.run(&format!("map 'x * id' {folder}{path} --where '{condition}' -v limit=1500 {output}")).ok()
+            let run = |dir: &str| {
+                files.run(&format!("map 'x * id' {dir}{path} --where '{condition}' -v limit=1500 {output}")).ok()
             };
             assert!(run("cut") == run("whole"), "{condition} of {path} {output}");
         }
     }
     files.write("cut/k=1/t.parquet", table(EnabledStatistics::Chunk, &[0, 2, 3, 4, 5, 6]));
-    for form in ["parquet", "arrow"] {
-        let run = |folder: &str| {
-            files.run(&format!("map x {folder}/k=1/t.parquet --where 'id > 2999 && id < 6000' -o out.{form}")).ok();
-            files.read(&format!("out.{form}"))
+    for format in ["parquet", "arrow"] {
+        let run = |dir: &str| {
+            files.run(&format!("map x {dir}/k=1/t.parquet --where 'id > 2999 && id < 6000' -o out.{format}")).ok();
+            files.read(&format!("out.{format}"))
         };
-        assert!(run("cut") == run("whole"), "{form}");
+        assert!(run("cut") == run("whole"), "{format}");
     }
 }
 
 #[test]
 fn pruning_keeps_rows_that_may_pass_or_fail() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
-    files.write("told.parquet", table(EnabledStatistics::Chunk, &[]));
+    files.write("statistics.parquet", table(EnabledStatistics::Chunk, &[]));
     for options in [
         "--where 'id > 19990 || id < 3'",
         "--where '12 / (id - 5) < 100 && id > 19990' --on-error null",
@@ -136,22 +138,22 @@ fn pruning_keeps_rows_that_may_pass_or_fail() {
         "--where 'id > 19990 && q < 100' --let 'q=12 / (id - 5)' --on-error null",
     ] {
         let run = |file: &str| files.run(&format!("map id {file} {options}")).ends(0).0;
-        assert!(run("told.parquet") == run("whole.parquet"), "{options}");
+        assert!(run("statistics.parquet") == run("whole.parquet"), "{options}");
     }
 }
 
 #[test]
 fn null_conjunct_short_circuits_filter() {
-    let files = Files::of(&[]);
+    let files = Files::new(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
-    files.write("told.parquet", table(EnabledStatistics::Chunk, &[]));
+    files.write("statistics.parquet", table(EnabledStatistics::Chunk, &[]));
     // `x` is null where `id % 1000` is 7. Skipped rows are read as nulls, so `coalesce` makes them fail too.
     let fails_at = |id| format!("0 % (coalesce(id, 7) % 1000 - 7) + 0 % (id - {id}) == 0");
     // Three cases: the first conjunct is pushed down, it cannot be pushed down, and nothing is pushed down.
     for (first, options) in
         [("x > 4999.3", ""), ("x + (id - id) > 4999.3", ""), ("y > 4999.3", "--let 'y=x + (id - id)'")]
     {
-        for file in ["whole.parquet", "told.parquet"] {
+        for file in ["whole.parquet", "statistics.parquet"] {
             let run =
                 |id| files.run(&format!("map id {file} -O plain {options} --where '{first} && {}'", fails_at(id)));
             assert_eq!(run(5).ok(), "19998\n19999\n", "{first} in {file}");

@@ -10,8 +10,9 @@ use std::process::Command;
 fn on(disk: &SmallDisk, free_min: &'static str) -> impl FnOnce(Command) -> Command + use<> {
     let there = disk.path.join("data");
     move |mut command| {
-        fs::create_dir_all(&there).expect("folder");
-        let data = command.get_args().skip_while(|argument| *argument != "--data-dir").nth(1).expect("a data folder");
+        fs::create_dir_all(&there).expect("a directory");
+        let data =
+            command.get_args().skip_while(|argument| *argument != "--data-dir").nth(1).expect("a data directory");
         // The link already exists when the master restarts.
         let _ = std::os::unix::fs::symlink(&there, data);
         command.env("QUIPU_LIMITS__DISK_FREE_MIN_BYTES", free_min);
@@ -40,8 +41,8 @@ fn submit(cluster: &Cluster) -> std::process::Output {
 
 #[test]
 fn nearly_full_disk_rejects_new_work() {
-    let folder = tempfile::tempdir().expect("folder");
-    let Some(disk) = SmallDisk::mount(folder.path(), "400m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "400m") else { return };
     let cluster = master_on(&disk, "268435456");
     assert!(submit(&cluster).status.success());
     assert_eq!(readiness(&cluster).0, 200);
@@ -52,7 +53,7 @@ fn nearly_full_disk_rejects_new_work() {
     assert!(text.contains("limits.disk_free_min_bytes") && text.contains("new work is rejected"), "{text}");
     let (status, answer) = readiness(&cluster);
     assert!(status == 503 && answer.contains("limits.disk_free_min_bytes"), "{answer}");
-    assert_eq!(cluster.jobs().len(), 1, "what is there can be read");
+    assert_eq!(cluster.jobs().len(), 1, "stored data stays readable");
     disk.remount("size=400m");
     assert!(submit(&cluster).status.success(), "it passes by itself");
     assert_eq!(readiness(&cluster).0, 200);
@@ -81,15 +82,17 @@ fn fill(cluster: &Cluster) -> String {
 }
 
 fn until_held(cluster: &Cluster, job: &str) {
+    const HELD: &str = "the job continues when space is available";
+    super::http::client(cluster).wait_until_explained(job.parse().expect("a job's id"), HELD);
     wait_for("a job that is held", START_TIMEOUT, || {
-        cluster.output(&["job", "explain", job]).contains("the job continues when space is available").then_some(())
+        cluster.output(&["job", "explain", job]).contains(HELD).then_some(())
     });
 }
 
 #[test]
 fn only_job_that_fills_disk_is_held() {
-    let folder = tempfile::tempdir().expect("folder");
-    let Some(disk) = SmallDisk::mount(folder.path(), "120m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "120m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
     cluster.add_worker();
     cluster.wait_for_workers(1);
@@ -106,7 +109,10 @@ fn only_job_that_fills_disk_is_held() {
             let job = in_namespace(&cluster, "other", &[&["submit"], &sweep[..], &["--no-wait"]].concat());
             in_namespace(&cluster, "other", &["job", "wait", job.trim()]);
             let expected = quipu().args(sweep).output().expect("runs").stdout;
-            assert!(cluster.run(&["job", "result", job.trim()]).stdout == expected, "the bits of an empty disk");
+            assert!(
+                cluster.run(&["job", "result", job.trim()]).stdout == expected,
+                "the result equals that of a run on an empty disk"
+            );
             in_namespace(&cluster, "other", &["job", "forget", job.trim()]);
         }
         let free = nix::sys::statvfs::statvfs(&disk.path).expect("a disk");
@@ -116,7 +122,7 @@ fn only_job_that_fills_disk_is_held() {
     }
     cluster.output(&["job", "cancel", &filler]);
     wait_for("the end of the cancelled job", START_TIMEOUT, || (state(&cluster, &filler) == "cancelled").then_some(()));
-    wait_for("the room of its results", START_TIMEOUT, || {
+    wait_for("the space of the job's results to be freed", START_TIMEOUT, || {
         let free = nix::sys::statvfs::statvfs(&disk.path).expect("a disk");
         (free.blocks_available() * free.fragment_size() > 100 << 20).then_some(())
     });
@@ -124,8 +130,8 @@ fn only_job_that_fills_disk_is_held() {
 
 #[test]
 fn held_job_resumes_or_times_out() {
-    let folder = tempfile::tempdir().expect("folder");
-    let Some(disk) = SmallDisk::mount(folder.path(), "80m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "80m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
     cluster.add_worker();
     cluster.wait_for_workers(1);
@@ -135,7 +141,10 @@ fn held_job_resumes_or_times_out() {
     disk.remount("size=400m");
     cluster.output(&["job", "wait", job.trim()]);
     let expected = quipu().args(sweep).output().expect("runs").stdout;
-    assert!(cluster.run(&["job", "result", job.trim()]).stdout == expected, "the bits of a disk with room");
+    assert!(
+        cluster.run(&["job", "result", job.trim()]).stdout == expected,
+        "the result equals that of a run with enough disk space"
+    );
     // The next job fills the disk, which takes long on a slow machine unless little is free.
     disk.leave(80 << 20);
     cluster.restart_master_with(|command| {
@@ -146,7 +155,7 @@ fn held_job_resumes_or_times_out() {
     cluster.wait_for_workers(1);
     let endless = ["submit", "sweep", "x + 1", "--over", "x=1:1000000000:1", "--no-wait"];
     let job = cluster.output(&endless);
-    wait_for("the end of a job without room", START_TIMEOUT, || {
+    wait_for("the end of a job without disk space", START_TIMEOUT, || {
         (state(&cluster, job.trim()) == "failed").then_some(())
     });
     let explained = cluster.output(&["job", "explain", job.trim()]);
@@ -155,8 +164,8 @@ fn held_job_resumes_or_times_out() {
 
 #[test]
 fn job_log_waits_for_disk_space() {
-    let folder = tempfile::tempdir().expect("folder");
-    let Some(disk) = SmallDisk::mount(folder.path(), "200m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "200m") else { return };
     let cluster = master_on(&disk, FREE_MIN);
     assert!(submit(&cluster).status.success());
     cluster.output(&["job", "cancel", "1"]);
@@ -171,14 +180,14 @@ fn job_log_waits_for_disk_space() {
     let (status, answer) = readiness(&cluster);
     assert!(status == 503 && answer.contains("limits.disk_free_min_bytes"), "{answer}");
     fs::remove_file(&foreign).expect("removed");
-    assert!(forget.wait().expect("ends").success(), "it is told when it is done");
+    assert!(forget.wait().expect("ends").success(), "the command succeeds once the job is forgotten");
     assert!(submit(&cluster).status.success());
 }
 
 #[test]
 fn result_quota_fails_only_its_own_job() {
-    let folder = tempfile::tempdir().expect("folder");
-    let config = folder.path().join("quipu.toml");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let config = dir.path().join("quipu.toml");
     fs::write(&config, "[namespaces.small]\nresult_bytes_max = 1000000\n").expect("written");
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--config").arg(&config);
@@ -198,12 +207,13 @@ fn result_quota_fails_only_its_own_job() {
 
 #[test]
 fn full_disk_loses_no_acknowledged_job() {
-    let folder = tempfile::tempdir().expect("folder");
-    let Some(disk) = SmallDisk::mount(folder.path(), "40m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "10m") else { return };
     let mut cluster = master_on(&disk, "0");
-    let formulas = folder.path().join("formulas.txt");
-    // Long formulas fill the disk quickly.
-    let text: String = (0..60_000).map(|n| format!("{n} + {}\n", "1 + ".repeat(200) + "1")).collect();
+    let formulas = dir.path().join("formulas.txt");
+    // Long texts fill the disk quickly, and are cheap to compile.
+    let long = "a".repeat(800);
+    let text: String = (0..15_000).map(|n| format!("{n} + len(\"{long}\")\n")).collect();
     fs::write(&formulas, text).expect("file");
     let formulas = formulas.to_str().expect("UTF-8");
     let filled = cluster.run(&["submit", "eval", "-f", formulas, "--each", "--no-wait"]);
@@ -214,7 +224,7 @@ fn full_disk_loses_no_acknowledged_job() {
     assert!(said.contains("the store has stopped") && said.contains("free disk space"), "{said}");
     let (status, answer) = readiness(&cluster);
     assert!(status == 503 && answer.contains("free disk space"), "{answer}");
-    assert!(!cluster.jobs().is_empty(), "what is there can be read");
+    assert!(!cluster.jobs().is_empty(), "stored data stays readable");
     disk.remount("size=400m");
     cluster.restart_master_with(on(&disk, "0"));
     for job in [acknowledged.first(), acknowledged.last()].into_iter().flatten() {
@@ -225,11 +235,11 @@ fn full_disk_loses_no_acknowledged_job() {
 
 #[test]
 fn read_only_data_directory_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
-    let Some(disk) = SmallDisk::mount(folder.path(), "40m") else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "40m") else { return };
     drop(master_on(&disk, "0"));
     disk.remount("ro");
-    let secret = folder.path().join("secret");
+    let secret = dir.path().join("secret");
     fs::write(&secret, quipu().args(["secret", "new"]).output().expect("secret").stdout).expect("file");
     fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("permissions");
     let mut command = quipu();
@@ -238,15 +248,15 @@ fn read_only_data_directory_is_refused() {
     let refused = command.output().expect("runs");
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && text.contains("Read-only file system"), "{text}");
-    assert!(text.contains("disk/data"), "it names the folder: {text}");
+    assert!(text.contains("disk/data"), "the message names the directory: {text}");
 }
 
 #[test]
 fn job_retries_outlast_result_write_errors() {
     const SWEEP: [&str; 4] = ["sweep", "x * 2.0", "--over", "x=0.0:1.0/200000"];
     let cluster = Cluster::start(1);
-    let results = cluster.folder.path().join("data/results");
-    let away = cluster.folder.path().join("away");
+    let results = cluster.dir.path().join("data/results");
+    let away = cluster.dir.path().join("away");
     fs::rename(&results, &away).expect("moved");
     fs::write(&results, "in the way").expect("file");
     let submit = |retries: &str| cluster.output(&[&["submit"], &SWEEP[..], &["--retries", retries]].concat());
@@ -255,7 +265,7 @@ fn job_retries_outlast_result_write_errors() {
         serde_json::from_str(&cluster.output(&["job", "show", job, "-O", "json"])).expect("JSON")
     };
     for job in ["1", "3"] {
-        wait_for("a try that failed", START_TIMEOUT, || {
+        wait_for("a failed attempt", START_TIMEOUT, || {
             let view = show(job);
             (view["state"] == "scheduled" && view["retries"].as_u64()? >= 1).then_some(())
         });
@@ -269,5 +279,5 @@ fn job_retries_outlast_result_write_errors() {
     fs::rename(&away, &results).expect("moved back");
     cluster.output(&["job", "wait", "1"]);
     let expected = quipu().args(SWEEP).output().expect("runs").stdout;
-    assert!(cluster.run(&["job", "result", "1"]).stdout == expected, "the bits of a run without trouble");
+    assert!(cluster.run(&["job", "result", "1"]).stdout == expected, "the result equals that of a run without faults");
 }

@@ -3,13 +3,13 @@
 use crate::metrics::{scrape, sum};
 use crate::support::command::{run, wait};
 use crate::support::disk::SmallDisk;
-use crate::support::tables::dataset_digests;
+use crate::support::manifest::dataset_digests;
 use crate::support::{Cluster, Node, START_TIMEOUT, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 
-const ROWS: &str = "sweep --over i=0:200000 --set k=i*7919%50021 -O csv --direct --file-rows 4096";
+const ROWS: &str = "sweep --set k=i*7919%50021 -O csv --direct --file-rows 4096";
 const GROUPS: &str = "--by k --reduce sum(i*0.1)";
 const SORT: &str = "--sort k";
 const WINDOWS: &str = "--set a=cumsum(i*0.1,k%100) --set b=lead(a,2)";
@@ -37,13 +37,15 @@ impl ExchangeCluster {
         for _ in 0..count {
             let mut command = cluster.worker_command(&cluster.master.address("gossip"));
             command.env("QUIPU_CLUSTER__OUTPUT_PATHS", self.out.path()).envs(settings.iter().copied());
-            cluster.workers.push(Node::start(command, cluster.folder.path().join(cluster.workers.len().to_string())));
+            cluster.workers.push(Node::start(command, cluster.dir.path().join(cluster.workers.len().to_string())));
         }
     }
 
     fn line(&self, job: &str, directory: &str) -> (String, PathBuf) {
         let path = self.out.path().join(directory).join(job.len().to_string());
-        (format!("{ROWS} {job} --overwrite -o {}/", path.display()), path)
+        // Groups and window arguments need many rows to span several shards. A plain sort spans several merge shards.
+        let rows = if job == SORT { 70_000 } else { 200_000 };
+        (format!("{ROWS} --over i=0:{rows} {job} --overwrite -o {}/", path.display()), path)
     }
 
     fn begin(&self, job: &str) -> Child {

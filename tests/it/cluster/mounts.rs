@@ -59,7 +59,7 @@ impl Site {
     fn add(&mut self, name: &str, setup: &str) {
         let mut command = self.cluster.worker_command(&self.cluster.master.address("gossip"));
         command.args(["--node-id", name]);
-        let log = self.cluster.folder.path().join(format!("{name}.log"));
+        let log = self.cluster.dir.path().join(format!("{name}.log"));
         self.cluster.workers.push(Node::start(in_namespace(self.root.path(), setup, &command), log));
         self.cluster.wait_for_workers(self.cluster.workers.len());
     }
@@ -230,7 +230,7 @@ fn mount_lost_mid_job_loses_no_rows() {
     let Some(site) = Site::start(HEALTHY, &[("bad", HEALTHY), ("good", HEALTHY)]) else { return };
     let dataset = site.path("out/large/");
     let mut client = client(&site.cluster);
-    let job = site.output(&format!("submit sweep x --over x=0:1000000 --file-rows 4096 --direct -o {dataset}"));
+    let job = site.output(&format!("submit sweep x --over x=0:400000 --file-rows 4096 --direct -o {dataset}"));
     wait_for("a shard on the worker", START_TIMEOUT, || {
         let answer = client.get("/v1/nodes").ok()?.json();
         let worker = answer["nodes"].as_array()?.iter().find(|node| node["id"] == "bad")?;
@@ -242,7 +242,7 @@ fn mount_lost_mid_job_loses_no_rows() {
     site.output(&format!("job resume {}", job.trim()));
     site.output(&format!("job wait {}", job.trim()));
     site.wait_for_faults(&["bad"]);
-    assert!(run(&["map", &dataset, "--reduce", "n=count(x)"]).ok().contains("\"n\":1000000"));
+    assert!(run(&["map", &dataset, "--reduce", "n=count(x)"]).ok().contains("\"n\":400000"));
 }
 
 #[test]

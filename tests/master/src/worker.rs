@@ -1,6 +1,7 @@
 //! A worker connection that accepts every lease, and holds it until the test reports an outcome.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{JobProgram, ProgramInput};
@@ -11,8 +12,8 @@ use quipu_spec::evaluation::EvalTier;
 use quipu_spec::ids::{Generation, JobId, NodeId, WorkerId};
 use quipu_spec::job::JobSpec;
 use quipu_spec::scheduling::HostLoad;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 const CONNECTION: WorkerId = WorkerId(1);
 /// More shards than a test holds at once.
@@ -33,7 +34,7 @@ pub(crate) struct ScriptedWorker {
 
 impl ScriptedWorker {
     /// Connects to `dispatcher` as the node `worker-1`.
-    pub fn join(dispatcher: DispatcherHandle) -> Arc<Self> {
+    pub(crate) fn join(dispatcher: DispatcherHandle) -> Arc<Self> {
         let worker = Arc::new(Self { dispatcher, held: Mutex::default(), is_draining: AtomicBool::new(false) });
         worker.dispatcher.worker_connected(CONNECTION, worker.clone());
         worker.say(WorkerEvent::Joined(Hello {
@@ -56,14 +57,14 @@ impl ScriptedWorker {
     }
 
     /// Removes and returns the lease of the shard of `job` that begins at `first_row`, if it has arrived.
-    pub fn take(&self, job: JobId, first_row: u64) -> Option<HeldLease> {
-        let mut held = self.held.lock().unwrap();
+    pub(crate) fn take(&self, job: JobId, first_row: u64) -> Option<HeldLease> {
+        let mut held = self.held.lock();
         let index = held.iter().position(|shard| shard.lease.job == job && shard.first_row == first_row)?;
         Some(held.remove(index))
     }
 
     /// Evaluates a shard of generated rows or of formulas, and completes it.
-    pub fn run(&self, shard: HeldLease, spec: &JobSpec) {
+    pub(crate) fn run(&self, shard: HeldLease, spec: &JobSpec) {
         let program = JobProgram::compile(spec, &Default::default(), Default::default()).expect("a valid job");
         let input = match shard.input {
             ShardInput::Formulas(formulas) => ProgramInput::Formulas(formulas),
@@ -86,7 +87,7 @@ impl ScriptedWorker {
     }
 
     /// Completes the first row of a shard with `bytes`. The master leases the other rows again.
-    pub fn complete_row(&self, shard: &HeldLease, bytes: Bytes) {
+    pub(crate) fn complete_row(&self, shard: &HeldLease, bytes: Bytes) {
         let output = ShardOutput {
             tier: EvalTier::Jit,
             rows: 1,
@@ -100,13 +101,13 @@ impl ScriptedWorker {
     }
 
     /// Reports an error that fails the shard's job.
-    pub fn fail(&self, shard: &HeldLease, code: Code) {
+    pub(crate) fn fail(&self, shard: &HeldLease, code: Code) {
         let reason = format!("{code} happened");
         self.say(WorkerEvent::ShardFailed { lease: shard.lease, reason, code: Some(code.into()) });
     }
 
     fn say(&self, event: WorkerEvent) {
-        self.dispatcher.worker_said(CONNECTION, event);
+        self.dispatcher.handle_worker_event(CONNECTION, event);
     }
 }
 
@@ -115,10 +116,10 @@ impl WorkerConnection for ScriptedWorker {
         match command {
             WorkerCommand::LeaseShard { lease, first_row, rows, input, .. } => {
                 self.say(WorkerEvent::ShardAccepted(lease));
-                self.held.lock().unwrap().push(HeldLease { lease, first_row, rows, input });
+                self.held.lock().push(HeldLease { lease, first_row, rows, input });
             }
             WorkerCommand::CancelAttempt { lease } => {
-                self.held.lock().unwrap().retain(|shard| shard.lease != lease);
+                self.held.lock().retain(|shard| shard.lease != lease);
                 self.say(WorkerEvent::ShardRejected { lease, reason: "cancelled".into() });
             }
             // The master answers `DrainStarted` with this command again.

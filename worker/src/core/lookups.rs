@@ -21,6 +21,17 @@ const KEPT_MAX: usize = 256;
 /// The lengths of files in bytes, keyed by namespace and digest.
 type Files = BTreeMap<(Namespace, String), u64>;
 
+/// A job's lookup files would not fit even into an empty cache.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the files of the job's lookups have {bytes} bytes, and a worker's limit is {max} (a quarter of \
+     worker.memory_bytes_max)"
+)]
+pub(super) struct LookupsTooLarge {
+    bytes: u64,
+    max: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct LookupCache {
     bytes_max: u64,
@@ -69,16 +80,10 @@ impl LookupCache {
         Self { bytes_max, is_embedded, kept: VecDeque::new(), fetches: Vec::new() }
     }
 
-    /// Fails with the reason if a job's lookup files would not fit even into an empty cache.
-    pub(super) fn check(&self, spec: &JobSpec) -> Result<(), String> {
+    /// Checks that a job's lookup files fit into an empty cache.
+    pub(super) fn check(&self, spec: &JobSpec) -> Result<(), LookupsTooLarge> {
         let (bytes, max) = (total(&files_of(spec)), self.bytes_max);
-        if bytes <= max {
-            return Ok(());
-        }
-        Err(format!(
-            "the files of the job's lookups have {bytes} bytes, and a worker's limit is {max} (a quarter of \
-             worker.memory_bytes_max)"
-        ))
+        if bytes <= max { Ok(()) } else { Err(LookupsTooLarge { bytes, max }) }
     }
 
     /// Gives queued tasks their tables, in order, while their files fit. Returns the requests for missing tables.
@@ -144,7 +149,7 @@ impl LookupCache {
     fn find(&mut self, namespace: &Namespace, lookup: &JobLookup) -> Option<Arc<LoadedLookup>> {
         let same = self.kept.iter().position(|(owner, kept)| owner == namespace && kept.lookup() == lookup);
         let loaded = match same {
-            Some(place) => self.kept.remove(place)?.1,
+            Some(index) => self.kept.remove(index)?.1,
             None if self.is_embedded
                 && let Some(loaded) = LoadedLookup::in_place(lookup) =>
             {
@@ -164,23 +169,23 @@ impl LookupCache {
     /// Evicts the least recently used tables that do not fit beside the `needed` ones.
     fn evict(&mut self, needed: &Files) {
         let (mut files, mut bytes) = (needed.clone(), total(needed));
-        for (newer, place) in (0..self.kept.len()).rev().enumerate() {
-            let (owner, kept) = &self.kept[place];
+        for (newer, index) in (0..self.kept.len()).rev().enumerate() {
+            let (owner, kept) = &self.kept[index];
             let (file, len) = file_of(owner, kept.lookup());
             let more = if files.contains_key(&file) { 0 } else { len };
             if Arc::strong_count(kept) > 1 || (newer < KEPT_MAX && bytes + more <= self.bytes_max) {
                 files.insert(file, len);
                 bytes += more;
             } else {
-                self.kept.remove(place);
+                self.kept.remove(index);
             }
         }
     }
 
     /// Adds a chunk to a fetch. Returns the next request, or the failure of the shard.
     pub(super) fn take(&mut self, lease: Lease, offset: u64, chunk: &[u8]) -> Option<WorkerEvent> {
-        let place = self.fetches.iter().position(|fetch| fetch.lease == lease && fetch.offset() == offset)?;
-        let fetch = &mut self.fetches[place];
+        let index = self.fetches.iter().position(|fetch| fetch.lease == lease && fetch.offset() == offset)?;
+        let fetch = &mut self.fetches[index];
         // Reserve the full size, because growing the buffer would briefly hold it in memory twice.
         fetch.bytes.reserve((fetch.lookup.table.bytes as usize).saturating_sub(fetch.bytes.len()));
         fetch.bytes.extend_from_slice(chunk);
@@ -188,7 +193,7 @@ impl LookupCache {
         if !chunk.is_empty() && (fetch.bytes.len() as u64) < fetch.lookup.table.bytes {
             return Some(fetch.request());
         }
-        let LookupFetch { namespace, lookup, bytes, hasher, .. } = self.fetches.swap_remove(place);
+        let LookupFetch { namespace, lookup, bytes, hasher, .. } = self.fetches.swap_remove(index);
         if chunk.is_empty() {
             let reason = format!("the table of a lookup did not arrive from byte {} on", bytes.len());
             return Some(WorkerEvent::ShardFailed { lease, reason, code: None });

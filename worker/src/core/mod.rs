@@ -11,9 +11,7 @@
 mod lookups;
 mod outputs;
 
-pub use outputs::UNACKNOWLEDGED_BYTES_MAX;
-
-use outputs::{Finished, Outputs};
+use outputs::{Finished, Outputs, UNACKNOWLEDGED_BYTES_MAX};
 
 use crate::task::{AttemptFailure, JobSink, OpenJob, RunByteCounter, ShardTask, TaskInput};
 use bytes::{Bytes, BytesMut};
@@ -34,7 +32,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 /// The maximum bytes of a shard's input that a worker loads into memory.
-pub const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+pub(crate) const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The number of progress periods after which an unacknowledged output is offered again.
 const PERIODS_UNANSWERED_MAX: u32 = 5;
@@ -96,7 +94,7 @@ pub enum CoreEvent {
 }
 
 #[derive(Debug)]
-pub enum CoreEffect {
+pub(crate) enum CoreEffect {
     Send(WorkerEvent),
     Execute {
         slot: Slot,
@@ -149,7 +147,7 @@ struct RunningAttempt {
 }
 
 #[derive(Debug)]
-pub struct WorkerCore {
+pub(crate) struct WorkerCore {
     identity: WorkerIdentity,
     /// The maximum bytes of a payload that is sent inline with its completion.
     inline_bytes_max: usize,
@@ -182,7 +180,7 @@ impl WorkerCore {
     ///
     /// If `embedded`, outputs stay in the process, so all are sent inline. `lookup_bytes_max` limits the total size of
     /// lookup files.
-    pub fn new(identity: WorkerIdentity, retirement: Retirement, embedded: bool, lookup_bytes_max: u64) -> Self {
+    pub(crate) fn new(identity: WorkerIdentity, retirement: Retirement, embedded: bool, lookup_bytes_max: u64) -> Self {
         let slots = (0..identity.slots + SPARE_SLOTS).map(|_| SlotState::Down).collect();
         let inline_bytes_max = if embedded { usize::MAX } else { INLINE_BYTES_MAX };
         Self {
@@ -208,7 +206,7 @@ impl WorkerCore {
     }
 
     /// Handles an event. This is the only entry point: state, time and event determine the effects.
-    pub fn step(&mut self, now: Instant, event: CoreEvent, effects: &mut Vec<CoreEffect>) {
+    pub(crate) fn step(&mut self, now: Instant, event: CoreEvent, effects: &mut Vec<CoreEffect>) {
         match event {
             CoreEvent::Connected => {
                 (self.connected, self.welcomed) = (true, false);
@@ -219,7 +217,7 @@ impl WorkerCore {
                 // The master leases the queued shards to other workers, but running attempts may still complete first.
                 self.queue.clear();
             }
-            CoreEvent::Commanded(command) => self.obey(now, command, effects),
+            CoreEvent::Commanded(command) => self.handle_command(now, command, effects),
             CoreEvent::ExecutorReady(slot) => {
                 let before = std::mem::replace(&mut self.slots[slot], SlotState::Idle);
                 if let SlotState::Running(RunningAttempt { lease, .. }) = before {
@@ -257,7 +255,7 @@ impl WorkerCore {
     }
 
     /// Returns whether the worker has a shard: queued, running or not yet acknowledged.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.busy_slots() > 0 || !self.queue.is_empty() || !self.outputs.is_empty()
     }
 
@@ -308,7 +306,7 @@ impl WorkerCore {
         }
     }
 
-    fn obey(&mut self, now: Instant, command: WorkerCommand, effects: &mut Vec<CoreEffect>) {
+    fn handle_command(&mut self, now: Instant, command: WorkerCommand, effects: &mut Vec<CoreEffect>) {
         match command {
             WorkerCommand::Welcome { epoch, store, .. } => self.welcome(epoch, store, effects),
             WorkerCommand::Refuse { reason } => {
@@ -323,7 +321,8 @@ impl WorkerCore {
             }
             WorkerCommand::WriteFiles { job, sink, only_compares } => {
                 if let Some(job) = self.jobs.get(&job) {
-                    job.sink.get_or_init(|| JobSink { dataset: *sink, only_compares, watch: Default::default() });
+                    let (watch, enums) = Default::default();
+                    job.sink.get_or_init(|| JobSink { dataset: *sink, only_compares, watch, enums });
                 }
             }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),
@@ -341,9 +340,9 @@ impl WorkerCore {
             }
             WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, proof } => {
                 let deadline = deadline_ms.map(|ms| now + Duration::from_millis(ms));
-                if let Some(Err(reason)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
+                if let Some(Err(error)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
                     self.send(WorkerEvent::ShardAccepted(lease), effects);
-                    let code = Some(Code::WorkerMemory.into());
+                    let (reason, code) = (error.to_string(), Some(Code::WorkerMemory.into()));
                     return self.send(WorkerEvent::ShardFailed { lease, reason, code }, effects);
                 }
                 match self.accept(lease, first_row, rows, input, deadline) {
@@ -477,8 +476,8 @@ impl WorkerCore {
             }
         };
         // Keep all errors of window arguments, because the job's own shards report them later.
-        let keeps_errors = matches!(Stage::of(lease.job), Some(Stage::Window(..))) && !job.spec.fails_with(1);
-        let control = RunControl::new(deadline).of_namespace(job.spec.queue.namespace.clone());
+        let keeps_errors = matches!(Stage::from_id(lease.job), Some(Stage::Window(..))) && !job.spec.fails_with(1);
+        let control = RunControl::new(deadline).with_namespace(job.spec.queue.namespace.clone());
         let (control, runs) = (Arc::new(control.with_all_errors(keeps_errors)), RunSources::default());
         Ok((
             ShardTask {

@@ -16,7 +16,7 @@ use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{JobProgram, ProgramInput, ProgramOutput, RunError};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::range_index::record_after;
-use quipu_calc::table::dataset::{PartBytes, Pieces};
+use quipu_calc::table::dataset::{PartBytes, PartSlices};
 use quipu_dataset::SharedStorage;
 use quipu_net::wire::FileRange;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
@@ -31,10 +31,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Called with each task before it runs; tests use it to panic.
-pub type BeforeTask = Arc<dyn Fn(&ShardTask) + Send + Sync>;
+pub(crate) type BeforeTask = Arc<dyn Fn(&ShardTask) + Send + Sync>;
 
 #[derive(Clone)]
-pub struct ExecutorArgs {
+pub(crate) struct ExecutorArgs {
     pub slot: Slot,
     pub agent: ActorRef<AgentMessage>,
     /// The memory budget that all executors of the process share.
@@ -48,7 +48,7 @@ pub struct ExecutorArgs {
 }
 
 #[derive(Default)]
-pub struct Executor;
+pub(crate) struct Executor;
 
 impl ThreadLocalActor for Executor {
     type Msg = ExecutorMessage;
@@ -113,7 +113,7 @@ impl ThreadLocalActor for Executor {
 
 fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, AttemptFailure> {
     let ExecutorArgs { memory, storage, exchange, .. } = args;
-    let (reader, stage) = (RunReader { task, exchange, storage, memory }, Stage::of(task.lease.job));
+    let (reader, stage) = (RunReader { task, exchange, storage, memory }, Stage::from_id(task.lease.job));
     if let Some(Stage::Window(level, WindowStep::Scan)) = stage {
         return windows::scan(reader, level);
     }
@@ -123,7 +123,7 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     let input = match &task.input {
         TaskInput::Unindexed(range) => return Ok(stages::index_file(task, open(range, storage)?, range)?),
         TaskInput::Here(ProgramInput::Records(list)) if stage == Some(Stage::Index) => {
-            return Ok(stages::index_pieces(task, &pieces(list, storage)?)?);
+            return Ok(stages::index_spans(task, &parse_spans(list, storage)?)?);
         }
         TaskInput::Groups(ranges) => {
             let merged = stages::merge(reader, ranges);
@@ -140,7 +140,7 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
         Ok(run(task, other, rows.clone(), input, &windows::lookups(reader, &rows)?, args)?)
     };
     let run = |rows: Range<u64>| run_as(rows, None);
-    commit::check(&task.job, storage)?;
+    commit::check(&task.job, task.first_row, storage)?;
     if let Some(Stage::Window(level, _)) = stage {
         return windows::keep_arguments(reader, level, run(rows)?);
     }
@@ -179,21 +179,21 @@ fn run(
     lookups: &[Arc<LoadedLookup>],
     ExecutorArgs { memory, storage, cache, .. }: &ExecutorArgs,
 ) -> Result<ProgramOutput, RunError> {
-    let program = match (other, Stage::of(task.lease.job)) {
+    let program = match (other, Stage::from_id(task.lease.job)) {
         (Some(program), _) => program,
         (None, Some(Stage::Window(level, _))) => &windows::pass_of(task, level)?.arguments,
         _ => task.job.program()?,
     };
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
     let input = match input {
-        ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Pieces(Arc::new(
-            pieces(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::of_table)?,
+        ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Dataset(Arc::new(
+            parse_spans(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::from_table_error)?,
         )),
         input => input,
     };
     let cache = if task.job.spec.queue.cache && other.is_none() { cache.as_ref() } else { None };
     let entry =
-        cache.and_then(|cache| Some((cache, task.job.fingerprints.of_shard(program, &range, input, &task.control)?)));
+        cache.and_then(|cache| Some((cache, task.job.fingerprints.for_shard(program, &range, input, &task.control)?)));
     if let Some(output) = entry.and_then(|(cache, key)| cache.get(&key, memory)) {
         tracing::debug!(first_row = task.first_row, "shard found in the cache");
         return Ok(output);
@@ -205,17 +205,17 @@ fn run(
     Ok(output)
 }
 
-fn pieces(pulled: &Bytes, storage: &Arc<SharedStorage>) -> Result<Pieces, RunError> {
-    Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))
+fn parse_spans(pulled: &Bytes, storage: &Arc<SharedStorage>) -> Result<PartSlices, RunError> {
+    PartSlices::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))
 }
 
 fn open(range: &FileRange, storage: &SharedStorage) -> Result<TableFile, RunError> {
-    let FileRange { path, folder, version, .. } = range;
+    let FileRange { path, dir, version, .. } = range;
     let file = storage
         .folders
-        .open(folder.as_deref().map(Path::new), Path::new(path))
+        .open(dir.as_deref().map(Path::new), Path::new(path))
         .map_err(|error| RunError::Input(format!("this worker can't read the table: {error}")))?;
-    TableFile::new(path.clone(), file, *version).map_err(|error| RunError::of_file(path, error))
+    TableFile::new(path.clone(), file, *version).map_err(|error| RunError::from_file_error(path, error))
 }
 
 /// Opens a shard's file, and finds the exact ends of its records.
@@ -223,7 +223,7 @@ fn locate(task: &ShardTask, range: &FileRange, storage: &SharedStorage) -> Resul
     let (file, schema) = (Arc::new(open(range, storage)?), task.job.schema()?);
     let bytes = PartBytes::File(Arc::clone(&file));
     let find = |offset, records| {
-        record_after(&bytes, schema, offset, records).map_err(|error| RunError::of_file(&range.path, error))
+        record_after(&bytes, schema, offset, records).map_err(|error| RunError::from_file_error(&range.path, error))
     };
     let (offset, _) = find(range.offset, range.records_after[0])?;
     let (end, _) = find(range.offset.saturating_add(range.len), range.records_after[1])?;

@@ -128,10 +128,10 @@ impl FormulaArgs {
     /// Returns the symbol policy of these options, without the configured functions.
     fn own_symbols(&self) -> SymbolPolicy {
         let is_given = |name: &str| self.definitions.iter().any(|definition| defined_name(definition) == name);
-        let of_files = self.functions_from.iter().flat_map(|definitions| definitions.iter());
-        let of_files = of_files.filter(|definition| !is_given(defined_name(definition)));
+        let from_files = self.functions_from.iter().flat_map(|definitions| definitions.iter());
+        let from_files = from_files.filter(|definition| !is_given(defined_name(definition)));
         SymbolPolicy {
-            definitions: self.definitions.iter().chain(of_files).cloned().collect(),
+            definitions: self.definitions.iter().chain(from_files).cloned().collect(),
             division: self.division.as_deref().map(|ty| if ty == "float" { Division::Float } else { Division::Int }),
             vars_only: self.vars_only.as_ref().map(|list| list.to_vec()),
             functions: match self.functions {
@@ -182,14 +182,14 @@ impl JobArgs {
     }
 }
 
-/// Options that `map`, `sweep` and `sample` take beside where their rows come from.
+/// The options that `map`, `sweep` and `sample` share, which are all but the source of their rows.
 #[derive(Debug, Args)]
-pub struct RowJobArgs {
+pub(crate) struct RowJobArgs {
     #[command(flatten)]
     pub(crate) columns: ColumnArgs,
 
     #[command(flatten)]
-    pub lookups: LookupArgs,
+    pub(crate) lookups: LookupArgs,
     #[command(flatten)]
     pub(crate) rows: RowArgs,
     #[command(flatten)]
@@ -258,7 +258,7 @@ pub(crate) trait QueryArgs {
     }
 }
 
-/// Several formulas in one pass.
+/// Options that compute, select and rename columns.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Columns")]
 pub(crate) struct ColumnArgs {

@@ -18,7 +18,7 @@ use quipu_calc::render::write_eval_line;
 use quipu_dataset::encode::OUTCOME_CELLS;
 use quipu_master_core::jobs::admission::Admission;
 use quipu_net::tasks;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -49,7 +49,7 @@ pub struct EvalArgs {
     output: OutputArgs,
 }
 
-/// What is evaluated.
+/// The formulas of `eval`, and the options of their job.
 #[derive(Debug, Args)]
 pub(crate) struct EvalJob {
     /// Formulas to evaluate
@@ -90,7 +90,7 @@ impl EvalArgs {
         if !spec.symbols.definitions.is_empty() {
             return None;
         }
-        Admission::new(&config.limits, &BTreeMap::new(), SharedFolders::Any).admit_new(&mut spec).ok()?;
+        Admission::new(&config.limits, &BTreeMap::new(), SharedDirs::Any).admit_new(&mut spec).ok()?;
         let program = JobProgram::compile(&spec, &config.limits.formula, TierChoice::Auto).ok()?;
         let print = || {
             program.notes().iter().for_each(|warning| context.ui.warn(warning));
@@ -172,7 +172,7 @@ fn end(writer: ByLine<EvalWriter>, mut out: Destination, ui: &Terminal) -> Resul
 }
 
 impl EvalJob {
-    pub fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
         self.formula.bindings()?;
         self.job.queue().map(drop)
     }
@@ -181,7 +181,7 @@ impl EvalJob {
         Batch::open(self.formulas.clone(), self.file.as_deref())
     }
 
-    pub fn spec(&self, context: &Context, formulas: Vec<String>) -> Result<JobSpec, Failure> {
+    pub(crate) fn spec(&self, context: &Context, formulas: Vec<String>) -> Result<JobSpec, Failure> {
         let kind = JobKind::Eval { formulas };
         Ok(JobSpec {
             bindings: self.formula.bindings()?,
@@ -272,7 +272,7 @@ impl Batch {
     }
 
     /// Returns the formulas of the next job, or none at the end of the input.
-    pub async fn next(&mut self) -> Result<Vec<Item>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Vec<Item>, Failure> {
         match self {
             Self::Arguments(items) => Ok(std::mem::take(items)),
             Self::File { reader, name } => {

@@ -6,6 +6,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 macro_rules! options_from_flags {
     ($args:ident($options:ident) from $flags:ident { $($field:ident),+ $(,)? }) => {
         #[derive(Clone, Debug, Default)]
+        #[allow(unreachable_pub, reason = "only some of these types are exported")]
         pub struct $args(pub $options);
 
         impl std::ops::Deref for $args {

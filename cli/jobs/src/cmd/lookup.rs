@@ -13,7 +13,7 @@ use std::path::PathBuf;
 /// Small tables that are joined to the rows of a job.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Columns")]
-pub struct LookupArgs {
+pub(crate) struct LookupArgs {
     /// Join a small table to each row; formulas read its columns as NAME.column; repeatable
     ///
     /// rate=rates.csv:currency             by a column that both tables have
@@ -47,11 +47,11 @@ impl LookupArgs {
     pub(crate) fn named(&self) -> Result<BTreeMap<String, QueryLookup>, Failure> {
         let missing = if self.on_missing == "error" { OnMissing::Error } else { OnMissing::Null };
         let mut named = BTreeMap::new();
-        let is_of_lookup = |given: &str| self.lookups.iter().any(|(name, ..)| given.starts_with(&format!("{name}.")));
-        if let Some(given) = self.lookup_types.iter().find(|given| !is_of_lookup(given)) {
+        let names_lookup = |given: &str| self.lookups.iter().any(|(name, ..)| given.starts_with(&format!("{name}.")));
+        if let Some(given) = self.lookup_types.iter().find(|given| !names_lookup(given)) {
             return Err(Failure::usage(format!("--lookup-types: {given} names no lookup; write NAME.COLUMN=TYPE")));
         }
-        if let Some(given) = self.lookup_options.iter().find(|given| !is_of_lookup(given)) {
+        if let Some(given) = self.lookup_options.iter().find(|given| !names_lookup(given)) {
             return Err(Failure::usage(format!("--lookup-option: {given} names no lookup; write NAME.OPTION=VALUE")));
         }
         for (name, file, join) in &self.lookups {

@@ -25,16 +25,16 @@ Examples:
       --correlate a,b=0.7 --method sobol --reduce mean,stddev")]
 pub struct SampleArgs {
     #[command(flatten)]
-    pub job: SampleJob,
+    pub(crate) job: SampleJob,
     #[command(flatten)]
     limit: LimitArgs,
     #[command(flatten)]
-    pub output: OutputArgs,
+    pub(crate) output: OutputArgs,
     #[command(flatten)]
     dataset: DatasetArgs,
 }
 
-/// What is drawn.
+/// The formula and the random variables of `sample`, and the options of their job.
 #[derive(Debug, Args)]
 pub struct SampleJob {
     /// The formula for each draw
@@ -85,10 +85,10 @@ pub struct SampleJob {
     seed: u64,
 
     #[command(flatten)]
-    pub common: RowJobArgs,
+    pub(crate) common: RowJobArgs,
 }
 
-/// How draws are spread.
+/// The sampling methods.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Method {
     /// Independent draws

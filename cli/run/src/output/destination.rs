@@ -3,9 +3,9 @@
 use crate::failure::{Exit, Failure};
 use crate::output::capture::Capture;
 use crate::output::encoder::Encoder;
-use crate::output::harmless::EscapingWriter;
+use crate::output::safe_json::EscapingWriter;
 use quipu_dataset::encode::EncodeError;
-use quipu_dataset::{OutputFile, is_folder};
+use quipu_dataset::{OutputFile, is_dir};
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::path::{Path, PathBuf};
 
@@ -35,7 +35,7 @@ impl Destination {
 
     /// Fails if `path` names a directory, because this output is a single file.
     fn refuse_directory(path: &Path) -> Result<(), Failure> {
-        if !is_folder(path) {
+        if !is_dir(path) {
             return Ok(());
         }
         Err(Failure::usage(format!("{} is a directory, but this output is one file", path.display()))
@@ -50,7 +50,7 @@ impl Destination {
         }
     }
 
-    pub fn is_terminal(&self) -> bool {
+    pub(crate) fn is_terminal(&self) -> bool {
         match self {
             Self::Stdout(_) => io::stdout().is_terminal(),
             Self::File(file) => file.is_terminal(),
@@ -146,10 +146,10 @@ mod tests {
 
     #[test]
     fn unwritable_path_is_named_in_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let failure = Destination::open(Some(&folder.path().join("no/out.csv"))).err().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let failure = Destination::open(Some(&dir.path().join("no/out.csv"))).err().unwrap();
         assert_eq!(failure.exit, Exit::Usage);
         assert!(failure.message.contains("no/out.csv"), "{}", failure.message);
-        assert!(Destination::open(Some(folder.path())).is_err());
+        assert!(Destination::open(Some(dir.path())).is_err());
     }
 }

@@ -5,7 +5,7 @@ pub use quipu_dataset::encode::EvalItem as Item;
 use crate::failure::{self, Exit, Failure};
 use crate::output::Format;
 use crate::output::encoder::LineEncoder;
-use quipu_api::service::Place;
+use quipu_api::service::FormulaPosition;
 use quipu_calc::render::EvalFailure;
 use quipu_dataset::encode::{FailedFormula, OutcomeEncoder, OutcomeFormat};
 use std::io::{self, Write};
@@ -31,7 +31,7 @@ impl EvalWriter {
         };
         let report = move |FailedFormula { index, formula, error }: &FailedFormula| {
             let message = format!("formula {index}: {}", error.message);
-            let failure = Failure { place: place(formula, error), ..Failure::new(Exit::Evaluation, message) };
+            let failure = Failure { position: position(formula, error), ..Failure::new(Exit::Evaluation, message) };
             failure::print(&failure, &mut errors, colour);
         };
         Self { outcomes: OutcomeEncoder::new(format, alone, Box::new(report)), alone }
@@ -54,8 +54,8 @@ impl EvalWriter {
         };
         if self.alone {
             let exit = if error.is_refusal() { Exit::Data } else { Exit::Evaluation };
-            let place = place(&formula, &error);
-            return Err(Failure { code: Some(error.code), place, ..Failure::new(exit, error.message) });
+            let position = position(&formula, &error);
+            return Err(Failure { code: Some(error.code), position, ..Failure::new(exit, error.message) });
         }
         let (written, failed) = self.outcomes.counts();
         let summary = format!(
@@ -76,23 +76,24 @@ impl LineEncoder for EvalWriter {
     }
 }
 
-fn place(formula: &str, error: &EvalFailure) -> Option<Place> {
-    Some(Place { formula: formula.to_owned(), line: error.line?, column: error.column? })
+fn position(formula: &str, error: &EvalFailure) -> Option<FormulaPosition> {
+    Some(FormulaPosition { formula: formula.to_owned(), line: error.line?, column: error.column? })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::output::encoder::{ByLine, Encoder};
+    use parking_lot::Mutex;
     use quipu_spec::error::Code;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     #[derive(Clone, Default)]
     struct Shared(Arc<Mutex<Vec<u8>>>);
 
     impl Write for Shared {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().extend_from_slice(bytes);
+            self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
         fn flush(&mut self) -> io::Result<()> {
@@ -115,15 +116,15 @@ mod tests {
         let mut writer = ByLine::new(EvalWriter::new(format, alone, Box::new(errors.clone()), false));
         for (items, lines) in jobs {
             writer.inner_mut().expect(items);
-            for piece in lines.as_bytes().chunks(7) {
-                writer.push(piece, &mut out).unwrap();
+            for chunk in lines.as_bytes().chunks(7) {
+                writer.push(chunk, &mut out).unwrap();
             }
             writer.finish(&mut out).unwrap();
         }
         let mut writer = writer.into_inner();
         writer.end(&mut out).unwrap();
         let verdict = writer.verdict();
-        let errors = String::from_utf8(errors.0.lock().unwrap().clone()).unwrap();
+        let errors = String::from_utf8(errors.0.lock().clone()).unwrap();
         (String::from_utf8(out).unwrap(), errors, verdict)
     }
 
@@ -192,7 +193,7 @@ mod tests {
         let (out, errors, verdict) = written(Format::Plain, true, vec![(formulas(&["1 +"]), line)]);
         assert_eq!((out.as_str(), errors.as_str()), ("", ""));
         let failure = verdict.unwrap_err();
-        assert_eq!((failure.exit, failure.place.map(|p| p.column)), (Exit::Data, Some(4)));
+        assert_eq!((failure.exit, failure.position.map(|p| p.column)), (Exit::Data, Some(4)));
         let line = r#"{"index":0,"error":{"code":"division_by_zero","message":"no"}}"#.to_owned();
         let (_, _, verdict) = written(Format::Plain, true, vec![(formulas(&["1/0"]), line)]);
         assert_eq!(verdict.unwrap_err().exit, Exit::Evaluation);

@@ -39,7 +39,7 @@ pub(super) struct Leasing<'a> {
 
 impl Leasing<'_> {
     /// Sends a shard's lease to a worker. An error concerns the job, not the worker.
-    pub fn lease(
+    pub(super) fn lease(
         &mut self,
         entry: &JobEntry,
         worker: WorkerId,
@@ -54,7 +54,8 @@ impl Leasing<'_> {
         let mut runs = RunSources::default();
         if let Some(graph) = self.stages.get(&entry.id) {
             let ranges = if let ShardInput::Groups(ranges) = &input { &ranges[..] } else { &[] };
-            runs = graph.sources(Stage::of(lease.job).unwrap_or(Stage::Rows), range, ranges).ok_or_else(no_input)?;
+            runs =
+                graph.sources(Stage::from_id(lease.job).unwrap_or(Stage::Rows), range, ranges).ok_or_else(no_input)?;
             self.holders.issue_tickets(&mut runs, worker, &entry.admitted.spec.queue.namespace, entry.id);
         }
         if speculative {
@@ -103,7 +104,7 @@ impl Leasing<'_> {
     }
 
     /// Sends the shard of an abort stage, whose job may have ended.
-    pub fn lease_abort(&mut self, abort: AbortStage, worker: WorkerId, lease: Lease, speculative: bool) {
+    pub(super) fn lease_abort(&mut self, abort: AbortStage, worker: WorkerId, lease: Lease, speculative: bool) {
         let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
         if self.peers.open_job(worker, lease.job) {
             let (job, spec, limits) = (lease.job, abort.spec, self.ctx.args.formula_limits.clone());
@@ -131,7 +132,7 @@ impl Leasing<'_> {
     }
 
     /// Lets a worker continue an attempt of an older epoch.
-    pub fn adopt(&mut self, worker: WorkerId, held: Lease, lease: Lease, range: RowRange) {
+    pub(super) fn adopt(&mut self, worker: WorkerId, held: Lease, lease: Lease, range: RowRange) {
         let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
         if let Some(entry) = self.ctx.job(lease.job) {
             self.offer_input(&entry, worker, lease, range);
@@ -173,10 +174,10 @@ impl Leasing<'_> {
         if let Some(list) = self.list_of_stage(entry, id, range) {
             return Some(ShardInput::Pulled { len: list.len() as u64 });
         }
-        match Stage::of(id) {
+        match Stage::from_id(id) {
             Some(Stage::Index) => {
-                let place = entry.index.as_ref()?.as_file()?.place();
-                return file_range(place, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
+                let location = entry.index.as_ref()?.as_file()?.location();
+                return file_range(location, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
             }
             Some(Stage::Merge) => {
                 return self.stages.get_mut(&entry.id)?.key_ranges(range, node).map(ShardInput::Groups);
@@ -198,7 +199,7 @@ impl Leasing<'_> {
                 {
                     let [start, end] = index.range(first_row, rows)?;
                     let records_after = [start.records_after, end.records_after];
-                    file_range(index.place(), start.offset..end.offset, records_after).map(ShardInput::File)
+                    file_range(index.location(), start.offset..end.offset, records_after).map(ShardInput::File)
                 } else {
                     let shard = pulled_shard(entry, id, range);
                     Some(ShardInput::Pulled { len: index.pulled_bytes(&shard)? })
@@ -207,10 +208,10 @@ impl Leasing<'_> {
         }
     }
 
-    /// Returns the list that a shard of a stage pulls: the files to commit, or the byte ranges of a dataset to index.
+    /// Returns the input list of a stage's shard: the files to commit, or the byte ranges of a dataset to index.
     fn list_of_stage(&self, entry: &JobEntry, id: JobId, units: RowRange) -> Option<Bytes> {
         let graph = self.stages.get(&entry.id)?;
-        match (Stage::of(id)?, entry.index.as_deref()) {
+        match (Stage::from_id(id)?, entry.index.as_deref()) {
             (Stage::Commit, _) => Some(graph.file_list().clone()),
             (Stage::Index, Some(RowIndex::Dataset(index))) => {
                 Some(index.unindexed_input(graph.index.as_ref()?.ranges(bytes_of(units))).into())
@@ -224,7 +225,7 @@ impl Leasing<'_> {
         self.ctx.args.shared_files || entry.admitted.shared_input
     }
 
-    /// Lets a worker pull a table that it can't open itself, or the list of a stage.
+    /// Lets a worker pull a table that it can't open itself, or a stage's input list.
     fn offer_input(&self, entry: &JobEntry, worker: WorkerId, lease: Lease, range: RowRange) {
         let Some(peer) = self.peers.get(worker) else { return };
         let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
@@ -235,7 +236,7 @@ impl Leasing<'_> {
             };
             self.transfers.offer_input(to, Arc::new(read));
         } else if let Some(index) = entry.index.clone()
-            && Stage::of(lease.job).is_none_or(Stage::reads_rows)
+            && Stage::from_id(lease.job).is_none_or(Stage::reads_rows)
             && !(self.opens_files(entry) && index.as_file().is_some())
         {
             let shard = pulled_shard(entry, lease.job, range);
@@ -246,16 +247,16 @@ impl Leasing<'_> {
 }
 
 fn pulled_shard(entry: &JobEntry, id: JobId, RowRange { first_row, rows }: RowRange) -> PulledShard {
-    let columns = match Stage::of(id) {
+    let columns = match Stage::from_id(id) {
         Some(Stage::Window(level, _)) => &entry.admitted.windows[usize::from(level)].1,
         _ => &entry.admitted.read_columns,
     };
     PulledShard::new(first_row, rows, columns)
 }
 
-fn file_range(place: &TableLocation, bytes: Range<u64>, records_after: [u8; 2]) -> Option<FileRange> {
+fn file_range(location: &TableLocation, bytes: Range<u64>, records_after: [u8; 2]) -> Option<FileRange> {
     let text = |path: &PathBuf| path.to_str().map(str::to_owned);
-    let (path, folder) = (text(&place.path)?, place.folder.as_ref().and_then(text));
+    let (path, dir) = (text(&location.path)?, location.dir.as_ref().and_then(text));
     let (offset, len) = (bytes.start, bytes.end - bytes.start);
-    Some(FileRange { path, folder, version: place.version, offset, len, records_after })
+    Some(FileRange { path, dir, version: location.version, offset, len, records_after })
 }

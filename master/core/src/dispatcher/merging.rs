@@ -9,7 +9,7 @@ use quipu_api::service::ServiceError;
 use quipu_calc::reduce::CompactedRuns;
 use quipu_master_access::permits::NamespacePermits;
 use quipu_master_stages::partials::{job_error, merge_runs};
-use quipu_master_store::command::{CheckpointPiece, Command, CommandOutcome};
+use quipu_master_store::command::{CheckpointChunk, Command, CommandOutcome};
 use quipu_master_store::progress::Progress;
 use quipu_net::tasks;
 use quipu_scheduler::merging::{DiskSpace, MergeGoal, MergeState, RunStatus};
@@ -17,7 +17,7 @@ use quipu_spec::ids::JobId;
 use std::sync::Arc;
 
 /// The approximate size in bytes of one command of a checkpoint.
-const PIECE_BYTES: usize = 4 << 20;
+const CHECKPOINT_CHUNK_BYTES: usize = 4 << 20;
 
 /// The result of merging runs of a job into one.
 pub(crate) struct Compaction {
@@ -43,7 +43,7 @@ pub(super) struct Merging {
 impl Merging {
     /// Charges a job's partials, which have grown by `new_bytes`, to the budgets, and starts a compaction if one is
     /// due. Fails if they cannot fit.
-    pub fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
+    pub(super) fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
         let (exceeds_memory, disk) = (entry.charge_without_compacting(memory).is_err(), disk_space(entry));
@@ -83,7 +83,7 @@ impl Merging {
 
     /// Starts recording a checkpoint if it is worthwhile. Its outcome arrives as
     /// [`DispatcherMessage::CheckpointEnded`].
-    pub fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
+    pub(super) fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
         let (job, epoch, bytes) = (entry.id, ctx.epoch, compaction.runs.bytes());
         let Some((progress, run_bytes)) = &compaction.whole else { return };
         let (disk, recorded) = (disk_space(entry), entry.recorded());
@@ -93,7 +93,7 @@ impl Merging {
         {
             return;
         }
-        let mut partials = compaction.runs.partials(reducers, PIECE_BYTES).peekable();
+        let mut partials = compaction.runs.partials(reducers, CHECKPOINT_CHUNK_BYTES).peekable();
         let (pass, freed_bytes) = (recorded.pass(), run_bytes - bytes);
         let ranges = progress.ranges.clone();
         let (store, dispatcher) = (Arc::clone(&ctx.args.opener.store), ctx.myself.clone());
@@ -104,8 +104,8 @@ impl Merging {
                 let (ranges, is_last) = (ranges.clone(), partials.peek().is_none());
                 let fits = |partial: &Vec<u8>| partial.len() as u64 <= super::reducing::SHARED_RECORD_BYTES_MAX;
                 is_taken = partial.ok().filter(fits).is_some_and(|partial| {
-                    let piece = CheckpointPiece { job, epoch, ranges, number, is_last, partial: partial.into() };
-                    let decided = store.decide_blocking(vec![Command::AddPiece(Box::new(piece))]);
+                    let chunk = CheckpointChunk { job, epoch, ranges, number, is_last, partial: partial.into() };
+                    let decided = store.decide_blocking(vec![Command::AddChunk(Box::new(chunk))]);
                     decided.is_ok_and(|outcomes| outcomes == [CommandOutcome::Done])
                 });
                 number += 1;
@@ -116,7 +116,7 @@ impl Merging {
         });
     }
 
-    pub fn checkpoint_ended(&mut self, ctx: &Context, job: JobId, end: &CheckpointEnd) {
+    pub(super) fn checkpoint_ended(&mut self, ctx: &Context, job: JobId, end: &CheckpointEnd) {
         let is_awaited = self.state.end_checkpoint(job);
         let Some(entry) = ctx.job(job).filter(|entry| is_awaited && entry.recorded().pass() == end.pass) else {
             return;

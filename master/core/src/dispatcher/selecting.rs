@@ -4,10 +4,10 @@
 //! the scheduler has ended the job, a background thread passes those outputs through a [`RowSelector`], and the
 //! conclusion replaces them by its result. Nothing else is recorded, so a new leader selects the rows again.
 //!
-//! A job with a limit and no order stops early. When the recorded shards have enough rows, the scheduler is told that a
-//! later row has failed, and so finishes only the rows before it.
+//! A job with a limit and no order stops early. When the recorded shards have enough rows, the dispatcher reports a later
+//! row as failed, so the scheduler finishes only the rows before that row.
 
-use super::ending::{Ending, cancelled};
+use super::job_end::{JobEnd, cancelled};
 use super::reducing::PassEnd;
 use super::{Context, DispatcherMessage};
 use crate::errors::store_error;
@@ -15,7 +15,7 @@ use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_dataset::encode::{LimitReached, RowSelector, SortSpace, TemporarySpace};
 use quipu_master_access::permits::NamespacePermits;
-use quipu_master_results::pieces::PieceWriter;
+use quipu_master_results::chunks::ResultChunkWriter;
 use quipu_master_results::spill::SortSpill;
 use quipu_master_store::record::ResultHead;
 use quipu_net::tasks;
@@ -26,7 +26,7 @@ use quipu_spec::stage::Stage;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-/// The outcome of a selection.
+/// The outcome of sorting and limiting a job's rows.
 pub(crate) enum SelectionEnd {
     Rows {
         result: ResultHead,
@@ -38,23 +38,24 @@ pub(crate) enum SelectionEnd {
 }
 
 impl SelectionEnd {
-    pub(super) fn into_ending(self, entry: &JobEntry) -> Ending {
+    pub(super) fn into_job_end(self, entry: &JobEntry) -> JobEnd {
         match self {
-            Self::Rows { result, ignored_row } => Ending {
+            Self::Rows { result, ignored_row } => JobEnd {
                 state: JobState::Succeeded,
                 error: None,
                 result: Some(result),
                 only_row: ignored_row,
                 estimates: ResultEstimates::default(),
             },
-            Self::FailedRow(row) => Ending::of_failed_row(entry, row),
+            Self::FailedRow(row) => JobEnd::from_failed_row(entry, row),
         }
     }
 }
 
 /// Returns the row of a completed shard at which the scheduler may end the job. `failed_row` is its lowest failed row.
 pub(super) fn stop_row(ctx: &Context, lease: &Lease, failed_row: Option<u64>) -> Option<u64> {
-    let entry = ctx.job(lease.job).filter(|entry| Stage::of(lease.job).is_none() && entry.admitted.stops_at_limit());
+    let entry =
+        ctx.job(lease.job).filter(|entry| Stage::from_id(lease.job).is_none() && entry.admitted.stops_at_limit());
     let Some(entry) = entry else { return failed_row };
     let limit = entry.admitted.spec.limit.unwrap_or(u64::MAX);
     let past_limit = ctx.attempts().first_row_of(lease).filter(|row| entry.results.has_rows_before(*row, limit));
@@ -78,7 +79,7 @@ pub(super) fn begin(
     let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
     let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
     tasks::spawn(async move {
-        // No ledger counts the sorter's memory.
+        // Take a permit, because no memory budget covers the sorter.
         let permit = permits.take(Some(&namespace)).await;
         let Some(entry) = entry.upgrade() else { return };
         let end = permit.run(move || select(&entry, &selector, stop_row)).await.and_then(|end| end);
@@ -90,19 +91,19 @@ pub(super) fn begin(
 
 /// Builds the job's result from the outputs up to the one that contains `stop_row`, or else from all outputs. Blocks.
 fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Result<SelectionEnd, ServiceError> {
-    let (mut pieces, mut document) = (PieceWriter::new(&entry.results), Vec::<u8>::new());
+    let (mut chunks, mut document) = (ResultChunkWriter::new(&entry.results), Vec::<u8>::new());
     let disk = entry.results.disk();
     let written = match disk {
         Some(disk) => {
             // An older master would keep the records of the shards beside those of the result's chunks.
             disk.store.check_planning().map_err(store_error)?;
-            write_rows(entry, selector, stop_row, Box::new(SortSpill::new(disk)), &mut pieces)
+            write_rows(entry, selector, stop_row, Box::new(SortSpill::new(disk)), &mut chunks)
         }
         None => write_rows(entry, selector, stop_row, Box::new(TemporarySpace), &mut document),
     };
     let full_at = written.map_err(|error| match (error.downcast::<ServiceError>(), disk) {
         (Ok(error), _) => error,
-        (Err(error), Some(disk)) if error.raw_os_error().is_some() => disk.trouble("sort the rows", &error),
+        (Err(error), Some(disk)) if error.raw_os_error().is_some() => disk.write_error("sort the rows", &error),
         (Err(error), _) => ServiceError::new(Code::BadPartial, format!("sort and limit the rows: {error}")),
     })?;
     if let (Some(row), None) = (stop_row, full_at) {
@@ -111,7 +112,7 @@ fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Re
     // The output of a shard that would fail the job ends before its failed row.
     let is_past_limit = |row: &u64| full_at.is_some_and(|end| *row >= end || entry.admitted.plan.fail_fast);
     let ignored_row = entry.recorded().progress.errors.first().map(|error| error.row).filter(is_past_limit);
-    let result = if disk.is_some() { pieces.into_pieces()? } else { ResultHead::Document(document.into()) };
+    let result = if disk.is_some() { chunks.into_chunks()? } else { ResultHead::Document(document.into()) };
     Ok(SelectionEnd::Rows { result, ignored_row })
 }
 

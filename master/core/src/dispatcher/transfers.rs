@@ -6,6 +6,7 @@
 //! dropped.
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use quipu_api::service::ServiceError;
 use quipu_dataset::encode::count_arrow_rows;
 use quipu_master_results::log::{ResultLog, StoredRows};
@@ -20,8 +21,8 @@ use quipu_spec::ids::{AttemptId, Epoch, JobId, ShardId, WorkerId};
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -56,29 +57,29 @@ pub(super) struct TransferPeer {
 }
 
 pub(super) enum OutputDestination {
-    /// The shard's record, as a partial.
+    /// The output goes into the shard's record, as a partial.
     Partial,
-    /// The shard's record, unchanged.
+    /// The output goes into the shard's record, unchanged.
     Record,
     /// The output is discarded: it has a failed row that fails the job, so no result includes it.
     Nowhere,
-    /// The job's result rows, with the space reserved for the output.
+    /// The output goes into the job's result rows, using the reserved disk space.
     Rows(Arc<ResultLog>, StorageReservation),
 }
 
 impl OutputDestination {
-    pub fn blocks(&self) -> bool {
-        matches!(self, Self::Rows(results, room) if results.is_on_disk() && room.is_charged())
+    pub(super) fn blocks(&self) -> bool {
+        matches!(self, Self::Rows(results, reservation) if results.is_on_disk() && reservation.is_charged())
     }
 
-    pub fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {
+    pub(super) fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {
         Ok(match self {
             Self::Partial => StoredOutput::in_record(OutputRecord::Partial(bytes)),
             Self::Record => StoredOutput::in_record(OutputRecord::Inline(bytes)),
             Self::Nowhere => StoredOutput::in_record(OutputRecord::None),
-            Self::Rows(results, room) => {
+            Self::Rows(results, reservation) => {
                 let hidden_rows = if results.hides_outputs() { count_arrow_rows(&bytes) } else { 0 };
-                let (stored, record) = results.put(bytes, room)?;
+                let (stored, record) = results.put(bytes, reservation)?;
                 StoredOutput { rows: Some(stored), record, hidden_rows }
             }
         })
@@ -86,7 +87,7 @@ impl OutputDestination {
 }
 
 #[derive(Debug)]
-pub struct StoredOutput {
+pub(super) struct StoredOutput {
     pub rows: Option<StoredRows>,
     pub record: OutputRecord,
     /// The number of rows in an output that the master will sort or limit.
@@ -94,12 +95,12 @@ pub struct StoredOutput {
 }
 
 impl StoredOutput {
-    pub fn in_record(record: OutputRecord) -> Self {
+    pub(super) fn in_record(record: OutputRecord) -> Self {
         Self { rows: None, record, hidden_rows: 0 }
     }
 
     /// Returns the digest of those parts of a shard's result that do not depend on its worker.
-    pub fn digest(&self, counts: &ShardOutput) -> ResultDigest {
+    pub(super) fn digest(&self, counts: &ShardOutput) -> ResultDigest {
         let mut hasher = blake3::Hasher::new();
         match (&self.record, &self.rows) {
             (OutputRecord::Partial(bytes) | OutputRecord::Run(bytes) | OutputRecord::Inline(bytes), _)
@@ -123,7 +124,7 @@ impl StoredOutput {
 
 /// Why an output did not arrive.
 #[derive(Debug)]
-pub enum TransferError {
+pub(super) enum TransferError {
     /// The worker does not have the output, or sent something else: its attempt has failed.
     Broken(String),
     /// The output can't be stored, so its job fails or waits for disk space.
@@ -168,29 +169,25 @@ struct OpenTransfers {
 }
 
 #[derive(Default)]
-pub struct Transfers {
+pub(crate) struct Transfers {
     inner: Mutex<OpenTransfers>,
 }
 
 impl Transfers {
-    fn lock(&self) -> MutexGuard<'_, OpenTransfers> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lets a worker pull the input of an attempt. Call it before the lease is sent.
     pub(super) fn offer_input(&self, to: TransferPeer, read: ReadInput) {
-        self.lock().inputs.insert(to.lease, Input { to, read, reading: Arc::default() });
+        self.inner.lock().inputs.insert(to.lease, Input { to, read, reading: Arc::default() });
     }
 
     /// Lets a worker pull the lookup tables of an attempt's job.
     pub(super) fn offer_lookups(&self, to: TransferPeer, read: ReadInput) {
-        self.lock().lookups.insert(to.lease, Input { to, read, reading: Arc::default() });
+        self.inner.lock().lookups.insert(to.lease, Input { to, read, reading: Arc::default() });
     }
 
     /// Withdraws the input of an attempt that has ended. A pull of its output continues, because the output may still
     /// count.
     pub(super) fn end_input(&self, lease: &Lease) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.inputs.remove(lease);
         inner.lookups.remove(lease);
     }
@@ -198,7 +195,7 @@ impl Transfers {
     pub(super) fn end_job(&self, epoch: Epoch, job: JobId) {
         let lease = |shard, attempt| Lease { epoch, job, shard: ShardId(shard), attempt: AttemptId(attempt) };
         let (first, last) = (lease(0, 0), lease(u64::MAX, u64::MAX));
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let inputs: Vec<Lease> = inner.inputs.range(first..=last).map(|(lease, _)| *lease).collect();
         let pulls: Vec<Lease> = inner.pulls.range(first..=last).map(|(lease, _)| *lease).collect();
         inner.lookups.retain(|lease, _| !(first..=last).contains(lease));
@@ -207,7 +204,7 @@ impl Transfers {
     }
 
     pub(super) fn end_worker(&self, worker: WorkerId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.inputs.retain(|_, input| input.to.worker != worker);
         inner.lookups.retain(|_, input| input.to.worker != worker);
         inner.pulls.retain(|_, pull| pull.worker != worker);
@@ -217,13 +214,13 @@ impl Transfers {
     /// no input.
     pub(super) fn input_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
         let deliver = move |bytes| WorkerCommand::DeliverInput { lease, offset, bytes };
-        Self::send_chunk(self.lock().inputs.get(&lease), worker, offset, deliver)
+        Self::send_chunk(self.inner.lock().inputs.get(&lease), worker, offset, deliver)
     }
 
     /// Like [`Self::input_wanted`], for a chunk of a lookup table.
     pub(super) fn lookup_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
         let deliver = move |bytes| WorkerCommand::DeliverLookup { lease, offset, bytes };
-        Self::send_chunk(self.lock().lookups.get(&lease), worker, offset, deliver)
+        Self::send_chunk(self.inner.lock().lookups.get(&lease), worker, offset, deliver)
     }
 
     fn send_chunk(
@@ -258,7 +255,7 @@ impl Transfers {
 
     /// Passes a chunk of output to its pull, or drops it if no pull waits for it.
     pub(super) fn output_delivered(&self, worker: WorkerId, lease: Lease, offset: u64, bytes: Bytes) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(pull) = inner.pulls.get_mut(&lease)
             && pull.worker == worker
             && let Some(chunks) = &pull.chunks
@@ -288,7 +285,7 @@ impl Transfers {
         let (sender, chunks) = mpsc::channel(CHUNKS_IN_FLIGHT);
         let PullRequest { from, namespace, len, digest, destination, renew_every, memory } = request;
         let number = {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             if inner.pulls.get(&from.lease).is_some_and(|pull| pull.worker == from.worker) {
                 return;
             }
@@ -303,12 +300,12 @@ impl Transfers {
             let lease = from.lease;
             let is_wanted =
                 |transfers: &OpenTransfers| transfers.pulls.get(&lease).is_some_and(|pull| pull.number == number);
-            let mut room = pin!(memory.output(&namespace, len));
-            let room: OutputReservation = loop {
-                match timeout(renew_every.max(RENEWAL_PERIOD_MIN), &mut room).await {
-                    Ok(room) => break room,
+            let mut reservation = pin!(memory.output(&namespace, len));
+            let reservation: OutputReservation = loop {
+                match timeout(renew_every.max(RENEWAL_PERIOD_MIN), &mut reservation).await {
+                    Ok(reservation) => break reservation,
                     Err(_) => match transfers.upgrade() {
-                        Some(transfers) if is_wanted(&transfers.lock()) => renew(),
+                        Some(transfers) if is_wanted(&transfers.inner.lock()) => renew(),
                         _ => return,
                     },
                 }
@@ -316,14 +313,14 @@ impl Transfers {
             let received = receive(&from, len, chunks, renew_every, renew).await;
             let Some(transfers) = transfers.upgrade() else { return };
             {
-                let mut inner = transfers.lock();
+                let mut inner = transfers.inner.lock();
                 if !is_wanted(&inner) {
                     return;
                 }
                 inner.pulls.remove(&lease);
             }
             let store = move || {
-                let _room = room;
+                let _reservation = reservation;
                 done(received.and_then(|bytes| {
                     if *blake3::hash(&bytes).as_bytes() != digest {
                         let reason = "the output does not have the digest that was announced";
@@ -375,7 +372,7 @@ async fn receive(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Condvar;
+    use parking_lot::Condvar;
     use tokio::sync::oneshot;
 
     const CHUNK: u64 = CHUNK_BYTES as u64;
@@ -446,10 +443,10 @@ mod tests {
         let (done, renewed) = pull(&transfers, &from, &bytes);
         assert_eq!([asked(&mut sent).await, asked(&mut sent).await], [0, CHUNK]);
         let (mut again, _) = pull(&transfers, &from, &bytes);
-        assert!(again.try_recv().is_err() && sent.try_recv().is_err(), "a repeated announcement asks for nothing");
+        assert!(again.try_recv().is_err() && sent.try_recv().is_err(), "a repeated announcement requests no chunk");
         for (number, chunk) in bytes.chunks(CHUNK_BYTES).enumerate() {
             let offset = number as u64 * CHUNK;
-            transfers.output_delivered(WorkerId(2), from.lease, offset, Bytes::from_static(b"of another worker"));
+            transfers.output_delivered(WorkerId(2), from.lease, offset, Bytes::from_static(b"wrong worker"));
             transfers.output_delivered(from.worker, from.lease, offset, chunk.to_vec().into());
             if number < 2 {
                 assert_eq!(asked(&mut sent).await, offset + 2 * CHUNK);
@@ -458,7 +455,7 @@ mod tests {
         let stored = done.await.expect("an end").expect("whole");
         assert_eq!(stored.record, OutputRecord::Partial(bytes.into()));
         assert_eq!(renewed.load(Ordering::Relaxed), 4, "each chunk renews the lease");
-        assert!(transfers.lock().pulls.is_empty());
+        assert!(transfers.inner.lock().pulls.is_empty());
     }
 
     #[tokio::test]
@@ -473,7 +470,7 @@ mod tests {
         while renewed.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;
         }
-        assert!(second_sent.try_recv().is_err(), "nothing is fetched without memory for it");
+        assert!(second_sent.try_recv().is_err(), "no output is fetched before its memory is reserved");
         transfers.output_delivered(first.worker, first.lease, 0, bytes.clone().into());
         assert!(matches!(first_done.await, Ok(Ok(_))));
         assert_eq!(asked(&mut second_sent).await, 0);
@@ -521,9 +518,12 @@ mod tests {
                 1 => transfers.end_worker(WorkerId(1)),
                 _ => drop(transfers),
             }
-            assert!(done.await.is_err(), "nobody is told");
+            assert!(done.await.is_err(), "the ended pull reports no outcome");
             if end < 2 {
-                assert!(matches!(kept.try_recv(), Err(oneshot::error::TryRecvError::Empty)), "it goes on");
+                assert!(
+                    matches!(kept.try_recv(), Err(oneshot::error::TryRecvError::Empty)),
+                    "the other pull continues"
+                );
             }
         }
     }
@@ -535,8 +535,7 @@ mod tests {
         let theirs = Arc::clone(&gate);
         let read: ReadInput = Arc::new(move |offset, _| {
             let (open, changed) = &*theirs;
-            let closed = open.lock().expect("no panic");
-            let _open = changed.wait_while(closed, |open| !*open).expect("no panic");
+            changed.wait_while(&mut open.lock(), |open| !*open);
             Ok(vec![offset as u8])
         });
         transfers.offer_input(slow.clone(), read);
@@ -547,12 +546,12 @@ mod tests {
             Some(WorkerCommand::DeliverInput { offset: 2, bytes, .. }) => assert_eq!(bytes, [2; 3][..]),
             other => panic!("{other:?}"),
         }
-        assert!(to_slow.try_recv().is_err(), "its gate is shut");
-        *gate.0.lock().expect("no panic") = true;
+        assert!(to_slow.try_recv().is_err(), "the slow read is still blocked");
+        *gate.0.lock() = true;
         gate.1.notify_all();
         assert!(matches!(to_slow.recv().await, Some(WorkerCommand::DeliverInput { offset: 1, .. })));
         transfers.end_input(&quick.lease);
         assert!(!transfers.input_wanted(quick.worker, quick.lease, 2));
-        assert!(!transfers.input_wanted(WorkerId(9), slow.lease, 2), "of another worker");
+        assert!(!transfers.input_wanted(WorkerId(9), slow.lease, 2), "wrong worker");
     }
 }

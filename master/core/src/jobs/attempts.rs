@@ -4,6 +4,7 @@
 //! restarted master grants new leases. The figures of a job's stages are kept with its attempts, for the same time.
 
 use super::history::History;
+use parking_lot::Mutex;
 use quipu_api::detail::{AttemptList, AttemptOutcome, AttemptView, NodeAttempt, ShardMap};
 use quipu_master_stages::figures::{JobFigures, StageKey};
 use quipu_net::wire::Lease;
@@ -13,11 +14,10 @@ use quipu_spec::ids::{AttemptId, JobId, NodeId, WorkerId};
 use quipu_spec::stage::Stage;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The maximum number of ended jobs whose attempts are kept.
-pub const JOBS_KEPT_MAX: usize = 256;
+pub(crate) const JOBS_KEPT_MAX: usize = 256;
 /// The maximum number of attempts kept for all ended stages of a job together.
 const STAGE_ATTEMPTS_KEPT_MAX: usize = 512;
 /// The maximum bytes kept of a worker's message about an attempt.
@@ -33,12 +33,12 @@ const NOTE_BYTES_MAX: usize = 240;
 ///                                v
 ///                            Delivering --its output counts--> Recording --durable--> ended: completed
 ///
-///   Offered, Running, Delivering --rejected, failed, returned, expired, superseded, stopped, lost--> ended: so
+///   Offered, Running, Delivering --rejected, failed, returned, expired, superseded, stopped, lost--> ended: same
 /// ```
 /// The output of an attempt that has ended may still arrive and count: the first completion wins, whatever became of
 /// the attempt. It is then counted by [`AttemptTable::recording`], and its entry stays in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AttemptPhase {
+pub(crate) enum AttemptPhase {
     /// The lease was sent, and the worker has not accepted it yet.
     Offered { since: Instant },
     /// The worker has accepted the lease, and is running or has queued the shard.
@@ -63,7 +63,7 @@ impl AttemptPhase {
     }
 }
 
-pub struct NewAttempt {
+pub(crate) struct NewAttempt {
     pub lease: Lease,
     /// The worker's connection, and its node.
     pub worker: WorkerId,
@@ -81,7 +81,7 @@ pub struct NewAttempt {
 
 /// How a completion relates to the known state of its attempt; see [`AttemptTable::delivering`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Announced {
+pub(crate) enum Announced {
     /// The first announcement: the attempt enters [`AttemptPhase::Delivering`].
     First,
     /// A repeated announcement: the output is already arriving.
@@ -133,7 +133,7 @@ struct JobAttempts {
 }
 
 /// Returns the range of all leases of a shard. A shard keeps its number and its rows over all attempts of an epoch.
-fn of_shard(lease: &Lease) -> RangeInclusive<Lease> {
+fn shard_leases(lease: &Lease) -> RangeInclusive<Lease> {
     Lease { attempt: AttemptId(0), ..*lease }..=Lease { attempt: AttemptId(u64::MAX), ..*lease }
 }
 
@@ -171,7 +171,7 @@ impl JobAttempts {
                 span.fail(outcome.name(), note.unwrap_or_default());
             }
         }
-        let runs_elsewhere = self.live.range(of_shard(lease)).next().is_some();
+        let runs_elsewhere = self.live.range(shard_leases(lease)).next().is_some();
         let again =
             !matches!(view.outcome, AttemptOutcome::Completed | AttemptOutcome::Superseded | AttemptOutcome::Stopped);
         if again && !runs_elsewhere {
@@ -219,9 +219,9 @@ struct AttemptsByJob {
 
 impl AttemptsByJob {
     /// Returns the number of attempts of a job's stages, and those that are kept.
-    fn of_stages(&self, id: JobId) -> (u64, Vec<AttemptView>) {
+    fn for_stages(&self, id: JobId) -> (u64, Vec<AttemptView>) {
         let Some(job) = self.jobs.get(&id) else { return (0, Vec::new()) };
-        let (mut total, mut views) = job.totals_job.map(|totals| self.of_totals(totals)).unwrap_or_default();
+        let (mut total, mut views) = job.totals_job.map(|totals| self.for_totals(totals)).unwrap_or_default();
         total += job.stage_total;
         views.extend(job.stage_history.iter().cloned());
         for stage in job.figures.own_stages().into_iter().filter_map(|stage| self.jobs.get(&stage.id(id))) {
@@ -232,8 +232,8 @@ impl AttemptsByJob {
     }
 
     /// Returns all attempts of a job that computes totals, labelled as its owner's totals stage.
-    fn of_totals(&self, id: JobId) -> (u64, Vec<AttemptView>) {
-        let (mut total, mut views) = self.of_stages(id);
+    fn for_totals(&self, id: JobId) -> (u64, Vec<AttemptView>) {
+        let (mut total, mut views) = self.for_stages(id);
         if let Some(job) = self.jobs.get(&id) {
             total += job.total;
             views.extend(job.views().cloned());
@@ -256,26 +256,22 @@ impl AttemptsByJob {
 
 /// The attempts of the served jobs, and of the last [`JOBS_KEPT_MAX`] ended ones.
 #[derive(Default)]
-pub struct AttemptTable {
+pub(crate) struct AttemptTable {
     inner: Mutex<AttemptsByJob>,
 }
 
 impl AttemptTable {
-    fn lock(&self) -> MutexGuard<'_, AttemptsByJob> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change<T>(&self, lease: &Lease, change: impl FnOnce(&mut Attempt) -> T) -> Option<T> {
-        self.lock().jobs.get_mut(&lease.job)?.live.get_mut(lease).map(change)
+        self.inner.lock().jobs.get_mut(&lease.job)?.live.get_mut(lease).map(change)
     }
 
-    pub fn begin(&self, new: NewAttempt) {
+    pub(crate) fn begin(&self, new: NewAttempt) {
         let NewAttempt { lease, worker, node, first_row, rows, speculative, now_ms, phase, span } = new;
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let job = inner.jobs.entry(lease.job).or_default();
         job.total += 1;
         let again =
-            job.history.queued.remove(&first_row).is_some() || job.live.range(of_shard(&lease)).next().is_some();
+            job.history.queued.remove(&first_row).is_some() || job.live.range(shard_leases(&lease)).next().is_some();
         if again {
             job.history.retried(first_row, rows);
         }
@@ -291,14 +287,14 @@ impl AttemptTable {
             ended_at_ms: None,
             outcome: AttemptOutcome::Running,
             note: None,
-            stage: Stage::of(lease.job).map(|stage| StageKey::Own(stage).name()),
+            stage: Stage::from_id(lease.job).map(|stage| StageKey::Own(stage).name()),
         };
         let before = job.live.insert(lease, Attempt { worker, view, phase, beaten: false, span });
         job.rows_running -= before.map_or(0, |before| before.view.rows_done);
     }
 
     /// Notes that the worker has accepted the lease. Returns the round trip time, on the first call only.
-    pub fn accepted(&self, lease: &Lease) -> Option<Duration> {
+    pub(crate) fn accepted(&self, lease: &Lease) -> Option<Duration> {
         let accept = |attempt: &mut Attempt| match attempt.phase {
             AttemptPhase::Offered { since } => attempt.advance(AttemptPhase::Running).then(|| since.elapsed()),
             _ => None,
@@ -307,21 +303,21 @@ impl AttemptTable {
     }
 
     /// Notes the progress of an attempt. Returns false if the attempt is not live.
-    pub fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
-        self.lock().jobs.get_mut(&lease.job).is_some_and(|job| job.progressed(lease, rows_done))
+    pub(crate) fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
+        self.inner.lock().jobs.get_mut(&lease.job).is_some_and(|job| job.progressed(lease, rows_done))
     }
 
     /// Returns the row count of an attempt's shard, or 0 if the attempt has ended.
-    pub fn rows_of(&self, lease: &Lease) -> u64 {
+    pub(crate) fn rows_of(&self, lease: &Lease) -> u64 {
         self.change(lease, |attempt| attempt.view.rows).unwrap_or(0)
     }
 
-    pub fn first_row_of(&self, lease: &Lease) -> Option<u64> {
+    pub(crate) fn first_row_of(&self, lease: &Lease) -> Option<u64> {
         self.change(lease, |attempt| attempt.view.first_row)
     }
 
     /// Notes that the worker has announced a result with `failed` failed rows.
-    pub fn delivering(&self, lease: &Lease, busy_us: u64, failed: u64) -> Announced {
+    pub(crate) fn delivering(&self, lease: &Lease, busy_us: u64, failed: u64) -> Announced {
         let deliver = |attempt: &mut Attempt| {
             if !attempt.advance(AttemptPhase::Delivering) {
                 return Announced::Again;
@@ -336,8 +332,8 @@ impl AttemptTable {
     }
 
     /// Notes that an attempt's output is accepted and its record is proposed. Returns the span of its lease.
-    pub fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
-        let mut inner = self.lock();
+    pub(crate) fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
+        let mut inner = self.inner.lock();
         inner.recording += 1;
         let job = inner.jobs.entry(lease.job).or_default();
         job.recording += 1;
@@ -349,14 +345,14 @@ impl AttemptTable {
             None => (job.history.completed_late(lease)?, None),
         };
         job.history.queued.remove(&first_row);
-        let others = job.live.range_mut(of_shard(lease)).filter(|(other, _)| *other != lease);
+        let others = job.live.range_mut(shard_leases(lease)).filter(|(other, _)| *other != lease);
         others.for_each(|(_, attempt)| attempt.beaten = true);
         span
     }
 
     /// Notes the store's decision on a proposed record. `outcome` is [`AttemptOutcome::Completed`] if it is durable.
-    pub fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
-        let mut inner = self.lock();
+    pub(crate) fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
+        let mut inner = self.inner.lock();
         let Some(job) = inner.jobs.get_mut(&lease.job).filter(|job| job.recording > 0) else { return };
         job.recording -= 1;
         if let Some(attempt) = job.live.get(lease)
@@ -371,8 +367,8 @@ impl AttemptTable {
     }
 
     /// Returns whether records are being written for `job`, or for any job if it is `None`.
-    pub fn is_recording(&self, job: Option<JobId>) -> bool {
-        let inner = self.lock();
+    pub(crate) fn is_recording(&self, job: Option<JobId>) -> bool {
+        let inner = self.inner.lock();
         match job {
             Some(job) => inner.jobs.get(&job).is_some_and(|job| job.recording > 0),
             None => inner.recording > 0,
@@ -381,16 +377,16 @@ impl AttemptTable {
 
     /// Ends an attempt that has no accepted result. Does nothing if the attempt has already ended, or its output is
     /// already accepted.
-    pub fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
-        if let Some(job) = self.lock().jobs.get_mut(&lease.job)
+    pub(crate) fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
+        if let Some(job) = self.inner.lock().jobs.get_mut(&lease.job)
             && job.live.get(lease).is_some_and(|attempt| !attempt.is_recording())
         {
             job.end(lease, outcome, now_ms, note);
         }
     }
 
-    pub fn held_by(&self, worker: WorkerId) -> Vec<Lease> {
-        let inner = self.lock();
+    pub(crate) fn held_by(&self, worker: WorkerId) -> Vec<Lease> {
+        let inner = self.inner.lock();
         let live = inner.jobs.values().flat_map(|job| job.live.iter());
         live.filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording())
             .map(|(lease, _)| *lease)
@@ -398,8 +394,8 @@ impl AttemptTable {
     }
 
     /// Returns whether a worker has accepted a lease whose result the master does not have yet.
-    pub fn is_busy(&self, worker: WorkerId) -> bool {
-        let inner = self.lock();
+    pub(crate) fn is_busy(&self, worker: WorkerId) -> bool {
+        let inner = self.inner.lock();
         let mut live = inner.jobs.values().flat_map(|job| job.live.values());
         live.any(|attempt| {
             attempt.worker == worker && matches!(attempt.phase, AttemptPhase::Running | AttemptPhase::Delivering)
@@ -407,10 +403,10 @@ impl AttemptTable {
     }
 
     /// Ends the attempts of a lost connection.
-    pub fn lost(&self, worker: WorkerId, now_ms: u64) {
-        for job in self.lock().jobs.values_mut() {
-            let of_worker = job.live.iter().filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording());
-            let leases: Vec<Lease> = of_worker.map(|(lease, _)| *lease).collect();
+    pub(crate) fn lost(&self, worker: WorkerId, now_ms: u64) {
+        for job in self.inner.lock().jobs.values_mut() {
+            let on_worker = job.live.iter().filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording());
+            let leases: Vec<Lease> = on_worker.map(|(lease, _)| *lease).collect();
             for lease in &leases {
                 job.end(lease, AttemptOutcome::Lost, now_ms, None);
             }
@@ -418,8 +414,8 @@ impl AttemptTable {
     }
 
     /// Ends all attempts, after the dispatcher that granted them has stopped.
-    pub fn lost_all(&self, now_ms: u64) {
-        let mut inner = self.lock();
+    pub(crate) fn lost_all(&self, now_ms: u64) {
+        let mut inner = self.inner.lock();
         inner.recording = 0;
         for job in inner.jobs.values_mut() {
             job.end_all(AttemptOutcome::Lost, now_ms);
@@ -429,19 +425,19 @@ impl AttemptTable {
 
     /// Ends the attempts of an ended job, except those whose result is being recorded, and returns their number. The
     /// cost does not depend on other jobs.
-    pub fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
-        self.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
+    pub(crate) fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
+        self.inner.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
     }
 
     /// Returns the rows done so far by a job's attempts that are not recorded yet.
-    pub fn rows_running(&self, job: JobId) -> u64 {
-        let inner = self.lock();
+    pub(crate) fn rows_running(&self, job: JobId) -> u64 {
+        let inner = self.inner.lock();
         inner.jobs.get(&job).map_or(0, |job| job.rows_running)
     }
 
     /// Closes the attempts of a job that is no longer served. `done` has its completed row ranges.
-    pub fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
-        let mut inner = self.lock();
+    pub(crate) fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
+        let mut inner = self.inner.lock();
         let attempts = inner.jobs.entry(job).or_default();
         attempts.end_all(AttemptOutcome::Stopped, now_ms);
         let given_up = attempts.end_recordings();
@@ -453,8 +449,8 @@ impl AttemptTable {
     }
 
     /// Closes a job that has ended without being served. It has figures only if it has waited for its totals.
-    pub fn close_unserved(&self, job: JobId, now_ms: u64) {
-        let mut inner = self.lock();
+    pub(crate) fn close_unserved(&self, job: JobId, now_ms: u64) {
+        let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.get_mut(&job) {
             attempts.figures.stop(now_ms);
             inner.retire(job);
@@ -462,8 +458,8 @@ impl AttemptTable {
     }
 
     /// Ends the attempts of the stage with this id, and moves them to its job.
-    pub fn close_stage(&self, id: JobId, now_ms: u64) {
-        let mut inner = self.lock();
+    pub(crate) fn close_stage(&self, id: JobId, now_ms: u64) {
+        let mut inner = self.inner.lock();
         let Some(mut stage) = inner.jobs.remove(&id) else { return };
         stage.end_all(AttemptOutcome::Stopped, now_ms);
         if let Some(job) = inner.jobs.get_mut(&id.owner()) {
@@ -472,9 +468,9 @@ impl AttemptTable {
     }
 
     /// Copies the attempts of a job that has computed totals to its owner, because the job is about to be forgotten.
-    pub fn close_totals(&self, job: JobId, owner: JobId) {
-        let mut inner = self.lock();
-        let (total, views) = inner.of_totals(job);
+    pub(crate) fn close_totals(&self, job: JobId, owner: JobId) {
+        let mut inner = self.inner.lock();
+        let (total, views) = inner.for_totals(job);
         if let Some(owner) = inner.jobs.get_mut(&owner).filter(|owner| owner.totals_job == Some(job)) {
             owner.totals_job = None;
             owner.keep_stage(total, views);
@@ -482,8 +478,8 @@ impl AttemptTable {
     }
 
     /// Begins the figures of a job that is scheduled, and those of the job whose totals it computes.
-    pub fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
-        let mut inner = self.lock();
+    pub(crate) fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
+        let mut inner = self.inner.lock();
         plan(&mut inner.jobs.entry(job).or_default().figures);
         if let Some(owner) = totals_for {
             let owner = inner.jobs.entry(owner).or_default();
@@ -493,25 +489,25 @@ impl AttemptTable {
     }
 
     /// Reads or changes the figures of a job, if they are kept.
-    pub fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
-        self.lock().jobs.get_mut(&job).map(|job| access(&mut job.figures))
+    pub(crate) fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
+        self.inner.lock().jobs.get_mut(&job).map(|job| access(&mut job.figures))
     }
 
-    pub fn reopen(&self, job: JobId) {
-        self.lock().ended.retain(|ended| *ended != job);
+    pub(crate) fn reopen(&self, job: JobId) {
+        self.inner.lock().ended.retain(|ended| *ended != job);
     }
 
-    pub fn forget(&self, job: JobId) {
-        let mut inner = self.lock();
+    pub(crate) fn forget(&self, job: JobId) {
+        let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.remove(&job) {
             inner.recording -= attempts.recording;
             inner.ended.retain(|ended| *ended != job);
         }
     }
 
-    pub fn of_job(&self, job: JobId, now_ms: u64) -> AttemptList {
-        let inner = self.lock();
-        let (stage_total, mut stage_attempts) = inner.of_stages(job);
+    pub(crate) fn for_job(&self, job: JobId, now_ms: u64) -> AttemptList {
+        let inner = self.inner.lock();
+        let (stage_total, mut stage_attempts) = inner.for_stages(job);
         let Some(job) = inner.jobs.get(&job) else { return AttemptList::default() };
         let mut attempts: Vec<AttemptView> = job.views().cloned().collect();
         for list in [&mut attempts, &mut stage_attempts] {
@@ -521,9 +517,9 @@ impl AttemptTable {
     }
 
     /// Returns at most `max` recent attempts on a node, latest start first.
-    pub fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
+    pub(crate) fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
         let mut found: Vec<NodeAttempt> = Vec::new();
-        for (job, attempts) in &self.lock().jobs {
+        for (job, attempts) in &self.inner.lock().jobs {
             let on_node = attempts.views().chain(&attempts.stage_history).filter(|view| view.node == *node);
             found.extend(on_node.map(|view| NodeAttempt { job: job.owner(), attempt: view.clone() }));
         }
@@ -534,8 +530,8 @@ impl AttemptTable {
 
     /// Counts a job's shards in the cells of `map`. `done` is given for a served job, and taken from the history for an
     /// ended one. Returns false if neither is available.
-    pub fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
-        let inner = self.lock();
+    pub(crate) fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
+        let inner = self.inner.lock();
         let job = inner.jobs.get(&job);
         let Some(done) = done.or_else(|| job.map(|job| job.history.done.as_slice())) else { return false };
         for &(first, end) in done {
@@ -605,7 +601,7 @@ mod tests {
     }
 
     fn outcomes(attempts: &AttemptTable) -> Vec<AttemptOutcome> {
-        attempts.of_job(JOB, 0).attempts.iter().map(|attempt| attempt.outcome).collect()
+        attempts.for_job(JOB, 0).attempts.iter().map(|attempt| attempt.outcome).collect()
     }
 
     fn map(attempts: &AttemptTable, done: &[(u64, u64)]) -> Vec<(u64, u64, u64, u64)> {
@@ -638,19 +634,19 @@ mod tests {
         let lease = lease(0, 1);
         begin(&attempts, lease, 1);
         assert!(attempts.accepted(&lease).is_some());
-        assert!(attempts.accepted(&lease).is_none(), "its round trip is measured once");
+        assert!(attempts.accepted(&lease).is_none(), "the round trip is measured once");
         assert_eq!(attempts.delivering(&lease, 1, 0), Announced::First);
         assert!(attempts.progressed(&lease, 9));
-        assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Again, "it delivers, whatever it said in between");
+        assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Again, "late progress does not end the delivery");
         attempts.recording(&lease, 5);
         assert!(attempts.is_recording(Some(JOB)) && attempts.is_recording(None));
         attempts.ended(&lease, AttemptOutcome::Expired, 6, None);
         attempts.lost(WorkerId(1), 6);
         assert_eq!(attempts.stop_job(JOB, 6), 0);
-        assert_eq!(outcomes(&attempts), [AttemptOutcome::Running], "its output counts");
+        assert_eq!(outcomes(&attempts), [AttemptOutcome::Running], "an attempt that is being recorded does not end");
         attempts.recorded(&lease, AttemptOutcome::Completed);
         assert!(!attempts.is_recording(Some(JOB)) && !attempts.is_recording(None));
-        let view = attempts.of_job(JOB, 0).attempts.remove(0);
+        let view = attempts.for_job(JOB, 0).attempts.remove(0);
         assert_eq!((view.outcome, view.rows_done, view.ended_at_ms), (AttemptOutcome::Completed, 10, Some(5)));
         assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Late);
         assert!(!attempts.progressed(&lease, 3));
@@ -665,7 +661,7 @@ mod tests {
             }
         }
         assert_eq!(attempts.stop_job(JOB, 9), 4);
-        assert_eq!(attempts.lock().jobs.values().map(|job| job.live.len()).sum::<usize>(), 999 * 4);
+        assert_eq!(attempts.inner.lock().jobs.values().map(|job| job.live.len()).sum::<usize>(), 999 * 4);
         assert_eq!(outcomes(&attempts), [AttemptOutcome::Stopped; 4]);
     }
 
@@ -745,7 +741,7 @@ mod tests {
     fn closed_stage_moves_attempts_to_job() {
         let (attempts, totals, merge) = (AttemptTable::default(), JobId(8), Stage::Merge.id(JOB));
         let stages =
-            || Vec::from_iter(attempts.of_job(JOB, 0).stage_attempts.into_iter().filter_map(|view| view.stage));
+            || Vec::from_iter(attempts.for_job(JOB, 0).stage_attempts.into_iter().filter_map(|view| view.stage));
         attempts.plan_stages(totals, Some(JOB), |figures| figures.plan(0, false, false));
         begin(&attempts, lease_of(totals, 0, 1), 1);
         assert_eq!(stages(), ["totals"]);
@@ -757,19 +753,19 @@ mod tests {
         assert_eq!(stages(), ["totals", "merge"]);
         attempts.close_stage(merge, 4);
         assert_eq!(stages(), ["totals", "merge"]);
-        let list = attempts.of_job(JOB, 0);
+        let list = attempts.for_job(JOB, 0);
         assert_eq!((list.total, list.stage_total), (0, 2));
         assert_eq!(attempts.held_by(WorkerId(1)), []);
     }
 
     #[test]
-    fn memory_is_bounded() {
+    fn attempt_history_is_bounded() {
         let attempts = AttemptTable::default();
         for attempt in 0..ATTEMPTS_KEPT_MAX as u64 * 3 {
             begin(&attempts, lease(attempt, attempt), 1);
             complete(&attempts, lease(attempt, attempt), attempt);
         }
-        let list = attempts.of_job(JOB, 0);
+        let list = attempts.for_job(JOB, 0);
         assert_eq!((list.total, list.attempts.len()), (ATTEMPTS_KEPT_MAX as u64 * 3, ATTEMPTS_KEPT_MAX));
         for attempt in 0..ATTEMPTS_KEPT_MAX as u64 * 3 {
             let attempt = attempt + 10_000;
@@ -777,19 +773,19 @@ mod tests {
             let outcome = if attempt % 2 == 0 { AttemptOutcome::Failed } else { AttemptOutcome::Stopped };
             attempts.ended(&lease(attempt, attempt), outcome, attempt, None);
         }
-        let kept = attempts.of_job(JOB, 0).attempts;
+        let kept = attempts.for_job(JOB, 0).attempts;
         assert_eq!(kept.len(), ATTEMPTS_KEPT_MAX + WRONG_KEPT_MAX);
         assert!(kept[..WRONG_KEPT_MAX].iter().all(|attempt| attempt.outcome == AttemptOutcome::Failed));
         for job in 0..JOBS_KEPT_MAX as u64 * 2 {
             attempts.close(JobId(100 + job), Vec::new(), 1);
         }
-        assert_eq!(attempts.lock().ended.len(), JOBS_KEPT_MAX);
+        assert_eq!(attempts.inner.lock().ended.len(), JOBS_KEPT_MAX);
         attempts.close(JOB, vec![(0, 10)], 1);
         let mut ended = ShardMap::new(30, 10);
         assert!(attempts.fill(JOB, &mut ended, None));
         assert_eq!(ended.cells[0].done, 10);
         attempts.forget(JOB);
         assert!(!attempts.fill(JOB, &mut ended, None));
-        assert_eq!(attempts.lock().jobs.len(), JOBS_KEPT_MAX - 1);
+        assert_eq!(attempts.inner.lock().jobs.len(), JOBS_KEPT_MAX - 1);
     }
 }

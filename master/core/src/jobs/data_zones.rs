@@ -1,6 +1,6 @@
 //! Finds the zone of a job's input, so that nearby workers can be preferred.
 
-use quipu_spec::dataset::PartPlace;
+use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
 use std::sync::Arc;
 
@@ -14,23 +14,23 @@ pub struct DataZones {
 
 impl DataZones {
     /// Returns the zone of the job's first file.
-    pub fn of(&self, spec: &JobSpec) -> Option<Arc<str>> {
+    pub(crate) fn for_job(&self, spec: &JobSpec) -> Option<Arc<str>> {
         let JobKind::Map { input, .. } = &spec.kind else { return None };
         let location = match input {
             TableInput::Shared { path, .. } => Some(path),
             TableInput::Uploaded { .. } => None,
             TableInput::Dataset(dataset) => match &dataset.parts.first()?.place {
-                PartPlace::Shared { path, .. } => Some(path),
-                PartPlace::Object(object) => Some(&object.url),
-                PartPlace::Uploaded { .. } => None,
+                PartLocation::Shared { path, .. } => Some(path),
+                PartLocation::Object(object) => Some(&object.url),
+                PartLocation::Uploaded { .. } => None,
             },
         };
-        let zone = location.map_or(Some(self.uploads.as_str()), |location| self.of_location(location));
+        let zone = location.map_or(Some(self.uploads.as_str()), |location| self.for_location(location));
         zone.filter(|zone| !zone.is_empty()).map(Arc::from)
     }
 
     /// Returns the zone of the longest prefix that matches whole path components.
-    fn of_location(&self, location: &str) -> Option<&str> {
+    fn for_location(&self, location: &str) -> Option<&str> {
         let entries = self.prefixes.iter().filter_map(|entry| entry.rsplit_once('='));
         let covers =
             |prefix: &str| location.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -44,10 +44,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn longest_whole_prefix_decides() {
+    fn longest_prefix_determines_zone() {
         let prefixes = ["s3://lake=eu", "s3://lake/site=us/=us/a", "/mnt/=ap"].map(String::from).into();
         let zones = DataZones { prefixes, uploads: String::new() };
         let found = ["s3://lake/t.csv", "s3://lake/site=us/t.csv", "s3://lake2/t.csv", "/mnt/t.csv"];
-        assert_eq!(found.map(|location| zones.of_location(location)), [Some("eu"), Some("us/a"), None, Some("ap")]);
+        assert_eq!(found.map(|location| zones.for_location(location)), [Some("eu"), Some("us/a"), None, Some("ap")]);
     }
 }

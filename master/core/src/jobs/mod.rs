@@ -2,13 +2,17 @@
 
 pub mod admission;
 pub(crate) mod attempts;
+mod capacity;
 pub mod data_zones;
 pub mod entry;
 mod history;
-pub mod lookups;
+pub(crate) mod lookups;
 pub mod opening;
 mod pipelines;
-pub mod planning;
+pub(crate) mod planning;
 pub mod recheck;
+pub(crate) mod sizing;
+mod storage_rules;
+pub(crate) mod submission;
 mod totals;
-pub mod view;
+pub(crate) mod view;

@@ -12,7 +12,8 @@
 
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::admission::{Admission, AdmittedJob};
-use crate::jobs::opening::{JobOpener, JobOrigin, new_job, to_json};
+use crate::jobs::opening::JobOpener;
+use crate::jobs::submission::{JobOrigin, new_job, to_json};
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::totals::{TotalsPass, unbound_total, with_placeholders};
@@ -32,7 +33,7 @@ fn needs_planning(spec: &JobSpec, limits: &FormulaLimits) -> bool {
 }
 
 /// A new job that has passed its checks.
-pub struct CheckedJob {
+pub(crate) struct CheckedJob {
     pub spec: Arc<JobSpec>,
     /// The job's row count, if it is known.
     pub(super) rows: Option<u64>,
@@ -62,7 +63,7 @@ fn add_warnings(spec: &mut JobSpec, warnings: Vec<String>) -> Result<(), Service
 impl JobOpener {
     /// Checks a new job, or the job of a schedule, as far as that is possible without computing anything. With
     /// `resolves_now`, its shared tables are resolved for its first run, which blocks.
-    pub fn check_new(
+    pub(crate) fn check_new(
         &self,
         admission: &Admission,
         spec: &mut JobSpec,
@@ -102,7 +103,7 @@ impl JobOpener {
     }
 
     /// Admits a stored job, after any planning that it needs. Returns `None` if it now waits for its totals. Blocks.
-    pub fn plan(&self, job: JobId, epoch: Epoch) -> Result<Option<AdmittedJob>, ServiceError> {
+    pub(crate) fn plan(&self, job: JobId, epoch: Epoch) -> Result<Option<AdmittedJob>, ServiceError> {
         let (admission, mut spec) = (self.admission.get(), self.spec(job)?);
         let limits = &admission.limits.formula;
         if !needs_planning(&spec, limits) {

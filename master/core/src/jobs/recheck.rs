@@ -7,6 +7,7 @@
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::opening::JobOpener;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_api::statement::{DIFFERING_REPORTED_MAX, DifferingRows, SignedStatement, Statement, VerifiedShards};
 use quipu_master_results::log::ResultLog;
@@ -19,7 +20,7 @@ use quipu_scheduler::{CutShard, Done, JobPlan, RowRange, Verification};
 use quipu_spec::ids::NodeId;
 use quipu_spec::job::{JobSpec, QueueOptions};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The default number of shards to verify: all of a job with at most this many, and about this many of a larger one.
 const SMALL_JOB_SHARDS: u64 = 1_000;
@@ -29,14 +30,14 @@ const SHARDS_MAX: u64 = 10_000;
 /// Signs bytes with the key of the cluster's authority, if this master has it.
 pub type SignBytes = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
-/// A shard as it is recorded.
+/// The recorded size, digest and worker of a shard.
 struct MadeShard {
     rows: u64,
     digest: [u8; 32],
     by: Option<NodeId>,
 }
 
-pub struct Recheck {
+pub(crate) struct Recheck {
     /// The statement with the facts that are known before verification.
     statement: Statement,
     rows_total: u64,
@@ -63,7 +64,7 @@ fn program_digest(spec: JobSpec) -> Result<String, ServiceError> {
 
 impl Recheck {
     /// Reads the records and the whole result of the job to verify. Blocks.
-    pub fn open(opener: &JobOpener, asked: RecheckRecord) -> Result<Self, ServiceError> {
+    pub(crate) fn open(opener: &JobOpener, asked: RecheckRecord) -> Result<Self, ServiceError> {
         let RecheckRecord { job, permille: share, key } = asked;
         let record = opener.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         if record.state != JobState::Succeeded {
@@ -72,13 +73,13 @@ impl Recheck {
         // Serialise the reads of large documents: each is read whole, and many verifications may be opened at once.
         static READING: Mutex<()> = Mutex::new(());
         let is_long = opener.ledger.document_bytes(job) > 0;
-        let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
+        let _alone = is_long.then(|| READING.lock());
         let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
-        let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
+        let disk = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
         let spec = opener.spec(job)?;
         // The shards of a job with a sink list its files, and their records outlast the commit.
         let has_rows = matches!(head, ResultHead::Rows { .. }) || spec.sink.is_some();
-        let (result, result_bytes) = ResultLog::ended(place, head).map_err(store_error)?.digest()?;
+        let (result, result_bytes) = ResultLog::ended(disk, head).map_err(store_error)?.digest()?;
         let document = (!has_rows).then(|| *result.as_bytes());
         let statement = Statement {
             job,
@@ -114,17 +115,13 @@ impl Recheck {
         Ok(Self { statement, rows_total, made, document, found, sign: opener.sign.clone() })
     }
 
-    fn found(&self) -> MutexGuard<'_, VerifiedShards> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the recheck compares the digests of shards, rather than a result document.
-    pub fn compares_shards(&self) -> bool {
+    pub(crate) fn compares_shards(&self) -> bool {
         self.document.is_none()
     }
 
     /// Returns the progress to submit to the scheduler: all rows count as done except the shards left to verify.
-    pub fn schedule(&self, plan: &mut JobPlan, progress: &Progress) -> Done {
+    pub(crate) fn schedule(&self, plan: &mut JobPlan, progress: &Progress) -> Done {
         if !self.compares_shards() {
             return Done { next_shard: progress.next_shard, ..Done::default() };
         }
@@ -145,7 +142,7 @@ impl Recheck {
     }
 
     /// Compares a recorded shard of this recheck with the original.
-    pub fn compare(&self, first_row: u64, rows: u64, output: &OutputRecord, again_by: Option<&NodeId>) {
+    pub(crate) fn compare(&self, first_row: u64, rows: u64, output: &OutputRecord, again_by: Option<&NodeId>) {
         let (Some(made), OutputRecord::Inline(digest)) = (self.made.get(&first_row), output) else { return };
         if made.rows == rows {
             self.count((first_row, rows), made.digest[..] == digest[..], made.by.as_ref(), again_by);
@@ -153,7 +150,7 @@ impl Recheck {
     }
 
     fn count(&self, (first_row, rows): (u64, u64), is_same: bool, made_by: Option<&NodeId>, again_by: Option<&NodeId>) {
-        let mut found = self.found();
+        let mut found = self.found.lock();
         found.shards += 1;
         found.rows += rows;
         found.alone += u64::from(made_by.is_some() && made_by == again_by);
@@ -167,11 +164,11 @@ impl Recheck {
     }
 
     /// Returns the signed statement, once all shards are done. `document` is the digest of the recomputed reductions.
-    pub fn finish(&self, document: Option<blake3::Hash>) -> Result<Bytes, ServiceError> {
+    pub(crate) fn finish(&self, document: Option<blake3::Hash>) -> Result<Bytes, ServiceError> {
         if let (Some(before), Some(document)) = (&self.document, document) {
             self.count((0, self.rows_total), document.as_bytes() == before, None, None);
         }
-        let mut verified = self.found().clone();
+        let mut verified = self.found.lock().clone();
         verified.at_ms = unix_ms();
         verified.differing.sort_by_key(|rows| rows.first_row);
         let statement = Statement { verified, ..self.statement.clone() };
@@ -184,8 +181,8 @@ impl Recheck {
     }
 
     /// Returns the counts of the verified job's shards whose results matched.
-    pub fn verified(&self) -> VerifiedCounts {
-        let found = self.found();
+    pub(crate) fn verified(&self) -> VerifiedCounts {
+        let found = self.found.lock();
         let shards = found.shards - found.differ;
         VerifiedCounts { job: self.statement.job, shards, alone: found.alone.min(shards) }
     }
@@ -204,7 +201,7 @@ mod tests {
         assert_eq!(
             [10, 100_000].map(|shards| permille(Some(1_000), shards)),
             [1_000, 100],
-            "not more than fit in memory"
+            "the share is capped by memory"
         );
         assert_eq!(permille(Some(5), 10), 5);
     }

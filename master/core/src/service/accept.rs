@@ -3,13 +3,13 @@
 use super::MasterService;
 use crate::dispatcher::spans::commit;
 use crate::errors::store_error;
-use crate::jobs::opening::JobOrigin;
 use crate::jobs::planning::CheckedJob;
+use crate::jobs::submission::JobOrigin;
 use quipu_api::service::{Code, JobView, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_master_store::command::CommandOutcome;
 use quipu_master_store::index::Opener;
-use quipu_master_store::keys::{is_of_another_version, is_of_older_client};
+use quipu_master_store::keys::{is_from_another_version, is_from_older_client};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::tasks;
@@ -46,7 +46,7 @@ impl MasterService {
         origin: JobOrigin,
     ) -> Result<Vec<Result<(JobId, Arc<JobSpec>), ServiceError>>, ServiceError> {
         self.opener.ledger.disk().check()?;
-        self.store().check_room().map_err(store_error)?;
+        self.store().check_capacity().map_err(store_error)?;
         let fetch = self.opener.fetch_uploads(requests.iter().map(|request| &request.spec));
         if let Some(fetch) = fetch {
             fetch.await?;
@@ -57,7 +57,8 @@ impl MasterService {
         }
         // All jobs come from one request, and so have the same token.
         let token = requests.first().and_then(|request| request.token);
-        let _arriving = self.jobs.make_room(&self.admission(), token.map_or(Opener::Cluster, Opener::Token), more)?;
+        let _arriving =
+            self.jobs.reserve_capacity(&self.admission(), token.map_or(Opener::Cluster, Opener::Token), more)?;
         let parent = requests.iter().find_map(|request| request.traceparent.as_deref()?.parse().ok());
         let mut admission = TraceSpan::begin("admit job", SpanKind::Internal, parent);
         let trace = parent.or(admission.context());
@@ -144,8 +145,8 @@ impl MasterService {
         let CommandOutcome::KeyReused(id) = *outcome else { return };
         let Ok(Some(record)) = self.store().job(JobId(id)) else { return };
         let (bytes, read) = (record.fixed.spec_bytes, || self.store().spec(JobId(id)).ok().flatten());
-        if is_of_another_version(spec, bytes, read)
-            || (record.fixed.retry_of.is_none() && is_of_older_client(spec, bytes, read))
+        if is_from_another_version(spec, bytes, read)
+            || (record.fixed.retry_of.is_none() && is_from_older_client(spec, bytes, read))
         {
             *outcome = CommandOutcome::Known(id);
         }
@@ -154,7 +155,7 @@ impl MasterService {
 
 /// Returns the size of a spec in parts, which determines how long it takes to check.
 fn parts(spec: &JobSpec) -> usize {
-    let of_kind = match &spec.kind {
+    let in_kind = match &spec.kind {
         JobKind::Eval { formulas } => formulas.len(),
         JobKind::Map { schema, .. } => schema.columns.len(),
         JobKind::Sweep { axes, .. } => axes.iter().map(|axis| listed(&axis.values)).sum(),
@@ -166,7 +167,7 @@ fn parts(spec: &JobSpec) -> usize {
     let added = looked_up + spec.aggregates.len() + spec.by.len() + spec.all_draws().flat_map(Draw::formulas).count();
     let keys = spec.sort.len() + spec.order_by.len() + spec.unique.as_ref().map_or(0, Vec::len);
     let added = added + keys + spec.drop.len() + spec.rename.len();
-    of_kind + added + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
+    in_kind + added + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
 }
 
 fn listed(values: &AxisValues) -> usize {

@@ -1,4 +1,4 @@
-//! The invariants of quarantine, pressure and rates.
+//! The invariants of circuit breakers, host pressure and rate limits.
 
 use super::ledger::Ledger;
 use crate::breaker::Circuit;
@@ -6,10 +6,9 @@ use crate::workers::Worker;
 use crate::{Effect, Scheduler};
 use quipu_spec::ids::{NodeId, WorkerId};
 use quipu_spec::scheduling::Lease;
-use std::collections::BTreeMap;
 
 /// A group never gets more than its rate, one bucket and one shard, in any period.
-pub fn group_stays_within_its_rate(ledger: &Ledger, effect: &Effect) -> bool {
+pub(super) fn group_stays_within_its_rate(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { lease, rows, .. } = effect else { return true };
     let job = ledger.jobs.get(&lease.job);
     let Some(seen) = job.and_then(|job| ledger.groups.get(&job.plan.group)) else { return true };
@@ -19,26 +18,30 @@ pub fn group_stays_within_its_rate(ledger: &Ledger, effect: &Effect) -> bool {
 }
 
 /// An open breaker gives its node no work.
-pub fn worker_in_quarantine_gets_nothing(ledger: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn worker_in_quarantine_gets_nothing(ledger: &Ledger, core: &Scheduler) -> bool {
     let is_open = |id: &WorkerId| core.workers.get(*id).is_some_and(|worker| core.workers.breaker(worker).is_open());
     !ledger.granted.iter().any(|(worker, _)| is_open(worker))
 }
 
-pub fn worker_on_trial_has_one_probe(ledger: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn worker_on_trial_has_one_probe(ledger: &Ledger, core: &Scheduler) -> bool {
     core.workers.iter().all(|(id, worker)| match core.workers.breaker(worker).circuit {
         Circuit::HalfOpen { probe, .. } => {
             let granted: Vec<_> =
                 ledger.granted.iter().filter(|(to, _)| *to == id).map(|(_, lease)| lease.attempt).collect();
-            let mut of_node = core.workers.iter().filter(|(_, other)| other.node == worker.node);
-            let is_held = probe.is_none_or(|probe| of_node.any(|(_, other)| other.held.contains(&probe)));
+            let mut on_node = core.workers.iter().filter(|(_, other)| other.node == worker.node);
+            let is_held = probe.is_none_or(|probe| on_node.any(|(_, other)| other.held.contains(&probe)));
             is_held && (granted.is_empty() || granted == Vec::from_iter(probe))
         }
         _ => true,
     })
 }
 
-fn newest(ledger: &Ledger) -> BTreeMap<&NodeId, WorkerId> {
-    ledger.workers.iter().map(|(&id, seen)| (&seen.facts.node, id)).collect()
+/// Returns whether `holds` is true for the newest connection of each node.
+fn holds_for_newest(ledger: &Ledger, holds: impl Fn(&NodeId, WorkerId) -> bool) -> bool {
+    let is_replaced = |node: &NodeId, id: WorkerId| {
+        ledger.workers.iter().any(|(other, seen)| *other > id && seen.facts.node == *node)
+    };
+    ledger.workers.iter().all(|(&id, seen)| holds(&seen.facts.node, id) || is_replaced(&seen.facts.node, id))
 }
 
 fn is_closed(core: &Scheduler, id: WorkerId) -> bool {
@@ -46,29 +49,29 @@ fn is_closed(core: &Scheduler, id: WorkerId) -> bool {
 }
 
 /// A node that keeps failing has no closed breaker.
-pub fn worker_that_keeps_failing_is_in_quarantine(ledger: &Ledger, core: &Scheduler) -> bool {
-    let failures = |node| ledger.nodes.get(node).map_or(0, |seen| seen.failures);
-    newest(ledger)
-        .iter()
-        .all(|(node, id)| failures(*node) < u64::from(ledger.config.settings.breaker_failures) || !is_closed(core, *id))
+pub(super) fn worker_that_keeps_failing_is_in_quarantine(ledger: &Ledger, core: &Scheduler) -> bool {
+    let failures = |node: &NodeId| ledger.nodes.get(node).map_or(0, |seen| seen.failures);
+    holds_for_newest(ledger, |node, id| {
+        failures(node) < u64::from(ledger.config.settings.breaker_failures) || !is_closed(core, id)
+    })
 }
 
 /// No node is in quarantine with fewer failures than the limit.
-pub fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
-    let incidents = |node| ledger.nodes.get(node).map_or(0, |seen| seen.incidents);
-    newest(ledger)
-        .iter()
-        .all(|(node, id)| is_closed(core, *id) || incidents(*node) >= u64::from(ledger.breaker_failures_min))
+pub(super) fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
+    let incidents = |node: &NodeId| ledger.nodes.get(node).map_or(0, |seen| seen.incidents);
+    holds_for_newest(ledger, |node, id| {
+        is_closed(core, id) || incidents(node) >= u64::from(ledger.breaker_failures_min)
+    })
 }
 
 /// At least one present worker is not quarantined.
-pub fn somebody_may_always_work(_: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn some_worker_is_always_eligible(_: &Ledger, core: &Scheduler) -> bool {
     let mut present = core.workers.iter().filter(|(_, worker)| !worker.draining && !worker.suspect).peekable();
     present.peek().is_none() || present.any(|(_, worker)| !core.workers.breaker(worker).is_open())
 }
 
 /// A worker that exceeds a pressure limit gets nothing, unless all do or the shard has failed before.
-pub fn worker_under_pressure_gets_nothing_while_another_is_fit(ledger: &Ledger, core: &Scheduler) -> bool {
+pub(super) fn worker_under_pressure_gets_nothing_while_another_is_fit(ledger: &Ledger, core: &Scheduler) -> bool {
     let strained = |id: &WorkerId| {
         ledger.workers.get(id).is_some_and(|seen| {
             let (host, max) = (seen.host, &ledger.config.settings);

@@ -1,11 +1,12 @@
 //! Measures of scheduling quality, for comparing two schedulers on the same seeds. Nothing here is asserted.
 
 use crate::{AttemptCounts, Effect, Millis};
-use std::fmt::{self, Write};
+use std::fmt;
+use std::hash::{Hash, Hasher};
 
 /// Figures of one run, or of several together.
 #[derive(Clone, Default)]
-pub struct Measures {
+pub(super) struct Measures {
     runs: u64,
     /// A hash of all effects. Two schedulers with the same digest had the same effects for every seed.
     digest: u64,
@@ -22,31 +23,43 @@ pub struct Measures {
 }
 
 impl Measures {
-    pub fn see_effect(&mut self, now: Millis, effect: &Effect) {
-        let mut hash = Fnv(self.digest ^ now);
-        let _ = write!(hash, "{effect:?}");
-        self.digest = hash.0;
+    pub(super) fn see_effect(&mut self, now: Millis, effect: &Effect) {
+        let mut hasher = Fnv(self.digest ^ now);
+        // Formatting is slow, so the frequent effects are hashed by their fields.
+        match *effect {
+            Effect::LeaseShard { worker, lease, first_row, rows, speculative } => {
+                (0_u8, worker, lease, first_row, rows, speculative).hash(&mut hasher);
+            }
+            Effect::RecordCompletion { job, shard, lease, first_row, rows } => {
+                (1_u8, job, shard, lease, first_row, rows).hash(&mut hasher);
+            }
+            Effect::AcknowledgeShard { worker, lease } => (2_u8, worker, lease).hash(&mut hasher),
+            Effect::CancelAttempt { worker, lease } => (3_u8, worker, lease).hash(&mut hasher),
+            Effect::ArmTimer(at) => (4_u8, at).hash(&mut hasher),
+            _ => format!("{effect:?}").hash(&mut hasher),
+        }
+        self.digest = hasher.finish();
     }
 
-    pub fn see_step(&mut self) {
+    pub(super) fn see_step(&mut self) {
         self.steps += 1;
     }
 
-    pub fn see_execution(&mut self, busy_us: u64) {
+    pub(super) fn see_execution(&mut self, busy_us: u64) {
         self.busy_ms += busy_us / 1_000;
     }
 
-    pub fn see_record(&mut self, busy_us: u64) {
+    pub(super) fn see_record(&mut self, busy_us: u64) {
         self.useful_ms += busy_us / 1_000;
     }
 
-    pub fn see_job_end(&mut self, after_ms: u64, is_wrongly_poisoned: bool) {
+    pub(super) fn see_job_end(&mut self, after_ms: u64, is_wrongly_poisoned: bool) {
         self.job_ms += after_ms;
         self.wrongly_poisoned += u64::from(is_wrongly_poisoned);
     }
 
     /// Adds the attempt counts of a master that crashed or reached the end of the run.
-    pub fn see_master_end(&mut self, attempts: &AttemptCounts) {
+    pub(super) fn see_master_end(&mut self, attempts: &AttemptCounts) {
         let (mine, theirs) = (&mut self.attempts, attempts);
         mine.granted += theirs.granted;
         mine.adopted += theirs.adopted;
@@ -62,13 +75,13 @@ impl Measures {
     }
 
     /// Records that the last job ended `after_ms` after the last fault.
-    pub fn see_convergence(&mut self, after_ms: u64) {
+    pub(super) fn see_convergence(&mut self, after_ms: u64) {
         self.runs += 1;
         self.converge_ms += after_ms;
         self.converge_ms_max = self.converge_ms_max.max(after_ms);
     }
 
-    pub fn add(&mut self, other: &Self) {
+    pub(super) fn add(&mut self, other: &Self) {
         self.runs += other.runs;
         self.digest = self.digest.wrapping_add(other.digest);
         self.steps += other.steps;
@@ -98,12 +111,15 @@ impl fmt::Display for Measures {
     }
 }
 
-/// FNV-1a over text.
+/// An FNV-1a hasher.
 struct Fnv(u64);
 
-impl Write for Fnv {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0 = text.bytes().fold(self.0, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
-        Ok(())
+impl Hasher for Fnv {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.iter().fold(self.0, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
     }
 }

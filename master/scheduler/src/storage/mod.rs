@@ -42,7 +42,8 @@ const SURVEY_DELAY_MS: Millis = 1_000;
 /// Maximum number of workers named in an error, and of paths shown per worker.
 const NAMED_MAX: usize = 3;
 
-/// Events from outside. `job` identifies a job with all its stages, or one stage that has its own storage needs.
+/// The input events of the storage checks. `job` identifies a job with all its stages, or one stage that has its own
+/// storage needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StorageEvent {
     WorkerJoined {
@@ -66,7 +67,7 @@ pub enum StorageEvent {
     InputsRead {
         job: JobId,
     },
-    /// Comes before the scheduler has the job's commit stage.
+    /// Must be sent before the scheduler gets the job's commit stage.
     CommitDue {
         job: JobId,
     },
@@ -222,7 +223,7 @@ impl StorageChecks {
         let input = (!inputs.is_empty())
             .then(|| self.add(owner, |id, context| Check::Input(InputCheck::start(id, inputs, context))));
         let output =
-            output.map(|folder| self.add(owner, |id, context| Check::Output(OutputCheck::start(id, folder, context))));
+            output.map(|dir| self.add(owner, |id, context| Check::Output(OutputCheck::start(id, dir, context))));
         self.jobs.insert(job, CheckedJob { input, output, ..CheckedJob::default() });
     }
 
@@ -397,7 +398,7 @@ impl StorageChecks {
         let since = is_blocked.then(|| state.blocked_since.unwrap_or(now));
         let (code, is_final) = self.code_of(state, &faults);
         // A stage with checks of its own cleans up after its job, and waits for as long as that may succeed.
-        let may_fail = Stage::of(job).is_none() || code != Code::StorageUnavailable;
+        let may_fail = Stage::from_id(job).is_none() || code != Code::StorageUnavailable;
         let is_due = may_fail && since.is_some_and(|since| is_final || since + WAIT_MS <= now);
         let error = is_due.then(|| (code, self.error_message(job, &faults)));
         self.jobs.get_mut(&job)?.blocked_since = if is_due { None } else { since };

@@ -53,13 +53,13 @@ impl SharedView {
         self.standing == Standing::Known
     }
 
-    /// Returns whether the view is more than a single node with an empty directory.
-    pub fn has_evidence(&self) -> bool {
+    /// Returns whether the view has evidence of shared storage: several nodes, or more than an empty directory.
+    pub(super) fn has_evidence(&self) -> bool {
         self.nodes.len() > 1 || self.rank() > Default::default()
     }
 
     /// Returns whether the view cannot be the empty mount point of one host.
-    pub fn is_certain(&self) -> bool {
+    pub(super) fn is_certain(&self) -> bool {
         self.nodes.len() > 1 && self.rank() > Default::default()
     }
 }
@@ -67,7 +67,7 @@ impl SharedView {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ViewChoice<'a> {
     Chosen(&'a SharedView),
-    /// A lone worker has only just joined.
+    /// The only worker has just joined, and others may follow.
     TooEarly,
     Undecided,
 }
@@ -81,8 +81,8 @@ pub(super) struct Views {
 }
 
 impl Views {
-    pub fn new(
-        folder: &str,
+    pub(super) fn new(
+        dir: &str,
         marks: &BTreeMap<WorkerId, ProbeMark>,
         reports: &BTreeMap<ProbedNode, ProbeFindings>,
         unknown: usize,
@@ -96,7 +96,7 @@ impl Views {
             let is_seen_by = |first: &ProbedNode| {
                 own.is_none_or(|own| reports.get(first).is_some_and(|report| report.seen.binary_search(own).is_ok()))
             };
-            let view = SharedView::new(node, own.is_some(), found, history.standing(folder, &found.mount));
+            let view = SharedView::new(node, own.is_some(), found, history.standing(dir, &found.mount));
             let key = first.filter(is_seen_by).unwrap_or(node);
             match by_first.get_mut(&key) {
                 Some(known) => known.merge(view),
@@ -110,30 +110,30 @@ impl Views {
             let has_datasets = view.content > StorageContent::Nothing;
             view.has_writer || view.is_accepted || view.is_network || view.is_known() || (has_datasets && !is_shared)
         });
-        Self { views, unknown, is_bucket: is_bucket(folder) }
+        Self { views, unknown, is_bucket: is_bucket(dir) }
     }
 
     /// Returns whether to probe the master too. That is unnecessary if several workers agree on a recorded mount, or on
     /// a bucket, for which the master may have no credentials. A lone worker is never trusted, because two stores may
     /// share an endpoint name.
-    pub fn need_witness(&self, context: &ProbeContext) -> bool {
+    pub(super) fn need_witness(&self, context: &ProbeContext) -> bool {
         let is_settled =
             matches!(&self.views[..], [only] if only.nodes.len() > 1 && (only.is_known() || self.is_bucket));
         !is_settled && (!self.is_bucket || context.buckets_unreachable_until <= context.now)
     }
 
-    pub fn choose(&self, context: &ProbeContext) -> ViewChoice<'_> {
+    pub(super) fn choose(&self, context: &ProbeContext) -> ViewChoice<'_> {
         let order = |view: &SharedView| (view.rank(), view.nodes.len());
         let Some(best) = self.views.iter().max_by_key(|view| order(view)) else { return ViewChoice::Undecided };
         let size = best.nodes.len();
-        let is_rival = |other: &SharedView| {
+        let is_competitor = |other: &SharedView| {
             if other.rank() == best.rank() {
                 other.nodes.len() + self.unknown >= size
             } else {
                 other.nodes.len() > size && !best.is_accepted && other.is_network == best.is_network
             }
         };
-        if self.views.iter().filter(|other| other.nodes != best.nodes).any(is_rival) {
+        if self.views.iter().filter(|other| other.nodes != best.nodes).any(is_competitor) {
             return ViewChoice::Undecided;
         }
         if best.is_accepted || best.is_known() {
@@ -154,7 +154,12 @@ impl Views {
     }
 
     /// Returns why a node that has answered may not write.
-    pub fn problem(&self, node: ProbedNode, choice: ViewChoice<'_>, context: &ProbeContext) -> Option<StorageProblem> {
+    pub(super) fn problem(
+        &self,
+        node: ProbedNode,
+        choice: ViewChoice<'_>,
+        context: &ProbeContext,
+    ) -> Option<StorageProblem> {
         let (own, others): (Vec<_>, Vec<_>) = self.views.iter().partition(|view| view.nodes.contains(&node));
         let others = match choice {
             ViewChoice::Chosen(view) if view.nodes.contains(&node) => return None,
@@ -171,8 +176,8 @@ impl Views {
     }
 }
 
-pub(super) fn is_bucket(folder: &str) -> bool {
-    !folder.starts_with('/')
+pub(super) fn is_bucket(dir: &str) -> bool {
+    !dir.starts_with('/')
 }
 
 fn names(nodes: &[ProbedNode], context: &ProbeContext) -> String {

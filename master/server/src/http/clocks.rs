@@ -6,16 +6,17 @@ use super::ProtocolLimits;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// Whether a connection may stay open.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
-    Well,
+    Healthy,
     /// No request for `h2_idle_timeout`: the connection is shut down gracefully.
     Idle,
     /// The client keeps the connection open without making progress. It is closed immediately, for the given reason.
@@ -52,18 +53,14 @@ impl Clocks {
         Self { begun, inner: Mutex::new(inner) }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, ConnectionActivity> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Ends the checks: HTTP/1.1 has its own timeouts.
+    /// Marks the connection as HTTP/1.1, which has its own timeouts and is not checked here.
     pub(super) fn note_http1(&self) {
-        self.lock().is_http1 = true;
+        self.inner.lock().is_http1 = true;
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> Arc<Clock> {
         let clock = Arc::new(Clock { clocks: Arc::clone(self), waits_since_ms: AtomicU64::new(0) });
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         (inner.asked, inner.active) = (true, inner.active + 1);
         if inner.requests.len() >= 2 * inner.active {
             inner.requests.retain(|request| request.strong_count() > 0);
@@ -74,7 +71,7 @@ impl Clocks {
 
     /// Returns whether no request is being answered, and the protocol is HTTP/2 or not known yet.
     pub(super) fn is_idle(&self) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         !inner.is_http1 && inner.active == 0
     }
 
@@ -82,10 +79,10 @@ impl Clocks {
         u64::try_from(at.duration_since(self.begun).as_millis()).unwrap_or(u64::MAX).max(1)
     }
 
-    pub(super) fn look(&self, protocol: &ProtocolLimits, idle_timeout: Duration, now: Instant) -> Liveness {
-        let inner = self.lock();
+    pub(super) fn check(&self, protocol: &ProtocolLimits, idle_timeout: Duration, now: Instant) -> Liveness {
+        let inner = self.inner.lock();
         if inner.is_http1 {
-            return Liveness::Well;
+            return Liveness::Healthy;
         }
         if inner.active == 0 {
             let idle = now.duration_since(inner.idle_since);
@@ -94,7 +91,7 @@ impl Clocks {
             } else if inner.asked && idle >= idle_timeout {
                 Liveness::Idle
             } else {
-                Liveness::Well
+                Liveness::Healthy
             };
         }
         let stall_ms = u64::try_from(protocol.write_stall_timeout.as_millis()).unwrap_or(u64::MAX);
@@ -106,13 +103,13 @@ impl Clocks {
         if inner.requests.iter().filter_map(Weak::upgrade).any(stalls) {
             return Liveness::Dead("the client does not read the response");
         }
-        Liveness::Well
+        Liveness::Healthy
     }
 }
 
 impl Drop for Clock {
     fn drop(&mut self) {
-        let mut inner = self.clocks.lock();
+        let mut inner = self.clocks.inner.lock();
         inner.active -= 1;
         inner.idle_since = Instant::now();
     }
@@ -162,9 +159,9 @@ mod tests {
     fn http1_connections_are_not_checked() {
         let (protocol, clocks) = (ProtocolLimits::default(), Clocks::new());
         let late = clocks.begun + Duration::from_secs(10_000);
-        assert_ne!(clocks.look(&protocol, protocol.h2_idle_timeout, late), Liveness::Well);
+        assert_ne!(clocks.check(&protocol, protocol.h2_idle_timeout, late), Liveness::Healthy);
         clocks.note_http1();
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, late), Liveness::Well);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, late), Liveness::Healthy);
     }
 
     #[test]
@@ -172,26 +169,26 @@ mod tests {
         let protocol = ProtocolLimits::default();
         let clocks = Arc::new(Clocks::new());
         let at = |seconds| clocks.begun + Duration::from_secs(seconds);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(29)), Liveness::Well);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(30)), Liveness::Dead("it sends no request"));
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(29)), Liveness::Healthy);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(30)), Liveness::Dead("it sends no request"));
         let clock = clocks.begin();
         assert_eq!(
-            clocks.look(&protocol, protocol.h2_idle_timeout, at(10_000)),
-            Liveness::Well,
-            "the answer is waited for"
+            clocks.check(&protocol, protocol.h2_idle_timeout, at(10_000)),
+            Liveness::Healthy,
+            "a pending response has no timeout"
         );
         clock.waits_since_ms.store(1_000, Ordering::Relaxed);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(600)), Liveness::Well);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(600)), Liveness::Healthy);
         assert_eq!(
-            clocks.look(&protocol, protocol.h2_idle_timeout, at(601)),
+            clocks.check(&protocol, protocol.h2_idle_timeout, at(601)),
             Liveness::Dead("the client does not read the response")
         );
         drop(clock);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(299)), Liveness::Well);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(301)), Liveness::Idle);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(299)), Liveness::Healthy);
+        assert_eq!(clocks.check(&protocol, protocol.h2_idle_timeout, at(301)), Liveness::Idle);
         for _ in 0..1000 {
             drop(clocks.begin());
         }
-        assert!(clocks.lock().requests.len() < 10, "requests that are over are forgotten");
+        assert!(clocks.inner.lock().requests.len() < 10, "finished requests are dropped");
     }
 }

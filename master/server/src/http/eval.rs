@@ -60,7 +60,7 @@ async fn evaluate(
     Extension(caller): Extension<Caller>,
     JsonBody(mut request, ..): JsonBody<EvalRequest>,
 ) -> Result<Response, Refusal> {
-    callers::place(&caller, &mut request.namespace)?;
+    callers::assign_namespace(&caller, &mut request.namespace)?;
     let alone = match &request.subject {
         EvalSubject::One(formula) => Some(formula.clone()),
         EvalSubject::Rows(..) | EvalSubject::Many(_) => None,
@@ -107,7 +107,7 @@ fn end_object(out: &mut Vec<u8>, notes: &[&str]) {
 
 async fn functions(State(api): ApiState, Extension(caller): Extension<Caller>) -> Json<FunctionList> {
     let set = caller.namespace.as_ref().map(|namespace| api.service.function_set(namespace));
-    Json(FunctionList::of(set.unwrap_or(FunctionSet::All)))
+    Json(FunctionList::new(set.unwrap_or(FunctionSet::All)))
 }
 
 /// Returns what `quipu explain` shows for a formula. A refused formula is a successful response too.
@@ -116,6 +116,6 @@ async fn check(
     Extension(caller): Extension<Caller>,
     JsonBody(mut request, ..): JsonBody<CheckRequest>,
 ) -> Result<Json<CheckAnswer>, Refusal> {
-    callers::place(&caller, &mut request.namespace)?;
+    callers::assign_namespace(&caller, &mut request.namespace)?;
     Ok(Json(api.service.check(&caller, request).await?))
 }

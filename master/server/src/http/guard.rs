@@ -15,6 +15,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use quipu_api::service::Code;
 use quipu_master_access::audit::{AuditEntry, AuditedSelection};
 use quipu_master_access::pool::{Permit, PermitUsage, client_of};
@@ -23,7 +24,7 @@ use quipu_spec::access::{AccessRole, Caller};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of a path's characters that go into the audit log.
@@ -48,7 +49,7 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
     let mut caller = None;
     let admitted = match client.and_then(|()| admit(api, &request, &connection, access, &mut caller)) {
         Err(refusal) if matches!(found, Lookup::Endpoint(_)) && may_be_newer(api.relay.as_ref(), &refusal) => {
-            stranger(api, &connection)
+            anonymous_permit(api, &connection)
         }
         admitted => admitted,
     };
@@ -61,9 +62,9 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
                 }
                 let answer = AssertUnwindSafe(next.run(request)).catch_unwind();
                 let (answer, in_use) = match &permits {
-                    RequestPermits::Stranger(place) => tokio::select! {
+                    RequestPermits::Anonymous(permit) => tokio::select! {
                         answer = answer => (answer, None),
-                        () = place.usage().evicted().cancelled() => (Ok(crowded_out().into_response()), None),
+                        () = permit.usage().evicted().cancelled() => (Ok(crowded_out().into_response()), None),
                     },
                     RequestPermits::None => (answer.await, None),
                     // Only an authenticated request marks its connection as in use.
@@ -172,7 +173,7 @@ impl Clients {
     /// Counts another request of this client. Returns `None` if the client already has `max`.
     fn enter(&self, peer: IpAddr, max: usize) -> Option<ClientPermit<'_>> {
         let client = client_of(peer);
-        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.0.lock();
         let count = clients.entry(client).or_default();
         if *count >= max {
             return None;
@@ -189,7 +190,7 @@ struct ClientPermit<'a> {
 
 impl Drop for ClientPermit<'_> {
     fn drop(&mut self) {
-        let mut clients = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.0.lock();
         if let Some(count) = clients.get_mut(&self.client) {
             *count -= 1;
             if *count == 0 {
@@ -204,7 +205,7 @@ enum RequestPermits<'a> {
     /// A probe, which is answered immediately and needs no permit.
     None,
     /// A request without a token, which the next such request may evict.
-    Stranger(Permit<Option<IpAddr>, ()>),
+    Anonymous(Permit<Option<IpAddr>, ()>),
     /// An authenticated request, counted among those in flight.
     InFlight { _total: tokio::sync::SemaphorePermit<'a>, _client: Option<ClientPermit<'a>> },
 }
@@ -235,7 +236,7 @@ fn admit<'a>(
     match access {
         // A request without a body is answered immediately.
         Access::Probe if matches!(*request.method(), Method::GET | Method::HEAD) => Ok(RequestPermits::None),
-        Access::Probe | Access::Anonymous => stranger(api, connection),
+        Access::Probe | Access::Anonymous => anonymous_permit(api, connection),
         Access::Role(_) | Access::OperateNamespace => {
             let known = callers::authenticate(api, request.method(), request.headers())?;
             let caller = caller.insert(check_current(api.relay.as_ref(), known)?);
@@ -250,9 +251,9 @@ fn admit<'a>(
     }
 }
 
-fn stranger<'a>(api: &Api, connection: &Connection) -> Result<RequestPermits<'a>, Refusal> {
-    let place = api.strangers.acquire(&connection.peer.map(client_of), &(), Claim::Renewal);
-    place.map(RequestPermits::Stranger).ok_or_else(crowded_out)
+fn anonymous_permit<'a>(api: &Api, connection: &Connection) -> Result<RequestPermits<'a>, Refusal> {
+    let permit = api.anonymous_permits.acquire(&connection.peer.map(client_of), &(), Claim::Renewal);
+    permit.map(RequestPermits::Anonymous).ok_or_else(crowded_out)
 }
 
 /// Returns whether the caller is an operator of all namespaces.
@@ -360,7 +361,7 @@ mod tests {
         assert!(clients.enter(ip("192.0.2.2"), 1).is_some());
         drop(first);
         assert!(clients.enter(ip("192.0.2.1"), 1).is_some());
-        assert!(clients.0.lock().unwrap().is_empty());
+        assert!(clients.0.lock().is_empty());
     }
 
     #[test]

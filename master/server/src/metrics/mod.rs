@@ -10,8 +10,10 @@
 mod http;
 mod process;
 
-pub use http::{HttpMetrics, Open, StreamsCollector, UNMATCHED_ROUTE};
+pub use http::{HttpMetrics, Open};
+pub(crate) use http::{StreamsCollector, UNMATCHED_ROUTE};
 
+use parking_lot::RwLock;
 use process::ProcessCollector;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{prometheus_text, text};
@@ -19,17 +21,16 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use quipu_master_core::metrics::DispatchMetrics;
 use quipu_master_store::metrics::StoreMetrics;
-use std::sync::{PoisonError, RwLock};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exposition {
+pub(crate) enum Exposition {
     OpenMetrics,
     /// The Prometheus text format 0.0.4.
     Prometheus,
 }
 
 impl Exposition {
-    pub fn media_type(self) -> &'static str {
+    pub(crate) fn media_type(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
             Self::Prometheus => prometheus_text::CONTENT_TYPE,
@@ -50,7 +51,7 @@ impl Default for Metrics {
         let (dispatch, store, http) = Default::default();
         let metrics = Self { dispatch, store, http, registry: RwLock::default() };
         {
-            let mut registry = metrics.registry.write().unwrap_or_else(PoisonError::into_inner);
+            let mut registry = metrics.registry.write();
             let build = [
                 ("version", env!("CARGO_PKG_VERSION").to_owned()),
                 ("protocol", quipu_net::PROTOCOL_VERSION.to_string()),
@@ -69,12 +70,12 @@ impl Default for Metrics {
 impl Metrics {
     /// Adds a collector that runs at each scrape. It must not block for long, and must not scrape.
     pub fn add(&self, collector: impl Collector) {
-        self.registry.write().unwrap_or_else(PoisonError::into_inner).register_collector(Box::new(collector));
+        self.registry.write().register_collector(Box::new(collector));
     }
 
     /// Encodes all metrics as text. Returns `None` if a collector failed.
-    pub fn encode(&self, exposition: Exposition) -> Option<String> {
-        let registry = self.registry.read().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn encode(&self, exposition: Exposition) -> Option<String> {
+        let registry = self.registry.read();
         let mut out = String::new();
         let written = match exposition {
             Exposition::OpenMetrics => text::encode(&mut out, &registry),

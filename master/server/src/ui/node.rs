@@ -1,4 +1,4 @@
-//! The page of a node: its facts, its attempts, and a button to drain it.
+//! The page of a node: its properties, its attempts, and a button to drain it.
 
 use super::layout::{self, Frame, Section};
 use super::{Ui, UiState, Who, format, icons, overview, timeline, words};
@@ -33,7 +33,7 @@ pub(super) async fn page(
             let content = content(&node, parts);
             layout::page(&frame, &content)
         }
-        Err(error) => layout::trouble(&frame, &error),
+        Err(error) => layout::error_page(&frame, &error),
     }
 }
 

@@ -4,7 +4,7 @@ use super::*;
 use quipu_api::service::{JobState, QueueService, SubmitRequest};
 use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::job::{JobKind, JobSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -17,9 +17,9 @@ async fn answer(listener: &TcpListener, status: &str) -> String {
     let (mut socket, _) = timeout(DEADLINE, listener.accept()).await.expect("a call comes").unwrap();
     let (mut text, mut whole) = (Vec::new(), None);
     while whole.is_none_or(|whole| text.len() < whole) {
-        assert_ne!(socket.read_buf(&mut text).await.unwrap(), 0, "it is whole");
-        let said = String::from_utf8_lossy(&text);
-        whole = said.split_once("\r\n\r\n").map(|(head, _)| {
+        assert_ne!(socket.read_buf(&mut text).await.unwrap(), 0, "it is complete");
+        let received = String::from_utf8_lossy(&text);
+        whole = received.split_once("\r\n\r\n").map(|(head, _)| {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
             head.len() + 4 + length.parse::<usize>().unwrap()
         });
@@ -35,7 +35,7 @@ async fn webhook_is_retried_until_delivered() {
     quipu_net::trust::install_crypto_provider();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hosts = Arc::new(WebhookHosts::new(&["127.0.0.1".into()]));
-    let mut admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedFolders::Any);
+    let mut admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedDirs::Any);
     admission.webhooks = Arc::clone(&hosts);
     let (_master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await.unwrap();
     for notify in [Some(format!("http://{}/hook", listener.local_addr().unwrap())), None] {
@@ -60,16 +60,16 @@ async fn webhook_is_retried_until_delivered() {
     };
     let counts = Arc::clone(&notifier.counts);
     let running = tokio::spawn(notifier.run());
-    assert!(timeout(2 * PERIOD, listener.accept()).await.is_err(), "who does not lead calls nobody");
+    assert!(timeout(2 * PERIOD, listener.accept()).await.is_err(), "a follower calls no webhook");
     lead.send_replace(Lead::Here { term: 7 });
     // A redirect is not followed, and a failure is tried again.
     answer(&listener, "307 Temporary Redirect").await;
     let call = answer(&listener, "204 No Content").await;
     assert!(call.starts_with("POST /hook HTTP/1.1"), "{call}");
     let (head, body) = call.split_once("\r\n\r\n").unwrap();
-    let told: serde_json::Value = serde_json::from_str(body).unwrap();
+    let payload: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(
-        (&told["event"], &told["job"]["id"], &told["job"]["state"], &told["term"]),
+        (&payload["event"], &payload["job"]["id"], &payload["job"]["state"], &payload["term"]),
         (&"job_ended".into(), &1.into(), &"succeeded".into(), &7.into())
     );
     let signature = head.lines().find_map(|line| line.strip_prefix("quipu-signature: t=")).unwrap();
@@ -80,7 +80,7 @@ async fn webhook_is_retried_until_delivered() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, dropped).await.expect("it is told once");
+    timeout(DEADLINE, dropped).await.expect("the notice is dropped");
     assert_eq!((counts.failed.load(Ordering::Relaxed), counts.delivered.load(Ordering::Relaxed)), (1, 1));
     running.abort();
 }

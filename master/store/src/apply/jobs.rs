@@ -3,9 +3,10 @@
 use super::{Applier, dependencies, idempotency, schedules, shards};
 use crate::StoreError;
 use crate::command::{CommandOutcome, Conclusion, NewJob};
+use crate::progress::Progress;
 use crate::record::{
-    ErrorRecord, JobRecord, KeyRecord, NoticeRecord, OutputState, PAUSED_QUEUE_KEY, Progress, ResultHead, ShardRecord,
-    Table, TotalsLink, VerifiedRecord, encode, job_key, pair_key, planned_spec_key,
+    ErrorRecord, JobRecord, KeyRecord, NoticeRecord, OutputState, PAUSED_QUEUE_KEY, ResultHead, ShardRecord, Table,
+    TotalsLink, VerifiedRecord, encode, job_key, pair_key, planned_spec_key,
 };
 use bytes::Bytes;
 use quipu_api::service::JobState;
@@ -116,14 +117,14 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     };
     let key = job_key(end.job);
     let progress: Progress = applier.read(Table::Progress, &key)?.unwrap_or_default();
-    if progress.unmerged > 0 || progress.runs.is_some() || matches!(end.result, None | Some(ResultHead::Pieces(_))) {
+    if progress.unmerged > 0 || progress.runs.is_some() || matches!(end.result, None | Some(ResultHead::Chunks(_))) {
         // The result is in the conclusion, or there is none.
         shards::remove_shards(applier, end.job)?;
     }
-    if let Some(ResultHead::Pieces(pieces)) = &end.result {
-        for (piece, row) in pieces.iter().zip(0..) {
-            let record = ShardRecord { shard: ShardId(0), rows: 1, output: piece.output.clone(), made_by: None };
-            shards::put_output(applier, end.job, row, &record, piece.place);
+    if let Some(ResultHead::Chunks(chunks)) = &end.result {
+        for (chunk, row) in chunks.iter().zip(0..) {
+            let record = ShardRecord { shard: ShardId(0), rows: 1, output: chunk.output.clone(), made_by: None };
+            shards::put_output(applier, end.job, row, &record, chunk.spool);
         }
     }
     applier.draft.remove(Table::Progress, &key);
@@ -145,7 +146,9 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
         applier.draft.put(Table::Results, &key, encode(&result));
     }
     let succeeded = end.state == JobState::Succeeded;
-    record.output.take_if(|_| succeeded);
+    if succeeded {
+        record.output = None;
+    }
     if let Some(verified) = end.verified {
         let count = |record: &mut JobRecord| {
             let counts = record.verified.get_or_insert_default();

@@ -33,7 +33,7 @@ struct IndexedJob {
     is_stage: bool,
 }
 
-/// The facts of an active job that its namespace counts.
+/// The attributes of an active job that enter its namespace's counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ActiveJob {
     priority: i8,
@@ -93,7 +93,7 @@ struct IndexedNamespace {
     queue: NamespaceQueue,
     /// Jobs that are being submitted.
     arriving: usize,
-    /// The opener whose limit the open namespace counts against, if any.
+    /// The token whose limit on open namespaces this namespace counts against, if any.
     opened_by: Option<Opener>,
 }
 
@@ -103,7 +103,7 @@ impl IndexedNamespace {
     }
 }
 
-/// The opener of a namespace that is not named in the configuration.
+/// The token that is charged for opening a namespace that the configuration does not name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Opener {
     /// The cluster's own token, schedules and retries together.
@@ -120,7 +120,7 @@ impl Opener {
         }
     }
 
-    fn of(number: u64) -> Self {
+    fn from_number(number: u64) -> Self {
         if number == 0 { Self::Cluster } else { Self::Token(TokenId(number)) }
     }
 }
@@ -131,7 +131,7 @@ struct NamespaceQueue {
     /// Queued jobs in the order in which they are served: highest priority, then oldest.
     queued: BTreeSet<(i16, JobId)>,
     /// Number of active jobs per priority key.
-    active_of: BTreeMap<i16, usize>,
+    active_by_priority: BTreeMap<i16, usize>,
     active: usize,
     /// Number of paused active jobs. They yield their turns to other jobs, but stay in memory.
     paused: usize,
@@ -150,7 +150,7 @@ impl NamespaceQueue {
             change(&mut self.paused);
         } else {
             change(&mut self.active);
-            change(self.active_of.entry(queue_key(job.priority)).or_default());
+            change(self.active_by_priority.entry(queue_key(job.priority)).or_default());
         }
         self.active_bytes = if is_there { self.active_bytes + bytes } else { self.active_bytes.saturating_sub(bytes) };
     }
@@ -160,7 +160,7 @@ impl NamespaceQueue {
     /// priorities cannot activate jobs without bound.
     fn rank(&self) -> Option<usize> {
         let &(key, _) = self.queued.first()?;
-        let as_important: usize = self.active_of.range(..=key).map(|(_, count)| count).sum();
+        let as_important: usize = self.active_by_priority.range(..=key).map(|(_, count)| count).sum();
         Some(as_important.max(self.active / ACTIVE_FACTOR))
     }
 }
@@ -174,7 +174,7 @@ const ACTIVE_BYTES_MAX: u64 = 32 << 20;
 /// further job is activated.
 const ACTIVE_PAUSED_MIN: usize = 16;
 
-/// The facts of every job, and the orders in which they are needed.
+/// A summary of every job, with indexes by priority, due time, deadline and retention.
 #[derive(Debug, Default)]
 pub struct Index {
     jobs: BTreeMap<JobId, IndexedJob>,
@@ -199,7 +199,7 @@ pub struct Index {
     uploads: BTreeMap<JobId, Arc<str>>,
     /// Jobs whose record has an [`OutputState`].
     with_output: BTreeSet<JobId>,
-    /// Maps a job to the job whose results it has yet to bind.
+    /// Maps a waiting job to the job that computes its totals.
     awaited_totals: BTreeMap<JobId, JobId>,
     /// Jobs of schedules that have not ended.
     unfinished_runs: BTreeSet<(ScheduleId, JobId)>,
@@ -248,11 +248,11 @@ impl Index {
             }
             if let (Some(upload), Some(old)) = (self.uploads.remove(&job), before) {
                 for digest in upload.split(' ') {
-                    let use_of = (Arc::from(digest), old.namespace);
-                    if let Some(uses) = self.upload_uses.get_mut(&use_of) {
+                    let upload_key = (Arc::from(digest), old.namespace);
+                    if let Some(uses) = self.upload_uses.get_mut(&upload_key) {
                         *uses -= 1;
                         if *uses == 0 {
-                            self.upload_uses.remove(&use_of);
+                            self.upload_uses.remove(&upload_key);
                         }
                     }
                 }
@@ -301,7 +301,7 @@ impl Index {
             is_stage: matches!(record.totals, Some(TotalsLink::ComputesFor(_))),
         };
         // After a restart, this reopens the namespaces that were open before.
-        let opener = if indexed.state.is_final() { None } else { record.opened_by.map(Opener::of) };
+        let opener = if indexed.state.is_final() { None } else { record.opened_by.map(Opener::from_number) };
         self.open_namespace(indexed.namespace, opener);
         let counts = &mut self.namespaces[indexed.namespace as usize].counts;
         counts.count(before.map(|indexed| indexed.state), indexed.state);
@@ -344,16 +344,16 @@ impl Index {
 
     /// Returns the number of a namespace, assigning one if necessary.
     fn namespace_number(&mut self, namespace: &Namespace) -> u32 {
-        if let Some(place) = self.namespace_numbers.get(namespace) {
-            return *place;
+        if let Some(number) = self.namespace_numbers.get(namespace) {
+            return *number;
         }
-        let place = self.free_numbers.pop().unwrap_or_else(|| {
+        let number = self.free_numbers.pop().unwrap_or_else(|| {
             self.namespaces.push(IndexedNamespace::default());
             self.namespaces.len() as u32 - 1
         });
-        self.namespaces[place as usize] = IndexedNamespace { name: namespace.clone(), ..Default::default() };
-        self.namespace_numbers.insert(namespace.clone(), place);
-        place
+        self.namespaces[number as usize] = IndexedNamespace { name: namespace.clone(), ..Default::default() };
+        self.namespace_numbers.insert(namespace.clone(), number);
+        number
     }
 
     /// Charges a namespace to `opener`, unless it is already open.
@@ -464,8 +464,8 @@ impl Index {
         let namespace = namespaces.find(|namespace| {
             let queue = &self.namespaces[*namespace as usize].queue;
             let bytes = queue.queued.first().map_or(0, |(_, job)| self.spec_bytes(*job));
-            let has_room = queue.active + queue.paused == 0 || queue.active_bytes + bytes <= bytes_max;
-            has_room
+            let has_capacity = queue.active + queue.paused == 0 || queue.active_bytes + bytes <= bytes_max;
+            has_capacity
                 && queue.paused < (active_max / sharing).max(ACTIVE_PAUSED_MIN)
                 && !self.paused_namespaces.contains(&self.namespaces[*namespace as usize].name)
         })?;
@@ -572,7 +572,7 @@ impl Index {
         self.with_output.iter().copied().collect()
     }
 
-    /// Returns the job whose results this one has yet to bind.
+    /// Returns the job that computes the totals for which `job` waits.
     pub fn awaited_totals(&self, job: JobId) -> Option<JobId> {
         self.awaited_totals.get(&job).copied()
     }
@@ -592,7 +592,7 @@ impl Index {
         self.active.len()
     }
 
-    /// Returns how many jobs of its namespace precede this one, and the first `named_max` of them with their
+    /// Returns how many queued jobs of the same namespace precede `job`, and the first `named_max` of them with their
     /// priorities.
     pub fn ahead_of(&self, job: JobId, named_max: usize) -> (usize, Vec<(JobId, i8)>) {
         let Some(indexed) = self.jobs.get(&job) else { return (0, Vec::new()) };
@@ -620,9 +620,9 @@ impl Index {
         backwards: bool,
         namespace: Option<&Namespace>,
     ) -> Box<dyn Iterator<Item = (JobId, JobState)> + 'a> {
-        let place = namespace.map(|namespace| self.namespace_numbers.get(namespace).copied());
+        let number = namespace.map(|namespace| self.namespace_numbers.get(namespace).copied());
         let item = move |(job, indexed): (&JobId, &IndexedJob)| {
-            let is_in_namespace = place.is_none_or(|place| place == Some(indexed.namespace));
+            let is_in_namespace = number.is_none_or(|number| number == Some(indexed.namespace));
             (is_in_namespace && !indexed.is_stage).then_some((*job, indexed.state))
         };
         match (after, backwards) {
@@ -677,8 +677,8 @@ impl Index {
     }
 
     pub fn usage(&self, namespace: &Namespace) -> Usage {
-        let place = self.namespace_numbers.get(namespace);
-        place.map_or_else(Usage::default, |place| self.namespaces[*place as usize].usage.clone())
+        let number = self.namespace_numbers.get(namespace);
+        number.map_or_else(Usage::default, |number| self.namespaces[*number as usize].usage.clone())
     }
 
     pub fn namespace_of(&self, job: JobId) -> Option<Namespace> {
@@ -690,7 +690,7 @@ impl Index {
     pub fn used_uploads(&self) -> Vec<(String, Namespace)> {
         self.upload_uses
             .keys()
-            .map(|(digest, place)| (digest.to_string(), self.namespaces[*place as usize].name.clone()))
+            .map(|(digest, number)| (digest.to_string(), self.namespaces[*number as usize].name.clone()))
             .collect()
     }
 
@@ -700,14 +700,14 @@ impl Index {
     }
 
     pub fn arriving_at(&self, namespace: &Namespace) -> usize {
-        let place = self.namespace_numbers.get(namespace);
-        place.map_or(0, |place| self.namespaces[*place as usize].arriving)
+        let number = self.namespace_numbers.get(namespace);
+        number.map_or(0, |number| self.namespaces[*number as usize].arriving)
     }
 
     /// Returns whether a namespace has jobs that have not ended, or that are being submitted.
     pub fn is_open(&self, namespace: &Namespace) -> bool {
-        let place = self.namespace_numbers.get(namespace);
-        place.is_some_and(|place| self.namespaces[*place as usize].is_open())
+        let number = self.namespace_numbers.get(namespace);
+        number.is_some_and(|number| self.namespaces[*number as usize].is_open())
     }
 
     /// Returns the number of open namespaces charged to `opener`, and the total for all openers.
@@ -775,7 +775,7 @@ impl Index {
     pub fn uses_upload(&self, digest: &str, namespace: Option<&Namespace>) -> bool {
         let digest: Arc<str> = digest.into();
         match namespace.map(|namespace| self.namespace_numbers.get(namespace)) {
-            Some(Some(place)) => self.upload_uses.contains_key(&(digest, *place)),
+            Some(Some(number)) => self.upload_uses.contains_key(&(digest, *number)),
             Some(None) => false,
             None => self.upload_uses.range((Arc::clone(&digest), 0)..=(digest, u32::MAX)).next().is_some(),
         }
@@ -824,7 +824,7 @@ mod tests {
         );
         index.apply(JobId(4), Some(&record(JobState::Queued, 1)));
         assert_eq!(index.activate_next(2), Some(JobId(4)));
-        assert_eq!(index.activate_next(2), None, "the places of the others are taken still");
+        assert_eq!(index.activate_next(2), None, "the other jobs are still active");
         index.apply(JobId(1), Some(&record(JobState::Succeeded, 0)));
         index.apply(JobId(4), Some(&record(JobState::Failed, 1)));
         assert_eq!(index.activate_next(2), Some(JobId(3)));
@@ -855,7 +855,7 @@ mod tests {
         }
         assert_eq!(index.active_count(), ACTIVE_PAUSED_MIN);
         pause(&mut index, 1, false);
-        assert_eq!(index.activate_next(1), None, "the first one has its place again");
+        assert_eq!(index.activate_next(1), None, "the resumed job counts as active again");
         index.apply(JobId(1), Some(&record(JobState::Succeeded, 0)));
         assert!(index.activate_next(1).is_some());
     }
@@ -899,7 +899,7 @@ mod tests {
         for job in [5, 6, 8, 10] {
             put(&mut index, job, JobState::Succeeded, 0, &[]);
         }
-        assert!(index.named_limits.is_empty(), "nothing is left of them");
+        assert!(index.named_limits.is_empty(), "no limit is left");
     }
 
     #[test]
@@ -930,7 +930,7 @@ mod tests {
             add(&mut index, job, JobState::Queued, 12 << 20, "large");
         }
         assert_eq!([index.activate_next(10), index.activate_next(10)], [Some(JobId(1)), Some(JobId(2))]);
-        assert_eq!(index.activate_next(10), None, "a third one would take too much");
+        assert_eq!(index.activate_next(10), None, "a third spec exceeds the byte limit");
         add(&mut index, 4, JobState::Queued, 100, "small");
         assert_eq!([index.activate_next(10), index.activate_next(10)], [Some(JobId(4)), None]);
         for job in [1, 2] {
@@ -954,9 +954,9 @@ mod tests {
             std::iter::from_fn(|| index.activate_next(10)).map(|job| job.0).collect()
         };
         queue(&mut index, 0..1_000, &greedy, 100);
-        assert_eq!(served(&mut index).len(), 10, "one that is alone has all of it");
+        assert_eq!(served(&mut index).len(), 10, "a lone namespace gets the whole limit");
         queue(&mut index, 1_000..1_020, &small, 0);
-        assert_eq!(served(&mut index), (1_000..1_005).collect::<Vec<_>>(), "equal parts");
+        assert_eq!(served(&mut index), (1_000..1_005).collect::<Vec<_>>(), "namespaces get equal shares");
         // Even after one of its jobs ends, the greedy namespace is over its share.
         index.apply(JobId(1_000), Some(&record(JobState::Succeeded, 0)));
         index.apply(JobId(0), Some(&record(JobState::Succeeded, 100)));
@@ -989,7 +989,7 @@ mod tests {
         ended.ended_at_ms = Some(100);
         index.apply(JobId(1), Some(&ended));
         assert_eq!((index.outdated(1_099, 9, 9).len(), index.outdated(1_100, 9, 9)), (0, vec![JobId(1)]));
-        assert_eq!(index.outdated(0, 0, 9), [JobId(1)], "over the number");
+        assert_eq!(index.outdated(0, 0, 9), [JobId(1)], "over the limit on kept jobs");
         index.apply(JobId(1), None);
         assert_eq!((index.pending_count(), index.pending_bytes(), index.next_due_ms()), (0, 0, None));
     }
@@ -1052,7 +1052,7 @@ mod tests {
         index.apply(JobId(1), Some(&job));
         assert_eq!((index.opened(token), index.is_open(&name), index.counts().count()), ((0, 0), false, 1));
         index.expect(&name, 1, None);
-        assert_eq!(index.opened(token), (0, 0), "one that has a name counts against nobody");
+        assert_eq!(index.opened(token), (0, 0), "a configured namespace is not charged");
         let found = JobRecord { opened_by: Some(token.number()), ..job.clone() };
         let mut later = Index::new(1_000);
         later.apply(JobId(1), Some(&found));
@@ -1068,22 +1068,22 @@ mod tests {
             index.expect(&name, 1, Some(token));
             index.arrived(&name, 1);
         }
-        assert_eq!((index.namespaces.len(), index.namespace_numbers.len()), (1, 0), "places are used again");
+        assert_eq!((index.namespaces.len(), index.namespace_numbers.len()), (1, 0), "namespace numbers are reused");
     }
 
     #[test]
     fn branching_retries_share_one_chain() {
         let mut index = index(&[(1, 0), (2, 0)]);
-        let retry = |index: &mut Index, job: u64, of: u64, after: &[u64]| {
+        let retry = |index: &mut Index, job: u64, original: u64, after: &[u64]| {
             let mut again = record(JobState::Queued, 0);
-            again.fixed.retry_of = Some(JobId(of));
+            again.fixed.retry_of = Some(JobId(original));
             again.fixed.after =
                 after.iter().map(|job| Dependency { job: JobId(*job), on: Default::default() }).collect();
             index.apply(JobId(job), Some(&again));
         };
         // 1 was tried again as 3 and as 5, and 3 as 6.
-        for (job, of) in [(3, 1), (5, 1), (6, 3)] {
-            retry(&mut index, job, of, &[]);
+        for (job, original) in [(3, 1), (5, 1), (6, 3)] {
+            retry(&mut index, job, original, &[]);
         }
         assert!([1, 3, 5, 6].iter().all(|job| index.first_try(JobId(*job)) == JobId(1)));
         let after = |index: &Index, jobs: &[u64]| {
@@ -1091,16 +1091,16 @@ mod tests {
             index.move_to_last_tries(&mut after);
             after.iter().map(|other| other.job.0).collect::<Vec<_>>()
         };
-        assert_eq!(after(&index, &[1, 2, 99]), [6, 2], "what is forgotten counts as ended");
+        assert_eq!(after(&index, &[1, 2, 99]), [6, 2], "a forgotten job counts as ended");
         retry(&mut index, 7, 2, &[3]);
-        for (job, of) in [(8, 6), (9, 7)] {
-            let recheck = Some(RecheckRecord { job: JobId(of), permille: None, key: 0 });
+        for (job, original) in [(8, 6), (9, 7)] {
+            let recheck = Some(RecheckRecord { job: JobId(original), permille: None, key: 0 });
             let mut verification = record(JobState::Failed, 0);
             verification.verified = Some(VerifiedRecord { recheck, ..VerifiedRecord::default() });
-            verification.fixed.retry_of = Some(JobId(of));
+            verification.fixed.retry_of = Some(JobId(original));
             index.apply(JobId(job), Some(&verification));
         }
-        assert_eq!(after(&index, &[1]), [6], "a verification is no try");
+        assert_eq!(after(&index, &[1]), [6], "a verification is not a retry");
         assert_eq!(index.waiters_after(JobId(5)), [(JobId(2), JobId(7))]);
         index.apply(JobId(6), None);
         assert_eq!(after(&index, &[3]), [5]);

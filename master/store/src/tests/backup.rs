@@ -3,8 +3,9 @@
 use super::*;
 use crate::backup::{export, import};
 use crate::kv::Writes;
+use crate::progress::Progress;
 use crate::reads::Reads;
-use crate::record::{META_KEY, Progress, Table, encode, job_key, pair_key};
+use crate::record::{META_KEY, Table, encode, job_key, pair_key};
 use crate::verify::{compact, stats, verify};
 use crate::{Layout, StoreError};
 use std::collections::BTreeMap;
@@ -21,8 +22,8 @@ fn real_job(key: Option<&str>) -> NewJob {
 /// Returns a data directory with every kind of record. Job 1 has its rows in a file, job 2 in the store, job 3 is
 /// running with a partial and reads an upload, job 4 waits for it, and job 5 was cancelled. There is also a schedule.
 fn full() -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().expect("folder");
-    let data_dir = folder.path().join("data");
+    let dir = tmpfs_dir();
+    let data_dir = dir.path().join("data");
     let store = open(&data_dir);
     let epoch = lead(&store);
     let layout = Layout::new(&data_dir);
@@ -57,7 +58,7 @@ fn full() -> (tempfile::TempDir, PathBuf) {
     decide(&store, vec![conclude(5, epoch, JobState::Cancelled)]);
     let spec = Bytes::from(format!(r#"{{"cron":"@daily","job":{SPEC}}}"#));
     decide(&store, vec![Command::AddSchedule { spec, key: Some(("daily".into(), [3; 32])) }]);
-    (folder, data_dir)
+    (dir, data_dir)
 }
 
 type Everything = BTreeMap<(&'static str, Vec<u8>), Vec<u8>>;
@@ -74,8 +75,8 @@ fn everything(data_dir: &Path) -> Everything {
         opened.kv().scan(table, &[], &[0xff; 300], each).expect("read");
     }
     let layout = Layout::new(data_dir);
-    for (name, folder) in [("results of", layout.results()), ("uploads of", layout.uploads())] {
-        for file in fs::read_dir(folder).expect("folder") {
+    for (name, dir) in [("results of", layout.results()), ("uploads of", layout.uploads())] {
+        for file in fs::read_dir(dir).expect("a directory") {
             let path = file.expect("entry").path();
             let key = path.file_name().expect("a name").to_string_lossy().into_owned().into_bytes();
             all.insert((name, key), fs::read(path).expect("read"));
@@ -99,7 +100,7 @@ fn problems(data_dir: &Path) -> Vec<String> {
 
 #[test]
 fn intact_store_has_no_problems() {
-    let (_folder, data_dir) = full();
+    let (_dir, data_dir) = full();
     let report = verify(&data_dir, false).expect("read");
     assert_eq!(report.problems, [""; 0]);
     let jobs = [("cancelled", 1), ("queued", 1), ("succeeded", 2), ("waiting", 1)];
@@ -107,7 +108,7 @@ fn intact_store_has_no_problems() {
     assert_eq!((report.schedules, report.shards, report.keys, report.uploads), (1, 4, 3, 1));
     assert_eq!((report.result_bytes, report.lost), (14_000, 0));
     assert_eq!((report.last_applied, report.epoch), (report.acknowledged, 1));
-    assert_eq!(stats(&data_dir).expect("read"), report, "counting is part of it");
+    assert_eq!(stats(&data_dir).expect("read"), report, "stats match the verification");
 }
 
 #[test]
@@ -169,17 +170,17 @@ fn each_kind_of_damage_is_reported() {
             "idempotency key \"daily\" belongs to nothing",
         ),
     ];
-    for (damage, told) in damages {
-        let (_folder, data_dir) = full();
+    for (damage, expected) in damages {
+        let (_dir, data_dir) = full();
         damage(&data_dir);
         let problems = problems(&data_dir);
-        assert!(problems.iter().any(|problem| problem.contains(told)), "{told}: {problems:?}");
+        assert!(problems.iter().any(|problem| problem.contains(expected)), "{expected}: {problems:?}");
     }
 }
 
 #[test]
 fn compaction_preserves_contents() {
-    let (_folder, data_dir) = full();
+    let (_dir, data_dir) = full();
     let before = everything(&data_dir);
     let done = compact(&data_dir).expect("compacted");
     assert!(done.bytes_before > 0 && done.bytes_after > 0, "{done:?}");
@@ -189,31 +190,31 @@ fn compaction_preserves_contents() {
 
 #[test]
 fn restore_keeps_contents_under_new_id() {
-    let (folder, data_dir) = full();
-    let (file, restored) = (folder.path().join("backup.tar"), folder.path().join("restored"));
+    let (dir, data_dir) = full();
+    let (file, restored) = (dir.path().join("backup.tar"), dir.path().join("restored"));
     let exported = export(&data_dir, &file).expect("exported");
     assert_eq!(import(&file, &restored).expect("imported"), exported);
     assert_eq!((exported.files, everything(&restored)), (2, everything(&data_dir)));
     let (old, new) = (verify(&data_dir, false).expect("read"), verify(&restored, false).expect("read"));
-    assert_ne!(old.store, new.store, "leases of the one are not leases of the other");
+    assert_ne!(old.store, new.store, "the new id invalidates old leases");
     assert_eq!((new.problem_count, new.last_applied, new.acknowledged), (0, old.last_applied, old.last_applied));
     assert!(matches!(export(&data_dir, &file), Err(StoreError::Exists { .. })), "nothing is overwritten");
     let left: Vec<_> =
-        fs::read_dir(folder.path()).expect("folder").map(|file| file.expect("entry").file_name()).collect();
+        fs::read_dir(dir.path()).expect("a directory").map(|file| file.expect("entry").file_name()).collect();
     assert_eq!(left.len(), 3, "no temporary file is left: {left:?}");
 }
 
 #[test]
 fn damaged_backup_imports_nothing() {
-    let (folder, data_dir) = full();
-    let file = folder.path().join("backup.tar");
+    let (dir, data_dir) = full();
+    let file = dir.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
     let (bytes, before) = (fs::read(&file).expect("read"), everything(&data_dir));
-    let (bad, target) = (folder.path().join("bad.tar"), folder.path().join("target"));
+    let (bad, target) = (dir.path().join("bad.tar"), dir.path().join("target"));
     let mut refused = 0;
     // Flip bits throughout the archive. A flip in padding may go undetected, but then nothing may be missing.
-    let places: Vec<usize> = (0..bytes.len()).step_by(bytes.len() / 11).collect();
-    for at in &places {
+    let offsets: Vec<usize> = (0..bytes.len()).step_by(bytes.len() / 11).collect();
+    for at in &offsets {
         let mut damaged = bytes.clone();
         damaged[*at] ^= 0x40;
         fs::write(&bad, damaged).expect("written");
@@ -229,7 +230,7 @@ fn damaged_backup_imports_nothing() {
             }
         }
     }
-    assert!(refused * 3 > places.len(), "{refused} of {}", places.len());
+    assert!(refused * 3 > offsets.len(), "{refused} of {}", offsets.len());
     for len in (0..bytes.len() - 2048).step_by(bytes.len() / 4) {
         fs::write(&bad, &bytes[..len]).expect("cut");
         let error = import(&bad, &target).expect_err("refused");
@@ -240,66 +241,64 @@ fn damaged_backup_imports_nothing() {
 
 #[test]
 fn import_refuses_used_directory() {
-    let (folder, data_dir) = full();
-    let file = folder.path().join("backup.tar");
+    let (dir, data_dir) = full();
+    let file = dir.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
     let before = everything(&data_dir);
     assert!(matches!(import(&file, &data_dir), Err(StoreError::Exists { .. })));
     {
         let _master = open(&data_dir);
         assert!(matches!(import(&file, &data_dir), Err(StoreError::Locked { .. })));
-        assert!(matches!(export(&data_dir, &folder.path().join("other.tar")), Err(StoreError::Locked { .. })));
+        assert!(matches!(export(&data_dir, &dir.path().join("other.tar")), Err(StoreError::Locked { .. })));
         assert!(matches!(verify(&data_dir, false), Err(StoreError::Locked { .. })));
     }
     assert_eq!(everything(&data_dir), before);
-    let results = folder.path().join("left").join("results");
-    fs::create_dir_all(&results).expect("folder");
+    let results = dir.path().join("left").join("results");
+    fs::create_dir_all(&results).expect("a directory");
     fs::write(results.join("1"), b"of another store").expect("written");
-    assert!(
-        matches!(import(&file, &folder.path().join("left")), Err(StoreError::Exists { path, .. }) if path == results)
-    );
-    assert_eq!(fs::read(results.join("1")).expect("there"), b"of another store");
+    assert!(matches!(import(&file, &dir.path().join("left")), Err(StoreError::Exists { path, .. }) if path == results));
+    assert_eq!(fs::read(results.join("1")).expect("exists"), b"of another store");
 }
 
 #[test]
 fn import_removes_leftovers_of_killed_import() {
-    let (folder, data_dir) = full();
-    let (file, target) = (folder.path().join("backup.tar"), folder.path().join("target"));
+    let (dir, data_dir) = full();
+    let (file, target) = (dir.path().join("backup.tar"), dir.path().join("target"));
     export(&data_dir, &file).expect("exported");
     fs::create_dir_all(target.join(".import-killed").join("store")).expect("left");
     assert!(matches!(verify(&target, false), Err(StoreError::Missing { .. })));
     import(&file, &target).expect("imported");
     let mut left: Vec<_> =
-        fs::read_dir(&target).expect("folder").map(|file| file.expect("entry").file_name()).collect();
+        fs::read_dir(&target).expect("a directory").map(|file| file.expect("entry").file_name()).collect();
     left.sort();
     assert_eq!(left, ["lock", "results", "store", "uploads"]);
 }
 
 #[test]
 fn missing_store_is_not_created() {
-    let folder = tempfile::tempdir().expect("folder");
-    let target = folder.path().join("backup.tar");
-    for missing in [folder.path().to_owned(), folder.path().join("missing")] {
+    let dir = tmpfs_dir();
+    let target = dir.path().join("backup.tar");
+    for missing in [dir.path().to_owned(), dir.path().join("missing")] {
         assert!(matches!(stats(&missing), Err(StoreError::Missing { .. })));
         assert!(matches!(verify(&missing, true), Err(StoreError::Missing { .. })));
         assert!(matches!(compact(&missing), Err(StoreError::Missing { .. })));
         assert!(matches!(export(&missing, &target), Err(StoreError::Missing { .. })));
     }
-    assert_eq!(fs::read_dir(folder.path()).expect("folder").count(), 0);
+    assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 0);
 }
 
 #[test]
 fn accepted_loss_gives_store_new_id() {
-    let (folder, data_dir) = full();
+    let (dir, data_dir) = full();
     let id = stats(&data_dir).expect("read").store;
     cut_journal(&data_dir);
     let report = verify(&data_dir, false).expect("read");
     assert!(report.lost > 0 && report.problems[0].contains("--accept-loss"), "{report:?}");
-    assert!(matches!(export(&data_dir, &folder.path().join("backup.tar")), Err(StoreError::Truncated { .. })));
-    assert!(verify(&data_dir, false).expect("read").lost > 0, "looking accepts nothing");
+    assert!(matches!(export(&data_dir, &dir.path().join("backup.tar")), Err(StoreError::Truncated { .. })));
+    assert!(verify(&data_dir, false).expect("read").lost > 0, "verifying does not accept the loss");
     let accepted = verify(&data_dir, true).expect("read");
     assert_eq!((accepted.lost, accepted.acknowledged), (report.lost, report.last_applied));
-    assert_ne!(accepted.store, id, "numbers may be given a second time");
+    assert_ne!(accepted.store, id, "epochs may be reused");
     let opened = Opened::on_disk(&data_dir).expect("opens again");
     assert_eq!(opened.meta.id.to_string(), accepted.store);
     assert!(opened.kv().get(Table::Meta, META_KEY).expect("read").is_some());

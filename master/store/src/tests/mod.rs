@@ -3,14 +3,14 @@
 mod appended;
 mod backup;
 mod commands;
-pub mod crash;
+pub(crate) mod crash;
 mod golden;
 mod migrate;
 mod recovery;
 
 use super::testing::{
     complete, conclude, cut_journal, decide, job_facts, job_record, journal, lead, new_job, open, start, submit,
-    waiting_job, written_len,
+    tmpfs_dir, waiting_job, written_len,
 };
 
 use super::command::{Command, CommandOutcome, Completion, Conclusion, NewJob};

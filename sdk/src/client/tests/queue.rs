@@ -1,6 +1,7 @@
 //! Tests of batches, finished jobs, schedules and an overloaded master.
 
 use super::{DEADLINE, Lose, Server, client, lossy_proxy, page, start, start_on, stub, submit_request};
+use crate::client::batch;
 use quipu_api::detail::JobTally;
 use quipu_api::service::{Code, ErrorKind, JobQuery, JobState, ScheduleChange, StatusService, SubmitRequest};
 use quipu_spec::ids::{JobId, ScheduleId};
@@ -44,8 +45,8 @@ async fn batches_are_split_by_size() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     server.master.pause_queue(true).await;
-    let requests = [3 << 20, 3 << 20, 3 << 20, 9 << 20, 10].map(|bytes| formula("1".repeat(bytes)));
-    let answers = client.submit_batch(requests.into()).await.unwrap();
+    let requests = [30 << 10, 30 << 10, 30 << 10, 90 << 10, 10].map(|bytes| formula("1".repeat(bytes)));
+    let answers = batch::submit(&client, requests.into(), 80 << 10).await.unwrap();
     assert_eq!(answers.into_iter().map(Result::unwrap).collect::<Vec<_>>(), (1..=5).map(JobId).collect::<Vec<_>>());
     assert_eq!(batches(&server), [2, 1, 1, 1]);
 }
@@ -112,11 +113,11 @@ async fn busy_master_is_retried_except_on_submit() {
     assert_eq!(timeout(DEADLINE, client.job(job)).await.unwrap().unwrap().id, job);
     assert_eq!(server.master.spy.busy_left(), 0);
     server.master.spy.set_busy(1);
-    let told = client.submit(submit_request()).await.unwrap_err();
-    assert_eq!((told.kind, told.retry_after_s), (ErrorKind::Busy, Some(0)));
+    let error = client.submit(submit_request()).await.unwrap_err();
+    assert_eq!((error.kind, error.retry_after_s), (ErrorKind::Busy, Some(0)));
     server.master.spy.set_busy(1);
-    let told = client.submit_batch(vec![submit_request()]).await.unwrap();
-    assert_eq!(told[0].as_ref().unwrap_err().retry_after_s, Some(0));
+    let answers = client.submit_batch(vec![submit_request()]).await.unwrap();
+    assert_eq!(answers[0].as_ref().unwrap_err().retry_after_s, Some(0));
 }
 
 #[tokio::test]
@@ -141,8 +142,8 @@ async fn job_filters_reach_service_intact() {
     let states = vec![JobState::Running, JobState::Failed];
     let found = client.jobs(JobQuery { states, ..query.clone() }).await.unwrap();
     assert_eq!(found.iter().map(|view| view.id).collect::<Vec<_>>(), [running]);
-    let of_schedule = JobQuery { schedule: Some(ScheduleId(1)), ..query.clone() };
-    assert!(client.jobs(of_schedule).await.unwrap().is_empty());
+    let by_schedule = JobQuery { schedule: Some(ScheduleId(1)), ..query.clone() };
+    assert!(client.jobs(by_schedule).await.unwrap().is_empty());
     assert!(client.jobs(JobQuery { name: Some("a".into()), ..query }).await.unwrap().is_empty());
 }
 

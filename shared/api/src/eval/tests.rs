@@ -96,7 +96,7 @@ fn variable_count_is_bounded() {
 fn scalars() -> impl Strategy<Value = Scalar> {
     let flat = prop_oneof![
         any::<i64>().prop_map(Scalar::Int),
-        any::<f64>().prop_filter("NaN is no equal", |x| !x.is_nan()).prop_map(Scalar::Float),
+        any::<f64>().prop_filter("NaN does not equal itself", |x| !x.is_nan()).prop_map(Scalar::Float),
         any::<bool>().prop_map(Scalar::Boolean),
         any::<String>().prop_map(Scalar::String),
         Just(Scalar::Empty),
@@ -119,7 +119,7 @@ proptest! {
 
 fn check(json: &str) -> CheckAnswer {
     let request: CheckRequest = serde_json::from_str(json).unwrap();
-    CheckAnswer::of(&request, &FormulaLimits::default())
+    CheckAnswer::new(&request, &FormulaLimits::default())
 }
 
 #[test]
@@ -145,10 +145,10 @@ fn check_agrees_with_compiled_job() {
         let limits = FormulaLimits::CEILING;
         let job = JobProgram::compile(&serde_json::from_str(&spec).unwrap(), &limits, TierChoice::Auto).unwrap();
         let request = format!(r#"{{"formula":"{formula}","types":{{"x":"int"}}}}"#);
-        let answer = CheckAnswer::of(&serde_json::from_str(&request).unwrap(), &limits);
-        let (form, _) = job.form().unwrap();
-        assert_eq!((answer.ty, answer.because), (form.result_type, form.because), "{formula}");
-        assert_eq!((answer.cost_ns_per_row, answer.typed_form), (Some(form.cost_ns), form.instructions), "{formula}");
+        let answer = CheckAnswer::new(&serde_json::from_str(&request).unwrap(), &limits);
+        let (facts, _) = job.facts().unwrap();
+        assert_eq!((answer.ty, answer.because), (facts.result_type, facts.because), "{formula}");
+        assert_eq!((answer.cost_ns_per_row, answer.typed_form), (Some(facts.cost_ns), facts.instructions), "{formula}");
         assert_eq!(answer.notes, job.notes(), "{formula}");
     }
 }
@@ -185,13 +185,14 @@ fn check_reports_error_positions() {
         (false, "unexpected_end", Some(4), Some(0))
     );
     let answer = check(r#"{"formula":"(\"é\" * a) + foo(1) + floor(2, 3)"}"#);
-    let places: Vec<_> = answer.errors.iter().map(|error| (error.code.as_str(), error.column, error.length)).collect();
+    let positions: Vec<_> =
+        answer.errors.iter().map(|error| (error.code.as_str(), error.column, error.length)).collect();
     let wanted = [
         ("wrong_type", Some(6), Some(1)),
         ("unknown_function", Some(13), Some(3)),
         ("wrong_argument_count", Some(22), Some(5)),
     ];
-    assert_eq!((places, answer.columns[0].name.as_str()), (wanted.to_vec(), "a"));
+    assert_eq!((positions, answer.columns[0].name.as_str()), (wanted.to_vec(), "a"));
     let answer = check(r#"{"formula":"a + math::sin(1.0)","symbols":{"functions":"none"}}"#);
     assert_eq!(answer.errors[0].code, "function_not_allowed");
 }
@@ -201,7 +202,7 @@ fn strings_convert_to_declared_dates() {
     let types = [("d".to_owned(), ColumnType::Date), ("t".to_owned(), ColumnType::Timestamp)].into();
     let mut request =
         read(r#"{"formula":"d","variables":{"d":"2024-02-29","t":"1970-01-01T01:00:00+01:00"}}"#).unwrap();
-    request.convert(Numbers::Written, &types).unwrap();
+    request.apply_types(Numbers::Written, &types).unwrap();
     assert_eq!(request.variables.0[0].1, Scalar::Date(19_782));
     assert_eq!(request.variables.0[1].1, Scalar::Timestamp(0));
     let mut request = read(r#"{"formula":"d","variables":{"d":"29.2.2024"}}"#).unwrap();

@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// The maximum number of user-defined functions per compiler.
 const FUNCTIONS_MAX: usize = 256;
 
-/// Compiles formulas, with the columns that they may name and the limits of their work. Cheap to clone.
+/// Compiles formulas, given the columns that they may read and their resource limits. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Compiler {
     columns: Vec<(String, ColumnType)>,
@@ -131,7 +131,7 @@ impl Compiler {
     pub fn compile(&self, text: &str) -> Result<Expression, CompileErrors> {
         let definitions = [self.definitions.as_slice(), &self.policy.definitions].concat();
         let policy = SymbolPolicy { definitions, division: self.policy.division, ..SymbolPolicy::default() };
-        let formula = Definitions::of_policy(&policy, &self.limits, &self.functions)
+        let formula = Definitions::from_policy(&policy, &self.limits, &self.functions)
             .and_then(|definitions| {
                 Formula::parse_calling(text, &self.limits, self.functions.as_slice().into(), &definitions)
             })
@@ -153,7 +153,7 @@ impl Compiler {
     }
 }
 
-/// A compiled formula. Cheap to clone, and shared by threads: each makes its own evaluators.
+/// A compiled formula. Cheap to clone, and shareable: each thread creates its own evaluators.
 #[derive(Clone)]
 pub struct Expression {
     inner: Arc<CompiledExpression>,
@@ -199,7 +199,7 @@ impl Expression {
     /// Returns the reason why the formula falls back to row-by-row evaluation on evalexpr, if it does: it uses text or
     /// tuples, calls a user-defined function, or has a type that depends on the row.
     pub fn slow_because(&self) -> Option<String> {
-        self.inner.plan.form().because
+        self.inner.plan.facts().because
     }
 
     /// Evaluates one row; see [`RowEvaluator::evaluate`], which is faster from the second row on.

@@ -29,7 +29,7 @@ const LIST_BYTES: u64 = 128;
 /// The map value of an alias that matches several keys of the table. No row has this number.
 const AMBIGUOUS: usize = u32::MAX as usize;
 
-/// What a job needs of an index.
+/// The columns and key aliases that a job needs in a lookup's index.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IndexNeeds {
     /// The value columns, as indexes into the join's value columns.
@@ -53,7 +53,7 @@ pub(crate) struct LookupIndex {
     sorted: Option<Vec<Vec<(Scalar, usize)>>>,
     /// Whether null matches like any other key. True only for the groups of a workbook.
     has_null_keys: bool,
-    /// The [`IndexNeeds::aliased`] that `by_key` has aliases for.
+    /// The key types for which `by_key` has aliases; see [`IndexNeeds::aliased`].
     aliased: Vec<Option<ColumnType>>,
     /// Whether an alias is [`AMBIGUOUS`].
     has_ambiguous: bool,
@@ -80,10 +80,10 @@ impl LookupIndex {
         let values: Vec<(usize, usize)> = columns.values.iter().copied().enumerate().filter(is_wanted).collect();
         columns.values = values.iter().map(|(_, column)| *column).collect();
         let read = columns.read();
-        let place = |column: usize| read.partition_point(|other| *other < column);
-        columns.compared.iter_mut().chain(&mut columns.to).for_each(|column| *column = place(*column));
+        let position = |column: usize| read.partition_point(|other| *other < column);
+        columns.compared.iter_mut().chain(&mut columns.to).for_each(|column| *column = position(*column));
         let values =
-            values.into_iter().map(|(value, column)| (value, (place(column), schema.columns[column].ty))).collect();
+            values.into_iter().map(|(value, column)| (value, (position(column), schema.columns[column].ty))).collect();
         let (table, charge) = read_table(schema, &read, source, bytes_max, memory, control)?;
 
         let sorted = lookup.join.as_of.as_ref().map(|_| Vec::new());
@@ -168,7 +168,10 @@ impl LookupIndex {
 
     /// Sets the rows for which [`Self::find`] had several matches to null, and returns them.
     pub(crate) fn take_ambiguous(&self, found: &mut Values) -> Vec<usize> {
-        let (true, Column::Int(rows)) = (self.has_ambiguous, &found.column) else { return Vec::new() };
+        if !self.has_ambiguous {
+            return Vec::new();
+        }
+        let Column::Int(rows) = &found.column else { return Vec::new() };
         let ambiguous: Vec<usize> = (0..rows.len()).filter(|row| rows[*row] as usize == AMBIGUOUS).collect();
         ambiguous.iter().for_each(|row| found.states[*row] = RowState::Null);
         ambiguous
@@ -203,8 +206,8 @@ impl LookupIndex {
                 self.memory_bytes += text.len() as u64;
             }
             self.memory_bytes += ORDERED_ROW_BYTES;
-            let place = self.by_key.insert(&key, sorted.len()).unwrap_or(sorted.len());
-            match sorted.get_mut(place) {
+            let list = self.by_key.insert(&key, sorted.len()).unwrap_or(sorted.len());
+            match sorted.get_mut(list) {
                 Some(rows) => rows.push((from, row)),
                 None => {
                     self.memory_bytes += LIST_BYTES;
@@ -275,14 +278,14 @@ impl LookupIndex {
         match (only, &self.by_key, self.sorted.as_ref().zip(at)) {
             (_, _, Some((sorted, at))) => find_each(found, |row| match by_bytes(row)? {
                 AMBIGUOUS => Some(AMBIGUOUS),
-                place => self.find_as_of(&sorted[place], &value(block, at, row)),
+                list => self.find_as_of(&sorted[list], &value(block, at, row)),
             }),
             (Some(Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints)), KeyMap::Dense(map), _) => {
                 find_each(found, |row| map.get(ints[row]))
             }
             (Some(Column::String(Texts::Coded { dictionary, codes })), ..) if dictionary.len() < block.len => {
-                let mut of_entries = vec![None; dictionary.len()];
-                find_each(found, |row| *of_entries[codes[row] as usize].get_or_insert_with(|| by_bytes(row)))
+                let mut entry_matches = vec![None; dictionary.len()];
+                find_each(found, |row| *entry_matches[codes[row] as usize].get_or_insert_with(|| by_bytes(row)))
             }
             _ => find_each(found, by_bytes),
         }

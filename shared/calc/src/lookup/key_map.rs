@@ -22,7 +22,7 @@ pub(super) struct HashedKeys {
     /// Randomly seeded, so that a crafted table cannot cause collisions.
     hasher: RandomState,
     entries: HashTable<Entry>,
-    /// The keys, one after the other.
+    /// The concatenated bytes of all keys.
     bytes: Vec<u8>,
 }
 
@@ -59,7 +59,7 @@ impl KeyMap {
     /// Maps each value of a column to its row. `None` unless the values are distinct ints of a small range.
     pub(super) fn dense(column: &Column) -> Option<Self> {
         let (Column::Int(keys) | Column::Date(keys) | Column::Timestamp(keys)) = column else { return None };
-        DenseKeys::of_ascending(keys).or_else(|| DenseKeys::of_unsorted(keys)).map(Self::Dense)
+        DenseKeys::from_ascending(keys).or_else(|| DenseKeys::from_unsorted(keys)).map(Self::Dense)
     }
 
     /// Inserts a key into a hashed map. If the key exists, returns its value and leaves it unchanged.
@@ -111,12 +111,14 @@ impl DenseKeys {
 
     /// Builds the bitmap in one pass, keeping the current word in a register. Returns `None` unless the keys strictly
     /// ascend.
-    fn of_ascending(keys: &[i64]) -> Option<Self> {
+    fn from_ascending(keys: &[i64]) -> Option<Self> {
         let (&low, later) = keys.split_first()?;
         let mut map = Self::spanning((low, *keys.last()?), keys.len())?;
         let (mut previous, mut word, mut bits) = (low, 0, 1);
         for &key in later {
-            (previous < key).then_some(())?;
+            if key <= previous {
+                return None;
+            }
             let offset = key.wrapping_sub(low).cast_unsigned();
             if offset as usize / 64 != word {
                 map.words.get_mut(word)?.0 = bits;
@@ -129,12 +131,14 @@ impl DenseKeys {
         Some(map)
     }
 
-    fn of_unsorted(keys: &[i64]) -> Option<Self> {
+    fn from_unsorted(keys: &[i64]) -> Option<Self> {
         let mut map = Self::spanning(bounds(keys), keys.len())?;
         for offset in keys.iter().map(|key| key.abs_diff(map.low)) {
             map.words[offset as usize / 64].0 |= 1 << (offset % 64);
         }
-        (map.count_ranks() == keys.len()).then_some(())?;
+        if map.count_ranks() != keys.len() {
+            return None;
+        }
         let mut rows = vec![0; keys.len()];
         for (row, key) in keys.iter().enumerate() {
             rows[map.get(*key)?] = row as u32;
@@ -142,7 +146,7 @@ impl DenseKeys {
         Some(Self { rows, ..map })
     }
 
-    /// Gives each word the number of set bits before it. Returns the total.
+    /// Stores with each word the number of set bits in earlier words. Returns the total.
     fn count_ranks(&mut self) -> usize {
         let mut count = 0;
         for (bits, before) in &mut self.words {

@@ -13,6 +13,7 @@ pub(crate) use keys::{LookupKeyType, converted_keys, has_aliases};
 use crate::error::{CompileError, RunError, StepError};
 use crate::names::add_columns;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_formula::NameTable;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::control::RunControl;
@@ -26,7 +27,8 @@ use quipu_table::{arrow_schema, check_formula_inputs, check_schema, column_of};
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 
 /// The maximum number of lookups per job, and of keys per lookup.
 pub const LOOKUPS_MAX: usize = 64;
@@ -55,17 +57,15 @@ pub struct LoadedLookup {
 #[derive(Debug, Default)]
 struct KeptIndex(Mutex<Option<Arc<LookupIndex>>>);
 
-impl KeptIndex {
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<LookupIndex>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl KeptMemory for KeptIndex {
+    fn release(&self) {
+        self.0.lock().take_if(|index| Arc::strong_count(index) == 1);
     }
 }
 
-impl KeptMemory for KeptIndex {
-    fn release(&self) {
-        self.lock().take_if(|index| Arc::strong_count(index) == 1);
-    }
-}
+// An index is stored only when it is complete, so callers may pass a lookup into `catch_unwind`.
+impl UnwindSafe for LoadedLookup {}
+impl RefUnwindSafe for LoadedLookup {}
 
 impl LoadedLookup {
     /// Creates a lookup from the bytes of its table.
@@ -102,8 +102,8 @@ impl LoadedLookup {
     /// A cell does not fit its type, two rows have the same key, or the index takes more than `bytes_max`.
     pub fn check(&self, name: &str, bytes_max: u64) -> Result<(), CompileError> {
         self.build_apart(None, bytes_max, &RunControl::default()).map(drop).map_err(|error| match error {
-            RunError::Lookup(error) => of_lookup(name, &error),
-            error => of_lookup(name, &refused(error)),
+            RunError::Lookup(error) => lookup_error(name, &error),
+            error => lookup_error(name, &refused(error)),
         })
     }
 
@@ -114,7 +114,7 @@ impl LoadedLookup {
         bytes_max: u64,
         control: &RunControl,
     ) -> Result<LookupIndex, RunError> {
-        // Allow as much again for the data that is being decoded.
+        // Double the budget, to cover the data that is being decoded.
         let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
         self.build(needs, bytes_max, &memory, control).map_err(|error| match error {
             StepError::Run(error) => error,
@@ -138,7 +138,7 @@ impl LoadedLookup {
         let file = File::open(path).map_err(unreadable)?;
         let built = build(file.try_clone().and_then(Source::file).map_err(unreadable)?);
         if identity(&file.metadata().map_err(unreadable)?) != self.lookup.table.digest {
-            return Err(RunError::of_file(path, quipu_table::TableError::Changed).into());
+            return Err(RunError::from_file_error(path, quipu_table::TableError::Changed).into());
         }
         built
     }
@@ -152,13 +152,13 @@ impl LoadedLookup {
         memory: &Arc<RunMemory>,
         control: &RunControl,
     ) -> Result<Arc<LookupIndex>, StepError> {
-        let _building = self.building.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = self.index.lock().take();
+        let _building = self.building.lock();
+        let kept = self.index.0.lock().take();
         if let Some(index) = kept {
             // Another job may have read other columns of the same table.
             needs.values.extend(index.values());
             if index.values().count() == needs.values.len() && index.fits_keys(&needs) {
-                return Ok(Arc::clone(self.index.lock().insert(index)));
+                return Ok(Arc::clone(self.index.0.lock().insert(index)));
             }
         }
         let built = match self.bytes {
@@ -166,16 +166,16 @@ impl LoadedLookup {
             None => self.build_apart(Some(&needs), bytes_max, control).map_err(StepError::Run),
         };
         let index = Arc::new(built.map_err(|error| match error {
-            StepError::Run(RunError::Lookup(error)) => RunError::Lookup(of_lookup(name, &error)).into(),
+            StepError::Run(RunError::Lookup(error)) => RunError::Lookup(lookup_error(name, &error)).into(),
             error => error,
         })?);
-        *self.index.lock() = Some(Arc::clone(&index));
+        *self.index.0.lock() = Some(Arc::clone(&index));
         memory.keep(&self.index);
         Ok(index)
     }
 }
 
-/// Describes the bytes of a table by their digest.
+/// Hashes the bytes of a table, and returns its description with their digest and size.
 ///
 /// # Errors
 /// Reading `bytes` fails.
@@ -198,7 +198,7 @@ fn identity(file: &Metadata) -> String {
     format!("{IN_PLACE}{}-{}-{}-{}.{}", file.dev(), file.ino(), file.len(), file.mtime(), file.mtime_nsec())
 }
 
-/// Refuses lookups of more bytes than a job may have.
+/// Checks the total size of a job's lookups against `bytes_max`.
 ///
 /// # Errors
 /// [`Code::LookupTooLarge`].
@@ -217,7 +217,7 @@ fn refused(message: impl ToString) -> CompileError {
 }
 
 /// Prefixes `error` with the name of its lookup.
-pub(crate) fn of_lookup(name: &str, error: &CompileError) -> CompileError {
+pub(crate) fn lookup_error(name: &str, error: &CompileError) -> CompileError {
     let message = with_lookup_options(name, &error.to_string());
     CompileError::Spec { code: error.code(), message: format!("lookup {name}: {message}") }
 }
@@ -236,7 +236,7 @@ pub fn with_lookup_options(name: &str, message: &str) -> String {
 /// The columns that a join names, as indexes into the table.
 #[derive(Clone, Debug)]
 pub(crate) struct JoinColumns {
-    /// In the order of [`LookupJoin::compared`].
+    /// The key columns, in the order of [`LookupJoin::compared`].
     pub(crate) compared: Vec<usize>,
     to: Option<usize>,
     /// The columns that formulas may read.
@@ -254,18 +254,18 @@ impl JoinColumns {
         }
         let mut names = NameTable::default();
         add_columns(&mut names, "", schema);
-        let place = |name: &String| {
+        let find_column = |name: &String| {
             names.column_named(name).and_then(|column| column_of(schema, &column.variable)).ok_or_else(|| {
                 let known: Vec<&str> = quipu_table::variables(schema).take(LOOKUPS_MAX).collect();
                 refused(format!("its table has no column {name:.80}, only {}", known.join(", ")))
             })
         };
-        let compared = join.compared().map(|key| place(&key.column)).collect::<Result<Vec<_>, _>>()?;
-        let to = join.to.as_ref().map(place).transpose()?;
+        let compared = join.compared().map(|key| find_column(&key.column)).collect::<Result<Vec<_>, _>>()?;
+        let to = join.to.as_ref().map(find_column).transpose()?;
         if let Some((to, from)) = to.zip(compared.last()) {
             let is_open =
                 arrow_schema(schema).map_err(refused)?.is_some_and(|types| types.field(to).data_type().is_null());
-            let [to, from] = [to, *from].map(|place| &schema.columns[place]);
+            let [to, from] = [to, *from].map(|index| &schema.columns[index]);
             if !is_open && !is_comparable(from.ty, to.ty, true) {
                 return Err(refused(format!(
                     "{} is {}, but {} is {}",
@@ -276,19 +276,19 @@ impl JoinColumns {
                 )));
             }
         }
-        let mut values = join.columns.iter().map(place).collect::<Result<Vec<_>, _>>()?;
+        let mut values = join.columns.iter().map(find_column).collect::<Result<Vec<_>, _>>()?;
         if values.is_empty() {
-            values.extend((0..schema.columns.len()).filter(|place| !compared.contains(place) && Some(*place) != to));
+            values.extend((0..schema.columns.len()).filter(|index| !compared.contains(index) && Some(*index) != to));
         }
         let columns = Self { compared, to, values };
-        let read: Vec<String> = columns.read().iter().map(|place| schema.columns[*place].variable.clone()).collect();
+        let read: Vec<String> = columns.read().iter().map(|index| schema.columns[*index].variable.clone()).collect();
         check_formula_inputs(schema, &read).map_err(refused)?;
         Ok(columns)
     }
 
     /// Returns the types of the compared columns.
     pub(crate) fn compared_types(&self, schema: &TableSchema) -> Vec<ColumnType> {
-        self.compared.iter().map(|place| schema.columns[*place].ty).collect()
+        self.compared.iter().map(|index| schema.columns[*index].ty).collect()
     }
 
     /// Returns all columns of the join, deduplicated and in table order.
@@ -300,10 +300,10 @@ impl JoinColumns {
     }
 }
 
-/// Refuses keys that could find no row: `columns` are the types in the table, `given` those of the formulas.
+/// Rejects keys whose types can never match: `columns` are the types in the table, `given` those of the formulas.
 pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
-    for (place, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
-        let by_order = place == join.keys.len();
+    for (index, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
+        let by_order = index == join.keys.len();
         if !is_comparable(*given, *column, by_order) && !keys::is_converted(*given, *column, by_order) {
             let (column, given) = (column.name(), given.name());
             return Err(refused(format!(

@@ -23,7 +23,7 @@ const PART_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
 /// The maximum number of rows per part. A part is in memory twice while it is appended.
 const PART_ROWS_MAX: u64 = 256 * BLOCK_ROWS;
 const THREADS_MAX: u64 = 8;
-/// The most address space that is reserved for rows before they are read.
+/// The maximum capacity in bytes that is reserved for rows before they are read.
 const RESERVED_BYTES_MAX: u64 = 256 << 20;
 
 pub(super) fn unreadable(error: impl ToString) -> CompileError {
@@ -61,7 +61,7 @@ struct Reading<'a> {
     bytes_max: u64,
     memory: &'a Arc<RunMemory>,
     control: &'a RunControl,
-    /// The bytes of the rows of all threads.
+    /// The total size of the rows that all threads have read.
     bytes: AtomicU64,
 }
 
@@ -146,7 +146,7 @@ impl Reading<'_> {
     }
 
     fn no_rows(&self) -> Result<TableRows, StepError> {
-        let columns = self.wanted.iter().map(|column| Column::of_type(self.schema.columns[*column].ty)).collect();
+        let columns = self.wanted.iter().map(|column| Column::from_type(self.schema.columns[*column].ty)).collect();
         let block = Block { columns, nulls: vec![None; self.wanted.len()], ..Block::default() };
         Ok(TableRows { block, texts: vec![CodedTexts::default(); self.wanted.len()], charge: self.memory.charge(0)? })
     }
@@ -213,12 +213,12 @@ impl TableRows {
 
     fn append(&mut self, more: &mut Block) {
         let all = &mut self.block;
-        for (place, column) in more.columns.iter_mut().enumerate() {
+        for (index, column) in more.columns.iter_mut().enumerate() {
             match column {
-                Column::String(texts) => self.texts[place].append(texts),
-                column => all.columns[place].append(column),
+                Column::String(texts) => self.texts[index].append(texts),
+                column => all.columns[index].append(column),
             }
-            match (more.nulls.get(place).and_then(Option::as_ref), &mut all.nulls[place]) {
+            match (more.nulls.get(index).and_then(Option::as_ref), &mut all.nulls[index]) {
                 (Some(nulls), own) => own.get_or_insert_with(|| vec![false; all.len]).extend(nulls),
                 (None, Some(own)) => own.resize(all.len + more.len, false),
                 (None, None) => {}

@@ -7,6 +7,7 @@ use super::run::Rows;
 use super::{JobProgram, ProgramInput};
 use crate::error::{RunError, StepError};
 use arrow_array::{Array, RecordBatch};
+use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, Values};
@@ -15,10 +16,10 @@ use quipu_table::columnar::{
     ColumnarFile, ColumnarReader, Decode, KeptPages, RowsRequest, Source, unfolded_bytes, unpack,
 };
 use quipu_table::dataset::OpenParts;
-use quipu_table::render::{ColumnarWriter, ColumnsRenderer};
+use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer};
 use quipu_table::{TableError, TableFile};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The name of an uploaded table in error messages.
 const UPLOADED: &str = "the uploaded table";
@@ -35,7 +36,7 @@ pub(crate) struct OpenFile {
 
 impl OpenFile {
     fn get(&self, schema: &TableSchema, table: &Arc<TableFile>) -> Result<Arc<ColumnarFile>, StepError> {
-        let mut open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.file.lock();
         if let Some((_, file)) = &*open {
             return Ok(Arc::clone(file));
         }
@@ -58,7 +59,7 @@ impl OpenFile {
                 let opened = unpack(schema.format, bytes).and_then(|source| ColumnarFile::open(schema.format, source));
                 (UPLOADED, Arc::new(opened.map_err(|error| at(UPLOADED, error))?))
             }
-            ProgramInput::Pieces(_) | ProgramInput::Generated | ProgramInput::Formulas(_) => return Ok(None),
+            ProgramInput::Dataset(_) | ProgramInput::Generated | ProgramInput::Formulas(_) => return Ok(None),
         }))
     }
 
@@ -71,11 +72,11 @@ impl OpenFile {
         memory: &Arc<RunMemory>,
     ) -> Result<(&'i str, ColumnarReader), StepError> {
         let Some((path, file)) = self.single(input, schema)? else {
-            let ProgramInput::Pieces(pieces) = input else {
+            let ProgramInput::Dataset(slices) = input else {
                 return Err(RunError::Input("a shard of a columnar table arrived without its file".into()).into());
             };
-            let parts = (Arc::clone(pieces), Arc::clone(&self.parts));
-            return Ok(("the table", ColumnarReader::of_parts(parts, schema, request, memory)?));
+            let parts = (Arc::clone(slices), Arc::clone(&self.parts));
+            return Ok(("the table", ColumnarReader::from_parts(parts, schema, request, memory)?));
         };
         // A record batch of an uploaded table keeps the whole input of its shard alive.
         let own: Arc<KeptPages> = Arc::default();
@@ -88,23 +89,23 @@ impl OpenFile {
 
     /// Fails if the file has changed since it was opened.
     pub(super) fn check(&self) -> Result<(), RunError> {
-        let open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = self.file.lock();
         let Some((table, _)) = &*open else { return Ok(()) };
-        table.check().map_err(|error| RunError::of_file(table.path(), error))
+        table.check().map_err(|error| RunError::from_file_error(table.path(), error))
     }
 }
 
 pub(super) fn at(path: &str, error: TableError) -> StepError {
     match error {
         TableError::Memory(_) | TableError::InPart { .. } => error.into(),
-        // Another worker would get the same bytes.
+        // Do not retry: another worker would read the same uploaded bytes.
         error if path == UPLOADED => RunError::Table(format!("{path}: {error}")).into(),
         // A damaged file fails on every worker too, but an I/O error may be local. Decoders report I/O errors only as
         // text.
         TableError::Columnar { ref reason, .. } if !reason.contains("(os error") => {
             RunError::Table(format!("{path}: {error}")).into()
         }
-        error => RunError::of_file(path, error).into(),
+        error => RunError::from_file_error(path, error).into(),
     }
 }
 
@@ -113,14 +114,14 @@ pub(super) struct ColumnarRows {
     path: String,
     reader: ColumnarReader,
     renderer: ColumnsRenderer,
-    /// Set if the output is columnar too.
+    /// The writer of columnar output; `None` for text output.
     writer: Option<ChargedWriter>,
     keyed: Option<KeyedRows>,
     null_values: Vec<NullValue>,
     /// The indexes in the table of a batch's columns.
     decoded: Vec<usize>,
     batch: Option<RecordBatch>,
-    /// The rows that a filter has left, in parts, if `batch` lacks columns.
+    /// The rows that passed the filter, in several batches. Set only if `batch` lacks some output columns.
     selected: Option<Vec<RecordBatch>>,
 }
 
@@ -134,15 +135,15 @@ impl ColumnarRows {
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
         let mut request = prepared.rows_request(range.clone());
-        if request.decode == Decode::All && prepared.filter.is_some() && !matches!(input, ProgramInput::Pieces(_)) {
+        if request.decode == Decode::All && prepared.filter.is_some() && !matches!(input, ProgramInput::Dataset(_)) {
             request.decode = Decode::Selected;
         }
         let decoded = request.columns(schema);
         let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
         let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.cell_format());
-        let writer = ChargedWriter::of(prepared, memory)?;
+        let writer = ChargedWriter::for_job(prepared, memory)?;
         let reader = reader.for_variables(&prepared.columns);
-        let (keyed, null_values) = (KeyedRows::of(prepared, memory)?, prepared.replaced_columns());
+        let (keyed, null_values) = (KeyedRows::for_job(prepared, memory)?, prepared.replaced_columns());
         Ok(Self {
             path: path.to_owned(),
             reader,
@@ -204,7 +205,7 @@ impl Rows for ColumnarRows {
         let mut rows = 0..block.len as u32;
         parts.iter().try_for_each(|part| {
             let offsets = Vec::from_iter(rows.by_ref().take(part.num_rows()));
-            let of_part = |all: &Values| {
+            let part_values = |all: &Values| {
                 if all.states.len() == block.len {
                     Values {
                         column: all.column.gather(if all.column.len() == block.len { &offsets } else { &[] }),
@@ -215,7 +216,7 @@ impl Rows for ColumnarRows {
                     Values::default()
                 }
             };
-            self.write(block, part, &Vec::from_iter(values.iter().map(of_part)), out)
+            self.write(block, part, &Vec::from_iter(values.iter().map(part_values)), out)
         })
     }
 
@@ -250,11 +251,13 @@ struct ChargedWriter {
 
 impl ChargedWriter {
     /// Creates the writer of a job's output. Returns `None` if the output is text or reductions.
-    fn of(prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
+    fn for_job(prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
         let spec = &prepared.spec;
         let columns = if !spec.reduces() && spec.keyed_text.is_none() { prepared.output.clone() } else { None };
         let writer = columns.map(|columns| ColumnarWriter::new(spec.format, columns)).transpose();
-        let Some(writer) = writer.map_err(RunError::Input)?.flatten() else { return Ok(None) };
+        let Some(writer) = writer.map_err(|error| RunError::Input(error.to_string()))?.flatten() else {
+            return Ok(None);
+        };
         Ok(Some(Self { writer, charge: memory.charge(0)?, memory: Arc::clone(memory) }))
     }
 
@@ -263,7 +266,7 @@ impl ChargedWriter {
         &mut self,
         bytes: u64,
         out: &mut ShardText,
-        write: impl FnOnce(&mut ColumnarWriter, &mut Vec<u8>) -> Result<(), String>,
+        write: impl FnOnce(&mut ColumnarWriter, &mut Vec<u8>) -> Result<(), ColumnarWriteError>,
     ) -> Result<(), StepError> {
         self.memory.grow(&mut self.charge, bytes.saturating_mul(COPIES_WRITTEN))?;
         out.append(|out| {
@@ -287,7 +290,11 @@ pub(super) struct RowsInColumns<R> {
 
 impl<R: Rows> RowsInColumns<R> {
     pub(super) fn new(rows: R, prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Self, StepError> {
-        Ok(Self { rows, writer: ChargedWriter::of(prepared, memory)?, keyed: KeyedRows::of(prepared, memory)? })
+        Ok(Self {
+            rows,
+            writer: ChargedWriter::for_job(prepared, memory)?,
+            keyed: KeyedRows::for_job(prepared, memory)?,
+        })
     }
 }
 

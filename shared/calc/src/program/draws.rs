@@ -42,7 +42,7 @@ pub(super) struct ParsedDraw {
     /// The draw as the user wrote it.
     label: String,
     dependent: DependentDistribution,
-    /// In the order of [`DependentDistribution::formulas`].
+    /// The parameters, in the order of [`DependentDistribution::formulas`].
     parameters: Vec<Parameter>,
     /// The variables that the parameters read, deduplicated.
     pub(super) reads: Vec<String>,
@@ -54,7 +54,7 @@ enum Parameter {
     Formula(Formula),
 }
 
-/// What the parameters of a draw may read.
+/// The variables and limits with which the parameters of a draw are compiled.
 pub(super) struct ParameterScope<'a> {
     /// The columns of the blocks that the parameters are evaluated on.
     pub(super) columns: &'a [(String, ColumnType)],
@@ -85,7 +85,7 @@ impl<'a> ParameterParser<'a> {
         if self.real.is_none() && spec.symbols.division.is_none() {
             let policy = SymbolPolicy { division: Some(Division::Float), ..spec.symbols.clone() };
             let real =
-                Definitions::of_policy(&policy, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
+                Definitions::from_policy(&policy, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
             self.real = Some(real.with_names(definitions.name_table().clone()));
         }
         Ok(Arc::clone(self.real.as_ref().unwrap_or(definitions)))
@@ -215,7 +215,7 @@ impl DependentDraw {
     }
 }
 
-/// A [`DependentDraw`] while a shard runs.
+/// The per-shard state of a [`DependentDraw`].
 pub(super) struct DrawRun {
     draw: Arc<DependentDraw>,
     engines: Vec<Engine>,
@@ -232,7 +232,7 @@ impl DrawRun {
         let charge =
             memory.charge(draw.plans.len().saturating_sub(PARAMETERS_FREE) as u64 * BLOCK_ROWS * VALUE_BYTES)?;
         let engines =
-            draw.plans.iter().map(|plan| Engine::new(plan).of_run(memory, control)).collect::<Result<_, _>>()?;
+            draw.plans.iter().map(|plan| Engine::new(plan).for_run(memory, control)).collect::<Result<_, _>>()?;
         let parameters = vec![Values::default(); draw.plans.len()];
         Ok(Self { draw: Arc::clone(draw), engines, parameters, _charge: charge })
     }
@@ -298,7 +298,7 @@ impl DrawStep {
     }
 }
 
-/// A [`DrawStep`] while a shard runs.
+/// The per-shard state of a [`DrawStep`].
 pub(super) enum StepRun {
     Dependent(DrawRun),
     Transform(Box<Engine>),
@@ -308,7 +308,7 @@ impl StepRun {
     pub(super) fn new(step: &DrawStep, memory: &Arc<RunMemory>, control: &Arc<RunControl>) -> Result<Self, OverBudget> {
         match step {
             DrawStep::Dependent(draw) => DrawRun::new(draw, memory, control).map(Self::Dependent),
-            DrawStep::Transform(plan) => Engine::new(plan).of_run(memory, control).map(Box::new).map(Self::Transform),
+            DrawStep::Transform(plan) => Engine::new(plan).for_run(memory, control).map(Box::new).map(Self::Transform),
         }
     }
 
@@ -435,8 +435,8 @@ fn dependency_order(draws: &[PendingDraw<'_>]) -> Result<Vec<usize>, CompileErro
     let indexes: HashMap<&str, usize> = draws.iter().map(|draw| draw.name).zip(0..).collect();
     let (mut missing, mut readers) = (vec![0_usize; draws.len()], vec![Vec::new(); draws.len()]);
     for (index, draw) in draws.iter().enumerate() {
-        let of_parameters = draw.parsed.iter().flat_map(|parsed| &parsed.reads);
-        let reads = of_parameters.chain(draw.transform.iter().flat_map(Formula::variables));
+        let parameter_reads = draw.parsed.iter().flat_map(|parsed| &parsed.reads);
+        let reads = parameter_reads.chain(draw.transform.iter().flat_map(Formula::variables));
         for other in reads.filter(|name| *name != draw.name).filter_map(|name| indexes.get(name.as_str())) {
             missing[index] += 1;
             readers[*other].push(index);

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// The cost in nanoseconds per row of each column that a step reads.
 const COLUMN_NS: f64 = 1.0;
-/// A condition with more conjuncts is evaluated as a whole.
+/// The maximum number of conjuncts that run separately. A longer condition is evaluated as a whole.
 const CONJUNCTS_MAX: usize = 32;
 
 /// The steps of a condition.
@@ -32,7 +32,7 @@ pub(super) struct Filter {
     text_bytes_max: usize,
 }
 
-/// What is left of a condition after the conjuncts that cannot fail.
+/// The part of a condition that follows its leading infallible conjuncts.
 #[derive(Debug)]
 enum Rest {
     Nothing,
@@ -64,7 +64,9 @@ impl FilterParts<'_> {
     /// Plans one step. Returns `None` if `formula` reads another formula.
     fn step(&self, formula: &Formula) -> Option<FilterStep> {
         let mentions = |name: &String| formula.variables().contains(name) || formula.assigned().contains(name);
-        (!self.computed.iter().any(|name| mentions(name))).then_some(())?;
+        if self.computed.iter().any(|name| mentions(name)) {
+            return None;
+        }
         let columns: Vec<usize> = (0..self.columns.len()).filter(|column| mentions(&self.columns[*column].0)).collect();
         let plan = (self.plan)(formula);
         Some(FilterStep { cost_ns: plan.cost_ns() + COLUMN_NS * columns.len() as f64, plan: Arc::new(plan), columns })
@@ -79,9 +81,10 @@ impl Filter {
             let typed = step.plan.typed();
             typed.is_ok_and(|typed| typed.result_type() == RegisterType::Boolean && !typed.can_fail_with_short_texts())
         };
-        let leading = conjuncts.iter().map_while(|conjunct| parts.step(conjunct).filter(cannot_fail));
+        let splittable = if text_bytes_max.is_some() { conjuncts } else { &[] };
+        let leading = splittable.iter().map_while(|conjunct| parts.step(conjunct).filter(cannot_fail));
         let (mut steps, mut count) = (Vec::<FilterStep>::new(), 0);
-        for step in leading.take_while(|_| text_bytes_max.is_some()) {
+        for step in leading {
             count += 1;
             // Conjuncts of the same columns, such as the two ends of a range, are cheaper as one.
             let merged =
@@ -104,10 +107,10 @@ impl Filter {
     }
 }
 
-/// A filter while a shard is run.
+/// The per-shard state of a [`Filter`].
 pub(super) struct FilterRun<'a> {
     filter: &'a Filter,
-    /// In the order in which they run.
+    /// The steps, in execution order.
     steps: Vec<StepRun<'a>>,
     whole: Option<StepRun<'a>>,
     selection: Selection,
@@ -128,14 +131,14 @@ impl StepRun<'_> {
     }
 }
 
-/// The rows that remain of a block.
+/// The rows of a block that have passed the filter so far.
 #[derive(Default)]
 struct Selection {
     /// Whether rows have been removed.
     is_partial: bool,
     /// The positions of the remaining rows in the source's block.
     offsets: Vec<u32>,
-    /// Buffers of a step.
+    /// Scratch buffers, reused by every step.
     tested: Values,
     flags: Vec<bool>,
     kept: Vec<u32>,
@@ -148,7 +151,7 @@ impl<'a> FilterRun<'a> {
         control: &Arc<RunControl>,
     ) -> Result<Self, StepError> {
         let run = |step: &'a FilterStep| -> Result<_, StepError> {
-            Ok(StepRun { step, engine: Engine::new(&step.plan).of_run(memory, control)?, tested: 0, removed: 0 })
+            Ok(StepRun { step, engine: Engine::new(&step.plan).for_run(memory, control)?, tested: 0, removed: 0 })
         };
         let whole = if let Rest::Whole(step) = &filter.rest { Some(run(step)?) } else { None };
         Ok(Self {

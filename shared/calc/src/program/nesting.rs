@@ -12,7 +12,7 @@ use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// The maximum combined nesting depth of totals and window functions, which equals the most that a job may have. Each
+/// The maximum combined nesting depth of totals and window functions, which equals their maximum number per job. Each
 /// level reads the whole input.
 const LEVELS_MAX: usize = quipu_reduce::REDUCTIONS_MAX;
 
@@ -56,7 +56,7 @@ fn calls_in(text: &str, spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<(R
     for site in call_sites(text, limits) {
         let call = &text[site.range.clone()];
         let is_aggregate_of_over = std::mem::take(&mut follows_over);
-        let window = WindowFunction::of_call(&site.name, call);
+        let window = WindowFunction::from_call(&site.name, call);
         let is_total = || quipu_reduce::is_reduction(&site.name) && candidate(&site.name, call).is_some();
         let is_defined = || spec.symbols.definitions.iter().any(|definition| defined_name(definition) == site.name);
         if (window.is_some() || (!is_aggregate_of_over && is_total())) && !is_defined() {
@@ -79,15 +79,16 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
 ///
 /// # Errors
 /// The nesting exceeds a limit.
-pub fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
+pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
     // A name in the formula of a group is a key or a result, and its outermost aggregates are not totals.
-    let of_groups = |text: &str| {
+    let is_group_formula = |text: &str| {
         spec.having.as_deref() == Some(text) || spec.results.iter().any(|own| own.formula.as_deref() == Some(text))
     };
     let named = formulas.iter().map(|(_, text)| *text).collect::<HashSet<_>>();
-    formulas.extend(spec.formulas().filter(|text| !named.contains(text) && !of_groups(text)).map(|text| ("", text)));
+    formulas
+        .extend(spec.formulas().filter(|text| !named.contains(text) && !is_group_formula(text)).map(|text| ("", text)));
     let mut all_calls = Vec::new();
     for (_, text) in &formulas {
         let calls = if text.contains('(') { calls_in(text, spec, limits)? } else { Vec::new() };
@@ -112,8 +113,8 @@ pub fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), Compi
     let mut ready = Vec::from_iter((0..formulas.len()).filter(|index| waiting[*index] == 0));
     while let Some(read) = ready.pop() {
         depths[read].check()?;
-        for (reader, around) in &readers[read] {
-            depths[*reader] = depths[*reader].max(depths[read].plus(*around));
+        for (reader, enclosing) in &readers[read] {
+            depths[*reader] = depths[*reader].max(depths[read].plus(*enclosing));
             waiting[*reader] -= 1;
             ready.extend((waiting[*reader] == 0).then_some(*reader));
         }

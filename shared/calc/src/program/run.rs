@@ -8,7 +8,8 @@ use super::columnar::{ColumnarRows, RowsInColumns, column_bytes};
 use super::copying::CopyingRows;
 use super::draws::StepRun;
 use super::filter::{Filter, FilterRun};
-use super::formulas::{BlockRows, FormulaRun, Reduced};
+use super::formula_run::{BlockRows, FormulaRun};
+use super::formulas::Reduced;
 use super::nulls::{BlockFill, NullValue, take_cell_errors};
 use super::output::ShardText;
 use super::sheet::ValueSource;
@@ -30,7 +31,7 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, TableSchema};
 use quipu_table::TableReader;
-use quipu_table::columnar::{PIECE_BYTES, part_of_block};
+use quipu_table::columnar::{ROW_BYTES_AT_ONCE, part_of_block};
 use quipu_table::render::{MapRenderer, RESULT_BYTES_GUESS, ReplacedCells, RowRenderer};
 use std::ops::Range;
 use std::sync::Arc;
@@ -65,7 +66,7 @@ impl JobProgram {
         memory: &Arc<RunMemory>,
     ) -> Result<ProgramOutput, RunError> {
         if self.spec.selects_rows() {
-            return Err(RunError::Input("a shard cannot sort or limit rows; compile JobSpec::of_shards".into()));
+            return Err(RunError::Input("a shard cannot sort or limit rows; compile JobSpec::shard_spec".into()));
         }
         let first = range.start + 1;
         let task = ShardRun { range, input, lookups, control, memory };
@@ -87,7 +88,7 @@ impl JobProgram {
             }
             result => result,
         };
-        result.and_then(|output| task.name_places(&self.spec, output)).map_err(|error| match error {
+        result.and_then(|output| task.add_error_locations(&self.spec, output)).map_err(|error| match error {
             StepError::Memory(over) => RunError::Memory { first, over },
             StepError::Run(error) => error,
         })
@@ -104,13 +105,13 @@ struct ShardRun<'a> {
 
 impl ShardRun<'_> {
     /// Prefixes the error messages of a dataset's failed rows with their file and line.
-    fn name_places(&self, spec: &JobSpec, mut output: ProgramOutput) -> Result<ProgramOutput, StepError> {
-        if let (JobKind::Map { schema, .. }, ProgramInput::Pieces(pieces)) = (&spec.kind, self.input)
+    fn add_error_locations(&self, spec: &JobSpec, mut output: ProgramOutput) -> Result<ProgramOutput, StepError> {
+        if let (JobKind::Map { schema, .. }, ProgramInput::Dataset(slices)) = (&spec.kind, self.input)
             && !self.control.keeps_errors()
         {
             let rows: Vec<u64> = output.errors.iter().map(|error| error.row - self.range.start).collect();
-            for (error, place) in output.errors.iter_mut().zip(pieces.places(schema, &rows)?) {
-                error.message = format!("{place}: {}", error.message);
+            for (error, location) in output.errors.iter_mut().zip(slices.locations(schema, &rows)?) {
+                error.message = format!("{location}: {}", error.message);
             }
         }
         Ok(output)
@@ -139,14 +140,14 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 return Shard::new(task, prepared, 0)?.run(rows);
             }
             let (bytes, _charge) = match input {
-                ProgramInput::Pieces(pieces) => pieces.records(schema, task.memory)?,
+                ProgramInput::Dataset(slices) => slices.records(schema, task.memory)?,
                 _ => (table_bytes(input)?, task.memory.charge(0)?),
             };
             let reader = prepared.text_reader(schema, &bytes, task.range.start)?;
             // If columns are selected, only those are written, so other input keys cannot clash with computed names.
             let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };
             let reader = if !spec.reduces() { reader.for_output(spec.cell_format(), names) } else { reader };
-            // These options mean all other columns, so a key that the schema lacks must not vanish unnoticed.
+            // `drop`, `rename` and `unique` imply all input columns, so reject JSON keys that the schema lacks.
             let is_edited = !(prepared.layout.keeps_inputs() || (spec.drop.is_empty() && spec.rename.is_empty()));
             let means_all = spec.select.is_empty() && (is_edited || spec.unique.as_ref().is_some_and(Vec::is_empty));
             let reader = if means_all { reader.refusing_new_keys() } else { reader };
@@ -161,8 +162,8 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 wanted,
                 replaced: Vec::new(),
             };
-            let room = bytes.len() as u64 + RESULT_BYTES_GUESS as u64 * (task.range.end - task.range.start);
-            Shard::new(task, prepared, room)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
+            let capacity = bytes.len() as u64 + RESULT_BYTES_GUESS as u64 * (task.range.end - task.range.start);
+            Shard::new(task, prepared, capacity)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
         }
         (JobKind::Sweep { .. } | JobKind::Sample { .. }, _) => {
             let renderer = RowRenderer::new(&prepared.column_names(), &prepared.layout, spec.cell_format());
@@ -252,9 +253,9 @@ fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
         ProgramInput::Records(bytes) => Ok(bytes.clone()),
         ProgramInput::File { file, offset, len } => {
             let bytes = usize::try_from(*len).map_err(|error| RunError::Input(error.to_string()))?;
-            Ok(file.read(*offset, bytes).map_err(|error| RunError::of_file(file.path(), error))?.into())
+            Ok(file.read(*offset, bytes).map_err(|error| RunError::from_file_error(file.path(), error))?.into())
         }
-        ProgramInput::Generated | ProgramInput::Formulas(_) | ProgramInput::Pieces(_) => {
+        ProgramInput::Generated | ProgramInput::Formulas(_) | ProgramInput::Dataset(_) => {
             Err(RunError::Input("a map shard came without bytes".into()))
         }
     }
@@ -279,7 +280,7 @@ pub(super) trait Rows {
     }
     /// Renders the rows of the block that was filled last.
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError>;
-    /// Renders what is still to be written after the last block.
+    /// Flushes buffered output after the last block.
     fn finish(&mut self, _out: &mut ShardText) -> Result<(), StepError> {
         Ok(())
     }
@@ -307,8 +308,11 @@ impl<'a> GeneratedRows<'a> {
         let text_bytes = prepared.source.as_ref().map_or(0, |source| source.text_bytes_max());
         let numbers = prepared.columns.len().saturating_sub(COLUMNS_FREE) * size_of::<f64>();
         let row_bytes = text_bytes.saturating_add(numbers as u64);
-        let rows_at_once =
-            if prepared.needs_whole_blocks() { BLOCK_ROWS } else { part_of_block(PIECE_BYTES / row_bytes.max(1)) };
+        let rows_at_once = if prepared.needs_whole_blocks() {
+            BLOCK_ROWS
+        } else {
+            part_of_block(ROW_BYTES_AT_ONCE / row_bytes.max(1))
+        };
         let (next_row, end) = (task.range.start, task.range.end);
         let charge = task.memory.charge(row_bytes.saturating_mul(rows_at_once.min(end - next_row)))?;
         let step = |(column, step): &(usize, _)| Ok((*column, StepRun::new(step, task.memory, task.control)?));
@@ -346,7 +350,7 @@ struct TableRows<'a> {
     null_values: Vec<NullValue>,
     /// The variables that a block has.
     wanted: &'a [usize],
-    /// The cells of the last block that are not written as they are.
+    /// The cells of the last block that the output replaces.
     replaced: Vec<ReplacedCells>,
 }
 
@@ -374,7 +378,7 @@ struct Shard<'a> {
     formulas: FormulaRun<'a>,
     /// The inputs of the reductions.
     reduced: &'a Reduced,
-    /// The charge of the reducers.
+    /// The memory charge for the reducers.
     charge: Charge,
     reducers: Option<JobReducers>,
     out: ShardText,
@@ -384,8 +388,8 @@ struct Shard<'a> {
 }
 
 impl<'a> Shard<'a> {
-    /// Creates a shard whose output of rows is expected to take about `room` bytes.
-    fn new(task: &'a ShardRun<'a>, prepared: &'a JobProgram, room: u64) -> Result<Self, StepError> {
+    /// Creates a shard whose output of rows is expected to take about `capacity` bytes.
+    fn new(task: &'a ShardRun<'a>, prepared: &'a JobProgram, capacity: u64) -> Result<Self, StepError> {
         let formulas = prepared.formulas.as_ref().ok_or_else(|| RunError::Input("the job has no formula".into()))?;
         Ok(Self {
             task,
@@ -401,7 +405,7 @@ impl<'a> Shard<'a> {
             reduced: &prepared.reduced,
             charge: task.memory.charge(0)?,
             reducers: prepared.reducers.clone(),
-            out: ShardText::new(task.memory, if prepared.reducers.is_some() { 0 } else { room })?,
+            out: ShardText::new(task.memory, if prepared.reducers.is_some() { 0 } else { capacity })?,
             rows: 0,
             failed: 0,
             errors: Vec::new(),
@@ -417,7 +421,8 @@ impl<'a> Shard<'a> {
             self.filter.map(|filter| FilterRun::new(filter, self.task.memory, self.task.control)).transpose()?;
         let is_grouped = self.reducers.as_mut().is_some_and(|reducers| reducers.groups().is_some());
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
-        // A shard that runs again with fewer rows keeps its text. Only a row group is completed beyond the range.
+        // A shortened shard still has its whole input text, so stop at its end row. Only Parquet reads on, to
+        // complete a row group.
         let end = if self.spec.format == RowFormat::Parquet { u64::MAX } else { self.task.range.end };
         while rows.next(&mut block)? && block.first_row < end {
             let len = block.len as u64;
@@ -449,9 +454,9 @@ impl<'a> Shard<'a> {
             if let Some(offsets) = own.offsets
                 && !takes_selection
             {
-                for (place, values) in values.iter_mut().enumerate() {
+                for (index, values) in values.iter_mut().enumerate() {
                     let is_needed = |reducers: &JobReducers| {
-                        self.reduced.columns.contains(&place) && !reducers.ignores_positions(values)
+                        self.reduced.columns.contains(&index) && !reducers.ignores_positions(values)
                     };
                     if values.states.len() == offsets.len() && self.reducers.as_ref().is_none_or(is_needed) {
                         values.spread(offsets, len as usize);
@@ -469,15 +474,16 @@ impl<'a> Shard<'a> {
             self.task.control.add_rows(counted);
             let errors = &self.formulas.errors;
             self.failed += errors.len() as u64;
-            let room = if self.task.control.keeps_errors() { usize::MAX } else { ERRORS_KEPT_MAX - self.errors.len() };
-            self.errors.extend(errors.iter().take(room).cloned());
+            let capacity =
+                if self.task.control.keeps_errors() { usize::MAX } else { ERRORS_KEPT_MAX - self.errors.len() };
+            self.errors.extend(errors.iter().take(capacity).cloned());
             if on_error == OnError::Fail && !errors.is_empty() {
                 // The job will fail with this row or a lower one, so no row above it is needed.
                 return Ok(self.output(Bytes::new(), None, 0));
             }
             if self.reducers.is_none() {
                 rows.render(&block, &values, &mut self.out)?;
-                // A row group can't be cut.
+                // A Parquet shard never ends early, because a row group can't be split.
                 if self.out.is_long() && self.spec.format != RowFormat::Parquet {
                     rows_left = self.task.range.end - (block.first_row + len);
                     break;
@@ -513,7 +519,7 @@ impl<'a> Shard<'a> {
         }
         if let JobReducers::Groups(groups) = reducers {
             if !self.formulas.errors.is_empty() {
-                // A row that has failed as a whole is in no group, so its keys must not make one.
+                // A failed row belongs to no group, so its keys must not create one.
                 let failed = values[reduced.witness].states.iter_mut().filter(|state| **state == RowState::Null);
                 failed.for_each(|state| *state = RowState::Hole);
             }
@@ -558,7 +564,7 @@ impl<'a> Shard<'a> {
         if let JobReducers::Several(columns) = reducers
             && self.spec.on_error == OnError::Skip
         {
-            // A row that one aggregate refuses is skipped by all.
+            // If one aggregate rejects a row, all aggregates skip it.
             for (column, formula) in reduced.columns.iter().enumerate() {
                 while columns
                     .check(column, &values[*formula])

@@ -6,18 +6,12 @@ use super::edits::check_column_name;
 use super::formulas::{FormulaSet, Reduced};
 use super::supplied::{Supplied, Supplies, drawn_name};
 use super::{CompileError, JobProgram};
-use crate::estimates::as_computed;
-use crate::result_list::key_names;
 use crate::row_number::{UNIQUE, bound_windows};
 use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
-use quipu_reduce::{
-    ColumnReducers, GroupPlan, GroupReducers, JobReducers, NamedResult, ReduceError, aggregate_name, check_aggregates,
-    median_option, result_type, split_list,
-};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{Aggregate, ColumnType, FunctionSet, JobSpec, Reduction, RowFormat, Scalar, SymbolPolicy};
+use quipu_spec::job::{Aggregate, ColumnType, FunctionSet, RowFormat, Scalar, SymbolPolicy};
 use quipu_table::is_identifier;
 use quipu_table::render::{OutputCell, OutputLayout};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -26,14 +20,14 @@ use std::sync::Arc;
 /// The maximum number of formulas in a cycle, or of columns, that an error lists.
 const NAMES_SHOWN_MAX: usize = 10;
 /// A formula that is evaluated when only inputs are selected. Its row states determine the rows of the output.
-const WITNESS: (&str, &str) = ("", "true");
+pub(super) const WITNESS: (&str, &str) = ("", "true");
 
-/// Where a formula finds a variable.
+/// The source of a variable that a formula reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum ValueSource {
-    /// In a column of the job's source.
+    /// A column of the job's input.
     Input(usize),
-    /// In the value of another formula.
+    /// The value of another formula.
     Formula(usize),
 }
 
@@ -47,7 +41,7 @@ pub(super) struct SheetFormula {
     /// The names and types of the plan's columns.
     pub(super) variables: Vec<(String, ColumnType)>,
     /// The result type, or `None` if it depends on the row.
-    ty: Option<ColumnType>,
+    pub(super) ty: Option<ColumnType>,
     /// The supplier of the values, if the plan does not compute them.
     pub(super) supplied: Option<Arc<Supplied>>,
 }
@@ -74,11 +68,16 @@ impl SheetContext<'_> {
 
 /// Returns the index of the formula that the name `read` refers to within the formula `reader`. In the formula of a
 /// draw, its own name is the drawn value. In a formula that replaces a column, its own name is that column.
-fn place_of(formulas: &HashMap<String, usize>, around: &SheetContext<'_>, reader: &str, read: &str) -> Option<usize> {
+fn resolve_formula(
+    formulas: &HashMap<String, usize>,
+    context: &SheetContext<'_>,
+    reader: &str,
+    read: &str,
+) -> Option<usize> {
     if reader != read {
         return formulas.get(read).copied();
     }
-    let own = if around.definitions.name_table().column(read).is_none() { formulas.get(read) } else { None };
+    let own = if context.definitions.name_table().column(read).is_none() { formulas.get(read) } else { None };
     formulas.get(&drawn_name(read)).or(own).copied()
 }
 
@@ -93,7 +92,7 @@ pub(super) struct Sheet {
 struct Parsed<'a> {
     name: &'a str,
     formula: Formula,
-    /// The formulas that it reads.
+    /// The indexes of the formulas that this one reads.
     needs: Vec<usize>,
 }
 
@@ -102,10 +101,10 @@ impl Sheet {
     ///
     /// # Errors
     /// A formula is invalid, or the formulas form a cycle.
-    pub(super) fn new(formulas: &[(&str, &str)], around: &SheetContext<'_>) -> Result<Self, CompileError> {
+    pub(super) fn new(formulas: &[(&str, &str)], context: &SheetContext<'_>) -> Result<Self, CompileError> {
         let mut by_name = HashMap::with_capacity(formulas.len());
-        for (place, (name, _)) in formulas.iter().enumerate() {
-            if by_name.insert((*name).to_owned(), place).is_some() {
+        for (index, (name, _)) in formulas.iter().enumerate() {
+            if by_name.insert((*name).to_owned(), index).is_some() {
                 let message = format!("{name} is the name of two formulas; rename one of them");
                 return Err(refuse(Code::BadName)(&message));
             }
@@ -113,64 +112,59 @@ impl Sheet {
         let mut nodes = 0;
         let mut parsed = Vec::with_capacity(formulas.len());
         for (name, text) in formulas {
-            let formula = Formula::parse_named(name, text, around.limits, around.definitions)
-                .map_err(|error| of_formula(name, text, error))?;
+            let formula = Formula::parse_named(name, text, context.limits, context.definitions)
+                .map_err(|error| formula_error(name, text, error))?;
             nodes += formula.nodes();
-            let max = around.limits.effective().job_nodes_max;
+            let max = context.limits.effective().job_nodes_max;
             if nodes > max {
                 let message =
                     format!("the formulas of the job have more than {max} nodes (limits.formula.job_nodes_max)");
                 return Err(refuse(Code::TooManyNodes)(&message));
             }
-            let needs =
-                around.reads(name, &formula).iter().filter_map(|read| place_of(&by_name, around, name, read)).collect();
+            let needs = context
+                .reads(name, &formula)
+                .iter()
+                .filter_map(|read| resolve_formula(&by_name, context, name, read))
+                .collect();
             parsed.push(Parsed { name, formula, needs });
         }
         let order = order_of(&parsed)?;
         let inputs: HashMap<&str, usize> =
-            around.inputs.iter().enumerate().map(|(place, (name, _))| (name.as_str(), place)).collect();
+            context.inputs.iter().enumerate().map(|(index, (name, _))| (name.as_str(), index)).collect();
         let mut checked: Vec<Option<SheetFormula>> = formulas.iter().map(|_| None).collect();
-        for place in order {
-            let Parsed { name, formula, .. } = &parsed[place];
-            let type_of = |place: usize| checked[place].as_ref().and_then(|formula: &SheetFormula| formula.ty);
-            let made = check(name, formula, around, &inputs, &by_name, type_of)?;
-            checked[place] = Some(made);
+        for index in order {
+            let Parsed { name, formula, .. } = &parsed[index];
+            let type_of = |index: usize| checked[index].as_ref().and_then(|formula: &SheetFormula| formula.ty);
+            let made = check(name, formula, context, &inputs, &by_name, type_of)?;
+            checked[index] = Some(made);
         }
         Ok(Self { formulas: checked.into_iter().flatten().collect(), by_name })
     }
 
     /// Returns the index of the formula `name`.
-    pub(super) fn place(&self, name: &str) -> Option<usize> {
+    pub(super) fn index_of(&self, name: &str) -> Option<usize> {
         self.by_name.get(name).copied()
     }
 
     /// Checks an extra formula that may read the sheet's formulas, but that none of them reads.
-    pub(super) fn check(&self, text: &str, around: &SheetContext<'_>) -> Result<SheetFormula, CompileError> {
-        let formula = Formula::parse_with(text, around.limits, around.definitions)
+    pub(super) fn check(&self, text: &str, context: &SheetContext<'_>) -> Result<SheetFormula, CompileError> {
+        let formula = Formula::parse_with(text, context.limits, context.definitions)
             .map_err(|error| CompileError::Formula { text: text.to_owned(), error })?;
-        let inputs = around.inputs.iter().enumerate().map(|(place, (name, _))| (name.as_str(), place)).collect();
-        check("", &formula, around, &inputs, &self.by_name, |place| self.formulas[place].ty)
+        let inputs = context.inputs.iter().enumerate().map(|(index, (name, _))| (name.as_str(), index)).collect();
+        check("", &formula, context, &inputs, &self.by_name, |index| self.formulas[index].ty)
     }
 
     /// Returns, for each formula, whether it is among `roots` or their transitive dependencies.
     pub(super) fn needed_for(&self, roots: impl IntoIterator<Item = usize>) -> Vec<bool> {
         let mut needed = vec![false; self.formulas.len()];
         let mut open: Vec<usize> = roots.into_iter().collect();
-        while let Some(place) = open.pop() {
-            if !std::mem::replace(&mut needed[place], true) {
-                open.extend(formulas_of(&self.formulas[place].reads));
+        while let Some(index) = open.pop() {
+            if !std::mem::replace(&mut needed[index], true) {
+                open.extend(formulas_of(&self.formulas[index].reads));
             }
         }
         needed
     }
-}
-
-/// Returns the error for a group key that is a list of several, with or without parentheses.
-fn tuple_key(text: &str) -> Option<CompileError> {
-    let inner = text.trim().strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
-    let is_list = |list: &str| split_list(list).is_ok_and(|items| items.len() > 1);
-    let message = format!("the group key {text:.80} is a tuple; give each key as an item of its own");
-    (is_list(text) || inner.is_some_and(is_list)).then(|| refuse(Code::WrongType)(&message))
 }
 
 impl JobProgram {
@@ -206,7 +200,7 @@ impl JobProgram {
         }
         let inputs = self.variables.iter().map(|(name, _)| name.as_str());
         let taken: HashSet<&str> = formulas.iter().map(|(name, _)| *name).chain(inputs).collect();
-        let supplies = Supplies::of(self, |name| taken.contains(name))?;
+        let supplies = Supplies::for_job(self, |name| taken.contains(name))?;
         formulas.extend(supplies.formulas.iter().map(|(name, text)| (&**name, &**text)));
         formulas.push(WITNESS);
         // Arguments of aggregates and keys become formulas of their own, unless they just name another formula.
@@ -220,7 +214,7 @@ impl JobProgram {
         let own: BTreeMap<String, String> = own.map(|text| (own_name(&text), text)).collect();
         formulas.extend(own.iter().map(|(name, text)| (name.as_str(), text.as_str())));
         formulas.sort_unstable();
-        let around = SheetContext {
+        let context = SheetContext {
             inputs: &self.variables,
             bindings: &spec.bindings,
             policy: &spec.symbols,
@@ -230,9 +224,9 @@ impl JobProgram {
             tier,
             rows: self.rows(),
         };
-        let sheet = Sheet::new(&formulas, &around)?;
-        let condition = condition.map(|condition| sheet.check(condition, &around)).transpose()?;
-        let layout = self.edited(self.layout_of(&sheet, &set)?, sheet.place(WITNESS.0).unwrap_or_default())?;
+        let sheet = Sheet::new(&formulas, &context)?;
+        let condition = condition.map(|condition| sheet.check(condition, &context)).transpose()?;
+        let layout = self.edited(self.layout_of(&sheet, &set)?, sheet.index_of(WITNESS.0).unwrap_or_default())?;
         let mut wanted: Vec<usize> = layout.formulas().collect();
         let reduction =
             if aggregates.is_empty() { None } else { Some(self.reduction_of(&sheet, &aggregates, &wanted)?) };
@@ -240,12 +234,13 @@ impl JobProgram {
             wanted = reduction.needs();
         }
         if wanted.is_empty() || !aggregates.is_empty() {
-            wanted.extend(sheet.place(WITNESS.0));
+            wanted.extend(sheet.index_of(WITNESS.0));
         }
-        let place_of_key = |text: &str| sheet.place(text).or_else(|| sheet.place(&own_name(text))).unwrap_or_default();
-        let sorted = Vec::from_iter(self.hidden_keys.iter().map(|key| place_of_key(&key.text)));
+        let key_formula =
+            |text: &str| sheet.index_of(text).or_else(|| sheet.index_of(&own_name(text))).unwrap_or_default();
+        let sorted = Vec::from_iter(self.hidden_keys.iter().map(|key| key_formula(&key.text)));
         wanted.extend(&sorted);
-        let unique = if supplies.values.contains_key(UNIQUE) { sheet.place(UNIQUE) } else { None };
+        let unique = if supplies.values.contains_key(UNIQUE) { sheet.index_of(UNIQUE) } else { None };
         let tested = || condition.iter().flat_map(|condition| formulas_of(&condition.reads)).chain(unique);
         // Earlier passes have computed what totals, window functions and their keys read.
         let totals = spec.bindings.iter().map(|(name, _)| name).chain(spec.null_types.keys()).map(String::as_str);
@@ -253,9 +248,9 @@ impl JobProgram {
         let earlier = totals.chain(bound_windows(&spec)).chain(keys).flat_map(quipu_table::words);
         let earlier = earlier.map(|word| word.trim_end_matches(":desc").trim_end_matches(":asc"));
         let names = set.iter().map(|(name, _)| *name).chain(earlier);
-        let asked = sheet.needed_for(names.filter_map(|name| sheet.place(name)).chain(tested()));
+        let asked = sheet.needed_for(names.filter_map(|name| sheet.index_of(name)).chain(tested()));
         let selected = sheet.needed_for(wanted.iter().copied().chain(tested()));
-        let is_unused = |name: &&String| sheet.place(name).is_some_and(|place| !asked[place] && !selected[place]);
+        let is_unused = |name: &&String| sheet.index_of(name).is_some_and(|index| !asked[index] && !selected[index]);
         self.unused = spec.lets.keys().filter(is_unused).cloned().collect();
         let computed =
             sheet.formulas.iter().zip(&selected).filter(|(_, selected)| **selected).map(|(formula, _)| formula);
@@ -272,22 +267,22 @@ impl JobProgram {
         self.layout = layout;
         self.take_columns(&read)?;
         let (is_generated, columns) = (self.source.is_some(), &self.wanted);
-        let column = |input: usize| if is_generated { input } else { columns.partition_point(|place| *place < input) };
-        let (formulas, places) = FormulaSet::new(&sheet, &wanted, condition.as_ref(), unique, column);
+        let column = |input: usize| if is_generated { input } else { columns.partition_point(|index| *index < input) };
+        let (formulas, set_indexes) = FormulaSet::new(&sheet, &wanted, condition.as_ref(), unique, column);
         for (key, formula) in self.hidden_keys.iter_mut().zip(sorted) {
-            key.formula = places[formula].unwrap_or_default();
+            key.formula = set_indexes[formula].unwrap_or_default();
         }
-        self.layout = self.layout.with_formulas_at(|formula| places[formula].unwrap_or_default());
+        self.layout = self.layout.with_formulas_at(|formula| set_indexes[formula].unwrap_or_default());
         if let Some(reduction) = reduction {
-            let place = |formula: usize| places[formula].unwrap_or_default();
+            let set_index = |formula: usize| set_indexes[formula].unwrap_or_default();
             let key = |source: &ValueSource| match *source {
                 ValueSource::Input(input) => ValueSource::Input(column(input)),
-                ValueSource::Formula(formula) => ValueSource::Formula(place(formula)),
+                ValueSource::Formula(formula) => ValueSource::Formula(set_index(formula)),
             };
             self.reduced = Reduced {
-                columns: reduction.columns.iter().map(|formula| place(*formula)).collect(),
+                columns: reduction.columns.iter().map(|formula| set_index(*formula)).collect(),
                 keys: reduction.keys.iter().map(|(_, source, _)| key(source)).collect(),
-                witness: sheet.place(WITNESS.0).map_or(0, place),
+                witness: sheet.index_of(WITNESS.0).map_or(0, set_index),
             };
             self.shape = Arc::new(self.shape_of(reduction.output_columns(), reduction.keys.len())?);
             let reducers = reduction.reducers(&self.spec, &self.limits, &self.column_names());
@@ -312,120 +307,13 @@ impl JobProgram {
         }
     }
 
-    /// Returns all reductions of the job as aggregates. `formulas` holds the names of its formulas.
-    fn aggregates(&self, formulas: &HashSet<&str>) -> Result<Vec<Aggregate>, CompileError> {
-        let plain = self.spec.reductions.iter().cloned();
-        let plain = plain.map(|reduction| Aggregate { reduction, of: None, with: None, name: None });
-        let is_variable = |name: &str| {
-            let mut others =
-                self.variables.iter().map(|(own, _)| own).chain(self.spec.bindings.iter().map(|(own, _)| own));
-            formulas.contains(name) || self.argument(name) != name || others.any(|own| own == name)
-        };
-        let named = self.spec.aggregates.iter().map(|aggregate| median_option(aggregate.clone(), is_variable));
-        let all: Vec<Aggregate> = plain.chain(named).collect();
-        check_aggregates(&all).map_err(|error| refuse(error.code())(&error))?;
-        if all.is_empty() && !self.spec.by.is_empty() {
-            return Err(refuse(Code::BadReduction)(&"groups need a reduction, such as count (--reduce)"));
-        }
-        Ok(all)
-    }
-
-    /// Resolves the arguments of the aggregates and the group keys. `computed` holds the job's computed columns.
-    fn reduction_of(
-        &self,
-        sheet: &Sheet,
-        aggregates: &[Aggregate],
-        computed: &[usize],
-    ) -> Result<SheetReduction, CompileError> {
-        let formula_of = |text: &str| sheet.place(text).or_else(|| sheet.place(&own_name(text)));
-        let place = |text: &str| formula_of(&self.argument(text));
-        let is_key = |formula: usize| self.spec.by.iter().any(|key| place(key) == Some(formula));
-        let (mut columns, mut results) = (Vec::<usize>::new(), Vec::new());
-        for aggregate in aggregates {
-            let name = aggregate_name(aggregate);
-            let formula = match (&aggregate.of, computed) {
-                _ if aggregate.counts_rows() => sheet.place(WITNESS.0),
-                (Some(text), _) => place(text),
-                (None, [only]) if aggregate.reduction == Reduction::Count && is_key(*only) => sheet.place(WITNESS.0),
-                (None, [only]) => Some(*only),
-                (None, _) if aggregate.reduction == Reduction::Count => sheet.place(WITNESS.0),
-                (None, _) => {
-                    let message =
-                        format!("{name} of what? There are {} computed columns; write {name}(..)", computed.len());
-                    return Err(refuse(Code::BadReduction)(&message));
-                }
-            };
-            let second = aggregate.with.as_deref().and_then(place);
-            let read: Vec<usize> = [formula.unwrap_or_default()].into_iter().chain(second).collect();
-            let column = columns.windows(read.len()).position(|known| known == read).unwrap_or_else(|| {
-                columns.extend(&read);
-                columns.len() - read.len()
-            });
-            let result = NamedResult { name, column, reduction: as_computed(&self.spec, &aggregate.reduction) };
-            if let Some(second) = second {
-                let message = format!(
-                    "the type of the second formula of {} depends on the row; write float(..) around it",
-                    result.name
-                );
-                let ty = sheet.formulas[second].ty.ok_or_else(|| refuse(Code::WrongType)(&message))?;
-                result.check_type(ty).map_err(|error| refuse(error.code())(&error))?;
-            }
-            results.push(result);
-        }
-        let untyped = |name: &str| {
-            if let Some((key, formula)) = name.split_once('=').filter(|(key, formula)| {
-                is_identifier(key.trim()) && !formula.starts_with('=') && !formula.contains(';')
-            }) {
-                let message = format!("{name} is an assignment; give the key {formula} and its name {key} separately");
-                return refuse(Code::WrongType)(&message);
-            }
-            let message = format!(
-                "the type of {name} depends on the row, so it can't be a group key or be reduced by group; write 0.0 \
-                 for 0 beside floats, dec(0) beside decimals, or float(..) or str(..) around it"
-            );
-            refuse(Code::WrongType)(&message)
-        };
-        let mut keys: Vec<(String, ValueSource, ColumnType)> = Vec::new();
-        for (text, name) in self.spec.by.iter().zip(key_names(&self.spec)) {
-            let (key, name) = (self.key(text), name.as_str());
-            if self.spec.by_names.get(keys.len()).is_some_and(Option::is_some) {
-                check_column_name(name)?;
-            }
-            if keys.iter().any(|(known, ..)| known == name) || results.iter().any(|result| result.name == name) {
-                return Err(refuse(Code::RepeatedVariable)(&format!(
-                    "two columns of the groups are {name}; rename one"
-                )));
-            }
-            let input = self.variables.iter().position(|(variable, _)| *variable == key);
-            keys.push(match input {
-                Some(input) if sheet.place(&key).is_none() => {
-                    (name.to_owned(), ValueSource::Input(input), self.variables[input].1)
-                }
-                _ => {
-                    let formula = formula_of(&key).unwrap_or_default();
-                    (
-                        name.to_owned(),
-                        ValueSource::Formula(formula),
-                        sheet.formulas[formula].ty.ok_or_else(|| tuple_key(text).unwrap_or_else(|| untyped(name)))?,
-                    )
-                }
-            });
-        }
-        let mut types = Vec::new();
-        for SheetFormula { name, plan, ty, .. } in columns.iter().map(|formula| &sheet.formulas[*formula]) {
-            let in_groups = || ty.or(plan.aggregated_type()).ok_or_else(|| untyped(name));
-            types.push(if keys.is_empty() { *ty } else { Some(in_groups()?) });
-        }
-        Ok(SheetReduction { columns, types, results, keys })
-    }
-
     /// Returns the output layout: the selected columns, or else all inputs followed by `set` in name order. Formulas
     /// are identified by their index in the sheet.
     fn layout_of(&self, sheet: &Sheet, set: &[(&str, &str)]) -> Result<OutputLayout, CompileError> {
-        let witness = sheet.place(WITNESS.0).unwrap_or_default();
+        let witness = sheet.index_of(WITNESS.0).unwrap_or_default();
         let (table, inputs) = (self.definitions.name_table(), &self.variables[..self.own_columns()]);
         let mut computed: Vec<(usize, String)> =
-            set.iter().filter_map(|(name, _)| Some((sheet.place(name)?, (*name).to_owned()))).collect();
+            set.iter().filter_map(|(name, _)| Some((sheet.index_of(name)?, (*name).to_owned()))).collect();
         // Formulas of a sheet are in the order of their names.
         computed.sort_unstable();
         let mut select = self.spec.select.clone();
@@ -445,7 +333,7 @@ impl JobProgram {
             let column = table.column_named(name);
             let variable = column.map_or(name, |column| &column.variable);
             let input = indexes.get(variable.as_str());
-            let cell = match sheet.place(variable) {
+            let cell = match sheet.index_of(variable) {
                 Some(formula) if !name.is_empty() => {
                     // A column that is replaced keeps its header.
                     names.push(match column {
@@ -480,55 +368,6 @@ impl JobProgram {
     }
 }
 
-/// The reductions of a job, with formulas identified by their index in the sheet.
-struct SheetReduction {
-    columns: Vec<usize>,
-    /// The types of `columns`. A type may depend on the row only if there are no groups.
-    types: Vec<Option<ColumnType>>,
-    results: Vec<NamedResult>,
-    keys: Vec<(String, ValueSource, ColumnType)>,
-}
-
-impl SheetReduction {
-    /// Returns the formulas that the reductions need.
-    fn needs(&self) -> Vec<usize> {
-        let keys: Vec<ValueSource> = self.keys.iter().map(|(_, source, _)| *source).collect();
-        self.columns.iter().copied().chain(formulas_of(&keys)).collect()
-    }
-
-    /// Returns the inputs that are group keys.
-    fn inputs(&self) -> impl Iterator<Item = usize> + '_ {
-        self.keys.iter().filter_map(|(_, source, _)| match source {
-            ValueSource::Input(input) => Some(*input),
-            ValueSource::Formula(_) => None,
-        })
-    }
-
-    /// Returns the names and types of the keys and the aggregates.
-    fn output_columns(&self) -> Vec<(String, Option<ColumnType>)> {
-        let keys = self.keys.iter().map(|(name, _, ty)| (name.clone(), Some(*ty)));
-        let ty = |result: &NamedResult| self.types[result.column].map(|ty| result_type(&result.reduction, ty));
-        keys.chain(self.results.iter().map(|result| (result.name.clone(), ty(result)))).collect()
-    }
-
-    fn reducers(self, spec: &JobSpec, limits: &FormulaLimits, inputs: &[String]) -> Result<JobReducers, ReduceError> {
-        let Self { types, results, keys, .. } = self;
-        if keys.is_empty() {
-            return ColumnReducers::new(results, &types, inputs, spec.exact).map(JobReducers::Several);
-        }
-        let plan = GroupPlan {
-            keys: keys.into_iter().map(|(name, _, ty)| (name, ty)).collect(),
-            columns: types.into_iter().flatten().collect(),
-            results,
-            format: spec.format,
-            groups_max: limits.effective().groups_max as u64,
-            inputs: inputs.to_vec(),
-            exact: spec.exact,
-        };
-        GroupReducers::new(plan).map(Box::new).map(JobReducers::Groups)
-    }
-}
-
 /// Returns the internal name of an anonymous formula. No other formula can refer to that name.
 pub(super) fn own_name(text: &str) -> String {
     format!("({})", text.trim())
@@ -537,12 +376,12 @@ pub(super) fn own_name(text: &str) -> String {
 /// Returns the indexes of the formulas among `reads`.
 pub(super) fn formulas_of(reads: &[ValueSource]) -> impl Iterator<Item = usize> + '_ {
     reads.iter().filter_map(|source| match source {
-        ValueSource::Formula(place) => Some(*place),
+        ValueSource::Formula(index) => Some(*index),
         ValueSource::Input(_) => None,
     })
 }
 
-fn of_formula(name: &str, text: &str, mut error: FormulaError) -> CompileError {
+fn formula_error(name: &str, text: &str, mut error: FormulaError) -> CompileError {
     if !name.is_empty() {
         error.message = format!("{name}: {}", error.message);
     }
@@ -553,15 +392,15 @@ fn of_formula(name: &str, text: &str, mut error: FormulaError) -> CompileError {
 fn order_of(formulas: &[Parsed<'_>]) -> Result<Vec<usize>, CompileError> {
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); formulas.len()];
     let mut waiting: Vec<usize> = Vec::with_capacity(formulas.len());
-    for (place, formula) in formulas.iter().enumerate() {
+    for (index, formula) in formulas.iter().enumerate() {
         waiting.push(formula.needs.len());
-        formula.needs.iter().for_each(|needed| readers[*needed].push(place));
+        formula.needs.iter().for_each(|needed| readers[*needed].push(index));
     }
-    let mut ready: BTreeSet<usize> = (0..formulas.len()).filter(|place| waiting[*place] == 0).collect();
+    let mut ready: BTreeSet<usize> = (0..formulas.len()).filter(|index| waiting[*index] == 0).collect();
     let mut order = Vec::with_capacity(formulas.len());
-    while let Some(place) = ready.pop_first() {
-        order.push(place);
-        for reader in &readers[place] {
+    while let Some(index) = ready.pop_first() {
+        order.push(index);
+        for reader in &readers[index] {
             waiting[*reader] -= 1;
             if waiting[*reader] == 0 {
                 ready.insert(*reader);
@@ -578,30 +417,30 @@ fn order_of(formulas: &[Parsed<'_>]) -> Result<Vec<usize>, CompileError> {
 fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileError {
     let mut seen = HashMap::new();
     let mut path = Vec::new();
-    let mut place = first;
+    let mut index = first;
     let start = loop {
-        if let Some(start) = seen.insert(place, path.len()) {
+        if let Some(start) = seen.insert(index, path.len()) {
             break start;
         }
-        path.push(place);
-        let next = formulas[place].needs.iter().copied().filter(|needed| waiting[*needed] > 0).min();
+        path.push(index);
+        let next = formulas[index].needs.iter().copied().filter(|needed| waiting[*needed] > 0).min();
         let Some(next) = next else { break 0 };
-        place = next;
+        index = next;
     };
-    let mut circle = path[start..].to_vec();
+    let mut members = path[start..].to_vec();
     // Start at the lowest index, so that the message does not depend on where the cycle was entered.
-    let least = circle.iter().enumerate().min_by_key(|(_, place)| **place).map_or(0, |(at, _)| at);
-    circle.rotate_left(least);
-    let name = |place: &usize| formulas[*place].name;
-    let message = match &circle[..] {
+    let least = members.iter().enumerate().min_by_key(|(_, index)| **index).map_or(0, |(at, _)| at);
+    members.rotate_left(least);
+    let name = |index: &usize| formulas[*index].name;
+    let message = match &members[..] {
         [one] => format!("{} reads itself; a formula may read other formulas only", name(one)),
-        [first, ..] if circle.len() <= NAMES_SHOWN_MAX => {
-            let names: Vec<&str> = circle.iter().chain([first]).map(name).collect();
+        [first, ..] if members.len() <= NAMES_SHOWN_MAX => {
+            let names: Vec<&str> = members.iter().chain([first]).map(name).collect();
             format!("formulas read each other in a cycle: {}", names.join(" reads "))
         }
         _ => {
-            let names: Vec<&str> = circle.iter().take(NAMES_SHOWN_MAX).map(name).collect();
-            format!("{} formulas read each other in a cycle: {} reads ..", circle.len(), names.join(" reads "))
+            let names: Vec<&str> = members.iter().take(NAMES_SHOWN_MAX).map(name).collect();
+            format!("{} formulas read each other in a cycle: {} reads ..", members.len(), names.join(" reads "))
         }
     };
     refuse(Code::FormulaCycle)(&message)
@@ -611,26 +450,26 @@ fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileErr
 fn check(
     name: &str,
     formula: &Formula,
-    around: &SheetContext<'_>,
+    context: &SheetContext<'_>,
     inputs: &HashMap<&str, usize>,
     formulas: &HashMap<String, usize>,
     type_of: impl Fn(usize) -> Option<ColumnType>,
 ) -> Result<SheetFormula, CompileError> {
-    let refused = |error| of_formula(name, formula.text(), error);
-    let read = around.reads(name, formula);
+    let refused = |error| formula_error(name, formula.text(), error);
+    let read = context.reads(name, formula);
     let bindings: Vec<(String, Scalar)> =
-        around.bindings.iter().filter(|(bound, _)| read.contains(bound)).cloned().collect();
+        context.bindings.iter().filter(|(bound, _)| read.contains(bound)).cloned().collect();
     let (mut reads, mut variables) = (Vec::new(), Vec::new());
     let mut is_known = true;
     for variable in read {
-        let computed = place_of(formulas, around, name, variable);
-        if let Some(place) = inputs.get(variable.as_str())
+        let computed = resolve_formula(formulas, context, name, variable);
+        if let Some(index) = inputs.get(variable.as_str())
             && computed.is_none()
         {
-            reads.push(ValueSource::Input(*place));
-            variables.push((variable.clone(), around.inputs[*place].1));
-        } else if let Some(place) = computed {
-            let Some(ty) = type_of(place) else {
+            reads.push(ValueSource::Input(*index));
+            variables.push((variable.clone(), context.inputs[*index].1));
+        } else if let Some(index) = computed {
+            let Some(ty) = type_of(index) else {
                 let message = format!(
                     "{}{variable} can't be read by another formula: its type depends on the row; write float(..), int(..) or \
                      a function of text around what it gives",
@@ -638,26 +477,26 @@ fn check(
                 );
                 return Err(refuse(Code::WrongType)(&message));
             };
-            reads.push(ValueSource::Formula(place));
+            reads.push(ValueSource::Formula(index));
             variables.push((variable.clone(), ty));
         } else {
             is_known &= bindings.iter().any(|(bound, _)| bound == variable) || constant(variable).is_some();
         }
     }
-    let mut symbols = Symbols::new(&variables, &bindings, &policy_for(&variables, &reads, around.policy));
+    let mut symbols = Symbols::new(&variables, &bindings, &policy_for(&variables, &reads, context.policy));
     if !is_known {
         // Offer all names as candidates for the spelling suggestion.
-        let every = around.inputs.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
-        let bound = around.bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
+        let every = context.inputs.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
+        let bound = context.bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
         let mut names: Vec<&String> =
             formulas.keys().filter(|name| is_identifier(name) || read.contains(name)).collect();
         names.sort();
         symbols.variables = every.chain(bound).chain(names.into_iter().map(|name| (name.clone(), None))).collect();
     }
     formula.check(&symbols).map_err(refused)?;
-    let plan = Plan::new(formula, &variables, &bindings, around.limits, around.tier).for_rows(around.rows);
-    let supplied = around.supplied.get(name).cloned();
-    let SheetContext { limits, tier, rows, .. } = *around;
+    let plan = Plan::new(formula, &variables, &bindings, context.limits, context.tier).for_rows(context.rows);
+    let supplied = context.supplied.get(name).cloned();
+    let SheetContext { limits, tier, rows, .. } = *context;
     let scope = ParameterScope { columns: &variables, bindings: &bindings, symbols: &symbols, limits, tier, rows };
     supplied.iter().try_for_each(|supplied| supplied.check(name, &scope))?;
     let ty = supplied.as_ref().map_or(plan.value_type().one(), |supplied| Some(supplied.ty));

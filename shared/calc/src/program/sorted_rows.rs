@@ -24,7 +24,7 @@ pub(super) struct SortColumn {
 /// Accepts blocks of any size and writes whole blocks, so that the output does not depend on how the input was chunked.
 pub(super) struct SortedRows<'a> {
     sort: &'a [SortColumn],
-    /// Rows that may still be written.
+    /// The number of rows that the limit still allows.
     rows_left: usize,
     bytes_max: u64,
     pending: Block,
@@ -50,13 +50,13 @@ impl<'a> SortedRows<'a> {
         let renderer = RowRenderer::new(&names, &layout, format);
         let mut writer = None;
         if format.is_columnar() {
-            let output = OutputColumns::of_inputs(columns, &layout, Vec::new());
-            out(&columnar_header(format, &output).map_err(ReduceError::Write)?)?;
-            writer = ColumnarWriter::new(format, output).map_err(ReduceError::Write)?;
+            let output = OutputColumns::for_inputs(columns, &layout, Vec::new());
+            out(&columnar_header(format, &output).map_err(|error| ReduceError::Write(error.to_string()))?)?;
+            writer = ColumnarWriter::new(format, output).map_err(|error| ReduceError::Write(error.to_string()))?;
         } else {
             out(&renderer.header().unwrap_or_default())?;
         }
-        let empty = columns.iter().map(|(_, ty)| Column::of_type(*ty)).collect();
+        let empty = columns.iter().map(|(_, ty)| Column::from_type(*ty)).collect();
         let pending = Block { columns: empty, nulls: vec![Some(Vec::new()); columns.len()], ..Block::default() };
         let rows_left = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         Ok(Self { sort, rows_left, bytes_max, pending, pending_bytes: 0, written: 0, renderer, writer, out })
@@ -83,7 +83,10 @@ impl<'a> SortedRows<'a> {
     pub(super) fn finish(mut self) -> Result<(), ReduceError> {
         self.write(&self.order()?)?;
         let mut bytes = Vec::new();
-        self.writer.iter_mut().try_for_each(|writer| writer.finish(&mut bytes)).map_err(ReduceError::Write)?;
+        self.writer
+            .iter_mut()
+            .try_for_each(|writer| writer.finish(&mut bytes))
+            .map_err(|error| ReduceError::Write(error.to_string()))?;
         (self.out)(&bytes)
     }
 
@@ -128,18 +131,20 @@ impl<'a> SortedRows<'a> {
             self.written += block.len as u64;
             let mut bytes = Vec::new();
             if let Some(writer) = &mut self.writer {
-                writer.write_block(&block, &witness, &mut bytes).map_err(ReduceError::Write)?;
+                writer
+                    .write_block(&block, &witness, &mut bytes)
+                    .map_err(|error| ReduceError::Write(error.to_string()))?;
                 if writer.buffered_bytes() >= ROW_GROUP_BYTES {
-                    writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+                    writer.finish(&mut bytes).map_err(|error| ReduceError::Write(error.to_string()))?;
                 }
             } else {
-                let (mut room, mut text) = (BLOCK, RowText::with_limit(BLOCK));
+                let (mut capacity, mut text) = (BLOCK, RowText::with_limit(BLOCK));
                 while !self.renderer.render(&block, &witness, &mut text) {
-                    if room as u64 > self.bytes_max {
+                    if capacity as u64 > self.bytes_max {
                         return Err(ReduceError::ResultTooLarge(self.bytes_max));
                     }
-                    room *= 4;
-                    text.set_room(room);
+                    capacity *= 4;
+                    text.set_capacity(capacity);
                 }
                 bytes = text.into_bytes();
             }

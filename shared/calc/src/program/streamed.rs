@@ -9,7 +9,7 @@ use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::{TableFormat, TableSchema};
-use quipu_table::dataset::PieceRecords;
+use quipu_table::dataset::SliceRecords;
 use std::ops::Range;
 
 /// The minimum size of a read, in bytes.
@@ -48,13 +48,13 @@ impl<'a> StreamedRows<'a> {
             _ if prepared.reducers.is_none() => return Ok(None),
             ProgramInput::File { file, offset, len } => {
                 let read = |offset, out: &mut [u8]| {
-                    file.read_into(offset, out).map_err(|error| RunError::of_file(file.path(), error))?;
+                    file.read_into(offset, out).map_err(|error| RunError::from_file_error(file.path(), error))?;
                     Ok(out.len())
                 };
                 (*offset..offset.saturating_add(*len), Box::new(read))
             }
-            ProgramInput::Pieces(pieces) => {
-                let mut records = PieceRecords::new(pieces, schema, memory)?;
+            ProgramInput::Dataset(slices) => {
+                let mut records = SliceRecords::new(slices, schema, memory)?;
                 (0..u64::MAX, Box::new(move |_, out| Ok(records.read(out)?)))
             }
             _ => return Ok(None),
@@ -114,7 +114,7 @@ impl Rows for StreamedRows<'_> {
             };
             if rows as u64 != BLOCK_ROWS || !has_line_end {
                 if bytes.len() < self.bytes_left() {
-                    // The buffer ends within the block, which is parsed again.
+                    // The buffer ends within the block: read more, and parse the block again.
                     self.block_bytes = bytes.len() + bytes.len() / 2;
                     continue;
                 }

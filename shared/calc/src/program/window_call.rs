@@ -48,12 +48,12 @@ impl WindowFunction {
     }
 
     /// Returns the function that `call`, a call of `name`, computes in a scan. [`ROW_NUMBER`] needs no scan.
-    pub(super) fn of_call(name: &str, call: &str) -> Option<Self> {
+    pub(super) fn from_call(name: &str, call: &str) -> Option<Self> {
         if call.starts_with(ROW_NUMBER) { None } else { Self::named(name) }
     }
 
     /// Returns whether the function is `rank` or `dense_rank`.
-    pub fn is_rank(self) -> bool {
+    pub(super) fn is_rank(self) -> bool {
         matches!(self, Self::Rank | Self::DenseRank)
     }
 }
@@ -64,7 +64,7 @@ pub(crate) fn has_window_call(spec: &JobSpec) -> bool {
         quipu_table::words(text).any(|word| {
             let call = &text[word.as_ptr().addr() - text.as_ptr().addr()..];
             // A comment may precede the parenthesis.
-            WindowFunction::of_call(word, call).is_some() && call[word.len()..].trim_start().starts_with(['(', '/'])
+            WindowFunction::from_call(word, call).is_some() && call[word.len()..].trim_start().starts_with(['(', '/'])
         })
     };
     !matches!(spec.kind, JobKind::Eval { .. })
@@ -84,9 +84,9 @@ pub struct WindowCall {
     pub reduction: Option<Reduction>,
     /// The formulas whose values the call combines: none if it counts rows, and two for some aggregates.
     pub values: Vec<String>,
-    /// The formulas of its group keys.
+    /// The formulas of the call's group keys.
     pub keys: Vec<String>,
-    /// The formulas that order its rows; empty for the order of the input.
+    /// The formulas that order the call's rows; empty for input order.
     pub order: Vec<SortKey>,
 }
 

@@ -92,7 +92,7 @@ pub struct BookText {
 pub struct BookTable {
     /// The paths of the table's files.
     pub paths: Vec<String>,
-    /// The column types and the dialect. Its own paths are unused.
+    /// The column types and the dialect. The field `options.paths` is unused.
     pub options: TableSource,
     /// The span of the table's definition.
     pub at: BookSpan,
@@ -128,7 +128,7 @@ impl BookSortKey {
     }
 }
 
-/// What is done to a result before it is written. Formulas read the values of a group without these changes.
+/// The filter, order, limit and column changes of a result's output. Formulas read the values of a group without these changes.
 #[derive(Clone, Debug, Default)]
 struct BookEdits {
     having: Option<BookText>,
@@ -170,9 +170,9 @@ pub struct BookSchemas {
 pub struct BookError {
     /// The workbook, or a file that it includes.
     pub file: String,
-    /// From 1.
+    /// The line, from 1.
     pub line: usize,
-    /// In characters, from 1.
+    /// The column in characters, from 1.
     pub column: usize,
     /// Stable error code.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
@@ -182,9 +182,25 @@ pub struct BookError {
     pub query_code: CodeText,
     /// Human-readable message.
     pub message: String,
-    /// The bytes of the file that it is about.
+    /// The byte range of the error in the file.
     #[serde(skip)]
     pub bytes: Range<usize>,
+}
+
+/// Why a variable of a workbook cannot be overridden.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BookVariableError {
+    /// The workbook has no variable of this name.
+    #[error("the workbook has no variable {0:.80} under [vars]")]
+    Unknown(String),
+    /// The value does not convert to the type of the default.
+    #[error("the variable {name} must be {wanted}, as its default is")]
+    WrongType {
+        /// The variable.
+        name: String,
+        /// The name of the default's type.
+        wanted: &'static str,
+    },
 }
 
 impl BookSchemas {
@@ -220,18 +236,24 @@ impl Workbook {
     ///
     /// # Errors
     /// There is no such variable, or the value has another type.
-    pub fn set_variable(&mut self, name: &str, mut value: Scalar) -> Result<(), String> {
+    pub fn assign(&mut self, name: &str, mut value: Scalar) -> Result<(), BookVariableError> {
         let Some((_, own)) = self.variables.get_mut(name) else {
-            return Err(format!("the workbook has no variable {name:.80} under [vars]"));
+            return Err(BookVariableError::Unknown(name.to_owned()));
         };
         if let Some(ty) = own.column_type() {
             become_type(&mut value, ty);
             if value.column_type() != Some(ty) {
-                return Err(format!("the variable {name} must be {}, as its default is", ty.name()));
+                return Err(BookVariableError::WrongType { name: name.to_owned(), wanted: ty.name() });
             }
         }
         *own = value;
         Ok(())
+    }
+
+    /// The released form of [`Self::assign`].
+    #[doc(hidden)]
+    pub fn set_variable(&mut self, name: &str, value: Scalar) -> Result<(), String> {
+        self.assign(name, value).map_err(|error| error.to_string())
     }
 
     /// Calls `complete` with the symbol policy and the formulas, so that it can add the functions that they call and

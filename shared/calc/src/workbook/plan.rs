@@ -22,11 +22,11 @@ const JOBS_FACTOR: usize = 32;
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BookPlan {
-    /// Its errors, in source order; at most 100.
+    /// The workbook's errors, in source order; at most 100.
     pub errors: Vec<BookError>,
-    /// Its cells, each after those that it reads.
+    /// The workbook's cells, in dependency order.
     pub cells: Vec<BookCell>,
-    /// Its passes over the table, in order; none where it has errors or a table is not known.
+    /// The passes over the table, in order; empty if the workbook has errors or a table is unknown.
     pub passes: Vec<BookPass>,
 }
 
@@ -34,19 +34,19 @@ pub struct BookPlan {
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BookPass {
-    /// From 1.
+    /// The pass's number, from 1.
     pub number: usize,
-    /// What it makes: `rows`, or values of `reduce` or of a group.
+    /// The result that the pass computes: `rows`, `reduce`, or the name of a group.
     pub result: String,
-    /// Whether its output is that whole result, and was asked for.
+    /// Whether the pass's output is a complete, requested result.
     pub is_wanted: bool,
-    /// Whether later passes look values up in its output.
+    /// Whether later passes look up values in this pass's output.
     pub is_read: bool,
-    /// Names of the cells that it makes.
+    /// The names of the cells that the pass computes.
     pub makes: Vec<String>,
-    /// The passes whose values it reads.
+    /// The earlier passes whose values this pass reads.
     pub after: Vec<usize>,
-    /// Estimated nanoseconds per row of its formulas, with shared subexpressions counted once.
+    /// Estimated nanoseconds per row of the pass's formulas, with shared subexpressions counted once.
     pub cost_ns: f64,
     /// The schema of the pass's output as a table, if the pass reduces.
     #[serde(skip)]
@@ -114,7 +114,7 @@ impl BookPass {
 }
 
 impl Workbook {
-    /// Checks all of the workbook, and plans the passes that make the `wanted` results.
+    /// Checks the whole workbook, and plans the passes that compute the `wanted` results.
     pub fn plan(&self, schemas: &BookSchemas, wanted: &[String], limits: &FormulaLimits) -> BookPlan {
         let book = self.with_selected_variables(schemas);
         let mut graph = CellGraph::new(&book, schemas, limits);
@@ -124,7 +124,7 @@ impl Workbook {
         let CellGraph { nodes, order, mut errors, .. } = graph;
         errors.sort_by(|a, b| (&a.file, a.line, a.column).cmp(&(&b.file, b.line, b.column)));
         errors.dedup();
-        let cells = order.into_iter().map(|place| &nodes[place]).filter(|node| node.caller.is_none());
+        let cells = order.into_iter().map(|id| &nodes[id]).filter(|node| node.caller.is_none());
         BookPlan { errors, cells: cells.map(|node| node.cell.clone()).collect(), passes }
     }
 }
@@ -178,15 +178,15 @@ impl CellGraph<'_> {
                 return None;
             }
             let program = with_placeholders(&spec, self.limits)
-                .and_then(|(job, _)| JobProgram::compile(&job.of_shards(), self.limits, TierChoice::Auto));
+                .and_then(|(job, _)| JobProgram::compile(&job.shard_spec(), self.limits, TierChoice::Auto));
             let program = program.map_err(|error| self.refuse_pass(&result, &error)).ok()?;
-            draft.needs.union(&draft.makes).for_each(|place| self.nodes[*place].cell.passes.push(number));
-            let own_totals = key_totals.intersection(&draft.needs).map(|place| self.nodes[*place].cell.name.clone());
+            draft.needs.union(&draft.makes).for_each(|id| self.nodes[*id].cell.passes.push(number));
+            let own_totals = key_totals.intersection(&draft.needs).map(|id| self.nodes[*id].cell.name.clone());
             let pass = BookPass {
                 number,
                 is_wanted: draft.is_wanted,
                 is_read,
-                makes: draft.makes.iter().map(|place| self.nodes[*place].cell.name.clone()).collect(),
+                makes: draft.makes.iter().map(|id| self.nodes[*id].cell.name.clone()).collect(),
                 after: draft.reads.keys().map(|maker| passes[maker].number).collect(),
                 cost_ns: program.row_cost_ns(),
                 schema: self.output_schema(&spec, draft),
@@ -204,7 +204,7 @@ impl CellGraph<'_> {
     /// Reports an error that only the job of a pass shows: at its formula if that can be found, or else at its result.
     fn refuse_pass(&mut self, result: &str, error: &CompileError) {
         let (book, edits) = (self.book, self.book.edits.get(result));
-        let of_formula = match error {
+        let formula_span = match error {
             CompileError::Formula { text, error } => {
                 let having = edits.into_iter().flat_map(|edits| &edits.having);
                 let mut formulas = having.chain(self.nodes.iter().flat_map(|node| &node.texts));
@@ -212,7 +212,11 @@ impl CellGraph<'_> {
             }
             CompileError::Spec { .. } => None,
         };
-        let of_result = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));
-        self.refuse(&of_formula.or(of_result.cloned()).unwrap_or_default(), error.code(), format!("{result}: {error}"));
+        let result_span = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));
+        self.refuse(
+            &formula_span.or(result_span.cloned()).unwrap_or_default(),
+            error.code(),
+            format!("{result}: {error}"),
+        );
     }
 }

@@ -14,6 +14,7 @@ use quipu_spec::lookup::{LookupKey, OnMissing};
 use quipu_table::is_identifier;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
+use std::io;
 use std::str::FromStr;
 use toml_edit::{Array, ImDocument, Item, TableLike, Value};
 
@@ -34,7 +35,7 @@ const FILES_MAX: usize = 64;
 const SORT_KEYS_MAX: usize = 100;
 
 /// Returns the text of a file, given its path relative to the workbook's directory.
-type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
 impl Workbook {
     /// Parses the workbook `name` from `text`. `read` loads the files that it includes. Errors are reported by
@@ -168,8 +169,8 @@ impl<'a> BookReader<'a> {
         let Some(path) = self.path(written) else { return };
         let problem = match self.book.files.iter().position(|(name, _)| *name == path) {
             Some(file) if self.open.contains(&file) => {
-                let circle = self.open.iter().skip_while(|open| **open != file);
-                let names: Vec<&str> = circle.map(|file| self.book.files[*file].0.as_str()).collect();
+                let cycle = self.open.iter().skip_while(|open| **open != file);
+                let names: Vec<&str> = cycle.map(|file| self.book.files[*file].0.as_str()).collect();
                 format!("files include each other in a cycle: {} includes {path}", names.join(" includes "))
             }
             // Two files may both include a third one.
@@ -285,8 +286,8 @@ impl<'a> BookReader<'a> {
         }
         lookup.join.keys = keys.iter().map(|key| LookupKey::parse(&key.text)).collect();
         lookup.join.as_of = ordered.first().map(|key| LookupKey::parse(&key.text));
-        let placed = lookup.join.compared().zip(keys.into_iter().chain(ordered));
-        lookup.keys = placed.map(|(key, written)| BookText { text: key.on.clone(), at: written.at }).collect();
+        let with_spans = lookup.join.compared().zip(keys.into_iter().chain(ordered));
+        lookup.keys = with_spans.map(|(key, written)| BookText { text: key.on.clone(), at: written.at }).collect();
         self.book.lookups.insert(section.key.to_owned(), lookup);
     }
 
@@ -350,7 +351,7 @@ impl<'a> BookReader<'a> {
         } else if entry.key != "having" && is_edit(entry) {
             self.edit(ROWS, entry);
         } else if let Some(text) = self.text(entry).and_then(|file| self.path(&file)) {
-            // Hidden files are the settings of other programs.
+            // Refuse hidden files, which often hold the settings of other programs.
             if text.split('/').any(|part| part.starts_with('.')) {
                 return self.refuse(&entry.at, format!("{text} is hidden, and a workbook writes no hidden files"));
             }

@@ -135,7 +135,7 @@ enum Compression {
 }
 
 impl Compression {
-    fn of(head: &[u8]) -> Option<Self> {
+    fn detect(head: &[u8]) -> Option<Self> {
         match head {
             [0x1f, 0x8b, ..] => Some(Self::Gzip),
             [b'B', b'Z', b'h', ..] => Some(Self::Bzip2),
@@ -212,7 +212,7 @@ impl Dialect {
         self.rewrites_cells()
             || self.skip_lines > Some(0)
             || self.encoding.is_some()
-            || Compression::of(head).is_some()
+            || Compression::detect(head).is_some()
             || head.starts_with(b"\xff\xfe")
             || head.starts_with(b"\xfe\xff")
             || unmarked_utf16(head).is_some()
@@ -248,7 +248,7 @@ impl Dialect {
         let rows = match (format, self.json_key.clone()) {
             (Some(TableFormat::Ndjson), None) if is_json_array(head) => Some(JsonRows::Array),
             (Some(TableFormat::Ndjson), None) => {
-                JsonRows::of(head, matches!(facts.extension, "ndjson" | "jsonl"), &is_named)
+                JsonRows::detect(head, matches!(facts.extension, "ndjson" | "jsonl"), &is_named)
             }
             (Some(TableFormat::Ndjson), Some(key)) => Some(JsonRows::Below { key, is_chosen: true }),
             (Some(_), Some(_)) => return Err(io::Error::other("it is not JSON, and --json-key applies only to JSON")),
@@ -272,9 +272,9 @@ impl Dialect {
         let decimal = self.numbers().map(|format| format.decimal).filter(|sign| *sign == b',');
         let has_usual_header = !self.no_header && self.names.is_empty() && self.quote.is_none();
         let finds_titles = has_usual_header && self.skip_lines.is_none() && self.comment.is_none();
-        let mut layout = TextLayout::of(&text, is_whole, delimiter, decimal, finds_titles.then_some(&is_named));
+        let mut layout = TextLayout::detect(&text, is_whole, delimiter, decimal, finds_titles.then_some(&is_named));
         if is_tsv && facts.delimiter.is_none() && !text.contains(&b'\t') {
-            layout.rival_delimiter = even_delimiter(&text);
+            layout.alternative_delimiter = even_delimiter(&text);
         }
         if head.get(..layout.start) != uncommented.get(..layout.start) {
             layout.start = 0;
@@ -296,7 +296,7 @@ impl Dialect {
         facts: &FileFacts<'_>,
     ) -> io::Result<(MadeCopy, WriteCopy<'a>)> {
         let (head, source) = with_head(source)?;
-        let compression = Compression::of(&head);
+        let compression = Compression::detect(&head);
         let unpacked: Box<dyn Read + Send + 'a> = match compression {
             Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(source)),
             Some(Compression::Zstandard) => Box::new(ZstdFrames::new(source)),
@@ -531,7 +531,7 @@ mod tests {
     fn encodings_become_utf_8() {
         assert_eq!(copied("--encoding latin1", b"caf\xe9\n").as_deref(), Ok("café\n"));
         let utf_16: Vec<u8> = "\u{feff}é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "its first bytes say so");
+        assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "the magic bytes identify the format");
         let unmarked: Vec<u8> = "a,é\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
         assert_eq!(copied("", &unmarked).as_deref(), Ok("a,é\n"));
         assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("not valid Shift_JIS"));

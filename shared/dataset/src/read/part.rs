@@ -17,7 +17,7 @@ use quipu_calc::table::{
     quote_warning, read_sample, totals_warning,
 };
 use quipu_node::objects::ObjectError;
-use quipu_spec::dataset::{PartPlace, TablePart};
+use quipu_spec::dataset::{PartLocation, TablePart};
 use quipu_spec::job::TableFormat;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek};
@@ -106,19 +106,19 @@ fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
 fn shared_path(path: &Path) -> io::Result<PathBuf> {
     let absolute = std::path::absolute(path)?;
     match (absolute.parent(), absolute.file_name()) {
-        (Some(folder), Some(name)) if folder.components().any(|part| part == Component::ParentDir) => {
-            Ok(fs::canonicalize(folder)?.join(name))
+        (Some(dir), Some(name)) if dir.components().any(|part| part == Component::ParentDir) => {
+            Ok(fs::canonicalize(dir)?.join(name))
         }
         _ => Ok(absolute),
     }
 }
 
-fn place_of(path: &Path) -> Option<PartPlace> {
-    Some(PartPlace::Shared { path: path.to_str()?.to_owned(), version: None })
+fn location_of(path: &Path) -> Option<PartLocation> {
+    Some(PartLocation::Shared { path: path.to_str()?.to_owned(), version: None })
 }
 
 /// The first bytes of a file, a reader of the rest, and its location if workers can read it in place.
-type Begun = (Vec<u8>, Box<dyn Read + Send>, Option<PartPlace>);
+type Begun = (Vec<u8>, Box<dyn Read + Send>, Option<PartLocation>);
 
 impl<'a> PartReader<'a> {
     pub(super) fn new(options: &'a ReadOptions, storage: SharedStorage, cancel: &'a Cancel) -> Self {
@@ -127,31 +127,32 @@ impl<'a> PartReader<'a> {
     }
 
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
-        let (mut rest, place): (Box<dyn Read + Send>, _) = match origin {
+        let (mut rest, location): (Box<dyn Read + Send>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
             FileOrigin::Path(path) => {
                 let file = self.storage.folders.open(None, path)?;
                 let whole = || if self.options.shared { shared_path(path) } else { fs::canonicalize(path) };
-                let place = if file.metadata()?.is_file() { place_of(&whole()?) } else { None };
-                (Box::new(file), place)
+                let location = if file.metadata()?.is_file() { location_of(&whole()?) } else { None };
+                (Box::new(file), location)
             }
             FileOrigin::Object(object) => {
                 let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
                 // Without a strong ETag, two requests may read different versions.
                 let is_pinned = !(object.etag.is_empty() || object.etag.starts_with("W/"));
-                match is_pinned.then(|| head_of(&mut rest)) {
-                    Some(Ok(head)) => {
-                        let rest = Box::new(BufReader::with_capacity(COPIED_AT_ONCE, rest));
-                        return Ok((head, rest, Some(PartPlace::Object(object.clone()))));
+                if is_pinned {
+                    match head_of(&mut rest) {
+                        Ok(head) => {
+                            let rest = Box::new(BufReader::with_capacity(COPIED_AT_ONCE, rest));
+                            return Ok((head, rest, Some(PartLocation::Object(object.clone()))));
+                        }
+                        Err(error) if matches!(object_error(&error), Some(ObjectError::NoRanges)) => {}
+                        Err(error) => return Err(error),
                     }
-                    Some(Err(error)) if !matches!(object_error(&error), Some(ObjectError::NoRanges)) => {
-                        return Err(error);
-                    }
-                    _ => (Box::new(self.storage.stores.download(&object.url)?), None),
                 }
+                (Box::new(self.storage.stores.download(&object.url)?), None)
             }
         };
-        Ok((head_of(&mut rest)?, rest, place))
+        Ok((head_of(&mut rest)?, rest, location))
     }
 
     fn bounded(&self, file: &File) -> io::Result<BoundedCopy> {
@@ -173,7 +174,7 @@ impl<'a> PartReader<'a> {
         }
         let name = file.name.clone();
         let read = |error| DatasetError::read(&file.name, error);
-        let (head, rest, place) = self.begin(&file.origin).map_err(read)?;
+        let (head, rest, location) = self.begin(&file.origin).map_err(read)?;
         let is_workbook = head.starts_with(ZIP);
         if self.options.sheet.is_some() && !is_workbook {
             return Err(DatasetError::options(format!(
@@ -183,9 +184,11 @@ impl<'a> PartReader<'a> {
         let (extension, data) = (extension_of(&name), |error| DatasetError::convert(&file.name, error));
         let format =
             |head: &[u8]| if is_workbook { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) };
-        let bytes = match &place {
-            Some(PartPlace::Shared { path, .. }) => self.storage.folders.metadata(path.as_ref()).map_err(read)?.len(),
-            Some(PartPlace::Object(object)) => object.bytes,
+        let bytes = match &location {
+            Some(PartLocation::Shared { path, .. }) => {
+                self.storage.folders.metadata(path.as_ref()).map_err(read)?.len()
+            }
+            Some(PartLocation::Object(object)) => object.bytes,
             _ => 0,
         };
         let facts = FileFacts {
@@ -211,11 +214,12 @@ impl<'a> PartReader<'a> {
                 background: None,
             })
         };
-        if let Some(place) = place
+        if let Some(location) = location
             && !is_workbook
             && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
         {
-            let ready = ready(TablePart { name, place, values, rewritten: false }, &head, arrangement.delimiter())?;
+            let ready =
+                ready(TablePart { name, place: location, values, rewritten: false }, &head, arrangement.delimiter())?;
             return Ok(ReadyPart { guesses: arrangement.guesses(&head), ..ready });
         }
         if self.options.shared {
@@ -229,7 +233,7 @@ impl<'a> PartReader<'a> {
         let no_copy = |error| DatasetError::TemporaryFile { name: file.name.clone(), error };
         let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(no_copy)?.into_parts();
         self.cancel.remove_on_cancel(copy.to_path_buf());
-        let place = place_of(&copy).ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?;
+        let location = location_of(&copy).ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?;
         let (mut source, mut sheet): (Box<dyn Read + Send>, _) = (Box::new(io::Cursor::new(head).chain(rest)), None);
         if is_workbook {
             let (text, found) = self.sheet(source).map_err(data)?;
@@ -244,13 +248,12 @@ impl<'a> PartReader<'a> {
             write(&mut out).map(|()| None).map_err(data)?
         };
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
-        let part = TablePart { name, place, values, rewritten: is_workbook || !made.keeps_lines };
+        let part = TablePart { name, place: location, values, rewritten: is_workbook || !made.keeps_lines };
         let ready = ready(part, &head, made.delimiter)?;
         // A columnar file is read from its end.
-        background
-            .take_if(|_| ready.options.format.is_columnar())
-            .map_or(Ok(()), BackgroundCopy::finish)
-            .map_err(data)?;
+        if ready.options.format.is_columnar() {
+            background.take().map_or(Ok(()), BackgroundCopy::finish).map_err(data)?;
+        }
         let guessed = made.guessed.get().map(|encoding| format!("it is not UTF-8, and is read as {}", encoding.name()));
         Ok(ReadyPart {
             remarks: sheet.iter().flat_map(|sheet| sheet.notes.clone()).chain(made.notes).collect(),
@@ -299,21 +302,21 @@ impl<'a> PartReader<'a> {
         let mut inferred = infer_with(&head, is_whole, ready.options, rules)?;
         let is_named = |name: &str| self.options.usage.names(name);
         // The tail of each of many objects would cost a request.
-        let is_far = matches!(ready.part.place, PartPlace::Object(_)) && rows < INFER_ROWS_MAX;
+        let is_far = matches!(ready.part.place, PartLocation::Object(_)) && rows < INFER_ROWS_MAX;
         if ready.options.format == TableFormat::Csv && (is_whole || !is_far) && ready.background.is_none() {
             let read_tail = || source.read_up_to(source.len().saturating_sub(TAIL_BYTES as u64), TAIL_BYTES);
             let tail = (!is_whole).then(read_tail).transpose()?;
             inferred.warnings.extend(totals_warning(&inferred.schema, &head, tail.as_deref(), &is_named));
         }
         let merged = ready.sheet.iter().flat_map(|sheet| &sheet.merged_numbers);
-        let is_used = |place: usize| inferred.schema.columns.get(place).is_some_and(|column| is_named(&column.name));
-        let merged: Vec<_> = merged.filter(|(place, _)| is_used(**place)).map(|(_, warning)| warning).collect();
+        let is_used = |index: usize| inferred.schema.columns.get(index).is_some_and(|column| is_named(&column.name));
+        let merged: Vec<_> = merged.filter(|(index, _)| is_used(**index)).map(|(_, warning)| warning).collect();
         if ready.options.format == TableFormat::Csv && ready.sheet.is_none() && self.options.dialect.quote.is_none() {
-            let is_parsed = |place: usize| self.options.usage.parses(&inferred.schema.columns[place]);
+            let is_parsed = |index: usize| self.options.usage.parses(&inferred.schema.columns[index]);
             inferred.warnings.extend(quote_warning(&inferred.schema, &head, &is_parsed));
         }
-        let of_file = ready.warnings.iter().chain(&ready.guesses.warnings).chain(merged);
-        inferred.warnings.extend(of_file.map(|text| TableWarning { column: None, text: text.clone() }));
+        let file_warnings = ready.warnings.iter().chain(&ready.guesses.warnings).chain(merged);
+        inferred.warnings.extend(file_warnings.map(|text| TableWarning { column: None, text: text.clone() }));
         let TableUse { words, reads_all, .. } = &self.options.usage;
         if ready.options.format == TableFormat::Ndjson && (*reads_all || words.iter().any(|word| word.contains('.'))) {
             let is_first =
@@ -339,9 +342,9 @@ impl<'a> PartReader<'a> {
             _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
             _ if head.starts_with(b"ARROW1") || is_arrow_stream(head) => TableFormat::Arrow,
             _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
-            (None, ending) => match (other_kind(head), ending) {
+            (None, extension) => match (other_kind(head), extension) {
                 (Some(kind), _) => return Err(DatasetError::data(format!("{name} is {kind}"))),
-                (_, ending) if let Some(format) = format_of_extension(ending) => format,
+                (_, extension) if let Some(format) = format_of_extension(extension) => format,
                 _ if text.starts_with(b"{") => TableFormat::Ndjson,
                 _ => TableFormat::Csv,
             },
@@ -361,8 +364,8 @@ fn extension_of(name: &str) -> String {
 }
 
 /// Returns the format that a lowercase file extension stands for.
-pub fn format_of_extension(ending: &str) -> Option<TableFormat> {
-    match ending {
+pub fn format_of_extension(extension: &str) -> Option<TableFormat> {
+    match extension {
         "csv" | "tsv" => Some(TableFormat::Csv),
         "ndjson" | "jsonl" | "json" => Some(TableFormat::Ndjson),
         "parquet" | "pq" => Some(TableFormat::Parquet),

@@ -9,7 +9,7 @@ use crate::error::DatasetError;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
 use quipu_calc::render::record::csv_line;
-use quipu_calc::table::dataset::RowPlace;
+use quipu_calc::table::dataset::RowLocation;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -42,15 +42,15 @@ impl LocalTable {
             let lookups = LocalLookups::new(self, rows, &program, lookups).map_err(internal)?;
             while next < rows && found < rows_failed {
                 let shard = next..rows.min((next / Self::SHARD_ROWS + 1) * Self::SHARD_ROWS);
-                let pieces = self.pieces(&shard)?;
-                let input = ProgramInput::Pieces(Arc::clone(&pieces));
-                let lookups = &lookups.of_rows(&shard).map_err(internal)?;
+                let spans = self.spans(&shard)?;
+                let input = ProgramInput::Dataset(Arc::clone(&spans));
+                let lookups = &lookups.for_rows(&shard).map_err(internal)?;
                 let output =
                     program.run_with(shard.clone(), &input, lookups, &control, &self.memory).map_err(internal)?;
                 let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();
-                let places = pieces.places(&self.schema, &failed)?;
-                for (error, place) in output.errors.iter().zip(places) {
-                    out.write_all(&csv_line(record(error, place), b',')).map_err(internal)?;
+                let positions = spans.locations(&self.schema, &failed)?;
+                for (error, position) in output.errors.iter().zip(positions) {
+                    out.write_all(&csv_line(record(error, position), b',')).map_err(internal)?;
                 }
                 (next, found) = (shard.end - output.rows_left, found + output.failed);
             }
@@ -66,7 +66,7 @@ fn internal(error: impl std::fmt::Display) -> DatasetError {
     DatasetError::Rejects(error.to_string())
 }
 
-fn record(error: &RowError, RowPlace { file, row, line, text }: RowPlace) -> impl Iterator<Item = Vec<u8>> {
+fn record(error: &RowError, RowLocation { file, row, line, text }: RowLocation) -> impl Iterator<Item = Vec<u8>> {
     let line = line.map(|line| line.to_string()).unwrap_or_default();
     let fields = [file, line, row.to_string(), error.code.to_string(), error.message.clone()];
     fields.into_iter().map(String::into_bytes).chain([text.into()])

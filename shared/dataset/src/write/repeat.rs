@@ -2,10 +2,10 @@
 //! idempotency key do. A repeat adds nothing.
 
 use super::DatasetWriter;
+use crate::dir::Manifest;
 use crate::error::DatasetError;
-use crate::folder::Manifest;
 use quipu_calc::run_ids::identity_of;
-use quipu_spec::dataset::{Dataset, PartPlace};
+use quipu_spec::dataset::{Dataset, PartLocation};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -47,9 +47,9 @@ fn input_of(input: &TableInput) -> Option<(&'static str, Value)> {
         }
         TableInput::Shared { path, .. } => vec![path],
         TableInput::Dataset(Dataset { parts, .. }) => Vec::from_iter(parts.iter().map(|part| match &part.place {
-            PartPlace::Shared { path, .. } => path,
-            PartPlace::Object(object) => &object.url,
-            PartPlace::Uploaded { .. } => &part.name,
+            PartLocation::Shared { path, .. } => path,
+            PartLocation::Object(object) => &object.url,
+            PartLocation::Uploaded { .. } => &part.name,
         })),
     };
     // A temporary copy has a random name, and a worker does not receive the parts of a dataset.
@@ -72,7 +72,7 @@ impl DatasetWriter {
                 Err(DatasetError::InvalidData {
                     message: format!(
                         "this idempotency key was used in {} for another job or other input",
-                        self.folder.root
+                        self.dir.root
                     ),
                     hint: Some("nothing was written; choose a new key"),
                 })

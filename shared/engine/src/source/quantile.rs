@@ -2,10 +2,12 @@
 //!
 //! A probability is given as its smaller [`Tail`], which keeps precision near both 0 and 1.
 
+use super::error::DistributionError;
+use super::odds_table::{OCTAVES, OCTAVES_MAX, OddsTable};
+use super::steps::Steps;
 use quipu_kernel::math::odds::LogOdds;
 use quipu_kernel::math::{Function1, normal};
 use quipu_spec::job::Distribution;
-use std::sync::{Arc, OnceLock};
 
 /// 2^-52: the spacing of the probabilities of draws.
 const SPACING: f64 = 1.0 / 4_503_599_627_370_496.0;
@@ -24,7 +26,7 @@ impl Tail {
 
     /// Converts the upper 52 bits of a word to the probability at the midpoint of their interval.
     #[inline(always)]
-    pub(super) fn of_word(word: u64) -> Self {
+    pub(super) fn from_word(word: u64) -> Self {
         let below = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
         let above = word >> 63 == 1;
         Self { p: if above { 1.0 - below } else { below }, above }
@@ -95,7 +97,7 @@ pub(super) const DIFFERENCE_MIN: f64 = 1e-9;
 
 impl Truncation {
     /// Truncates the distribution of `quantile` to `bounds`, which must include part of its `support` but not all.
-    pub(super) fn new(quantile: &Quantile, support: Bounds, bounds: Bounds) -> Result<Self, &'static str> {
+    pub(super) fn new(quantile: &Quantile, support: Bounds, bounds: Bounds) -> Result<Self, DistributionError> {
         let lo = if bounds.lo > support.lo { quantile.tails_at(bounds.lo, false) } else { [0.0, 1.0] };
         let hi = if bounds.hi < support.hi { quantile.tails_at(bounds.hi, true) } else { [1.0, 0.0] };
         let (between, longest) = if hi[0] <= 0.5 {
@@ -106,15 +108,15 @@ impl Truncation {
             (1.0 - lo[0] - hi[1], 1.0)
         };
         if longest.is_nan() || longest <= BETWEEN_MIN {
-            return Err("it is too unlikely to have a value there");
+            return Err(DistributionError::UnlikelyBounds);
         }
         if between.is_nan() || (between < DIFFERENCE_MIN && between <= PART_MIN * longest) {
-            return Err("the bounds are too close to each other; a uniform distribution between them is as good");
+            return Err(DistributionError::NarrowBounds);
         }
         Ok(Self { bounds, below: lo[0], above: hi[1], between })
     }
 
-    /// Maps a word into the truncated range, using the midpoint of its interval as [`Tail::of_word`] does.
+    /// Maps a word into the truncated range, using the midpoint of its interval as [`Tail::from_word`] does.
     #[inline(always)]
     fn tail(&self, word: u64) -> Tail {
         let u = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
@@ -123,8 +125,8 @@ impl Truncation {
 
     /// Writes the draw of each random word.
     pub(super) fn over(&self, quantile: &Quantile, words: &[u64], out: &mut [f64]) {
-        let mut tails = [Tail::ENDS[0]; PIECE];
-        for (words, out) in words.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+        let mut tails = [Tail::ENDS[0]; BATCH];
+        for (words, out) in words.chunks(BATCH).zip(out.chunks_mut(BATCH)) {
             let tails = &mut tails[..words.len()];
             tails.iter_mut().zip(words).for_each(|(tail, word)| *tail = self.tail(*word));
             quantile.over(tails, out);
@@ -194,7 +196,7 @@ impl Quantile {
     }
 
     fn with_octaves(distribution: &Distribution, bounds: Bounds, octaves: usize) -> Option<Self> {
-        let table = |law| OddsTable::new(law, octaves);
+        let table = |log_odds| OddsTable::new(log_odds, octaves);
         let beta = |a: f64, b: f64, lo, hi| Self::Beta { odds: a / b, lo, hi, table: table(LogOdds::beta(a, b)) };
         Some(match *distribution {
             Distribution::Normal(mean, sd) => Self::Normal { mean, sd },
@@ -214,7 +216,7 @@ impl Quantile {
             Distribution::Student(df) => Self::Student { table: table(LogOdds::beta(0.5, df / 2.0)) },
             Distribution::Poisson(mean) => Self::Steps(Steps::poisson(mean, bounds)),
             Distribution::Binomial { n, p } => Self::Steps(Steps::binomial(n as f64, p, bounds)),
-            Distribution::Geometric(p) => Self::Geometric { rate: -Function1::Log1p.of(-p) },
+            Distribution::Geometric(p) => Self::Geometric { rate: -Function1::Log1p.apply(-p) },
             Distribution::Discrete(ref weights) => Self::Steps(Steps::discrete(weights, bounds)),
             Distribution::Uniform(..)
             | Distribution::Bernoulli(_)
@@ -231,21 +233,21 @@ impl Quantile {
 
     /// Returns the number of values in the table of counts, or 0 if there is none.
     pub(super) fn table_len(&self) -> usize {
-        if let Self::Steps(steps) = self { steps.above.len() } else { 0 }
+        if let Self::Steps(steps) = self { steps.len() } else { 0 }
     }
 
     /// Returns the probabilities below and above `x`, which must be within the support. For a count, `x` itself is on
     /// the inner side of the bound: below an upper bound, and above a lower one.
     fn tails_at(&self, x: f64, is_upper: bool) -> [f64; 2] {
-        let normal = |z: f64| [z, -z].map(|z| Function1::NormCdf.of(z));
+        let normal = |z: f64| [z, -z].map(|z| Function1::NormCdf.apply(z));
         // The tails of an exponential variable of rate 1.
-        let exponential = |x: f64| [-Function1::Expm1.of(-x), Function1::Exp.of(-x)];
-        let ln = |x: f64| Function1::Ln.of(x);
+        let exponential = |x: f64| [-Function1::Expm1.apply(-x), Function1::Exp.apply(-x)];
+        let ln = |x: f64| Function1::Ln.apply(x);
         match self {
             Self::Normal { mean, sd } => normal((x - mean) / sd),
             Self::LogNormal { mean, sd } => normal((ln(x) - mean) / sd),
             Self::Exponential { rate } => exponential(x * rate),
-            Self::Weibull { shape, scale } => exponential(Function1::Exp.of(shape * (ln(x) - ln(*scale)))),
+            Self::Weibull { shape, scale } => exponential(Function1::Exp.apply(shape * (ln(x) - ln(*scale)))),
             Self::Geometric { rate } => exponential(rate * if is_upper { x } else { x - 1.0 }),
             Self::Triangular { lo, mode, hi } => {
                 let width = hi - lo;
@@ -257,11 +259,11 @@ impl Quantile {
                     [1.0 - above, above]
                 }
             }
-            Self::Gamma { mean, table } => table.law.tails(ln(x) - ln(*mean)),
-            Self::Beta { odds, lo, hi, table } => table.law.tails(ln((x - lo) / (hi - x)) - ln(*odds)),
+            Self::Gamma { mean, table } => table.log_odds.tails(ln(x) - ln(*mean)),
+            Self::Beta { odds, lo, hi, table } => table.log_odds.tails(ln((x - lo) / (hi - x)) - ln(*odds)),
             Self::Student { table } => {
                 // The tails of the square, whose upper tail covers both tails of the variable.
-                let [within, beyond] = table.law.tails(2.0 * ln(x.abs()));
+                let [within, beyond] = table.log_odds.tails(2.0 * ln(x.abs()));
                 let (longer, shorter) = (0.5 + 0.5 * within, 0.5 * beyond);
                 if x < 0.0 { [shorter, longer] } else { [longer, shorter] }
             }
@@ -304,12 +306,12 @@ impl Quantile {
                 out.iter_mut().for_each(|x| *x = (*x / rate).ceil().max(1.0));
             }
             Self::Gamma { mean, table } => {
-                each(tails, out, |tail| table.of(tail));
+                each(tails, out, |tail| table.quantile(tail));
                 apply(Function1::Exp, out);
                 out.iter_mut().for_each(|x| *x *= mean);
             }
             Self::Beta { odds, lo, hi, table } => {
-                each(tails, out, |tail| table.of(tail));
+                each(tails, out, |tail| table.quantile(tail));
                 apply(Function1::Exp, out);
                 let width = hi - lo;
                 out.iter_mut().for_each(|x| *x = (lo + width / (1.0 + 1.0 / (odds * *x))).min(*hi));
@@ -319,14 +321,14 @@ impl Quantile {
                     // Twice the tail is the probability that the magnitude is greater.
                     let (beyond, within) = (2.0 * tail.p, 1.0 - 2.0 * tail.p);
                     let above = beyond <= 0.5;
-                    0.5 * table.of(Tail { p: if above { beyond } else { within }, above })
+                    0.5 * table.quantile(Tail { p: if above { beyond } else { within }, above })
                 });
                 apply(Function1::Exp, out);
                 for (t, tail) in out.iter_mut().zip(tails) {
                     *t = if tail.above { *t } else { -*t };
                 }
             }
-            Self::Steps(steps) => each(tails, out, |tail| steps.of(tail)),
+            Self::Steps(steps) => each(tails, out, |tail| steps.quantile(tail)),
         }
     }
 }
@@ -339,22 +341,22 @@ fn each(tails: &[Tail], out: &mut [f64], value: impl Fn(Tail) -> f64) {
 }
 
 /// Values computed in one batch, few enough to stay in the L1 cache.
-const PIECE: usize = 512;
+const BATCH: usize = 512;
 
 /// Applies `function` to each value in place.
 fn apply(function: Function1, values: &mut [f64]) {
-    let mut arguments = [0.0; PIECE];
-    for piece in values.chunks_mut(PIECE) {
-        let arguments = &mut arguments[..piece.len()];
-        arguments.copy_from_slice(piece);
-        function.over(arguments, piece);
+    let mut arguments = [0.0; BATCH];
+    for batch in values.chunks_mut(BATCH) {
+        let arguments = &mut arguments[..batch.len()];
+        arguments.copy_from_slice(batch);
+        function.over(arguments, batch);
     }
 }
 
 /// Writes the quantiles of the exponential distribution of rate 1.
 fn exponentials(tails: &[Tail], out: &mut [f64]) {
-    let mut logs = [0.0; PIECE];
-    for (tails, out) in tails.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+    let mut logs = [0.0; BATCH];
+    for (tails, out) in tails.chunks(BATCH).zip(out.chunks_mut(BATCH)) {
         let logs = &mut logs[..tails.len()];
         each(tails, out, |tail| tail.p);
         Function1::Ln.over(out, logs);
@@ -363,178 +365,6 @@ fn exponentials(tails: &[Tail], out: &mut [f64]) {
         for ((log, near), tail) in out.iter_mut().zip(logs).zip(tails) {
             // Subtract from 0, so that no value is -0.
             *log = 0.0 - if tail.above { *near } else { *log };
-        }
-    }
-}
-
-/// Octaves (powers of two) down to the smallest probability of a draw.
-const OCTAVES: usize = 52;
-/// Octaves down to the smallest probability of a truncated distribution.
-const OCTAVES_MAX: usize = 970;
-/// Intervals per octave, each with its own polynomial.
-const PARTS: usize = 8;
-/// The biased exponent of 1/4, where the first octave begins.
-const FIRST_EXPONENT: u64 = 1021;
-const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
-
-/// The Chebyshev nodes at which the polynomials interpolate: cos((k + 1/2) pi / 9).
-const NODES: [f64; 9] = [
-    0.984_807_753_012_208,
-    -0.984_807_753_012_208,
-    0.0,
-    0.642_787_609_686_539_4,
-    -0.642_787_609_686_539_4,
-    0.866_025_403_784_438_6,
-    -0.866_025_403_784_438_6,
-    0.342_020_143_325_668_7,
-    -0.342_020_143_325_668_7,
-];
-
-/// The polynomials of an octave, in Newton form.
-type Octave = [[f64; NODES.len()]; PARTS];
-
-/// Polynomial approximations of the quantiles of log-odds, built on first use.
-#[derive(Clone, Debug)]
-pub(super) struct OddsTable {
-    law: LogOdds,
-    /// Octaves of the lower and the upper tail, interleaved.
-    octaves: Arc<[OnceLock<Box<Octave>>]>,
-}
-
-impl OddsTable {
-    fn new(law: LogOdds, octaves: usize) -> Self {
-        Self { law, octaves: (0..2 * octaves).map(|_| OnceLock::new()).collect() }
-    }
-
-    /// Returns the quantile, with an absolute or relative error below 1e-10.
-    #[inline(always)]
-    fn of(&self, tail: Tail) -> f64 {
-        let bits = tail.p.to_bits();
-        let octave = FIRST_EXPONENT.wrapping_sub(bits >> 52);
-        let index = octave.wrapping_mul(2).wrapping_add(tail.above.into()) as usize;
-        let Some(polynomials) = self.octaves.get(index) else { return self.law.quantile(tail.p, tail.above) };
-        let polynomials = polynomials.get_or_init(|| self.octave(octave, tail.above));
-        let part = (bits & FRACTION) >> 49;
-        let x = 2.0 * f64::from_bits(((bits << 3) & FRACTION) | 1.0_f64.to_bits()) - 3.0;
-        let terms = NODES.iter().zip(&polynomials[part as usize]).rev();
-        terms.fold(0.0, |sum, (node, coefficient)| sum * (x - node) + coefficient)
-    }
-
-    #[cold]
-    fn octave(&self, octave: u64, above: bool) -> Box<Octave> {
-        let least = f64::from_bits((FIRST_EXPONENT - octave) << 52);
-        let polynomial = |part: usize| {
-            let middle = 1.0 + (part as f64 + 0.5) / PARTS as f64;
-            let mut terms = NODES.map(|x| self.law.quantile(least * (middle + x / (2 * PARTS) as f64), above));
-            // Divided differences.
-            for order in 1..terms.len() {
-                for k in (order..terms.len()).rev() {
-                    terms[k] = (terms[k] - terms[k - 1]) / (NODES[k] - NODES[k - order]);
-                }
-            }
-            terms
-        };
-        Box::new(std::array::from_fn(polynomial))
-    }
-}
-
-/// Weights below this fraction of the greatest are too unlikely for any random word to select.
-const WEIGHT_MIN: f64 = 1e-20;
-
-/// A distribution over consecutive integers.
-#[derive(Clone, Debug)]
-pub(super) struct Steps {
-    first: f64,
-    /// The probability of a value up to each integer.
-    at_most: Vec<f64>,
-    /// The probability of a value above each integer.
-    above: Vec<f64>,
-}
-
-impl Steps {
-    /// Builds the distribution of the integers from `first` on, with the given relative weights.
-    fn new(first: f64, weights: &[f64]) -> Self {
-        let total: f64 = weights.iter().sum();
-        let running = |sum: &mut f64, weight: &f64| {
-            *sum += weight / total;
-            Some(*sum)
-        };
-        let at_most = weights.iter().scan(0.0, running).collect();
-        let mut above: Vec<f64> = weights.iter().skip(1).rev().scan(0.0, running).collect();
-        above.reverse();
-        above.push(0.0);
-        Self { first, at_most, above }
-    }
-
-    /// Builds the distribution of 0, 1 and so on with the given relative weights, restricted to `bounds`.
-    fn discrete(weights: &[f64], bounds: Bounds) -> Self {
-        let first = bounds.lo.max(0.0);
-        let kept = weights.iter().enumerate().skip(first as usize).take_while(|(k, _)| *k as f64 <= bounds.hi);
-        Self::new(first, &kept.map(|(_, weight)| *weight).collect::<Vec<_>>())
-    }
-
-    fn poisson(rate: f64, bounds: Bounds) -> Self {
-        Self::around(rate.floor(), bounds, |k| rate / (k + 1.0))
-    }
-
-    fn binomial(n: f64, p: f64, bounds: Bounds) -> Self {
-        let odds = p / (1.0 - p);
-        Self::around(((n + 1.0) * p).floor().min(n), bounds, |k| (n - k) / (k + 1.0) * odds)
-    }
-
-    /// Builds a distribution of the non-negative integers within `bounds`, working outwards from `mode`. `ratio(k)` is
-    /// the probability of k + 1 divided by that of k.
-    fn around(mode: f64, bounds: Bounds, ratio: impl Fn(f64) -> f64) -> Self {
-        let bounds = bounds.within(Bounds { lo: 0.0, ..Bounds::NONE });
-        let mode = mode.clamp(bounds.lo, bounds.hi);
-        let next = |step: f64| {
-            let (mut k, mut weight, ratio) = (mode, 1.0, &ratio);
-            move || {
-                weight = if step > 0.0 { weight * ratio(k) } else { weight / ratio(k - 1.0) };
-                k += step;
-                (weight > WEIGHT_MIN && bounds.lo <= k && k <= bounds.hi).then_some(weight)
-            }
-        };
-        let mut weights: Vec<f64> = std::iter::from_fn(next(-1.0)).collect();
-        let first = mode - weights.len() as f64;
-        weights.reverse();
-        weights.push(1.0);
-        weights.extend(std::iter::from_fn(next(1.0)));
-        Self::new(first, &weights)
-    }
-
-    fn of(&self, tail: Tail) -> f64 {
-        let index = if tail.above {
-            self.above.partition_point(|above| *above > tail.p)
-        } else {
-            self.at_most.partition_point(|at_most| *at_most < tail.p)
-        };
-        self.first + index as f64
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{LogOdds, OCTAVES, OddsTable, PARTS, Tail};
-
-    /// Checks the ends of the polynomials and points between their nodes, for a wide range of shapes.
-    #[test]
-    fn tables_meet_documented_accuracy() {
-        let gammas = [0.05, 0.2, 0.5, 1.0, 30.0, 1e4, 1e9].map(LogOdds::gamma);
-        let betas = [(0.5, 0.05), (0.5, 2.5), (0.05, 0.05), (2.0, 3.0), (1e3, 0.2), (1e9, 1e9)];
-        for law in gammas.into_iter().chain(betas.map(|(a, b)| LogOdds::beta(a, b))) {
-            let table = OddsTable::new(law, OCTAVES);
-            for i in 0..OCTAVES * PARTS {
-                let start = 0.5_f64.powi((i / PARTS) as i32 + 2);
-                for part in [0.0, 0.02, 0.56, 0.999_999] {
-                    let p = start * (1.0 + ((i % PARTS) as f64 + part) / PARTS as f64);
-                    for above in [false, true] {
-                        let (found, exact) = (table.of(Tail { p, above }), law.quantile(p, above));
-                        let error = (found - exact).abs() / exact.abs().max(1.0);
-                        assert!(error < 1e-10, "{law:?} {p} {above}: {found} and not {exact}");
-                    }
-                }
-            }
         }
     }
 }

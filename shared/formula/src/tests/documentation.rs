@@ -12,7 +12,7 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 /// Returns the cells of the table under a heading of a page.
 fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
     let page = std::fs::read_to_string(format!("{DOCS}/{page}")).expect("the page can be read");
-    let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect("the heading stands");
+    let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect("the page has the heading");
     let section = section.split("\n## ").next().unwrap_or(section);
     let rows = section.lines().filter(|line| line.starts_with('|')).skip(2);
     rows.map(|row| {
@@ -90,8 +90,8 @@ fn function_examples_are_correct() {
         let (call, value) = info.example;
         let found = eval(call).unwrap_or_else(|error| panic!("{call}: {error}"));
         assert_eq!(written(&found), value, "{call}");
-        let is_of = |ty: ColumnType| found.column_type().is_some_and(|found| ty.takes(found));
-        assert!(info.result.is_none_or(|ty| !call.starts_with(info.name) || is_of(ty)), "{call}");
+        let has_type = |ty: ColumnType| found.column_type().is_some_and(|found| ty.takes(found));
+        assert!(info.result.is_none_or(|ty| !call.starts_with(info.name) || has_type(ty)), "{call}");
     }
 }
 
@@ -103,8 +103,8 @@ fn null_handling_matches_help() {
             Arguments::Exactly(count) | Arguments::Between(count, _) | Arguments::AtLeast(count) => count,
         };
         // Make one argument null. The values of the others do not matter.
-        for place in 0..count {
-            let arguments: Vec<_> = (0..count).map(|at| if at == place { "null" } else { "1" }).collect();
+        for index in 0..count {
+            let arguments: Vec<_> = (0..count).map(|at| if at == index { "null" } else { "1" }).collect();
             let call = format!("{}({})", info.name, arguments.join(", "));
             assert_eq!(eval(&call), Ok(Scalar::Empty), "{call}");
         }

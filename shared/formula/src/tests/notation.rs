@@ -13,7 +13,8 @@ fn notes(text: &str) -> Vec<String> {
     let limits = FormulaLimits::default();
     let definitions = vec!["cents(a) = round(a;2)".into(), "twice(a) = a * 2".into()];
     let policy = SymbolPolicy { definitions, ..SymbolPolicy::default() };
-    let formula = Formula::parse_with(text, &limits, &Definitions::of_policy(&policy, &limits, &[]).unwrap()).unwrap();
+    let formula =
+        Formula::parse_with(text, &limits, &Definitions::from_policy(&policy, &limits, &[]).unwrap()).unwrap();
     formula.notes(&Symbols::new(&[], &variables().map(|(name, value)| (name.to_owned(), value)), &policy))
 }
 
@@ -50,7 +51,7 @@ fn suggested_fix_gives_intended_value() {
 }
 
 #[test]
-fn variants_are_recognised() {
+fn misleading_notation_causes_warning() {
     for (word, texts) in [
         ("; discards", &["max(1;2;3)", "if(n > 1;2;3)", "2 * (x; n)", "n > 1; x > 2", "cents(x)", "twice(1;2)"][..]),
         ("remainder", &["x * 15%-20", "x * 15 % - 20", "x * n% - 20", "15% (x + 1)", "2.5% x"]),

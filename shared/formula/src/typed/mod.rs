@@ -36,7 +36,7 @@ use quipu_spec::job::ColumnType;
 use std::fmt;
 
 /// Maximum number of instructions in the IR. A longer formula runs on the tree-walking evaluator.
-pub const INSTRUCTIONS_MAX: usize = 4096;
+const INSTRUCTIONS_MAX: usize = 4096;
 
 /// Type of a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -128,7 +128,7 @@ pub enum UnaryOperation {
     Date(Precision, DateFunction),
     /// An int as a decimal.
     IntToDecimal,
-    /// [`quipu_kernel::decimal::of_rounded_float`]; fails if that returns `None`.
+    /// [`quipu_kernel::decimal::from_rounded_float`]; fails if that returns `None`.
     FloatToDecimal,
     /// Truncates a decimal to an int; fails on overflow.
     DecimalToInt,
@@ -486,7 +486,7 @@ impl Operation {
 
 impl RegisterType {
     /// Returns the register type for a column type.
-    pub fn of_column(ty: ColumnType) -> Self {
+    pub fn from_column(ty: ColumnType) -> Self {
         match ty {
             ColumnType::Int => Self::Int,
             ColumnType::Float => Self::Float,

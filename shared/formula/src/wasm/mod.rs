@@ -7,12 +7,14 @@
 //! row order nor sharding can change a value. Every operation canonicalises NaNs. Injected instructions count fuel and
 //! call depth, so neither depends on the compiler or the machine.
 
+mod error;
 mod instrument;
 mod runtime;
 mod survey;
 #[cfg(test)]
 mod tests;
 
+use error::WasmError;
 use instrument::{BATCH_ROWS, FUEL, RESULTS, SKIPPED, argument_column};
 use quipu_kernel::control::RunControl;
 use quipu_kernel::math;
@@ -31,7 +33,7 @@ pub struct WasmFunction {
 
 /// The reason why a call failed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum CallFailure {
+pub(crate) enum CallFailure {
     /// The call exhausted its fuel.
     OutOfFuel,
     /// The call trapped.
@@ -50,7 +52,7 @@ impl WasmFunction {
         export: &str,
         parameters: &[ColumnType],
         result: ColumnType,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, WasmError> {
         let survey = survey::ModuleSurvey::new(wasm)?;
         let function = survey.export(export, parameters, result)?;
         runtime::check_address_space(runtime::engine()?)?;
@@ -85,7 +87,7 @@ impl WasmFunction {
         control: Option<&Arc<RunControl>>,
     ) -> (Result<u64, CallFailure>, u64) {
         let called = self.module.with_instance(control, |instance| {
-            self.write_arguments(instance, 1, |place, column| column.fill(arguments[place]));
+            self.write_arguments(instance, 1, |index, column| column.fill(arguments[index]));
             instance.words(SKIPPED, 1).fill(0);
             let (_, failure) = instance.run(0..1, units_max);
             let left = instance.words(FUEL, 1)[0].cast_signed().max(0).cast_unsigned();
@@ -106,7 +108,7 @@ impl WasmFunction {
         mut failed: impl FnMut(usize),
     ) {
         let rows = out.len();
-        assert!(rows <= BATCH_ROWS, "the columns of an instance have no more rows");
+        assert!(rows <= BATCH_ROWS, "the rows exceed the batch size");
         let mut next = 0;
         while next < rows {
             let called = self.module.with_instance(control, |instance| {
@@ -130,9 +132,9 @@ impl WasmFunction {
     }
 
     fn write_arguments(&self, instance: &mut ModuleInstance, rows: usize, argument: impl Fn(usize, &mut [u64])) {
-        for (place, ty) in self.parameters.iter().enumerate() {
-            let column = instance.words(argument_column(place), rows);
-            argument(place, column);
+        for (index, ty) in self.parameters.iter().enumerate() {
+            let column = instance.words(argument_column(index), rows);
+            argument(index, column);
             // A function can observe the bits of a NaN, which differ between tiers.
             if *ty == ColumnType::Float {
                 column.iter_mut().for_each(|bits| *bits = math::canonical(f64::from_bits(*bits)).to_bits());

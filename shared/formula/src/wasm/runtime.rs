@@ -4,14 +4,16 @@
 //! modules. One more thread advances wasmtime's epoch, at which running code checks whether it must stop.
 
 use super::CallFailure;
+use super::error::WasmError;
 use super::instrument::{BATCH, DEPTH, DEPTH_MAX, FUEL, LOG_BYTES, LOGGED, ROW, SCRATCH};
 use super::survey::{MEMORY_BYTES_MAX, TABLE_ELEMENTS_MAX};
+use parking_lot::{Condvar, Mutex};
 use quipu_kernel::control::RunControl;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, Once, PoisonError};
+use std::sync::{Arc, LazyLock, Once};
 use std::thread;
 use std::time::Duration;
 use wasmtime::{
@@ -56,7 +58,7 @@ pub(super) struct PreparedModule {
 enum Compilation {
     NotBegun,
     Begun,
-    Done(Result<Module, String>),
+    Done(Result<Module, WasmError>),
 }
 
 /// An owner's permit to compile one module.
@@ -82,7 +84,7 @@ static COMPILING: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 impl CompilerPermit {
     pub(super) fn take(owner: &str) -> Option<Self> {
-        let mut owners = COMPILING.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owners = COMPILING.lock();
         (owners.len() < COMPILERS_MAX && !owners.iter().any(|other| other == owner)).then(|| {
             owners.push(owner.to_owned());
             Self(owner.to_owned())
@@ -92,7 +94,7 @@ impl CompilerPermit {
 
 impl Drop for CompilerPermit {
     fn drop(&mut self) {
-        COMPILING.lock().unwrap_or_else(PoisonError::into_inner).retain(|owner| *owner != self.0);
+        COMPILING.lock().retain(|owner| *owner != self.0);
     }
 }
 
@@ -129,30 +131,27 @@ fn config() -> Config {
 }
 
 /// Returns the shared engine. Fails if the system refuses executable memory.
-pub(super) fn engine() -> Result<&'static Engine, String> {
-    /// `(module (func))`
+pub(super) fn engine() -> Result<&'static Engine, WasmError> {
+    /// The binary encoding of `(module (func))`.
     const PROBE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x04\x01\x02\0\x0b";
     static ENGINE: LazyLock<wasmtime::Result<Engine>> = LazyLock::new(|| {
         let engine = Engine::new(&config())?;
         Module::new(&engine, PROBE).map(|_| engine)
     });
-    ENGINE.as_ref().map_err(|error| {
-        format!("modules need executable memory, which MemoryDenyWriteExecute and the like refuse: {error:#}")
-    })
+    ENGINE.as_ref().map_err(|error| WasmError::NoExecutableMemory(format!("{error:#}")))
 }
 
 /// Fails if the address space cannot hold an instance for each core. This must be checked early: during evaluation, it
 /// cannot be reported as an error of the job.
-pub(super) fn check_address_space(engine: &Engine) -> Result<(), String> {
+pub(super) fn check_address_space(engine: &Engine) -> Result<(), WasmError> {
     if !*IS_ADDRESS_SPACE_LIMITED {
         return Ok(());
     }
     let mut store = Store::new(engine, ());
     // An instance has two memories.
     for _ in 0..2 * thread::available_parallelism().map_or(1, usize::from) {
-        Memory::new(&mut store, MemoryType::new(0, None)).map_err(|error| {
-            format!("too little address space is left to run a module; raise the limit (`ulimit -v`): {error:#}")
-        })?;
+        Memory::new(&mut store, MemoryType::new(0, None))
+            .map_err(|error| WasmError::NoAddressSpace(format!("{error:#}")))?;
     }
     Ok(())
 }
@@ -170,7 +169,7 @@ impl PreparedModule {
     /// Returns the cached module with these bytes, adding it if it is new.
     pub(super) fn shared(wasm: Vec<u8>) -> Arc<Self> {
         let new = Self::new(wasm);
-        let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = KEPT.lock();
         let found = kept.iter().rposition(|module| module.digest == new.digest).and_then(|at| kept.remove(at));
         let module = found.unwrap_or_else(|| Arc::new(new));
         kept.push_back(Arc::clone(&module));
@@ -187,11 +186,11 @@ impl PreparedModule {
     fn compile(&self, engine: &Engine, permit: CompilerPermit) {
         // Waiters must be notified even if the module makes the compiler panic.
         let compiled = match panic::catch_unwind(AssertUnwindSafe(|| Module::new(engine, &self.wasm))) {
-            Ok(compiled) => compiled.map_err(|error| format!("the module can't be compiled: {error:#}")),
-            Err(_) => Err("the module can't be compiled".into()),
+            Ok(compiled) => compiled.map_err(|error| WasmError::Compile(format!("{error:#}"))),
+            Err(_) => Err(WasmError::CompilerPanic),
         };
         drop(permit);
-        *self.compilation.lock().unwrap_or_else(PoisonError::into_inner) = Compilation::Done(compiled);
+        *self.compilation.lock() = Compilation::Done(compiled);
         self.is_compiled.notify_all();
     }
 
@@ -201,20 +200,19 @@ impl PreparedModule {
         self: &Arc<Self>,
         owner: &str,
         time_limit: Duration,
-    ) -> Option<Result<Module, String>> {
-        let mut compilation = self.compilation.lock().unwrap_or_else(PoisonError::into_inner);
+    ) -> Option<Result<Module, WasmError>> {
+        let mut compilation = self.compilation.lock();
         if matches!(*compilation, Compilation::NotBegun)
             && let Some(permit) = CompilerPermit::take(owner)
         {
-            let (module, engine) = (Arc::clone(self), engine().expect("no module is taken without it"));
+            let (module, engine) = (Arc::clone(self), engine().expect("loading a module creates the engine"));
             begin_ticks(engine);
             let compile = move || module.compile(engine, permit);
             thread::Builder::new().name("wasm-compiler".into()).spawn(compile).expect("a thread starts");
             *compilation = Compilation::Begun;
         }
         let is_open = |compilation: &mut Compilation| !matches!(compilation, Compilation::Done(_));
-        let waited = self.is_compiled.wait_timeout_while(compilation, time_limit, is_open);
-        let (compilation, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.is_compiled.wait_while_for(&mut compilation, is_open, time_limit);
         if let Compilation::Done(compiled) = &*compilation { Some(compiled.clone()) } else { None }
     }
 
@@ -222,7 +220,7 @@ impl PreparedModule {
         let owner = control.map_or("", |control| control.owner());
         while !is_over(control) {
             if let Some(compiled) = self.compiled_within(owner, TICK) {
-                return compiled.map_err(CallFailure::Trapped);
+                return compiled.map_err(|error| CallFailure::Trapped(error.to_string()));
             }
         }
         Err(CallFailure::Interrupted)

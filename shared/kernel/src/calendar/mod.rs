@@ -8,12 +8,12 @@ mod tests;
 mod text;
 mod zone;
 
-pub use pattern::{format, parse_date_as, parse_timestamp_as};
+pub use pattern::{DatePatternError, format, parse_date_as, parse_timestamp_as};
 pub use text::{date_text, timestamp_text};
 pub use text::{parse_date, parse_timestamp, parse_timestamp_in, write_day, write_moment};
 pub use zone::Zone;
 
-use quipu_spec::calendar::{DATES, MICROSECONDS_A_DAY, TIMESTAMPS, YEARS, month_length};
+use quipu_spec::calendar::{DATES, MICROSECONDS_PER_DAY, TIMESTAMPS, YEARS, month_length};
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -121,12 +121,12 @@ impl DateUnit {
 
     /// Lists the units that apply to `precision`, for messages.
     pub fn names(precision: Precision) -> String {
-        let units = Self::NAMES.iter().filter(|(_, unit)| unit.is_of(precision));
+        let units = Self::NAMES.iter().filter(|(_, unit)| unit.applies_to(precision));
         units.map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns whether the unit applies to values of `precision`.
-    pub fn is_of(self, precision: Precision) -> bool {
+    pub fn applies_to(self, precision: Precision) -> bool {
         precision != Precision::Day || matches!(self.length(), Length::Months(_) | Length::Days(_))
     }
 
@@ -177,7 +177,7 @@ impl Precision {
             Self::Microsecond => value,
             Self::Zoned(zone) => value + zone.offset(value),
         };
-        (value.div_euclid(MICROSECONDS_A_DAY), value.rem_euclid(MICROSECONDS_A_DAY))
+        (value.div_euclid(MICROSECONDS_PER_DAY), value.rem_euclid(MICROSECONDS_PER_DAY))
     }
 
     /// Inverts [`Precision::split`]. Returns `None` if the result is out of range.
@@ -185,8 +185,8 @@ impl Precision {
     fn join(self, days: i64, rest: i64) -> Option<i64> {
         let value = match self {
             Self::Day => days,
-            Self::Microsecond => days * MICROSECONDS_A_DAY + rest,
-            Self::Zoned(zone) => zone.moment(days * MICROSECONDS_A_DAY + rest),
+            Self::Microsecond => days * MICROSECONDS_PER_DAY + rest,
+            Self::Zoned(zone) => zone.moment(days * MICROSECONDS_PER_DAY + rest),
         };
         self.range().contains(&value).then_some(value)
     }
@@ -252,10 +252,10 @@ fn days_of(year: i64, month: i64, day: i64) -> i64 {
 impl DateFunction {
     /// Applies the function to a date or timestamp. Returns `None` if the result is out of range.
     #[inline(always)]
-    pub fn of(self, precision: Precision, value: i64) -> Option<i64> {
+    pub fn apply(self, precision: Precision, value: i64) -> Option<i64> {
         let (days, rest) = precision.split(value);
         match self {
-            Self::Field(field) => Some(field.of(days, rest)),
+            Self::Field(field) => Some(field.extract(days, rest)),
             Self::Convert => match precision {
                 Precision::Day => Precision::Microsecond.join(days, 0),
                 _ => Precision::Day.join(days, 0),
@@ -287,12 +287,12 @@ impl DateFunction {
 
 impl DateField {
     /// Returns whether values of `precision` have this field.
-    pub fn is_of(self, precision: Precision) -> bool {
+    pub fn applies_to(self, precision: Precision) -> bool {
         precision != Precision::Day || !matches!(self, Self::Hour | Self::Minute | Self::Second)
     }
 
     #[inline(always)]
-    fn of(self, days: i64, rest: i64) -> i64 {
+    fn extract(self, days: i64, rest: i64) -> i64 {
         match self {
             Self::Year => civil(days)[0],
             Self::Quarter => (civil(days)[1] + 2) / 3,
@@ -315,7 +315,7 @@ impl DateField {
 impl DatePair {
     /// Applies the function. Returns `None` if the result does not exist.
     #[inline(always)]
-    pub fn of(self, precision: Precision, a: i64, b: i64) -> Option<i64> {
+    pub fn apply(self, precision: Precision, a: i64, b: i64) -> Option<i64> {
         match self {
             Self::Add(unit) => add(precision, a, b, unit),
             Self::Difference(unit) => Some(difference(precision, a, b, unit)),
@@ -370,7 +370,7 @@ fn difference(precision: Precision, from: i64, to: i64, unit: DateUnit) -> i64 {
         Length::Microseconds(length) => (precision.nearest(to) - precision.nearest(from)) / length,
         Length::Days(length) if precision == Precision::Day => (to_days - from_days) / length,
         Length::Days(length) => {
-            ((to_days - from_days) * MICROSECONDS_A_DAY + to_rest - from_rest) / (length * MICROSECONDS_A_DAY)
+            ((to_days - from_days) * MICROSECONDS_PER_DAY + to_rest - from_rest) / (length * MICROSECONDS_PER_DAY)
         }
         Length::Months(length) => {
             let [[from_year, from_month, from_day], [to_year, to_month, to_day]] = [civil(from_days), civil(to_days)];

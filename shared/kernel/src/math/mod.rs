@@ -168,7 +168,8 @@ pub enum Argument<'a> {
 
 impl Function1 {
     /// Every function.
-    pub const ALL: [Self; 28] = [
+    #[cfg(test)]
+    const ALL: [Self; 28] = [
         Self::Cbrt,
         Self::Exp,
         Self::Exp2,
@@ -211,8 +212,8 @@ impl Function1 {
     }
 
     /// Applies the function to one value.
-    pub fn of(self, x: f64) -> f64 {
-        with_kernel1!(self, K => K::of(x))
+    pub fn apply(self, x: f64) -> f64 {
+        with_kernel1!(self, K => K::apply(x))
     }
 
     /// Applies the function to each value of a block. `out` must be as long as `x`.
@@ -228,7 +229,8 @@ impl Function1 {
 
 impl Function2 {
     /// Every function.
-    pub const ALL: [Self; 9] = [
+    #[cfg(test)]
+    const ALL: [Self; 9] = [
         Self::Pow,
         Self::Log,
         Self::Atan2,
@@ -241,8 +243,8 @@ impl Function2 {
     ];
 
     /// Applies the function to one pair. `Pow` of (1, y) and (x, 0) is 1 for every x and y, NaN included.
-    pub fn of(self, x: f64, y: f64) -> f64 {
-        with_kernel2!(self, K => K::of(x, y))
+    pub fn apply(self, x: f64, y: f64) -> f64 {
+        with_kernel2!(self, K => K::apply(x, y))
     }
 
     /// Applies the function to each pair of a block. Slices must be as long as `out`.
@@ -253,7 +255,7 @@ impl Function2 {
             (Argument::All(x), Argument::Each(y)) => {
                 with_kernel2!(self, K => blocks::each_first::<Swapped<K>>(y, x, out));
             }
-            (Argument::All(x), Argument::All(y)) => out.fill(self.of(x, y)),
+            (Argument::All(x), Argument::All(y)) => out.fill(self.apply(x, y)),
         }
     }
 

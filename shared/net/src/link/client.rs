@@ -1,8 +1,9 @@
 //! The worker's end of the link: connects to masters, and reconnects.
 
 use super::config::{LinkConfig, LinkLimits, MasterStatus};
+use super::events::{LinkedMaster, PeerId};
 use super::handshake::{Channel, HandshakeError, read_preface, read_status, write_preface};
-use super::hub::{Hub, LinkedMaster, PeerId};
+use super::hub::Hub;
 use super::node::Node;
 use super::{LinkError, WorkerLink};
 use crate::backoff::{Backoff, Jitter};
@@ -128,7 +129,7 @@ impl Dialer {
         // The certificate is checked against the cluster's authorities, and its name with the preface, so the server's
         // name is not needed here.
         let mut stream = self.connector.connect(ServerName::IpAddress(address.ip().into()), stream).await?;
-        let channel = Channel::of_client(stream.get_ref().1)?;
+        let channel = Channel::from_client(stream.get_ref().1)?;
         let name = read_preface(&mut stream, Side::Server, &channel, &self.trust).await?;
         if name.role() != Role::Master {
             return Err(HandshakeError::WrongRole(name.to_string(), Role::Master));

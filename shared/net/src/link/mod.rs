@@ -28,6 +28,7 @@
 mod bulk;
 mod client;
 mod config;
+mod events;
 mod frames;
 mod guard;
 mod handshake;
@@ -39,7 +40,7 @@ mod port;
 mod server;
 
 pub use config::{LinkConfig, LinkLimits, MasterStatus};
-pub use hub::{LinkEvent, LinkStats, LinkedMaster, PeerId, SendError};
+pub use events::{LinkEvent, LinkStats, LinkedMaster, PeerId, SendError};
 pub use join::{JoinApplication, JoinError, JoinRefusal, WorkerRegistry, join, keep_joined};
 pub use peers::PeerChannel;
 
@@ -53,7 +54,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 /// Version of the link's preface; nodes of other versions are refused with a message that names both.
-pub const LINK_VERSION: u8 = 3;
+pub(crate) const LINK_VERSION: u8 = 3;
 /// Encrypted bytes that may wait for the socket, so that a chunk takes one system call.
 const TLS_BUFFER_BYTES: usize = CHUNK_BYTES + 1024;
 

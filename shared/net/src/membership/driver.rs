@@ -6,9 +6,10 @@
 //! `handle_*`, then drains `poll_*`, and calls [`Driver::handle_timeout`] when [`Driver::next_timeout`] is due.
 
 use super::Now;
+use super::events::{DownReason, DriverStats, MemberCounts, MemberEvent};
 use super::identity::{Member, Peer};
 use super::observer::{ObservedMasters, Observer, Reservations};
-use super::seal::{SealError, SealStats, Sealer};
+use super::seal::{SealError, Sealer};
 use foca::{
     AccumulatingRuntime, Codec, Foca, Incarnation, NoCustomBroadcast, OwnedNotification, PeriodicParams, PostcardCodec,
     State, Timer,
@@ -16,7 +17,7 @@ use foca::{
 use quipu_spec::ids::{Generation, NodeId, Role};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -59,63 +60,8 @@ const APPEALS: u32 = 4;
 /// Number of times that a leaving node announces its departure to three random members.
 const GOODBYES: usize = 3;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "few are alive at a time")]
-pub enum MemberEvent {
-    Up(Member),
-    Down(Member, DownReason),
-    /// A node restarted before its failure was detected. The work of its previous incarnation is lost.
-    NewGeneration {
-        member: Member,
-        previous: Member,
-    },
-    /// A member announced a change, such as that it now leads.
-    Changed(Member),
-    /// An authentic datagram was refused for its timestamp: the sender's clock or ours is wrong, or an old datagram was
-    /// replayed.
-    ClockSkew {
-        /// The sender's name, if the datagram has it.
-        node: Option<NodeId>,
-        from: SocketAddr,
-        /// The sender's clock minus ours.
-        skew_ms: i64,
-    },
-    /// A node outside this cluster sent gossip.
-    Stranger {
-        from: SocketAddr,
-        /// The stranger's cluster id, if it has the same secret.
-        cluster_id: Option<String>,
-    },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DownReason {
-    Left,
-    Failed,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DriverStats {
-    pub seal: SealStats,
-    /// Authentic messages that the protocol refused.
-    pub refused_messages: u64,
-    /// Times that this node came back after it was wrongly declared down.
-    pub renewals: u64,
-    pub pauses: u64,
-    pub clock_skews: u64,
-}
-
-/// Counts of the other members by state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemberCounts {
-    pub alive: u64,
-    pub suspect: u64,
-    /// Members that have left or failed are remembered for a while.
-    pub down: u64,
-}
-
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub(super) struct Timing {
     /// Time between two probes, each of a different member.
     pub period: Duration,
     /// How long a suspect has to answer before it is declared down.
@@ -127,12 +73,12 @@ pub struct Timing {
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "few are alive at a time")]
 enum Envelope<'a> {
-    Protocol(&'a [u8]),
+    Protocol(#[serde(serialize_with = "as_bytes")] &'a [u8]),
     /// Announces the sender's identity, and asks for the receiver's.
     Knock(Peer),
     /// Notifies a member that it is suspected, so that it can refute that.
     Suspicion {
-        of: Peer,
+        suspect: Peer,
         incarnation: Incarnation,
         by: Peer,
     },
@@ -145,9 +91,14 @@ enum Envelope<'a> {
     Referral(Vec<SocketAddr>),
 }
 
+/// Writes a slice with one copy. The encoding in postcard is that of a sequence, which serde would write byte by byte.
+fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
 /// A channel to nodes with the same secret but another cluster id. They can't read each other's gossip, so they report
 /// the mismatch under keys that they all share.
-pub struct Relatives {
+pub(super) struct Relatives {
     /// This node's cluster id.
     pub cluster_id: String,
     pub sealer: Sealer,
@@ -171,7 +122,7 @@ enum TimerTask {
 
 type Protocol = Foca<Peer, PostcardCodec, StdRng, NoCustomBroadcast>;
 
-pub struct Driver {
+pub(super) struct Driver {
     timing: Timing,
     protocol: Protocol,
     runtime: AccumulatingRuntime<Peer>,
@@ -213,7 +164,7 @@ pub struct Driver {
 impl Driver {
     /// Creates a node that knows no other members yet. `sealer` must have a fresh session; `seed` determines which
     /// members are probed.
-    pub fn new(now: Now, me: Member, timing: Timing, sealer: Sealer, seed: u64) -> Self {
+    pub(super) fn new(now: Now, me: Member, timing: Timing, sealer: Sealer, seed: u64) -> Self {
         let protocol = Foca::new(Peer::new(me), foca_config(timing, 1), StdRng::seed_from_u64(seed), PostcardCodec);
         Self {
             timing,
@@ -249,26 +200,27 @@ impl Driver {
     }
 
     /// Lets the node talk to nodes with the same secret but another cluster id.
-    pub fn with_relatives(self, relatives: Relatives) -> Self {
+    pub(super) fn with_relatives(self, relatives: Relatives) -> Self {
         Self { relatives: Some(relatives), ..self }
     }
 
     /// Returns this node as others see it. Its generation is raised if the cluster knew a later one.
-    pub fn me(&self) -> &Member {
+    pub(super) fn me(&self) -> &Member {
         &self.protocol.identity().member
     }
 
     /// Returns all other members, ordered by name.
-    pub fn members(&self) -> impl Iterator<Item = &Member> {
+    #[cfg(test)]
+    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
         self.reported.values()
     }
 
-    pub fn stats(&self) -> DriverStats {
+    pub(super) fn stats(&self) -> DriverStats {
         DriverStats { seal: self.sealer.stats(), ..self.stats }
     }
 
     /// Counts the members by state, in linear time.
-    pub fn member_counts(&self) -> MemberCounts {
+    pub(super) fn member_counts(&self) -> MemberCounts {
         let mut counts = MemberCounts::default();
         for member in self.protocol.iter_membership_state() {
             match member.state() {
@@ -281,7 +233,7 @@ impl Driver {
     }
 
     /// Replaces the addresses that this node joins through, and asks them at once.
-    pub fn set_seeds(&mut self, now: Now, seeds: Vec<SocketAddr>) {
+    pub(super) fn set_seeds(&mut self, now: Now, seeds: Vec<SocketAddr>) {
         self.notice_pause(now);
         self.seeds = seeds;
         self.seeds_due = now.mono;
@@ -289,7 +241,7 @@ impl Driver {
     }
 
     /// Sets whether this worker is linked to a leader.
-    pub fn set_linked(&mut self, now: Now, is_linked: bool) {
+    pub(super) fn set_linked(&mut self, now: Now, is_linked: bool) {
         let has_lost_link = std::mem::replace(&mut self.is_linked, is_linked) && !is_linked;
         if has_lost_link && let Some(observer) = &mut self.observer {
             observer.start_search(now.mono);
@@ -298,7 +250,7 @@ impl Driver {
     }
 
     /// Handles a datagram from the network, which may contain anything.
-    pub fn handle_datagram(&mut self, now: Now, from: SocketAddr, datagram: &mut [u8]) {
+    pub(super) fn handle_datagram(&mut self, now: Now, from: SocketAddr, datagram: &mut [u8]) {
         self.notice_pause(now);
         if self.left {
             return;
@@ -313,7 +265,7 @@ impl Driver {
         }
     }
 
-    pub fn handle_timeout(&mut self, now: Now) {
+    pub(super) fn handle_timeout(&mut self, now: Now) {
         self.notice_pause(now);
         if self.left {
             return;
@@ -344,7 +296,7 @@ impl Driver {
 
     /// Returns when to call [`Self::handle_timeout`]. For a member that is at most a period away, so that a pause of
     /// the process is noticed. An observer sends no probes, and sleeps until it has to knock.
-    pub fn next_timeout(&self) -> Duration {
+    pub(super) fn next_timeout(&self) -> Duration {
         let protocol = self.timers.first_key_value().map(|(key, _)| key.0);
         let tick = self.observer.is_none().then_some(self.tick_due);
         [protocol, self.cautious_until, tick].into_iter().flatten().fold(self.seeds_due, Duration::min)
@@ -352,7 +304,7 @@ impl Driver {
 
     /// Tells others that this node leaves. Afterwards the driver ignores all input; send the datagrams that
     /// [`Self::poll_datagram`] still has.
-    pub fn leave(&mut self, now: Now) {
+    pub(super) fn leave(&mut self, now: Now) {
         if self.left {
             return;
         }
@@ -373,11 +325,11 @@ impl Driver {
         self.timers.clear();
     }
 
-    pub fn poll_datagram(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
+    pub(super) fn poll_datagram(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
         self.outbox.pop_front()
     }
 
-    pub fn poll_event(&mut self) -> Option<MemberEvent> {
+    pub(super) fn poll_event(&mut self) -> Option<MemberEvent> {
         self.events.pop_front()
     }
 
@@ -394,8 +346,8 @@ impl Driver {
                 self.settle(now, result);
             }
             Envelope::Knock(peer) => self.answer(now, from, &peer),
-            Envelope::Suspicion { of, incarnation, by } => {
-                if of == *self.protocol.identity() && by.member.gossip != of.member.gossip {
+            Envelope::Suspicion { suspect, incarnation, by } => {
+                if suspect == *self.protocol.identity() && by.member.gossip != suspect.member.gossip {
                     self.refute(now, incarnation, by);
                 }
             }
@@ -449,14 +401,14 @@ impl Driver {
             if seed != me.member.gossip {
                 if self.reported.is_empty() {
                     // Send this first, so that a receiver that can't open the knock can report this node's cluster id.
-                    self.tell_relative(now, seed, true);
+                    self.send_to_relative(now, seed, true);
                 }
                 self.send(now, seed, &Envelope::Knock(me.clone()));
             }
         }
     }
 
-    fn tell_relative(&mut self, now: Now, to: SocketAddr, wants_answer: bool) {
+    fn send_to_relative(&mut self, now: Now, to: SocketAddr, wants_answer: bool) {
         let Some(relatives) = &mut self.relatives else { return };
         let message = RelativeMessage { cluster_id: relatives.cluster_id.clone(), wants_answer };
         if let Ok(message) = postcard::to_stdvec(&message) {
@@ -471,7 +423,7 @@ impl Driver {
             Ok(Some(message)) => match postcard::from_bytes::<RelativeMessage>(&message) {
                 Ok(message) if message.cluster_id != relatives.cluster_id => {
                     if message.wants_answer {
-                        self.tell_relative(now, from, false);
+                        self.send_to_relative(now, from, false);
                     }
                     Some(message.cluster_id)
                 }
@@ -526,7 +478,7 @@ impl Driver {
     }
 
     /// Announces this node's store, and the term in which it leads.
-    pub fn announce(&mut self, now: Now, store: Option<Uuid>, leads: Option<u64>) {
+    pub(super) fn announce(&mut self, now: Now, store: Option<Uuid>, leads: Option<u64>) {
         let mut me = self.protocol.identity().clone();
         let said = &mut me.member.identity;
         if self.left || (said.store, said.leads) == (store, leads) {
@@ -553,7 +505,7 @@ impl Driver {
             return;
         }
         let by = self.protocol.identity().clone();
-        self.send(now, suspect.member.gossip, &Envelope::Suspicion { of: suspect.clone(), incarnation, by });
+        self.send(now, suspect.member.gossip, &Envelope::Suspicion { suspect: suspect.clone(), incarnation, by });
         let due = now.mono + self.timing.suspicion / (APPEALS + 1);
         self.schedule(due, TimerTask::Appeal { suspect, incarnation, left: left - 1 });
     }

@@ -5,15 +5,17 @@
 //! task.
 
 use super::Now;
-use super::driver::{DownReason, Driver, DriverStats, MemberCounts, MemberEvent, Relatives, Timing};
+use super::driver::{Driver, Relatives, Timing};
+use super::events::{DownReason, DriverStats, MemberCounts, MemberEvent};
 use super::identity::{Identity, LABEL_BYTES_MAX, Member};
 use super::seal::{DATAGRAM_BYTES_MAX, Sealer};
 use crate::names::watch_addresses;
 use crate::tasks;
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
@@ -27,7 +29,7 @@ const BATCH_MAX: usize = 64;
 /// Pause after a socket error, so that a persistent error does not spin.
 const SOCKET_RETRY: Duration = Duration::from_millis(20);
 /// Interval at which members are counted by state. Counting scans all of them, which is too slow for every datagram.
-pub const MEMBERS_COUNTED_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const MEMBERS_COUNTED_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of events that a subscriber may fall behind before its stream ends.
 const EVENTS_MAX: usize = 4096;
 
@@ -98,7 +100,7 @@ pub trait Membership: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipStats {
     pub driver: DriverStats,
-    /// The members by state, at most [`MEMBERS_COUNTED_EVERY`] old.
+    /// The members by state, at most `MEMBERS_COUNTED_EVERY` old.
     pub members: MemberCounts,
     pub sent: u64,
     /// Bytes sent, without the headers of UDP and IP.
@@ -156,7 +158,7 @@ impl Gossip {
         let (commands, orders) = mpsc::channel(1);
         let (alive, ended) = watch::channel(());
         let state = Arc::clone(&shared);
-        let seeds = watch_addresses(config.seeds, RESOLVE_PERIOD, move || !lock(&state).knows_leader());
+        let seeds = watch_addresses(config.seeds, RESOLVE_PERIOD, move || !state.lock().knows_leader());
         let handle = GossipHandle { local, shared: Arc::clone(&shared), commands, ended };
         let stats = GossipStats::default();
         let task = GossipTask { socket, clock, driver, shared, stats, counted_at: None, seeds, orders };
@@ -215,7 +217,7 @@ pub struct GossipHandle {
 }
 
 enum Order {
-    /// Tell other members, and stop.
+    /// Announce the departure to other members, and stop.
     Leave,
     Announce {
         store: Option<Uuid>,
@@ -230,7 +232,7 @@ impl GossipHandle {
     }
 
     pub fn stats(&self) -> GossipStats {
-        lock(&self.shared).stats
+        self.shared.lock().stats
     }
 
     pub async fn ended(&self) {
@@ -250,14 +252,14 @@ impl GossipHandle {
         let _ = self.commands.send(Order::Linked(is_linked)).await;
     }
 
-    /// Calls `tell` for each member and each change, until gossip ends. `None` means that the full member list follows.
+    /// Calls the callback for each member and each change, until gossip ends. `None` means that the full member list follows.
     /// It comes first, and again whenever the caller fell behind.
-    pub async fn follow(&self, mut tell: impl FnMut(Option<MemberEvent>)) {
+    pub async fn follow(&self, mut on_event: impl FnMut(Option<MemberEvent>)) {
         loop {
             let mut events = self.events();
-            tell(None);
+            on_event(None);
             while let Some(event) = events.recv().await {
-                tell(Some(event));
+                on_event(Some(event));
             }
             // The stream ends when gossip stops or this task falls behind. In the second case, subscribe again.
             tokio::select! {
@@ -271,15 +273,15 @@ impl GossipHandle {
 #[async_trait]
 impl Membership for GossipHandle {
     fn me(&self) -> Member {
-        lock(&self.shared).me.clone()
+        self.shared.lock().me.clone()
     }
 
     fn members(&self) -> Vec<Member> {
-        lock(&self.shared).members.values().cloned().collect()
+        self.shared.lock().members.values().cloned().collect()
     }
 
     fn events(&self) -> MemberEvents {
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         let (sender, receiver) = mpsc::channel(EVENTS_MAX + shared.members.len());
         for member in shared.members.values() {
             // The channel has capacity for all members.
@@ -330,11 +332,6 @@ impl GossipState {
             }
         });
     }
-}
-
-/// Locks the state, ignoring poison: code under this lock does not panic, and the data is always valid.
-fn lock(shared: &Mutex<GossipState>) -> MutexGuard<'_, GossipState> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Clone, Copy)]
@@ -429,7 +426,7 @@ impl GossipTask {
             self.counted_at = Some(Instant::now());
             self.stats.members = self.driver.member_counts();
         }
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         while let Some(event) = self.driver.poll_event() {
             log(self.driver.me(), &event);
             shared.record(event);
@@ -445,7 +442,7 @@ impl Drop for GossipTask {
     /// Ends the subscribers' streams and clears the member list, even after a panic.
     fn drop(&mut self) {
         self.orders.close();
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         shared.subscribers.clear();
         shared.members.clear();
     }

@@ -31,7 +31,7 @@ const JOINED_LABEL: &str = "joined";
 pub struct Fingerprint([u8; 32]);
 
 impl Fingerprint {
-    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         Self(Sha256::digest(certificate).into())
     }
 }
@@ -124,7 +124,7 @@ impl JoinedWorker {
     }
 
     /// Reads the identity from a verified certificate. Returns `None` for a node that holds the secret.
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let names = parsed.subject_alternative_name().ok()??;
         let [GeneralName::DNSName(name)] = names.value.general_names[..] else { return None };
@@ -144,7 +144,7 @@ impl JoinedWorker {
 }
 
 /// A key that has no certificate yet, and the request for one.
-pub struct CertificateRequest {
+pub(crate) struct CertificateRequest {
     key: KeyPair,
     /// PKCS #10, DER.
     pub der: Vec<u8>,
@@ -152,7 +152,7 @@ pub struct CertificateRequest {
 
 impl CertificateRequest {
     /// Generates a key pair and its signing request.
-    pub fn new() -> Result<Self, NodeKeyError> {
+    pub(crate) fn new() -> Result<Self, NodeKeyError> {
         let fail = |error: rcgen::Error| NodeKeyError::new("a certificate request", error);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(fail)?;
         // The request has no names, because the master assigns them all.
@@ -162,7 +162,11 @@ impl CertificateRequest {
 
     /// Combines the key with the signed certificate and the master's authorities. Fails if the certificate is not that
     /// of a joined worker.
-    pub fn granted(self, certificate: Vec<u8>, authorities: Vec<Vec<u8>>) -> Result<WorkerCredentials, TrustError> {
+    pub(crate) fn granted(
+        self,
+        certificate: Vec<u8>,
+        authorities: Vec<Vec<u8>>,
+    ) -> Result<WorkerCredentials, TrustError> {
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.serialize_der()));
         let authorities = authorities.into_iter().map(CertificateDer::from).collect();
         WorkerCredentials::new(key, CertificateDer::from(certificate), authorities)
@@ -195,7 +199,7 @@ impl WorkerCredentials {
             what: "the certificate of a joined worker".to_owned(),
             problem: problem.to_owned(),
         };
-        let worker = JoinedWorker::of(&certificate).ok_or_else(|| fail("it names no joined worker"))?;
+        let worker = JoinedWorker::from_certificate(&certificate).ok_or_else(|| fail("it names no joined worker"))?;
         let (_, parsed) = X509Certificate::from_der(&certificate).map_err(|_| fail("it can't be parsed"))?;
         let at = |time: x509_parser::time::ASN1Time| {
             UNIX_EPOCH + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or(0))
@@ -221,7 +225,7 @@ impl WorkerCredentials {
     }
 
     /// Returns the key, certificate and authorities as PEM, for a file that only its owner can read.
-    pub fn to_pem(&self) -> Zeroizing<String> {
+    pub(crate) fn to_pem(&self) -> Zeroizing<String> {
         // Reserve the full size, so that a reallocation leaves no copy of the key behind.
         let certificates = || std::iter::once(&self.certificate).chain(&self.authorities);
         let bytes = self.key.secret_der().len() + certificates().map(|certificate| certificate.len()).sum::<usize>();
@@ -242,7 +246,7 @@ impl WorkerCredentials {
     }
 
     /// Returns when the certificate was signed.
-    pub fn made_at(&self) -> SystemTime {
+    pub(crate) fn made_at(&self) -> SystemTime {
         self.made_at
     }
 

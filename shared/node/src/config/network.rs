@@ -57,6 +57,7 @@ impl Network {
 }
 
 impl FromStr for Network {
+    // The error type is part of the released interface.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {

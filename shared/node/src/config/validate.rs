@@ -1,9 +1,8 @@
 //! Checks that go beyond types. Each error names the key and describes a valid value.
 
-use super::layers::leaves;
+use super::keys::leaves;
 use super::{Config, GossipSettings, LimitsConfig, SchedulerSettings, TelemetryConfig};
-use quipu_net::membership::identity::LABEL_BYTES_MAX;
-use quipu_net::membership::is_seed;
+use quipu_net::membership::{LABEL_BYTES_MAX, is_seed};
 use quipu_spec::evaluation::FormulaLimits;
 use std::net::SocketAddr;
 use std::path::{Component, PathBuf};
@@ -33,8 +32,18 @@ const QUEUE_SPANS_CEILING: usize = 1 << 20;
 const LIMITS_ZERO: [&str; 6] =
     ["jobs_kept_max", "retention_ms", "catch_up_max", "disk_free_min_bytes", "disk_wait_ms", "eval_inline_cost_ns_max"];
 
-/// The error is the invalid key and its problem.
-type Checked = Result<(), (String, String)>;
+/// A key whose value has the right type, but is not valid.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct InvalidSetting {
+    pub(super) key: String,
+    pub(super) problem: String,
+}
+
+type Checked = Result<(), InvalidSetting>;
+
+fn invalid(key: &str, problem: String) -> Checked {
+    Err(InvalidSetting { key: key.to_owned(), problem })
+}
 
 impl Config {
     /// Fails with the first invalid key and its problem.
@@ -44,7 +53,7 @@ impl Config {
         check_gossip(&self.gossip)?;
         if let Some(bad) = self.worker.masters.iter().find(|master| !is_seed(master)) {
             let problem = format!("{bad:?} is not HOST:PORT, such as master.example:{}", super::RPC_PORT);
-            return Err(("worker.masters".into(), problem));
+            return invalid("worker.masters", problem);
         }
         require((100..=60_000).contains(&self.master.election_ms), "master.election_ms", || {
             "must be 100 to 60000".into()
@@ -115,8 +124,8 @@ impl Config {
             require(is_weight, &format!("namespaces.{name}.weight"), || format!("must be 1 to {WEIGHT_MAX}"))?;
             let is_part = quota.verify_permille.is_none_or(|permille| permille <= 1_000);
             require(is_part, &format!("namespaces.{name}.verify_permille"), || "must be 0 to 1000".into())?;
-            let folders = quota.shared_paths.iter().flatten();
-            self.check_shared_paths(&format!("namespaces.{name}.shared_paths"), folders)?;
+            let dirs = quota.shared_paths.iter().flatten();
+            self.check_shared_paths(&format!("namespaces.{name}.shared_paths"), dirs)?;
             self.check_shared_paths(&format!("namespaces.{name}.output_paths"), quota.output_paths.iter().flatten())?;
             check_prefixes(&format!("namespaces.{name}.shared_urls"), quota.shared_urls.iter().flatten())?;
             check_prefixes(&format!("namespaces.{name}.output_urls"), quota.output_urls.iter().flatten())?;
@@ -125,29 +134,27 @@ impl Config {
         self.check_shared_paths("cluster.output_paths", self.cluster.output_paths.iter())?;
         check_prefixes("cluster.output_urls", self.cluster.output_urls.iter())?;
         check_telemetry(&self.telemetry)?;
-        let level = tracing_subscriber::EnvFilter::try_new(&self.log.level).map_err(|error| {
-            (
-                "log.level".to_owned(),
-                format!("{error}; use error, warn, info, debug, trace or off, or info,quipu_master=debug"),
-            )
+        let level = tracing_subscriber::EnvFilter::try_new(&self.log.level).map_err(|error| InvalidSetting {
+            key: "log.level".to_owned(),
+            problem: format!("{error}; use error, warn, info, debug, trace or off, or info,quipu_master=debug"),
         });
         level.map(|_| ())
     }
 
     /// Checks that directories are safe to share: every user who may submit jobs can read or write the files below
     /// them.
-    fn check_shared_paths<'a>(&self, key: &str, mut folders: impl Iterator<Item = &'a PathBuf>) -> Checked {
+    fn check_shared_paths<'a>(&self, key: &str, mut dirs: impl Iterator<Item = &'a PathBuf>) -> Checked {
         let own = [&self.cluster.secret_file, &self.cluster.data_dir, &self.cluster.tls_key, &self.master.http_key];
-        folders.try_for_each(|folder| {
-            let mut parts = folder.components();
+        dirs.try_for_each(|dir| {
+            let mut parts = dir.components();
             let is_plain =
                 parts.next() == Some(Component::RootDir) && parts.all(|part| matches!(part, Component::Normal(_)));
-            require(is_plain && folder.parent().is_some(), key, || {
-                format!("{folder:?} is not an absolute directory path without .., such as /srv/tables")
+            require(is_plain && dir.parent().is_some(), key, || {
+                format!("{dir:?} is not an absolute directory path without .., such as /srv/tables")
             })?;
-            let met = own.into_iter().flatten().find(|own| own.starts_with(folder) || folder.starts_with(own));
+            let met = own.into_iter().flatten().find(|own| own.starts_with(dir) || dir.starts_with(own));
             met.map_or(Ok(()), |met| {
-                Err((key.to_owned(), format!("{folder:?} holds {met:?} or is within it, which no job may access")))
+                invalid(key, format!("{dir:?} holds {met:?} or is within it, which no job may access"))
             })
         })
     }
@@ -168,8 +175,8 @@ impl Config {
             format!("must be a name of 1 to {CLUSTER_ID_BYTES_MAX} bytes")
         })?;
         let both = self.cluster.tls_cert.is_some() == self.cluster.tls_key.is_some();
-        let lonely = if self.cluster.tls_cert.is_some() { "cluster.tls_cert" } else { "cluster.tls_key" };
-        require(both, lonely, || "tls_cert and tls_key belong together; set both or neither".into())?;
+        let given_key = if self.cluster.tls_cert.is_some() { "cluster.tls_cert" } else { "cluster.tls_key" };
+        require(both, given_key, || "tls_cert and tls_key belong together; set both or neither".into())?;
         self.check_shared_paths("cluster.shared_paths", self.cluster.shared_paths.iter())?;
         let is_origin = |origin: &str| {
             let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
@@ -180,7 +187,7 @@ impl Config {
         if let Some(bad) = self.master.cors_origins.iter().find(|origin| !is_origin(origin)) {
             let problem =
                 format!("{bad:?} is not an origin such as https://app.example: scheme and host, no path, no *");
-            return Err(("master.cors_origins".into(), problem));
+            return invalid("master.cors_origins", problem);
         }
         let is_host = |host: &str| {
             let name = host.strip_prefix("*.").unwrap_or(host);
@@ -189,11 +196,11 @@ impl Config {
         };
         if let Some(bad) = self.master.webhook_hosts.iter().find(|host| !is_host(host)) {
             let problem = format!("{bad:?} is not a host such as hooks.example.com, *.example.com or 10.0.0.0/8");
-            return Err(("master.webhook_hosts".into(), problem));
+            return invalid("master.webhook_hosts", problem);
         }
         let both = self.master.http_cert.is_some() == self.master.http_key.is_some();
-        let lonely = if self.master.http_cert.is_some() { "master.http_cert" } else { "master.http_key" };
-        require(both, lonely, || "http_cert and http_key belong together; set both or neither".into())
+        let given_key = if self.master.http_cert.is_some() { "master.http_cert" } else { "master.http_key" };
+        require(both, given_key, || "http_cert and http_key belong together; set both or neither".into())
     }
 }
 
@@ -208,10 +215,10 @@ fn is_base_path(path: &str) -> bool {
 
 fn check_gossip(gossip: &GossipSettings) -> Checked {
     if let Some(bad) = gossip.seeds.iter().find(|seed| !is_seed(seed)) {
-        return Err((
-            "gossip.seeds".into(),
+        return invalid(
+            "gossip.seeds",
             format!("{bad:?} is not HOST:PORT, such as worker-1.example:{}", super::GOSSIP_PORT),
-        ));
+        );
     }
     if let Some(text) = &gossip.advertise {
         let is_reached = |address: SocketAddr| !address.ip().is_unspecified();
@@ -294,10 +301,10 @@ fn check_telemetry(telemetry: &TelemetryConfig) -> Checked {
 }
 
 fn require(holds: bool, key: &str, problem: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err((key.to_owned(), problem())) }
+    if holds { Ok(()) } else { invalid(key, problem()) }
 }
 
 fn check_prefixes<'a>(key: &str, mut prefixes: impl Iterator<Item = &'a String>) -> Checked {
     let wrong = prefixes.find_map(|prefix| crate::object_url::ObjectUrl::parse(prefix).err());
-    wrong.map_or(Ok(()), |error| Err((key.to_owned(), format!("{error}; write prefixes such as s3://lake/sales"))))
+    wrong.map_or(Ok(()), |error| invalid(key, format!("{error}; write prefixes such as s3://lake/sales")))
 }

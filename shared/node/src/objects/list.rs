@@ -3,8 +3,9 @@
 use super::{ObjectError, ObjectStores, ObjectUrl, pinned, wait, xml};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
+use parking_lot::Mutex;
 use quipu_spec::dataset::PinnedObject;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The XML entries in a listing of S3 or Google, and of Azure: the names of the element, its key and its size.
 const ENTRIES: [(&str, &str, &str); 4] = [
@@ -15,7 +16,7 @@ const ENTRIES: [(&str, &str, &str); 4] = [
 ];
 /// The maximum number of matching directories that are listed one by one. If more match, one recursive listing takes
 /// fewer requests.
-const FOLDERS_MAX: usize = 16;
+const DIRS_MAX: usize = 16;
 
 /// An entry of a listing.
 #[derive(Clone, Debug)]
@@ -42,7 +43,7 @@ impl UnreadableKeys {
     /// Removes the unreadable keys from `page`, and collects them. Empty objects are directory markers, and are not
     /// collected.
     pub(super) fn take_from(&self, page: &str) -> String {
-        let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.0.lock();
         let mut page = page.to_owned();
         for (entry, key, size) in ENTRIES {
             page = xml::retain(&page, entry, &mut |entry| {
@@ -58,7 +59,7 @@ impl UnreadableKeys {
     }
 
     fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 
@@ -73,21 +74,21 @@ struct Listing {
 
 impl Listing {
     /// Adds the wanted objects whose keys begin with `prefix`. A shallow listing returns the wanted subdirectories
-    /// without entering them, and ends once there are more than [`FOLDERS_MAX`].
+    /// without entering them, and ends once there are more than [`DIRS_MAX`].
     async fn add(&mut self, prefix: &str, is_shallow: bool) -> Result<Vec<String>, ObjectError> {
         let unreadable = UnreadableKeys::default();
         let mut options = PaginatedListOptions { delimiter: is_shallow.then(|| "/".into()), ..Default::default() };
         options.extensions.insert(unreadable.clone());
-        let mut folders = Vec::new();
-        while self.found.len() < self.count_max && folders.len() <= FOLDERS_MAX {
+        let mut dirs = Vec::new();
+        while self.found.len() < self.count_max && dirs.len() <= DIRS_MAX {
             let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
             let page = self.store.list_paginated(prefix, options.clone()).await?;
             let wanted_url = |key: &str| Some(format!("{}/{key}", self.root)).filter(|url| (self.is_wanted)(url));
             if let Some(key) = unreadable.take().into_iter().find(|key| wanted_url(key).is_some()) {
                 return Err(ObjectError::UnreadableKey(key));
             }
-            let prefixes = page.result.common_prefixes.iter().filter(|folder| wanted_url(folder.as_ref()).is_some());
-            folders.extend(prefixes.map(|folder| format!("{folder}/")));
+            let prefixes = page.result.common_prefixes.iter().filter(|dir| wanted_url(dir.as_ref()).is_some());
+            dirs.extend(prefixes.map(|dir| format!("{dir}/")));
             for meta in page.result.objects {
                 if let Some(url) = wanted_url(meta.location.as_ref()) {
                     let modified_ms = meta.last_modified.timestamp_millis();
@@ -100,11 +101,22 @@ impl Listing {
             }
         }
         self.found.truncate(self.count_max);
-        Ok(folders)
+        Ok(dirs)
     }
 }
 
 impl ObjectStores {
+    /// The released form of [`Self::list_within`], with the default scope.
+    #[doc(hidden)]
+    pub fn list(
+        &self,
+        prefix: &str,
+        count_max: usize,
+        is_wanted: impl Fn(&str) -> bool + Send + 'static,
+    ) -> Result<Vec<ListedObject>, ObjectError> {
+        self.list_within(prefix, &ListScope::default(), count_max, Box::new(is_wanted))
+    }
+
     /// Returns up to `count_max` objects below a prefix whose URLs are wanted, in any order. Requests only the keys within
     /// `scope`.
     pub fn list_within(
@@ -126,13 +138,13 @@ impl ObjectStores {
         let start = format!("{}{separator}{stem}", url.key);
         let is_shallow = scope.is_shallow;
         wait(prefix, async move {
-            let mut folders = listing.add(&start, is_shallow).await?;
-            if folders.len() > FOLDERS_MAX {
+            let mut dirs = listing.add(&start, is_shallow).await?;
+            if dirs.len() > DIRS_MAX {
                 listing.found.clear();
-                folders = vec![start];
+                dirs = vec![start];
             }
-            for folder in folders {
-                listing.add(&folder, false).await?;
+            for dir in dirs {
+                listing.add(&dir, false).await?;
             }
             Ok(listing.found)
         })

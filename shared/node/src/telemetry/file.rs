@@ -19,7 +19,7 @@ pub(super) struct LogFile {
 
 impl LogFile {
     /// Opens and locks the file. Fails if it can't be written, or another process is logging to it.
-    pub fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         // Other errors are ignored, so that logging works on file systems without locks.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
@@ -29,7 +29,7 @@ impl LogFile {
     }
 
     /// Opens the file that is now at `path`.
-    pub fn reopen(&mut self) -> io::Result<()> {
+    pub(super) fn reopen(&mut self) -> io::Result<()> {
         // Release our lock first, because `path` may still be the same file.
         let _ = self.file.unlock();
         *self = Self::open(&self.path, self.bytes_max)?;
@@ -77,32 +77,32 @@ mod tests {
 
     #[test]
     fn rotation_drops_oldest_file() {
-        let folder = tempfile::tempdir().expect("folder");
-        let path = folder.path().join("quipu.log");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("quipu.log");
         let mut log = LogFile::open(&path, 10).expect("opens");
         for line in 0..20 {
             writeln!(log, "line {line:02}").expect("written");
         }
-        let text = |name: &str| fs::read_to_string(folder.path().join(name)).expect(name);
+        let text = |name: &str| fs::read_to_string(dir.path().join(name)).expect(name);
         assert_eq!(
             [text("quipu.log"), text("quipu.log.1"), text("quipu.log.4")],
             ["line 19\n", "line 18\n", "line 15\n"]
         );
-        assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 5);
+        assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 5);
         // If the directory is removed, rotation fails, but writing must not panic.
-        fs::remove_dir_all(folder.path()).expect("removed");
+        fs::remove_dir_all(dir.path()).expect("removed");
         writeln!(log, "line 20").expect("written");
     }
 
     #[test]
     fn reopen_replaces_moved_file() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (path, moved) = (folder.path().join("log"), folder.path().join("moved"));
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (path, moved) = (dir.path().join("log"), dir.path().join("moved"));
         let mut log = LogFile::open(&path, 0).expect("opens");
         rename(&path, &moved).expect("moved");
         writeln!(log, "old").expect("written");
         log.reopen().expect("opens");
-        log.reopen().expect("opens what is open");
+        log.reopen().expect("an open file can be reopened");
         writeln!(log, "new").expect("written");
         assert_eq!([&moved, &path].map(|path| fs::read_to_string(path).expect("there")), ["old\n", "new\n"]);
         let error = LogFile::open(&path, 0).expect_err("it is taken").to_string();

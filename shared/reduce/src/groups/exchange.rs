@@ -7,7 +7,7 @@
 //! Keys are sampled by their hash. The set of distinct samples therefore does not depend on the sharding, and neither
 //! do the ranges nor the files that are written for them.
 
-use super::keys::sorted_places;
+use super::keys::sorted_indexes;
 use super::runs::{SortedRun, entries_of};
 use super::{GROUPS, GroupPlan, GroupReducers};
 use crate::ReduceError;
@@ -126,9 +126,9 @@ fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'
             entries.push((entry.prefix, &all[..all.len() - rest.len()]));
         }
     }
-    let key = |place: usize| (entries[place].0, take_slice(&mut { entries[place].1 }).unwrap_or_default());
-    let places = Vec::from_iter(sorted_places(entries.len(), key));
-    places.into_iter().map(move |place| entries[place].1)
+    let key = |index: usize| (entries[index].0, take_slice(&mut { entries[index].1 }).unwrap_or_default());
+    let indexes = Vec::from_iter(sorted_indexes(entries.len(), key));
+    indexes.into_iter().map(move |index| entries[index].1)
 }
 
 /// Appends an index to `run`, and samples its keys. `weight` maps the size of an entry to its sampling weight.
@@ -213,7 +213,7 @@ impl RunIndex {
 
     /// Returns the bytes that end the run of the shard that begins at `first_row`, and the run's identity.
     pub fn encode(&self, first_row: u64) -> (Vec<u8>, StageRun) {
-        // Writing into memory has no errors.
+        // Writing to memory cannot fail.
         let (index, index_offset) = (postcard::to_stdvec(&self.0).unwrap_or_default(), self.start(self.0.len()));
         let (bytes, checksum) = (index_offset + index.len() as u64, xxh3_64(&index));
         (index, StageRun { first_row, index_offset, bytes, checksum })
@@ -247,7 +247,7 @@ impl RunIndex {
 }
 
 impl GroupReducers {
-    /// Adds the groups that [`RunIndex::read_range`] has read, and returns the bytes of memory that all now take.
+    /// Adds the groups that [`RunIndex::read_range`] has read, and returns the total memory in use, in bytes.
     ///
     /// # Errors
     /// If the entries are not sorted groups.
@@ -396,7 +396,7 @@ mod tests {
     fn groups_of(rows: Range<u64>) -> GroupReducers {
         let (mut groups, long) = (no_groups(), "5".repeat(BOUND_BYTES_MAX));
         for first_row in rows.step_by(4096) {
-            let mut keys = Column::of_type(ColumnType::String);
+            let mut keys = Column::from_type(ColumnType::String);
             let Column::String(texts) = &mut keys else { unreachable!() };
             for key in (first_row..first_row + 4096).map(|row| row * 7919 % 20_011) {
                 texts.push(&format!("{}{key}", if key % 2 == 0 { "" } else { &long }));

@@ -5,6 +5,7 @@ use super::runs::{RangeGroups, SortedRun, for_ranges};
 use super::{GroupPlan, RowsSink};
 use crate::ReduceError;
 use crate::aggregators::{Accumulators, AggregateResult};
+use parking_lot::Mutex;
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
@@ -12,11 +13,11 @@ use quipu_spec::job::{ColumnType, ResultEstimates, Scalar};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
 };
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// The initial capacity for the text of a range of groups, which is doubled as needed.
-const ROOM_BYTES: usize = 1024 * 1024;
+const CAPACITY_BYTES: usize = 1024 * 1024;
 /// A Parquet row group ends early once it has this many bytes.
 const ROW_GROUP_BYTES: u64 = 32 << 20;
 /// Strings are charged in batches of at least this many bytes.
@@ -43,7 +44,7 @@ impl<'a> GroupRows<'a> {
 
     /// Returns the results that were estimates in any of the groups so far.
     pub(super) fn into_estimates(self) -> ResultEstimates {
-        self.estimates.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.estimates.into_inner()
     }
 
     pub(super) fn write(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
@@ -61,15 +62,15 @@ impl<'a> GroupRows<'a> {
         let renderer = || RowRenderer::new(&names, &self.layout, self.plan.format);
         out(&renderer().header().unwrap_or_default())?;
         let render = |groups: RangeGroups<'_, '_>| {
-            let (mut renderer, mut room, mut rows, mut held) = (renderer(), ROOM_BYTES, 0, 0);
-            let mut text = RowText::with_limit(room);
+            let (mut renderer, mut capacity, mut rows, mut held) = (renderer(), CAPACITY_BYTES, 0, 0);
+            let mut text = RowText::with_limit(capacity);
             while let Some(columns) = self.next_columns(groups, &mut held)? {
                 let (block, witness) = block_of(columns, 0);
                 while !renderer.render(&block, &witness, &mut text) {
                     // Half of the current capacity was already counted.
-                    self.hold(&mut held, room / 2)?;
-                    room *= 2;
-                    text.set_room(room);
+                    self.hold(&mut held, capacity / 2)?;
+                    capacity *= 2;
+                    text.set_capacity(capacity);
                 }
                 rows += block.len;
             }
@@ -88,28 +89,31 @@ impl<'a> GroupRows<'a> {
     /// Writes a columnar format. Ranges depend on the sharding, and the file's bytes depend on its blocks, so the rows
     /// are regrouped into full blocks.
     fn write_columns(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
-        let output = OutputColumns::of_inputs(&self.types, &self.layout, Vec::new());
-        let mut bytes = columnar_header(self.plan.format, &output).map_err(ReduceError::Write)?;
-        let Some(mut writer) = ColumnarWriter::new(self.plan.format, output).map_err(ReduceError::Write)? else {
+        let output = OutputColumns::for_inputs(&self.types, &self.layout, Vec::new());
+        let mut bytes =
+            columnar_header(self.plan.format, &output).map_err(|error| ReduceError::Write(error.to_string()))?;
+        let Some(mut writer) =
+            ColumnarWriter::new(self.plan.format, output).map_err(|error| ReduceError::Write(error.to_string()))?
+        else {
             return out(&bytes);
         };
         let (mut pending, mut pending_bytes, mut count) = (self.builders(), 0, 0);
         let mut write = |columns| {
             let (block, witness) = block_of(columns, count as u64);
-            writer.write_block(&block, &witness, &mut bytes).map_err(ReduceError::Write)?;
+            writer.write_block(&block, &witness, &mut bytes).map_err(|error| ReduceError::Write(error.to_string()))?;
             count += block.len;
             self.plan.check_count(count)?;
             self.check(writer.buffered_bytes())?;
             if writer.buffered_bytes() >= ROW_GROUP_BYTES {
-                writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+                writer.finish(&mut bytes).map_err(|error| ReduceError::Write(error.to_string()))?;
             }
             out(&std::mem::take(&mut bytes))
         };
         let compute = |groups: RangeGroups<'_, '_>| self.all_columns(groups);
-        for_ranges(runs, self.sizes(), compute, |(pieces, held)| {
+        for_ranges(runs, self.sizes(), compute, |(blocks, held)| {
             pending_bytes += held;
-            for piece in pieces {
-                pending.iter_mut().zip(piece).for_each(|(to, from)| to.append(from));
+            for columns in blocks {
+                pending.iter_mut().zip(columns).for_each(|(to, from)| to.append(from));
                 if rows_of(&pending) >= BLOCK_ROWS as usize {
                     let rest = pending.iter_mut().map(|column| column.split_off(BLOCK_ROWS as usize)).collect();
                     write(std::mem::replace(&mut pending, rest))?;
@@ -121,7 +125,7 @@ impl<'a> GroupRows<'a> {
         if rows_of(&pending) > 0 {
             write(pending)?;
         }
-        writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+        writer.finish(&mut bytes).map_err(|error| ReduceError::Write(error.to_string()))?;
         out(&bytes)
     }
 
@@ -132,8 +136,8 @@ impl<'a> GroupRows<'a> {
     ) -> Result<(), ReduceError> {
         let mut count = 0;
         let compute = |groups: RangeGroups<'_, '_>| self.all_columns(groups);
-        for_ranges(runs, self.sizes(), compute, |(pieces, held)| {
-            for columns in pieces {
+        for_ranges(runs, self.sizes(), compute, |(blocks, held)| {
+            for columns in blocks {
                 count += rows_of(&columns);
                 self.plan.check_count(count)?;
                 take(block_of(columns, 0).0)?;
@@ -161,7 +165,7 @@ impl<'a> GroupRows<'a> {
     }
 
     fn builders(&self) -> Vec<ColumnBuilder> {
-        self.types.iter().map(|(_, ty)| ColumnBuilder { column: Column::of_type(*ty), nulls: Vec::new() }).collect()
+        self.types.iter().map(|(_, ty)| ColumnBuilder { column: Column::from_type(*ty), nulls: Vec::new() }).collect()
     }
 
     /// Returns the keys and results of the next block of groups.
@@ -175,8 +179,8 @@ impl<'a> GroupRows<'a> {
         for entries in groups.take(BLOCK_ROWS as usize) {
             super::merge_entries(&mut states, entries)?;
             let mut key = entries[0].key;
-            for (place, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
-                let result = place.checked_sub(self.plan.keys.len());
+            for (index, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
+                let result = index.checked_sub(self.plan.keys.len());
                 let short = match (result, ty) {
                     (None, ColumnType::Int) => take_int(&mut key).map(|int| (int, 0)),
                     (Some(result), ColumnType::Int | ColumnType::Decimal(Some(_))) => states.short_result(0, result),
@@ -207,7 +211,7 @@ impl<'a> GroupRows<'a> {
             }
         }
         self.hold(held, text_bytes)?;
-        self.estimates.lock().unwrap_or_else(PoisonError::into_inner).merge(estimates);
+        self.estimates.lock().merge(estimates);
         Ok((rows_of(&columns) > 0).then_some(columns))
     }
 
@@ -240,7 +244,7 @@ fn block_of(columns: Vec<ColumnBuilder>, first_row: u64) -> (Block, [Values; 1])
 
 /// Returns a column of type `ty` with its nulls, if it has any. Ints become floats in a column of floats.
 pub fn column_of_values(ty: ColumnType, values: &mut dyn Iterator<Item = Scalar>) -> (Column, Option<Vec<bool>>) {
-    let mut built = ColumnBuilder { column: Column::of_type(ty), nulls: Vec::new() };
+    let mut built = ColumnBuilder { column: Column::from_type(ty), nulls: Vec::new() };
     for value in values {
         built.push(match (value, ty) {
             (Scalar::Int(int), ColumnType::Float) => Scalar::Float(int as f64),

@@ -183,7 +183,7 @@ proptest! {
 }
 
 #[test]
-fn nulls_form_group_but_holes_do_not() {
+fn null_keys_are_grouped_but_holes_are_not() {
     let mut groups = GroupReducers::new(plan(ColumnType::Boolean, &[Reduction::Count, Reduction::Mean])).unwrap();
     let column = Column::Int(vec![7, 0, 7, 1]);
     let nulls = [false, true, false, false];
@@ -208,9 +208,9 @@ fn damaged_partials_are_refused() {
     for end in 0..bytes.len() {
         assert!(GroupReducers::from_bytes(&bytes[..end]).is_err(), "{end}");
     }
-    for place in 0..bytes.len() {
+    for offset in 0..bytes.len() {
         let mut damaged = bytes.clone();
-        damaged[place] ^= 0xff;
+        damaged[offset] ^= 0xff;
         // Whatever is decoded must finish without a panic.
         if let Ok(groups) = GroupReducers::from_bytes(&damaged) {
             let _ = groups.finish(u64::MAX);

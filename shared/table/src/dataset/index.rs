@@ -1,22 +1,23 @@
 //! Locates the rows of a dataset, part by part, while shards already run.
 
-use super::pieces::{Piece, TextSpan, contents};
 use super::range_index::BlockStart;
 use super::records::CsvLayout;
-use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, Pieces, in_parallel};
+use super::slices::{PartSlice, TextSpan, contents};
+use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, PartSlices, in_parallel};
 use crate::{RecordIndexer, TableError};
+use parking_lot::{Mutex, RwLock};
 use quipu_columnar::{ColumnarFile, Packing, Source};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::dataset::{PartPlace, TablePart};
+use quipu_spec::dataset::{PartLocation, TablePart};
 use quipu_spec::job::{TableFormat, TableSchema};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 /// Number of parts that are opened ahead.
 const PARTS_AHEAD: usize = 2 * OPENED_AT_ONCE;
-/// A footer that takes more memory is reported before it is opened, so that the caller may refuse it.
+/// Memory size above which a footer is reported before it is opened, so that the caller may refuse it.
 const FOOTER_REPORTED_BYTES: u64 = 1024 * 1024;
 
 /// The index of a dataset. It takes memory for each part, and for each block of text; it keeps no file of a part open.
@@ -45,7 +46,7 @@ struct IndexedPart {
     uploaded: Option<UploadedPart>,
 }
 
-/// A part, as far as workers or an earlier job have indexed it.
+/// The portion of a part that workers or an earlier job have indexed.
 #[derive(Clone, Debug)]
 pub struct JoinedPart {
     /// The part's rows in the dataset.
@@ -64,7 +65,7 @@ enum UploadedPart {
     Columns(Arc<ColumnarFile>),
 }
 
-/// The bytes of an uploaded part that travel with a piece.
+/// The bytes of an uploaded part that are sent with a slice.
 enum Payload {
     Text(Arc<Source>, Range<u64>),
     Columns(Arc<ColumnarFile>, Packing),
@@ -134,23 +135,20 @@ impl DatasetIndex {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    fn found(&self) -> RwLockReadGuard<'_, Vec<IndexedPart>> {
-        self.found.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks.
+    /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks on
+    /// I/O.
     ///
     /// # Errors
     /// A part can't be read; the error names it.
     pub fn build(&self, mut report: impl FnMut(u64, bool)) -> Result<(), TableError> {
-        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut done = self.done.lock();
         let mut progress = |rows: u64| {
             let whole = rows / BLOCK_ROWS * BLOCK_ROWS;
             report(self.rows_known.fetch_max(whole, Ordering::AcqRel).max(whole), false);
         };
-        let mut rows = done.checked_sub(1).map_or(0, |last| self.found()[last].rows.end);
+        let mut rows = done.checked_sub(1).map_or(0, |last| self.found.read()[last].rows.end);
         for parts in self.parts[*done..].chunks(PARTS_AHEAD) {
-            let is_far = parts.iter().any(|part| matches!(part.place, PartPlace::Object(_)));
+            let is_far = parts.iter().any(|part| matches!(part.place, PartLocation::Object(_)));
             let opened = in_parallel(parts, if is_far { OPENED_AT_ONCE } else { 1 }, |part| self.open(part));
             for (part, opened) in parts.iter().zip(opened) {
                 let indexed = opened.and_then(|(bytes, source)| {
@@ -181,7 +179,7 @@ impl DatasetIndex {
 
     /// Whether all rows are known. It is false while [`Self::build`] runs.
     pub fn is_built(&self) -> bool {
-        self.done.try_lock().is_ok_and(|done| *done == self.parts.len())
+        self.done.try_lock().is_some_and(|done| *done == self.parts.len())
     }
 
     /// Returns the row counts of columnar parts for [`Self::adopt`], once all parts are indexed.
@@ -192,21 +190,21 @@ impl DatasetIndex {
             layout: None,
             is_complete: true,
         };
-        self.is_built().then(|| self.found().iter().map(counted).collect())
+        self.is_built().then(|| self.found.read().iter().map(counted).collect())
     }
 
-    /// Returns the input from which [`Pieces::index`] indexes byte ranges of parts, given by their numbers.
+    /// Returns the input from which [`PartSlices::index`] indexes byte ranges of parts, given by their numbers.
     pub fn unindexed_input(&self, ranges: Vec<(usize, Range<u64>)>) -> Vec<u8> {
-        let piece = |(number, bytes): (usize, Range<u64>)| {
+        let slice = |(number, bytes): (usize, Range<u64>)| {
             let (part, text) = (self.parts[number].clone(), TextSpan { bytes, ..TextSpan::default() });
-            Piece { number, folder: self.opener.folder(&part), part, rows: 0..u64::MAX, text, sent_bytes: None }
+            PartSlice { number, dir: self.opener.dir(&part), part, rows: 0..u64::MAX, text, sent_bytes: None }
         };
-        contents(&Vec::from_iter(ranges.into_iter().map(piece)))
+        contents(&Vec::from_iter(ranges.into_iter().map(slice)))
     }
 
     /// Adopts the leading parts and blocks that workers have indexed. Does nothing while [`Self::build`] runs.
     pub fn adopt(&self, parts: &[JoinedPart], blocks: &[BlockStart]) {
-        let Ok(mut done) = self.done.try_lock() else { return };
+        let Some(mut done) = self.done.try_lock() else { return };
         for (number, JoinedPart { rows, bytes, layout, is_complete }) in parts.iter().enumerate().skip(*done) {
             let is_shared = number.checked_sub(1).is_some_and(|before| parts[before].layout == *layout);
             self.update(number, |part| {
@@ -229,7 +227,7 @@ impl DatasetIndex {
     fn open(&self, part: &TablePart) -> Result<(PartBytes, Source), TableError> {
         let bytes = self.opener.open(part, None)?;
         let source = bytes.source()?;
-        if matches!(part.place, PartPlace::Object(_)) {
+        if matches!(part.place, PartLocation::Object(_)) {
             // Prefetch the footer or the first bytes into the object cache.
             let first = if self.schema.format.is_columnar() { source.len().saturating_sub(1) } else { 0 };
             bytes.check(source.read_up_to(first, 1).map_err(TableError::from))?;
@@ -238,12 +236,12 @@ impl DatasetIndex {
     }
 
     fn is_uploaded(&self, number: usize) -> bool {
-        matches!(self.parts[number].place, PartPlace::Uploaded { .. })
+        matches!(self.parts[number].place, PartLocation::Uploaded { .. })
     }
 
     /// Updates the entry of a part, which must be the last entry or the next one.
     fn update(&self, number: usize, change: impl FnOnce(&mut IndexedPart)) {
-        let mut found = self.found.write().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.write();
         found.resize_with(number + 1, IndexedPart::default);
         change(&mut found[number]);
     }
@@ -283,13 +281,13 @@ impl DatasetIndex {
         source: Arc<Source>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<u64, TableError> {
-        let is_object = matches!(self.parts[number].place, PartPlace::Object(_));
+        let is_object = matches!(self.parts[number].place, PartLocation::Object(_));
         let at_once = if is_object { OBJECT_READ_BYTES } else { FILE_READ_BYTES };
         let uploaded = self.is_uploaded(number).then(|| UploadedPart::Text(Arc::clone(&source)));
         self.update(number, |part| {
             (part.rows, part.bytes, part.uploaded) = (first..part.rows.end.max(first), source.len(), uploaded);
         });
-        let mut indexer = RecordIndexer::new(&self.schema)?.behind(first);
+        let mut indexer = RecordIndexer::new(&self.schema)?.after_records(first);
         for (reads, offset) in (0..source.len()).step_by(at_once).take_while(|_| !self.is_stopped()).enumerate() {
             let bytes = source.read_up_to(offset, at_once)?;
             if offset == 0 && self.schema.format == TableFormat::Csv {
@@ -311,8 +309,10 @@ impl DatasetIndex {
     }
 
     fn note_layout(&self, number: usize, head: &[u8]) -> Result<(), TableError> {
-        let Some(layout) = CsvLayout::of(&self.schema, self.parts[number].values.len(), head)? else { return Ok(()) };
-        let before = number.checked_sub(1).and_then(|before| self.found()[before].layout.clone());
+        let Some(layout) = CsvLayout::from_header(&self.schema, self.parts[number].values.len(), head)? else {
+            return Ok(());
+        };
+        let before = number.checked_sub(1).and_then(|before| self.found.read()[before].layout.clone());
         let layout = before.filter(|before| **before == layout).unwrap_or_else(|| {
             self.memory_bytes.fetch_add(layout.memory_bytes(), Ordering::Relaxed);
             Arc::new(layout)
@@ -331,10 +331,12 @@ impl DatasetIndex {
         });
     }
 
-    fn cut(&self, rows: &Range<u64>) -> Option<(Vec<Piece>, Vec<Payload>)> {
-        (rows.end <= self.rows_known()).then_some(())?;
-        let found = self.found();
-        let (mut pieces, mut payloads) = (Vec::new(), Vec::new());
+    fn cut(&self, rows: &Range<u64>) -> Option<(Vec<PartSlice>, Vec<Payload>)> {
+        if rows.end > self.rows_known() {
+            return None;
+        }
+        let found = self.found.read();
+        let (mut slices, mut payloads) = (Vec::new(), Vec::new());
         let touched = found.iter().enumerate().skip(found.partition_point(|part| part.rows.end <= rows.start));
         let touched = touched.take_while(|(_, part)| part.rows.start < rows.end);
         for (number, indexed) in touched.filter(|(_, part)| !part.rows.is_empty()) {
@@ -346,26 +348,26 @@ impl DatasetIndex {
                 UploadedPart::Columns(file) => Payload::Columns(Arc::clone(&file), file.packing(&own, None)),
             });
             let part = self.parts[number].clone();
-            let (folder, sent_bytes) = (self.opener.folder(&part), payload.as_ref().map(Payload::bytes));
-            pieces.push(Piece { number, part, folder, rows: own, text, sent_bytes });
+            let (dir, sent_bytes) = (self.opener.dir(&part), payload.as_ref().map(Payload::bytes));
+            slices.push(PartSlice { number, part, dir, rows: own, text, sent_bytes });
             payloads.extend(payload);
         }
-        Some((pieces, payloads))
+        Some((slices, payloads))
     }
 
-    /// Returns the length of the input that [`Pieces::parse`] takes for a shard of `rows`, if these rows are known.
+    /// Returns the length of the input that [`PartSlices::parse`] takes for a shard of `rows`, if these rows are known.
     pub fn input_bytes(&self, rows: &Range<u64>) -> Option<u64> {
-        let (pieces, payloads) = self.cut(rows)?;
-        Some(contents(&pieces).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
+        let (slices, payloads) = self.cut(rows)?;
+        Some(contents(&slices).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
     }
 
-    /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks.
+    /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks on I/O.
     ///
     /// # Errors
     /// The rows are not known, or the upload can't be read.
     pub fn read_input(&self, rows: &Range<u64>, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let (pieces, payloads) = self.cut(rows).ok_or(io::ErrorKind::NotFound)?;
-        let head = Source::bytes(contents(&pieces).into());
+        let (slices, payloads) = self.cut(rows).ok_or(io::ErrorKind::NotFound)?;
+        let head = Source::bytes(contents(&slices).into());
         let all = 0..head.len();
         let (mut out, mut at, end) = (Vec::new(), 0, offset.saturating_add(len as u64));
         for payload in std::iter::once(Payload::Text(Arc::new(head), all)).chain(payloads) {
@@ -378,11 +380,11 @@ impl DatasetIndex {
         Ok(out)
     }
 
-    /// Returns the pieces of known rows, for a run in this process.
+    /// Returns the slices of known rows, for a run in this process.
     ///
     /// # Errors
     /// As [`Self::read_input`].
-    pub fn pieces(&self, rows: &Range<u64>) -> Result<Pieces, TableError> {
-        Pieces::parse(&self.read_input(rows, 0, usize::MAX)?.into(), Arc::clone(&self.opener))
+    pub fn slices(&self, rows: &Range<u64>) -> Result<PartSlices, TableError> {
+        PartSlices::parse(&self.read_input(rows, 0, usize::MAX)?.into(), Arc::clone(&self.opener))
     }
 }

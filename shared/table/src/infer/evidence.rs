@@ -34,7 +34,7 @@ impl Example {
     }
 }
 
-/// The first cell of some kind.
+/// The first sampled cell that meets some condition, if any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct First(Option<Arc<Example>>);
 
@@ -132,7 +132,7 @@ enum NumberKind {
 }
 
 impl NumberKind {
-    fn of(kind: CellKind, cell: &[u8]) -> Self {
+    fn new(kind: CellKind, cell: &[u8]) -> Self {
         match kind {
             CellKind::Int if parse_int(cell).is_some_and(|int| int.unsigned_abs() > EXACT_INT_MAX) => Self::InexactInt,
             CellKind::Int => Self::Int,
@@ -143,7 +143,7 @@ impl NumberKind {
     }
 
     fn in_format(format: NumberFormat, cell: &[u8]) -> Self {
-        with_plain_digits(format, cell, |plain| Some(Self::of(classify(plain), plain))).unwrap_or(Self::Text)
+        with_plain_digits(format, cell, |plain| Some(Self::new(classify(plain), plain))).unwrap_or(Self::Text)
     }
 }
 
@@ -213,7 +213,7 @@ pub(super) struct Evidence {
     pub(super) twins: Option<Box<str>>,
     /// Cells that a float column reads, including codes such as `007` and JSON strings of digits.
     pub(super) numerals: Numerals,
-    /// Cells such as `9:05`.
+    /// The tally of times of day, such as `9:05`.
     pub(super) clock_times: ClockTimes,
     /// Whether a number has a decimal comma, and cannot be a list of two whole numbers as `1,2` can.
     pub(super) proves_decimal_comma: bool,
@@ -282,7 +282,7 @@ impl Evidence {
     pub(super) fn csv(&mut self, text: &[u8], is_quoted: bool, row: u64, rules: &InferRules) {
         let kind = classify(text);
         self.quoted += u64::from(is_quoted && matches!(kind, CellKind::Int | CellKind::Float));
-        // The numeric cells of a sheet have no spelling.
+        // The numeric cells of a spreadsheet are typed, so their separators are no evidence.
         let is_spelled = match kind {
             CellKind::Float => is_quoted || !rules.is_sheet,
             CellKind::Text => !trim(text)[0].is_ascii_alphabetic(),
@@ -318,7 +318,7 @@ impl Evidence {
             CellKind::Text => self.add_text(cell, rules),
             CellKind::Int | CellKind::Float => self.numerals.add(trim(cell.text)),
         }
-        let plain = NumberKind::of(kind, cell.text);
+        let plain = NumberKind::new(kind, cell.text);
         let (point, other) = match rules.numbers {
             _ if !is_spelled && kind == CellKind::Float => (plain, NumberKind::Text),
             _ if !is_spelled => (plain, plain),
@@ -359,7 +359,7 @@ impl Evidence {
             self.numerals.add(text);
         }
         self.clock_times.add(text);
-        let iso = MomentKind::of(text);
+        let iso = MomentKind::from_cell(text);
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
         let kind = iso.or(written.map(|moment| moment.kind));
         self.has_offsets |= kind == Some(MomentKind::Absolute) && !is_utc(text);

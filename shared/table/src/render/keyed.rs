@@ -8,7 +8,7 @@ use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
 use quipu_spec::block::{Block, Values};
 use std::sync::Arc;
 
-/// The name of the last column.
+/// The name of the last column, which holds each row's rendered text.
 const TEXT_COLUMN: &str = "row text";
 /// The schema metadata key under which the header of the text is stored.
 const HEADER_KEY: &str = "quipu:header";
@@ -71,8 +71,8 @@ impl KeyedWriter {
     ) -> Result<(), ArrowError> {
         let mut columns: Vec<ArrayRef> = match batch {
             _ if self.keys.schema().fields().is_empty() => Vec::new(),
-            Some(batch) => self.keys.of_batch(batch, values)?.columns().to_vec(),
-            None => self.keys.of_block(block, values)?.columns().to_vec(),
+            Some(batch) => self.keys.convert_batch(batch, values)?.columns().to_vec(),
+            None => self.keys.convert_block(block, values)?.columns().to_vec(),
         };
         columns.push(Arc::new(LargeBinaryArray::from_iter_values(text.rows())));
         self.batches.write(&RecordBatch::try_new(Arc::clone(&self.schema), columns)?, out)

@@ -51,7 +51,7 @@ impl<'a> Computed<'a> {
     }
 
     /// Returns the value of an output cell, or as `Err` the column of the record to copy it from.
-    fn of(self, cell: OutputCell) -> Result<Cell<'a>, usize> {
+    fn resolve(self, cell: OutputCell) -> Result<Cell<'a>, usize> {
         match cell {
             OutputCell::Computed(formula) => Ok(self.cell(formula)),
             OutputCell::Input(input) => {
@@ -181,7 +181,7 @@ impl MapRenderer {
                 RowFormat::Plain => out.push(b'\t'),
                 _ => out.push(delimiter),
             }
-            match computed.of(*cell) {
+            match computed.resolve(*cell) {
                 Ok(value) => match self.format {
                     RowFormat::Ndjson => value.json(out),
                     RowFormat::Plain => value.plain(out),
@@ -327,7 +327,7 @@ fn write_typed(out: &mut Vec<u8>, &TableColumn { ty, spelling, .. }: &TableColum
         ColumnType::Decimal(places) if spelling.numbers.is_some() => {
             spelling::decimal(spelling, text, places).map(Cell::Decimal)
         }
-        // These are written as their original text.
+        // Cells of the remaining types keep their original text.
         ColumnType::String | ColumnType::Date | ColumnType::Timestamp | ColumnType::Decimal(_) => None,
     };
     match cell {

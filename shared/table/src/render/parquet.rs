@@ -8,6 +8,7 @@ use crate::TableError;
 use arrow_array::RecordBatch;
 use arrow_schema::{Metadata, Schema, SchemaRef};
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::arrow::{ARROW_SCHEMA_META_KEY, ArrowWriter, parquet_to_arrow_schema};
 use parquet::column::page::{CompressedPage, Page, PageWriter};
@@ -24,7 +25,7 @@ use quipu_columnar::{
 use quipu_pages::without_bounds;
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Blocks per row group of a narrow table: as many rows as DuckDB's groups have, and few enough that a group of wide
 /// rows fits in a worker's memory.
@@ -55,7 +56,7 @@ pub(crate) fn group_rows(columns: usize) -> u64 {
 pub(super) fn properties(codec: Codec) -> WriterProperties {
     WriterProperties::builder()
         .set_created_by(PART_CREATED_BY.to_owned())
-        .set_compression(codec.of_parquet())
+        .set_compression(codec.to_parquet())
         .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_offset_index_disabled(true)
         .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
@@ -106,21 +107,27 @@ fn declare_type_order(file: &mut [u8], columns: usize) -> Result<()> {
 /// writers do not count NaN; a copied chunk then keeps the bounds that readers of the input have.
 fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaData> {
     fn bounded<T: Copy + PartialOrd + std::ops::Neg<Output = T>>(
-        of: &ValueStatistics<T>,
+        typed: &ValueStatistics<T>,
         zero: T,
     ) -> ValueStatistics<T> {
         let is_nan = |bound: &T| bound.partial_cmp(&zero).is_none();
-        let has_nan = of.nan_count_opt().is_some_and(|count| count > 0)
-            || [of.min_opt(), of.max_opt()].into_iter().flatten().any(is_nan);
+        let has_nan = typed.nan_count_opt().is_some_and(|count| count > 0)
+            || [typed.min_opt(), typed.max_opt()].into_iter().flatten().any(is_nan);
         let bound =
             |bound: Option<&T>, zero| if has_nan { None } else { bound.map(|at| if *at == zero { zero } else { *at }) };
-        ValueStatistics::new(bound(of.min_opt(), -zero), bound(of.max_opt(), zero), None, of.null_count_opt(), false)
+        ValueStatistics::new(
+            bound(typed.min_opt(), -zero),
+            bound(typed.max_opt(), zero),
+            None,
+            typed.null_count_opt(),
+            false,
+        )
     }
     let statistics = match chunk.statistics() {
-        Some(Statistics::Float(of)) => Statistics::Float(bounded(of, 0.0)),
-        Some(Statistics::Double(of)) => Statistics::Double(bounded(of, 0.0)),
-        // Only floats count NaN; these have 16 bits.
-        Some(all @ Statistics::FixedLenByteArray(of)) if of.nan_count_opt().is_some() => without_bounds(all),
+        Some(Statistics::Float(typed)) => Statistics::Float(bounded(typed, 0.0)),
+        Some(Statistics::Double(typed)) => Statistics::Double(bounded(typed, 0.0)),
+        // Only floats have a NaN count, so this chunk holds 16-bit floats.
+        Some(all @ Statistics::FixedLenByteArray(typed)) if typed.nan_count_opt().is_some() => without_bounds(all),
         _ => return Ok(chunk),
     };
     chunk.into_builder().set_statistics(statistics).build()
@@ -235,13 +242,13 @@ pub(super) struct Written(Arc<Mutex<Vec<u8>>>);
 
 impl Written {
     pub(super) fn take(&self) -> Vec<u8> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 
 impl Write for Written {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
+        self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -278,7 +285,7 @@ impl ParquetJoiner {
             let Some(end) = Some(LENGTH_BYTES + len as usize).filter(|end| *end <= self.partial.len()) else { break };
             let part = self.partial.split_to(end).freeze().slice(LENGTH_BYTES..);
             append(&mut self.file, &self.written, part, self.codec).map_err(broken)?;
-            let mut written = self.written.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut written = self.written.0.lock();
             out.write_all(&written)?;
             written.clear();
         }
@@ -331,6 +338,37 @@ impl ParquetJoiner {
         encode().map_err(broken)?;
         joiner.finish()
     }
+
+    /// Returns a file with the pages of `file` and another schema, whose columns have the same physical types.
+    ///
+    /// # Errors
+    /// If the file is damaged, or has other columns.
+    pub fn relabel(file: &[u8], schema: &Schema) -> io::Result<Vec<u8>> {
+        let (file, mut joiner) = (Bytes::copy_from_slice(file), Self::default());
+        let mut copy = || -> Result<()> {
+            let header = writer(schema, properties(Codec::Snappy))?.into_inner()?;
+            append(&mut joiner.file, &joiner.written, header.into(), None)?;
+            let out = joiner.file.as_mut().expect("the header begins the file");
+            let leaves = out.schema_descr().columns().to_vec();
+            let metadata = ParquetMetaDataReader::new().parse_and_finish(&file)?;
+            for group in metadata.row_groups() {
+                let physical_types = group.columns().iter().map(ColumnChunkMetaData::column_type);
+                if !physical_types.eq(leaves.iter().map(|leaf| leaf.physical_type())) {
+                    return Err(ParquetError::General("the file has other columns than the schema".into()));
+                }
+                let mut next = out.next_row_group()?;
+                for (chunk, leaf) in group.columns().iter().zip(&leaves) {
+                    let (start, len) = chunk.byte_range();
+                    let pages = file.slice(start as usize..(start + len) as usize);
+                    append_chunk(&mut next, &pages, chunk, leaf, group.num_rows().cast_unsigned())?;
+                }
+                next.close()?;
+            }
+            Ok(())
+        };
+        copy().map_err(broken)?;
+        joiner.finish()
+    }
 }
 
 fn broken(error: ParquetError) -> io::Error {
@@ -360,12 +398,12 @@ fn append(
     codec: Option<Codec>,
 ) -> Result<()> {
     let metadata = ParquetMetaDataReader::new().parse_and_finish(&part)?;
-    let of_part = metadata.file_metadata();
+    let part_metadata = metadata.file_metadata();
     let file = match file {
         Some(file) => file,
         none => {
-            let schema = of_part.schema_descr().root_schema_ptr();
-            let named = properties(Codec::Snappy).into_builder().set_key_value_metadata(file_metadata(of_part)?);
+            let schema = part_metadata.schema_descr().root_schema_ptr();
+            let named = properties(Codec::Snappy).into_builder().set_key_value_metadata(file_metadata(part_metadata)?);
             let named = named.set_created_by(FILE_CREATED_BY.to_owned());
             none.insert(SerializedFileWriter::new(written.clone(), schema, Arc::new(named.build()))?)
         }
@@ -421,7 +459,7 @@ fn recompressed(
     let metadata = column
         .clone()
         .into_builder()
-        .set_compression(codec.of_parquet())
+        .set_compression(codec.to_parquet())
         .set_dictionary_page_offset((data_at != Some(0)).then_some(0))
         .set_data_page_offset(data_at.unwrap_or_default() as i64)
         .set_total_compressed_size(out.bytes_written() as i64)

@@ -168,7 +168,7 @@ fn mismatched_keys_are_caught() {
     let shared = and(good(), &[submitted("b"), acknowledged("b", 1)]);
     assert!(wrong(&shared).iter().any(|what| what.contains("job 1 has the key b, and had a")));
     let stranger = and(good(), &[seen(2, "x", Succeeded)]);
-    assert!(wrong(&stranger).iter().any(|what| what.contains("nobody chose")));
+    assert!(wrong(&stranger).iter().any(|what| what.contains("no client submitted")));
     let early = [seen(1, "a", Queued)];
     assert_caught(&and(early.to_vec(), &good()), "before that was submitted");
 }
@@ -201,18 +201,18 @@ fn wrong_outcomes_are_caught() {
     let ends = |key: &str, sight: JobObservation| {
         vec![submitted(key), acknowledged(key, 1), seen_since(Moment::MAX, 1, sight)]
     };
-    assert_caught(&ends("a", sight("a", Cancelled)), "nobody asked");
+    assert_caught(&ends("a", sight("a", Cancelled)), "no client asked");
     assert_caught(&ends("a", sight("a", Failed)), "should have succeeded");
     assert_caught(&ends("a", sight("a", Succeeded)), "never read");
     let skipped = JobObservation { failed: seventh(), ..sight("a", Succeeded) };
     assert_caught(&and(ends("a", skipped), &[result(1, b"5")]), "should have succeeded");
-    for told in [
+    for observation in [
         JobObservation { failed: FailedRows { first: Some(8), ..seventh() }, ..sight("c", Failed) },
         JobObservation { failed: FailedRows { digest: 8, ..seventh() }, ..sight("c", Failed) },
         JobObservation { failed: FailedRows::default(), ..sight("c", Failed) },
         JobObservation { code: Some("internal".into()), ..sight("c", Failed) },
     ] {
-        assert_caught(&ends("c", told), "should have failed");
+        assert_caught(&ends("c", observation), "should have failed");
     }
     assert_caught(&ends("c", sight("c", Succeeded)), "should have failed");
 }
@@ -235,10 +235,10 @@ fn ignored_dependencies_are_caught() {
     let early = [seen(2, "d", Running), seen(1, "a", Queued)];
     assert_caught(&and(and(both.to_vec(), &early), &ends), "which it waits for, was queued");
     let broken = [submitted("c"), acknowledged("c", 1), submitted("e"), acknowledged("e", 2), seen(1, "c", Failed)];
-    let told =
+    let observation =
         JobObservation { code: Some("dependency_failed".into()), failed: FailedRows::default(), ..sight("e", Failed) };
-    assert_good(&and(broken.to_vec(), &[seen_since(Moment::MAX, 2, told.clone())]));
+    assert_good(&and(broken.to_vec(), &[seen_since(Moment::MAX, 2, observation.clone())]));
     assert_caught(&and(broken.to_vec(), &[seen(2, "e", Succeeded), result(2, b"5")]), "should have failed");
-    let told = seen_since(Moment::MAX, 2, JobObservation { key: "d".into(), ..told });
-    assert_caught(&and(and(both.to_vec(), &ends[..2]), &[told]), "should have succeeded");
+    let observation = seen_since(Moment::MAX, 2, JobObservation { key: "d".into(), ..observation });
+    assert_caught(&and(and(both.to_vec(), &ends[..2]), &[observation]), "should have succeeded");
 }

@@ -25,7 +25,7 @@ use quipu_spec::stage::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A pull renews its lease this many times in `lease_ttl_ms`.
+/// The number of times that a pull renews its lease within `lease_ttl_ms`.
 const RENEWALS_PER_LEASE: u64 = 10;
 
 impl DispatcherState {
@@ -38,7 +38,7 @@ impl DispatcherState {
         if self.ctx.attempts().delivering(&lease, busy_us, completed.output.failed) == Announced::Again {
             return;
         }
-        if self.ctx.attempts().is_recording(None) && self.ctx.store().check_room().is_err() {
+        if self.ctx.attempts().is_recording(None) && self.ctx.store().check_capacity().is_err() {
             return self.recorder.hold_back(completed);
         }
         self.deliver(completed);
@@ -47,7 +47,7 @@ impl DispatcherState {
     /// Fetches and stores an output that the scheduler wants. The outcome returns as [`DispatcherMessage::Delivered`].
     fn deliver(&mut self, completed: Completed) {
         let Completed { worker, lease, busy_us, .. } = completed;
-        if Stage::of(lease.job) == Some(Stage::Abort)
+        if Stage::from_id(lease.job) == Some(Stage::Abort)
             && let Some(abort) = self.aborts.get(&lease.job.owner())
         {
             let namespace = abort.spec.queue.namespace.clone();
@@ -75,25 +75,28 @@ impl DispatcherState {
             let message = format!("a shard made {len} bytes of output");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
-        // Every record needs disk space. Rows reserve theirs here, before they are fetched.
-        let (wanted, room) = if is_stage {
+        // Check that the disk has space for the record. Rows reserve their space before they are fetched.
+        let (wanted, reservation) = if is_stage {
             (0, Ok(StorageReservation::default()))
         } else if !entry.admitted.has_row_results() {
             (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageReservation::default()))
         } else if entry.admitted.spec.sink.is_some() {
-            (len, entry.results.room_for_file_list(len))
+            (len, entry.results.reserve_file_list(len))
         } else {
-            (len, entry.results.room(len))
+            (len, entry.results.reserve(len))
         };
-        let room = match room {
-            Ok(room) => room,
+        let reservation = match reservation {
+            Ok(reservation) => reservation,
             Err(error) => return self.hold_or_fail(lease.job, wanted, error),
         };
-        let destination = match (&entry.admitted.reducers, output.errors.is_empty()) {
-            _ if is_stage || entry.admitted.ends_with_stage() => OutputDestination::Record,
-            (None, _) => OutputDestination::Rows(Arc::clone(&entry.results), room),
-            (Some(_), false) if entry.admitted.plan.fail_fast => OutputDestination::Nowhere,
-            (Some(_), _) => OutputDestination::Partial,
+        let destination = if is_stage || entry.admitted.ends_with_stage() {
+            OutputDestination::Record
+        } else if entry.admitted.reducers.is_none() {
+            OutputDestination::Rows(Arc::clone(&entry.results), reservation)
+        } else if entry.admitted.plan.fail_fast && !output.errors.is_empty() {
+            OutputDestination::Nowhere
+        } else {
+            OutputDestination::Partial
         };
         self.fetch(completed, destination, &entry.admitted.spec.queue.namespace);
     }
@@ -130,20 +133,20 @@ impl DispatcherState {
     }
 
     /// Renews the lease of an attempt whose large output is arriving.
-    pub fn pull_progressed(&mut self, worker: WorkerId, lease: Lease) {
+    pub(crate) fn pull_progressed(&mut self, worker: WorkerId, lease: Lease) {
         let rows_done = self.ctx.attempts().rows_of(&lease);
         self.step(SchedulerEvent::ShardProgressed { worker, lease, rows_done });
     }
 
     /// Passes a stored output to the scheduler, which decides whether it counts, or handles the failed transfer.
-    pub fn delivered(&mut self, delivered: Delivered) {
+    pub(crate) fn delivered(&mut self, delivered: Delivered) {
         let Delivered { worker, lease, busy_us, counts, stored } = delivered;
-        let is_of_another_pass = |bytes: &[u8]| {
+        let is_other_pass = |bytes: &[u8]| {
             self.ctx.job(lease.job).is_some_and(|entry| entry.recorded().pass() != JobReducers::pass_of(bytes))
         };
         match stored {
             // The worker kept this partial across a restart of the master, which adopts shards by rows, not by pass.
-            Ok(StoredOutput { record: OutputRecord::Partial(bytes), .. }) if is_of_another_pass(&bytes) => {
+            Ok(StoredOutput { record: OutputRecord::Partial(bytes), .. }) if is_other_pass(&bytes) => {
                 self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
                 self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
                 self.step(SchedulerEvent::ShardRejected { worker, lease });
@@ -151,7 +154,7 @@ impl DispatcherState {
             Ok(stored) => {
                 let made_by = self.peers.hello(worker).map(|hello| hello.node_id.clone());
                 // Rates are in rows, which the shards of a stage do not have.
-                if Stage::of(lease.job).is_none() {
+                if Stage::from_id(lease.job).is_none() {
                     self.ctx.args.metrics.executed(&counts, busy_us);
                     if let Some(node) = &made_by {
                         self.ctx.args.nodes.completed(node, counts.rows, busy_us);
@@ -175,12 +178,12 @@ impl DispatcherState {
         }
     }
 
-    pub fn flush_records(&mut self) {
+    pub(crate) fn flush_records(&mut self) {
         self.recorder.flush(&self.ctx);
     }
 
     /// Handles the store's decision on a completion. Once it is durable, it counts and its worker may drop the output.
-    pub fn shard_recorded(&mut self, done: RecordedShard, outcome: Result<CommandOutcome, StoreError>) {
+    pub(crate) fn shard_recorded(&mut self, done: RecordedShard, outcome: Result<CommandOutcome, StoreError>) {
         let (job, shard) = (done.completion.job, done.completion.shard);
         let is_durable = outcome.as_ref().is_ok_and(|outcome| *outcome != CommandOutcome::Stale);
         let became = if is_durable { AttemptOutcome::Completed } else { AttemptOutcome::Lost };
@@ -207,7 +210,7 @@ impl DispatcherState {
         {
             self.end_job(job, outcome);
         }
-        while self.ctx.store().check_room().is_ok()
+        while self.ctx.store().check_capacity().is_ok()
             && let Some(held_back) = self.recorder.next_held_back()
         {
             if self.core.wants(&held_back.lease) {

@@ -1,5 +1,5 @@
-//! The dispatcher's state, its start and stop, and its periodic chores. Each submodule handles the messages of one
-//! subject by calling the dispatcher's parts. [`super::phase`] shows the phases through which they move a job.
+//! The dispatcher's state, its start and stop, and its periodic housekeeping. Each submodule handles the messages of
+//! one subject by calling the dispatcher's parts. [`super::phase`] shows the phases through which they move a job.
 
 mod completions;
 mod conclusion;
@@ -16,9 +16,9 @@ mod views;
 mod workers;
 
 use super::Context;
-use super::chores::{Chores, DueRead};
 use super::core::Core;
-use super::ending::{Ending, deadline_passed};
+use super::housekeeping::{DueRead, Housekeeping};
+use super::job_end::{JobEnd, deadline_passed};
 use super::merging::Merging;
 use super::peers::Peers;
 use super::phase::JobPhases;
@@ -61,9 +61,9 @@ pub(crate) struct DispatcherState {
     outputs: DirectOutputs,
     /// The abort stages that are in the scheduler, keyed by job.
     aborts: BTreeMap<JobId, AbortStage>,
-    chores: Chores,
+    housekeeping: Housekeeping,
     spans: JobSpans,
-    /// Whether a [`super::DispatcherMessage::LookForRoom`] is pending.
+    /// Whether a [`super::DispatcherMessage::DiskCheckDue`] is pending.
     is_disk_check_armed: bool,
 }
 
@@ -83,7 +83,7 @@ impl DispatcherState {
             holders: RunHolders::default(),
             outputs: DirectOutputs::default(),
             aborts: BTreeMap::new(),
-            chores: Chores::default(),
+            housekeeping: Housekeeping::default(),
             spans: JobSpans::default(),
             is_disk_check_armed: false,
         }
@@ -121,13 +121,13 @@ impl DispatcherState {
                 }
                 Found::Ended(record, result) => {
                     let (error, estimates) = (record.error.map(Into::into), record.estimates.unwrap_or_default());
-                    let ending = Ending { state: record.state, error, result, only_row: None, estimates };
-                    ending.publish(&self.ctx, &mut self.spans, entry.id);
+                    let job_end = JobEnd { state: record.state, error, result, only_row: None, estimates };
+                    job_end.publish(&self.ctx, &mut self.spans, entry.id);
                 }
                 Found::Gone => jobs.stop_serving(entry.id, false),
             }
         }
-        self.begin_chores();
+        self.begin_housekeeping();
         // Workers offer the outputs that they hold for these jobs as soon as they connect.
         let begun = Instant::now();
         while begun.elapsed() < TAKE_OVER_MAX
@@ -147,13 +147,13 @@ impl DispatcherState {
         }
     }
 
-    pub(super) fn begin_chores(&mut self) {
+    pub(super) fn begin_housekeeping(&mut self) {
         self.end_overdue_reductions();
         self.tick_outputs();
-        self.chores.begin(&self.ctx);
+        self.housekeeping.begin(&self.ctx);
     }
 
-    /// Ends overdue jobs, and continues the chores.
+    /// Ends overdue jobs, and continues the housekeeping.
     pub(super) fn due_read(&mut self, read: DueRead) {
         for &(job, deadline_ms) in &read.overdue {
             // A job that became active in the meantime has its deadline in the scheduler.
@@ -161,26 +161,26 @@ impl DispatcherState {
                 self.end_unserved(job, deadline_passed(job, deadline_ms));
             }
         }
-        self.chores.go_on(&self.ctx, read);
+        self.housekeeping.resume(&self.ctx, read);
     }
 
-    pub(super) fn chores_done(&mut self, forgotten: Vec<JobId>, more: bool) {
-        self.chores.done(&self.ctx, forgotten);
+    pub(super) fn housekeeping_done(&mut self, forgotten: Vec<JobId>, more: bool) {
+        self.housekeeping.done(&self.ctx, forgotten);
         self.open_next();
         if more {
-            self.chores.begin(&self.ctx);
+            self.housekeeping.begin(&self.ctx);
         } else {
-            self.chores.watch_clock(&self.ctx);
+            self.housekeeping.watch_clock(&self.ctx);
         }
     }
 
-    /// Closes every connection. A durable job continues under the next master; clients that wait for it here are told
+    /// Closes every connection. A durable job continues under the next master; clients that wait for it here learn
     /// that this master has stopped.
     pub(super) fn stop(&mut self) {
         self.peers.close_all();
         for entry in self.ctx.args.jobs.active() {
             if !self.ctx.store().is_durable() {
-                entry.become_state(JobState::Cancelled, Some(stopped()));
+                entry.set_state(JobState::Cancelled, Some(stopped()));
             }
             entry.results.finish_error(stopped());
         }

@@ -3,7 +3,7 @@
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
-use crate::dispatcher::ending::Ending;
+use crate::dispatcher::job_end::JobEnd;
 use crate::dispatcher::phase::JobPhase;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_master_stages::outputs::{ABORT_WAIT_MS, AbortOutcome, AbortStage, HeldEnd, OutputEffect};
@@ -35,7 +35,7 @@ impl DispatcherState {
                 && let Some(state) = record.output
                 && let Some(error) = self.outputs.recover(job, state, record.state.is_final())
             {
-                self.phases.conclude(job, Ending::without_result(error.into()));
+                self.phases.conclude(job, JobEnd::without_result(error.into()));
             }
         }
         Ok(())
@@ -44,7 +44,9 @@ impl DispatcherState {
     /// Notes that a worker has this lease, and so may write files.
     pub(super) fn note_lease(&mut self, lease: Lease) {
         let worker_commits = self.ctx.job(lease.job).is_some_and(|entry| entry.admitted.spec.worker_commits());
-        if worker_commits && Stage::of(lease.job) != Some(Stage::Abort) && !self.phases.is_concluding(lease.job.owner())
+        if worker_commits
+            && Stage::from_id(lease.job) != Some(Stage::Abort)
+            && !self.phases.is_concluding(lease.job.owner())
         {
             self.outputs.leased(lease.job);
             self.follow_outputs();
@@ -52,8 +54,8 @@ impl DispatcherState {
     }
 
     /// Begins the abort of a job that has not succeeded. Returns true if the job's end is held back for the abort.
-    pub(super) fn abort_before(&mut self, job: JobId, ending: &Ending) -> bool {
-        let Some(error) = ending.error.clone() else {
+    pub(super) fn abort_before(&mut self, job: JobId, job_end: &JobEnd) -> bool {
+        let Some(error) = job_end.error.clone() else {
             self.outputs.succeeded(job);
             return false;
         };
@@ -69,7 +71,7 @@ impl DispatcherState {
             return false;
         }
         self.flush_records();
-        self.phases.conclude(job, ending.clone());
+        self.phases.conclude(job, job_end.clone());
         self.follow_outputs();
         self.ctx.myself.send_after(Duration::from_millis(ABORT_WAIT_MS), || DispatcherMessage::Tick);
         true
@@ -98,7 +100,7 @@ impl DispatcherState {
         }
     }
 
-    pub fn output_recorded(
+    pub(crate) fn output_recorded(
         &mut self,
         job: JobId,
         state: Option<OutputState>,
@@ -128,7 +130,7 @@ impl DispatcherState {
         });
     }
 
-    pub fn begin_abort(&mut self, job: JobId, stage: Result<Option<AbortStage>, ServiceError>) {
+    pub(crate) fn begin_abort(&mut self, job: JobId, stage: Result<Option<AbortStage>, ServiceError>) {
         match stage {
             Ok(Some(stage)) => {
                 let (plan, spec) = (stage.plan(), Arc::clone(&stage.spec));
@@ -190,15 +192,15 @@ impl DispatcherState {
 
     fn release_end(&mut self, job: JobId, end: HeldEnd) {
         let Some(JobPhase::Concluding(pending)) = self.phases.get(job) else { return };
-        let mut ending = pending.ending.clone();
-        match (end, &mut ending.error) {
+        let mut job_end = pending.job_end.clone();
+        match (end, &mut job_end.error) {
             (HeldEnd::Committed(files), _) => {
                 let entry = self.ctx.job(job);
                 // The rows are in the dataset, so no quota may fail the job any more.
                 let _ = entry.as_ref().map(|entry| entry.results.charge_document(files.len() as u64));
                 let estimates = entry.map(|entry| entry.view().estimates).unwrap_or_default();
                 let result = Some(ResultHead::Document(files));
-                ending = Ending { state: JobState::Succeeded, error: None, result, only_row: None, estimates };
+                job_end = JobEnd { state: JobState::Succeeded, error: None, result, only_row: None, estimates };
             }
             (HeldEnd::InDoubt(reason), Some(error)) => {
                 let cause = if error.message.contains(&reason) { String::new() } else { format!(": {reason}") };
@@ -206,13 +208,13 @@ impl DispatcherState {
             }
             _ => {}
         }
-        let command = ending.command(&self.ctx, job);
-        self.record_end(job, ending, command);
+        let command = job_end.command(&self.ctx, job);
+        self.record_end(job, job_end, command);
     }
 
     pub(super) fn explain_abort(&self, job: JobId) -> Option<Vec<String>> {
         let failure = self.aborts.get(&job).and_then(|stage| stage.last_failure.clone());
-        // Skip the scheduler's first line, which counts rows.
+        // Skip the first line of the scheduler's explanation, which counts rows.
         let details = self.core.explain(Stage::Abort.id(job)).into_iter().skip(1);
         Some(
             std::iter::once(self.outputs.explain(job)?.to_owned())

@@ -1,7 +1,7 @@
 //! Passes the stages of a job's [`StageGraph`] to the scheduler, and their outputs and outcomes to the graph.
 
 use super::DispatcherState;
-use crate::dispatcher::ending::Ending;
+use crate::dispatcher::job_end::JobEnd;
 use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::recording::CompletedOutput;
 use crate::dispatcher::{reducing, serving};
@@ -42,7 +42,7 @@ impl DispatcherState {
     }
 
     /// Starts the stage in which workers index a job's table, unless the job was stopped meanwhile.
-    pub fn begin_index_stage(&mut self, job: JobId, assembly: IndexAssembly) {
+    pub(crate) fn begin_index_stage(&mut self, job: JobId, assembly: IndexAssembly) {
         if matches!(self.phases.get(job), Some(JobPhase::Running))
             && let Some(entry) = self.ctx.job(job)
         {
@@ -52,7 +52,7 @@ impl DispatcherState {
     }
 
     /// Starts the stage in which workers merge a job's runs or commit its files, unless the job was stopped meanwhile.
-    pub fn begin_prepared_stage(&mut self, job: JobId, stage: Result<FinalStage, ServiceError>) {
+    pub(crate) fn begin_prepared_stage(&mut self, job: JobId, stage: Result<FinalStage, ServiceError>) {
         let is_due = matches!(self.phases.get(job), Some(JobPhase::Reducing)) && self.stages_of(job).is_empty();
         if !is_due {
             return;
@@ -76,7 +76,7 @@ impl DispatcherState {
             {
                 return self.fail_job(entry.id, error);
             }
-            // A stage that only repeats lost shards stays finished.
+            // In the figures, a stage that only repeats lost shards stays finished.
             if done.cut.is_empty() && stage != Stage::Rows {
                 let units = Some(plan.rows_known);
                 self.ctx.attempts().figures(entry.id, |figures| figures.begin(StageKey::Own(stage), units));
@@ -212,7 +212,7 @@ impl DispatcherState {
         match ended {
             Ok(Some(file_list)) if self.phases.end_reducing(job) => {
                 let estimates = estimates_of_files(if entry.admitted.spec.reduces() { &file_list } else { &[] });
-                self.propose_end(&entry, Ending::of_result(&entry, Ok((ResultHead::Document(file_list), estimates))));
+                self.propose_end(&entry, JobEnd::from_result(&entry, Ok((ResultHead::Document(file_list), estimates))));
             }
             Ok(_) => self.follow_stages(&entry),
             Err(error) => self.fail_job(job, error),

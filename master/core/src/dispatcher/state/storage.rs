@@ -8,13 +8,13 @@ use quipu_api::service::ServiceError;
 use quipu_master_store::command::Command;
 use quipu_master_store::record::MountRecord;
 use quipu_net::wire::{Lease, WorkerCommand};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_node::probe::{ProbedStorage, Prober};
 use quipu_scheduler::SchedulerEvent;
 use quipu_scheduler::storage::{ProbedNode, StorageChecks, StorageEffect, StorageEvent, TICK_MS};
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::job::JobSpec;
-use quipu_spec::storage::{StorageFault, StorageNeeds, normalized_folder};
+use quipu_spec::storage::{StorageFault, StorageNeeds, normalized_dir};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,13 +27,11 @@ pub(super) struct CheckedStorage {
 }
 
 impl CheckedStorage {
-    pub fn new(ctx: &Context, recorded: Vec<MountRecord>) -> Self {
+    pub(super) fn new(ctx: &Context, recorded: Vec<MountRecord>) -> Self {
         let used = recorded.into_iter().map(Into::into).collect();
-        let roots = match &ctx.args.opener.admission.get().output_folders {
-            SharedFolders::Below(roots) => {
-                roots.iter().map(|root| normalized_folder(&root.to_string_lossy())).collect()
-            }
-            SharedFolders::Any => Vec::new(),
+        let roots = match &ctx.args.opener.admission.get().output_dirs {
+            SharedDirs::Below(roots) => roots.iter().map(|root| normalized_dir(&root.to_string_lossy())).collect(),
+            SharedDirs::Any => Vec::new(),
         };
         Self {
             checks: StorageChecks::new(rand::random(), used, roots),
@@ -49,17 +47,19 @@ impl DispatcherState {
         // An embedded worker runs in this process, so it always shares the storage.
         if !self.ctx.args.shared_files {
             let mut needs = StorageNeeds::from_spec(spec);
-            needs.output.take_if(|_| !writes);
+            if !writes {
+                needs.output = None;
+            }
             self.step_storage(StorageEvent::JobStarted { job: id, needs });
         }
     }
 
-    pub fn storage_tick(&mut self) {
+    pub(crate) fn storage_tick(&mut self) {
         self.storage.is_tick_armed = false;
         self.step_storage(StorageEvent::Tick);
     }
 
-    pub fn step_storage(&mut self, event: StorageEvent) {
+    pub(crate) fn step_storage(&mut self, event: StorageEvent) {
         for effect in self.storage.checks.step(self.core.now(), event) {
             self.execute_for_storage(effect);
         }
@@ -123,8 +123,8 @@ impl DispatcherState {
     /// Returns the directories and object stores of all namespaces, as this master reaches them.
     fn own_storage(&self) -> ProbedStorage {
         let admission = self.ctx.args.opener.admission.get();
-        let (mut inputs, mut outputs) = (admission.folders.clone(), admission.output_folders.clone());
-        if let (SharedFolders::Below(inputs), SharedFolders::Below(outputs)) = (&mut inputs, &mut outputs) {
+        let (mut inputs, mut outputs) = (admission.dirs.clone(), admission.output_dirs.clone());
+        if let (SharedDirs::Below(inputs), SharedDirs::Below(outputs)) = (&mut inputs, &mut outputs) {
             for quota in admission.namespaces.values() {
                 inputs.extend(quota.shared_paths.iter().flatten().cloned());
                 outputs.extend(quota.output_paths.iter().flatten().cloned());

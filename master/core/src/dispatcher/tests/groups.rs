@@ -90,13 +90,13 @@ async fn large_group_result_is_stored_in_chunks() {
     assert_eq!(end_of(&bench, job).await, None);
     let (head, result) = (bench.opener.store.result(job).expect("reads"), results_of(&bench, job).await);
     assert!(
-        matches!(&head, Some(quipu_master_store::record::ResultHead::Pieces(pieces)) if pieces.len() == result.len().div_ceil(4 << 20)),
+        matches!(&head, Some(quipu_master_store::record::ResultHead::Chunks(chunks)) if chunks.len() == result.len().div_ceil(4 << 20)),
         "{head:?}"
     );
     let key = |line: &str| line.strip_prefix("{\"x\":")?.split_once(',')?.0.parse().ok();
     assert!(String::from_utf8_lossy(&result).lines().map(key).eq((0..16 * BLOCK_ROWS).map(Some)));
     let rest = bench.master.results_from(job, 5_000_000).await.expect("results");
-    assert!(rest.map(|piece| piece.expect("bytes")).collect::<Vec<_>>().await.concat() == result[5_000_000..]);
+    assert!(rest.map(|chunk| chunk.expect("bytes")).collect::<Vec<_>>().await.concat() == result[5_000_000..]);
     // A checkpoint may still have a file open.
     while bench.opener.ledger.stored() != [(Namespace::default(), [result.len() as u64, 0, 0])] {
         tokio::task::yield_now().await;
@@ -109,7 +109,7 @@ async fn new_leader_counts_only_live_partials() {
     use quipu_master_store::testing::{complete, conclude, new_job, submit};
     let bench = Bench::start(1, |kv| kv).await;
     let (store, ledger, held) = (&bench.opener.store, &bench.opener.ledger, bench.hold());
-    let epoch = quipu_spec::ids::Epoch(store.meta().expect("reads").expect("somebody leads").epoch);
+    let epoch = quipu_spec::ids::Epoch(store.meta().expect("reads").expect("a leader has begun").epoch);
     let run = complete(1, epoch, 0, 1, OutputRecord::Run(vec![0; 300_000].into()));
     for (commands, kilobytes) in
         [(vec![submit(new_job(None)), run], 300), (vec![conclude(1, epoch, JobState::Cancelled)], 0)]
@@ -133,7 +133,7 @@ async fn group_results_count_against_limits() {
     assert_eq!([run().await, run().await], [None, Some(Code::NamespaceStorage)]);
     ledger.document_removed(JobId(1));
     bench.opener.count_documents(bench.jobs());
-    assert_eq!(run().await, Some(Code::NamespaceStorage), "a new master counts them, too");
+    assert_eq!(run().await, Some(Code::NamespaceStorage), "a new master also counts stored results");
 
     let unread = bench.master.results(JobId(1)).await.expect("results");
     assert_eq!(bench.master.results(JobId(1)).await.err().and_then(|error| error.known_code()), Some(Code::BodyMemory));

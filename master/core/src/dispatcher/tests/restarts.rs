@@ -7,7 +7,7 @@ use quipu_api::service::{Code, DataService, JobState, NodeState, QueueService};
 use quipu_master_results::log::StoredRows;
 use quipu_master_store::Layout;
 use quipu_master_store::command::{Command, CommandOutcome, Completion};
-use quipu_master_store::record::{OutputRecord, PlaceRecord};
+use quipu_master_store::record::{OutputRecord, SpoolRecord};
 use quipu_net::wire::Payload;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
@@ -27,10 +27,10 @@ async fn recorded_output_survives_restart() {
     let held = bench.hold();
     let results = Arc::clone(&bench.jobs().get(job).expect("served").results);
     let output = Bytes::from(b"7\n".repeat(5_000));
-    let room = results.room(output.len() as u64).expect("room");
-    let (stored, record) = results.put(output.clone(), room).expect("stored");
+    let reservation = results.reserve(output.len() as u64).expect("disk space");
+    let (stored, record) = results.put(output.clone(), reservation).expect("stored");
     let StoredRows::Spooled { offset, .. } = stored else { panic!("{stored:?}") };
-    let (epoch, place) = (lease.epoch, Some(PlaceRecord { offset }));
+    let (epoch, spool) = (lease.epoch, Some(SpoolRecord { offset }));
     let completion = Completion {
         job,
         epoch,
@@ -41,14 +41,14 @@ async fn recorded_output_survives_restart() {
         errors: Vec::new(),
         output: record,
         made_by: None,
-        place,
+        spool,
     };
     let recorded = bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
     assert_eq!(recorded, [CommandOutcome::Done]);
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
     drop(held);
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
 
     let (mut worker, mut done) = (bench.join(2, 1).await, rows);
     let rest = Bytes::from(b"8\n".repeat(5_000));
@@ -58,9 +58,9 @@ async fn recorded_output_survives_restart() {
         worker.acknowledged(lease).await;
         done += rows;
     }
-    let read = reading.map(|piece| piece.expect("bytes")).collect::<Vec<Bytes>>();
-    let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("all of them").concat();
-    assert!(read.windows(output.len()).any(|part| part == output), "what was recorded is not written over");
+    let read = reading.map(|chunk| chunk.expect("bytes")).collect::<Vec<Bytes>>();
+    let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("all results").concat();
+    assert!(read.windows(output.len()).any(|part| part == output), "the recorded output is not overwritten");
     assert_eq!(results_of(&bench, job).await, read);
     bench.tree.stop().await;
 }
@@ -75,7 +75,7 @@ async fn recorded_row_error_survives_restart() {
     let errors = vec![RowError { row: first_row, code: Code::DivisionByZero.into(), message: "1 / 0".into() }];
     let (epoch, shard, output) = (lease.epoch, lease.shard, OutputRecord::None);
     let completion =
-        Completion { job, epoch, shard, first_row, rows, failed: 1, errors, output, made_by: None, place: None };
+        Completion { job, epoch, shard, first_row, rows, failed: 1, errors, output, made_by: None, spool: None };
     bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
     bench.tree.dispatcher().borrow().as_ref().expect("a dispatcher").cell().kill();
     drop(held);
@@ -104,7 +104,7 @@ async fn unrecorded_rows_wait_for_reindex() {
         errors: Vec::new(),
         output: OutputRecord::Inline(Bytes::from_static(b"2\n")),
         made_by: None,
-        place: None,
+        spool: None,
     };
     let recorded = bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
     assert_eq!(recorded, [CommandOutcome::Done]);
@@ -122,22 +122,22 @@ async fn next_leader_removes_orphaned_results() {
     let (queued, cancelled) = (bench.submit(sweep(10)).await, bench.submit(sweep(10)).await);
     bench.master.cancel(cancelled).await.expect("cancelled");
     bench.until(cancelled, |state| state == JobState::Cancelled).await;
-    let file = |job: JobId| Layout::new(bench.folder.path()).results().join(job.to_string());
+    let file = |job: JobId| Layout::new(bench.dir.path()).results().join(job.to_string());
     let orphans = [file(cancelled), file(JobId(99))];
-    std::fs::create_dir_all(Layout::new(bench.folder.path()).results()).expect("a folder");
+    std::fs::create_dir_all(Layout::new(bench.dir.path()).results()).expect("a directory");
     for path in orphans.iter().chain([&file(queued)]) {
         std::fs::write(path, b"left by a crash").expect("written");
     }
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
     let gone = async {
         while orphans.iter().any(|path| path.exists()) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), gone).await.expect("they are removed");
-    assert!(file(queued).exists(), "its shards may be recorded");
+    tokio::time::timeout(Duration::from_secs(60), gone).await.expect("the orphaned files are removed");
+    assert!(file(queued).exists(), "a queued job may have recorded shards");
     bench.tree.stop().await;
 }
 
@@ -151,7 +151,7 @@ async fn worker_is_not_up_until_relinked() {
     assert_eq!(state(), NodeState::Up);
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
     assert_eq!(state(), NodeState::Known);
     let _again = bench.connect(2, 1, worker.node);
     bench.settle().await;

@@ -3,6 +3,7 @@
 use super::{Bench, sweep};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use quipu_api::service::{DataService, JobState, QueueService, StatusService};
 use quipu_master_store::StoreError;
 use quipu_master_store::command::Command;
@@ -11,8 +12,8 @@ use quipu_master_store::record::Table;
 use quipu_master_store::sequencer::{Decided, Sequencer};
 use quipu_net::wire::Payload;
 use quipu_spec::ids::JobId;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::ThreadId;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ struct Watched {
 impl Watched {
     fn read(&self, table: Table) {
         if std::thread::current().id() == self.reads.runtime {
-            self.reads.blocking.lock().expect("no panic").push(table);
+            self.reads.blocking.lock().push(table);
         } else {
             self.reads.elsewhere.fetch_add(1, Ordering::Relaxed);
         }
@@ -99,14 +100,14 @@ async fn store_is_read_on_blocking_threads() {
     // The next dispatcher takes over the served job.
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
-    dispatchers.changed().await.expect("another one");
+    dispatchers.changed().await.expect("a new dispatcher");
     let mut worker = bench.join(1, 1).await;
     let (lease, _, rows, _) = worker.leased().await;
     assert_eq!(lease.job, served);
     worker.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"1\n")));
     bench.until(served, |state| state == JobState::Succeeded).await;
     assert!(reads.elsewhere.load(Ordering::Relaxed) > 0);
-    let blocking = || reads.blocking.lock().expect("no panic").clone();
+    let blocking = || reads.blocking.lock().clone();
     assert!(blocking().is_empty(), "{:?}", blocking());
 
     // Client requests read at most a job's record on the runtime's thread.
@@ -142,9 +143,9 @@ impl Sequencer for RefusesOnce {
     }
 }
 
-/// A dispatcher that kept waiting for the refused chores would never release or forget another job.
+/// A dispatcher that kept waiting for the refused command would never release or forget another job.
 #[tokio::test]
-async fn chores_continue_after_refused_command() {
+async fn housekeeping_survives_refused_command() {
     let has_refused = Arc::new(AtomicBool::new(false));
     let refusing = |sequencer| -> Box<dyn Sequencer> {
         Box::new(RefusesOnce { sequencer, has_refused: Arc::clone(&has_refused) })
@@ -158,7 +159,7 @@ async fn chores_continue_after_refused_command() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), forgotten).await.expect("it is forgotten");
+    tokio::time::timeout(Duration::from_secs(60), forgotten).await.expect("the job is forgotten");
     assert!(has_refused.load(Ordering::Relaxed));
     bench.tree.stop().await;
 }

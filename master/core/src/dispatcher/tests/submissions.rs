@@ -29,12 +29,12 @@ async fn retried_jobs_keep_dependencies() {
     bench.master.cancel(first).await.expect("cancelled");
     bench.until(third, |state| state == JobState::Failed).await;
 
-    let alone = bench.master.retry(second, Some("alone".into())).await.expect_err("its parent was cancelled");
+    let alone = bench.master.retry(second, Some("alone".into())).await.expect_err("the dependency was cancelled");
     assert_eq!(alone.known_code(), Some(Code::DependencyFailed));
     assert!(alone.message.contains(&format!("--with-dependents {first}")), "{alone}");
 
-    let dependents = async |of| {
-        let query = JobQuery { dependents_of: Some(of), limit: 9, ..JobQuery::default() };
+    let dependents = async |parent| {
+        let query = JobQuery { dependents_of: Some(parent), limit: 9, ..JobQuery::default() };
         bench.master.jobs(query).await.expect("listed").iter().map(|job| job.id).collect::<Vec<_>>()
     };
     assert_eq!(dependents(first).await, [second, third]);
@@ -79,7 +79,7 @@ async fn namespace_functions_are_charged() {
     bench.tree.stop().await;
 }
 
-/// A client that retries during an upgrade of the masters must not be told that its key was used for another body.
+/// A client that retries during an upgrade of the masters must not get an idempotency key conflict.
 #[tokio::test]
 async fn idempotency_key_survives_upgrade() {
     use quipu_master_store::keys::{KeyOwner, scoped_key};
@@ -87,7 +87,8 @@ async fn idempotency_key_survives_upgrade() {
     let without_a_default = |json: &[u8]| Bytes::from(String::from_utf8_lossy(json).replace("\"exact\":false,", ""));
     let request =
         |rows| SubmitRequest { spec: sweep(rows), traceparent: None, idempotency_key: Some("key".into()), token: None };
-    let (command, _) = bench.opener.submission(request(10), crate::jobs::opening::JobOrigin::Client).expect("admitted");
+    let (command, _) =
+        bench.opener.submission(request(10), crate::jobs::submission::JobOrigin::Client).expect("admitted");
     let Command::Submit(mut job) = command else { panic!("{command:?}") };
     (job.spec, job.digest) = (without_a_default(&job.spec), [0; 32]);
     let schedule = |rows| -> quipu_spec::job::ScheduleSpec {

@@ -6,18 +6,19 @@ use crate::raft::{LogMember, Types, recover};
 use bytes::Bytes;
 use openraft::BasicNode;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use quipu_api::service::JobState;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::kv::{Draft, LogKv};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{OutputRecord, Table, job_key};
-use quipu_master_store::testing::{complete, conclude, cut_journal, lead, new_job, open, submit};
+use quipu_master_store::testing::{complete, conclude, cut_journal, lead, new_job, open, submit, tmpfs_dir};
 use quipu_master_store::verify::verify;
 use quipu_master_store::{Layout, Store, StoreError};
 use quipu_spec::ids::{Epoch, JobId};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -41,11 +42,11 @@ impl Masters {
         Self { network: Network::new(&rafts, None), rafts }
     }
 
-    fn start(&self, folder: &Path) -> Result<Master, StoreError> {
+    fn start(&self, dir: &Path) -> Result<Master, StoreError> {
         let jobs: Arc<Mutex<BTreeMap<JobId, JobState>>> = Arc::default();
         let observed = Arc::clone(&jobs);
         let observer = move |changes: &quipu_master_store::apply::Changes| {
-            let mut jobs = observed.lock().expect("no panic");
+            let mut jobs = observed.lock();
             for (job, record) in &changes.jobs {
                 match record {
                     Some(record) => jobs.insert(*job, record.state),
@@ -53,8 +54,8 @@ impl Masters {
                 };
             }
         };
-        let (store, member) = LogMember::start(folder, self.network.clone(), Arc::new(observer))?;
-        let kv: Arc<dyn LogKv> = store.disk().expect("it is on the disk");
+        let (store, member) = LogMember::start(dir, self.network.clone(), Arc::new(observer))?;
+        let kv: Arc<dyn LogKv> = store.disk().expect("an on-disk store");
         self.rafts.insert(member.id, member.raft.clone(), kv);
         Ok(Master { store, member, jobs })
     }
@@ -97,7 +98,7 @@ async fn decide(master: &Master, commands: Vec<Command>) -> Vec<CommandOutcome> 
             }
         }
     };
-    tokio::time::timeout(LONG, decided).await.expect("somebody leads")
+    tokio::time::timeout(LONG, decided).await.expect("a leader is elected")
 }
 
 fn records(store: &Store) -> Vec<(Table, BTreeMap<Vec<u8>, Bytes>)> {
@@ -106,13 +107,13 @@ fn records(store: &Store) -> Vec<(Table, BTreeMap<Vec<u8>, Bytes>)> {
     shared.map(|table| (table, draft.pairs(table, &[], &[0xff; 300]).expect("read"))).collect()
 }
 
-fn folders<const N: usize>() -> [TempDir; N] {
-    std::array::from_fn(|_| tempfile::tempdir().expect("folder"))
+fn dirs<const N: usize>() -> [TempDir; N] {
+    std::array::from_fn(|_| tmpfs_dir())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_survive_loss_of_founding_master() {
-    let [one, two, three] = folders();
+    let [one, two, three] = dirs();
     {
         // Start from a standalone store, with a job that has an output in a file.
         let store = open(one.path());
@@ -121,7 +122,7 @@ async fn jobs_survive_loss_of_founding_master() {
         store.decide(vec![submit(new_job(Some("before"))), done]).await.expect("decided");
     }
     let masters = Masters::new();
-    let [first, second, third] = [&one, &two, &three].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second, third] = [&one, &two, &three].map(|dir| masters.start(dir.path()).expect("starts"));
     let refused = second.store.decide(vec![submit(new_job(None))]).await;
     assert!(matches!(refused, Err(StoreError::NotLeader { leader: None })), "{refused:?}");
     first.member.found("first").await.expect("it leads");
@@ -136,7 +137,7 @@ async fn jobs_survive_loss_of_founding_master() {
     for other in [&second, &third] {
         caught_up(other, &first).await;
         assert_eq!(records(&other.store), records(&first.store));
-        assert_eq!(other.jobs.lock().expect("no panic").len(), 2, "observers know what came as a snapshot");
+        assert_eq!(other.jobs.lock().len(), 2, "observers know what came as a snapshot");
     }
     assert_eq!(quipu_master_store::blobs::outputs(&second.store, JobId(1)).expect("read").len(), 1);
 
@@ -158,14 +159,14 @@ async fn jobs_survive_loss_of_founding_master() {
     caught_up(&first, leader).await;
     caught_up(other, leader).await;
     assert_eq!(records(&first.store), records(&leader.store));
-    assert_eq!(first.store.job(JobId(1)).expect("read").expect("there").state, JobState::Succeeded);
+    assert_eq!(first.store.job(JobId(1)).expect("read").expect("exists").state, JobState::Succeeded);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_settles_dependent_jobs() {
-    let [folder] = folders();
+    let [dir] = dirs();
     let masters = Masters::new();
-    let master = masters.start(folder.path()).expect("starts");
+    let master = masters.start(dir.path()).expect("starts");
     master.member.found("alone").await.expect("it leads");
     let [CommandOutcome::Leading(epoch)] = decide(&master, vec![Command::BeginLeader]).await[..] else {
         panic!("leads")
@@ -176,27 +177,27 @@ async fn leader_settles_dependent_jobs() {
         decide(&master, vec![submit(waiting)]).await;
     }
     decide(&master, vec![conclude(1, epoch, JobState::Failed)]).await;
-    assert_eq!(master.store.job(JobId(20)).expect("read").expect("there").state, JobState::Failed);
+    assert_eq!(master.store.job(JobId(20)).expect("read").expect("exists").state, JobState::Failed);
     assert_eq!(master.store.waiting_bytes(), 0);
 }
 
 /// A failed log must give a retryable error, or clients would give up although the other masters continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn ended_log_gives_retryable_error() {
-    let [folder] = folders();
-    let master = Masters::new().start(folder.path()).expect("starts");
+    let [dir] = dirs();
+    let master = Masters::new().start(dir.path()).expect("starts");
     master.member.found("alone").await.expect("it leads");
     master.member.raft.shutdown().await.expect("it ends");
     let refused = master.store.decide(vec![submit(new_job(None))]).await;
     assert!(matches!(refused, Err(StoreError::Undecided)), "{refused:?}");
-    master.store.check_room().expect("the next one is told the same");
+    master.store.check_capacity().expect("the next proposal is admitted too");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn master_with_lost_promises_must_be_replaced() {
-    let [one, two, lost, new] = folders();
+    let [one, two, lost, new] = dirs();
     let masters = Masters::new();
-    let [first, second, third] = [&one, &two, &lost].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second, third] = [&one, &two, &lost].map(|dir| masters.start(dir.path()).expect("starts"));
     first.member.found("first").await.expect("it leads");
     masters.join(&first, &[&second, &third]).await;
     for _ in 0..20 {
@@ -212,7 +213,7 @@ async fn master_with_lost_promises_must_be_replaced() {
         "{refused}"
     );
     let accepted = verify(lost.path(), true);
-    assert!(matches!(accepted, Err(StoreError::Forgotten { .. })), "it is not this master's loss to accept");
+    assert!(matches!(accepted, Err(StoreError::Forgotten { .. })), "lost promises cannot be accepted");
     let report = verify(lost.path(), false).expect("read");
     assert!(report.problems.contains(&refused), "{report:?}");
 
@@ -224,9 +225,9 @@ async fn master_with_lost_promises_must_be_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovered_follower_keeps_received_state() {
-    let [one, two] = folders();
+    let [one, two] = dirs();
     let masters = Masters::new();
-    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second] = [&one, &two].map(|dir| masters.start(dir.path()).expect("starts"));
     first.member.found("first").await.expect("it leads");
     decide(&first, vec![submit(new_job(None))]).await;
     masters.join(&first, &[&second]).await;
@@ -251,9 +252,9 @@ async fn recovered_follower_keeps_received_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unapplied_removal_allows_running_alone() {
     use crate::raft::machine::APPLIED_KEY;
-    let [one, two] = folders();
+    let [one, two] = dirs();
     let masters = Masters::new();
-    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second] = [&one, &two].map(|dir| masters.start(dir.path()).expect("starts"));
     first.member.found("first").await.expect("it leads");
     masters.join(&first, &[&second]).await;
     let before = first.store.kv().get(Table::Member, APPLIED_KEY).expect("read");
@@ -261,17 +262,17 @@ async fn unapplied_removal_allows_running_alone() {
     masters.stop(first);
     masters.stop(second);
     let mut opened = quipu_master_store::Opened::on_disk(one.path()).expect("opens");
-    let disk: Arc<dyn LogKv> = opened.disk().expect("it is on the disk");
+    let disk: Arc<dyn LogKv> = opened.disk().expect("an on-disk store");
     disk.commit([((Table::Member, APPLIED_KEY.to_vec()), before)].into()).expect("written");
-    crate::raft::go_on_alone(&mut opened, one.path()).expect("nobody else belongs to the log");
+    crate::raft::go_on_alone(&mut opened, one.path()).expect("the log has no other member");
     assert!(!opened.is_shared().expect("read"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_purged_log_adds_master() {
-    let [one, two] = folders();
+    let [one, two] = dirs();
     let masters = Masters::new();
-    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    let [first, second] = [&one, &two].map(|dir| masters.start(dir.path()).expect("starts"));
     first.member.found("first").await.expect("it leads");
     for _ in 0..5 {
         decide(&first, vec![submit(new_job(None))]).await;
@@ -293,19 +294,19 @@ async fn leader_with_purged_log_adds_master() {
 
 #[test]
 fn snapshot_omits_only_local_tables() {
-    let [from, to] = folders();
+    let [from, to] = dirs();
     let (sender, receiver) = (open(from.path()), open(to.path()));
-    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("it is on the disk") };
+    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("an on-disk store") };
     for (store, text) in [(&sender, "theirs"), (&receiver, "ours")] {
         let one_each = Table::ALL.map(|table| ((table, b"key".to_vec()), Some(Bytes::from_static(text.as_bytes()))));
         disk(store).commit(one_each.into()).expect("written");
     }
     let Ok(SnapshotData::Received { state, .. }) = receive(disk(&receiver), Outgoing::new(disk(&sender).view())) else {
-        panic!("it is whole")
+        panic!("it is complete")
     };
     state.install(Default::default()).expect("installed");
     for table in Table::ALL {
-        let found = disk(&receiver).get(table, b"key").expect("read").expect("there");
+        let found = disk(&receiver).get(table, b"key").expect("read").expect("exists");
         assert_eq!(found, if table.is_own() { "ours" } else { "theirs" }, "{}", table.name());
     }
 }
@@ -313,7 +314,7 @@ fn snapshot_omits_only_local_tables() {
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_installs_atomically() {
     use std::io::Read;
-    let [from, to] = folders();
+    let [from, to] = dirs();
     let (sender, receiver) = (open(from.path()), open(to.path()));
     for store in [&sender, &receiver] {
         lead(store);
@@ -324,7 +325,7 @@ async fn snapshot_installs_atomically() {
         submit(job)
     });
     sender.decide(jobs.collect()).await.expect("decided");
-    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("it is on the disk") };
+    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("an on-disk store") };
     let mut bytes = Vec::new();
     Outgoing::new(disk(&sender).view()).read_to_end(&mut bytes).expect("read");
     let before = records(&receiver);
@@ -332,13 +333,13 @@ async fn snapshot_installs_atomically() {
     for cut in [0, 3, middle, end] {
         assert!(receive(disk(&receiver), &bytes[..cut]).is_err(), "cut at {cut}");
     }
-    for place in [20, middle, end] {
+    for offset in [20, middle, end] {
         let mut damaged = bytes.clone();
-        damaged[place] ^= 1;
-        assert!(receive(disk(&receiver), &damaged[..]).is_err(), "damaged at {place}");
+        damaged[offset] ^= 1;
+        assert!(receive(disk(&receiver), &damaged[..]).is_err(), "damaged at {offset}");
     }
     let Ok(SnapshotData::Received { state, jobs }) = receive(disk(&receiver), &bytes[..]) else {
-        panic!("it is whole")
+        panic!("it is complete")
     };
     assert_eq!((jobs.len(), records(&receiver) == before), (3_000, true), "until it is installed");
     let view = disk(&receiver).view();
@@ -350,7 +351,7 @@ async fn snapshot_installs_atomically() {
         Ok(true)
     };
     view.scan(Table::Jobs, &[], &job_key(JobId(u64::MAX)), count).expect("read");
-    assert_eq!(seen, 0, "who has begun to read the old one goes on");
+    assert_eq!(seen, 0, "an open view keeps the old state");
     drop((view, receiver));
     assert_eq!(records(&open(to.path())), records(&sender), "after a restart, too");
     assert!(Layout::new(to.path()).store().exists());

@@ -1,7 +1,7 @@
 //! An in-process network between masters. A simulation delays and drops messages, and partitions one or both
 //! directions.
 
-use super::Chance;
+use super::SharedRng;
 use crate::raft::machine::Machine;
 use crate::raft::snapshot::{Outgoing, SnapshotData, receive};
 use crate::raft::wire::{AppendReply, VoteMessage};
@@ -16,10 +16,11 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft::type_config::TypeConfigExt;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use quipu_master_store::kv::LogKv;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 type Raft<C> = openraft::Raft<C, Machine>;
@@ -31,7 +32,7 @@ struct Running<C: LogTypes> {
 }
 
 /// The running masters, with their tables.
-pub struct Rafts<C: LogTypes>(Arc<Mutex<Running<C>>>);
+pub(super) struct Rafts<C: LogTypes>(Arc<Mutex<Running<C>>>);
 
 impl<C: LogTypes> Clone for Rafts<C> {
     fn clone(&self) -> Self {
@@ -40,49 +41,45 @@ impl<C: LogTypes> Clone for Rafts<C> {
 }
 
 impl<C: LogTypes> Rafts<C> {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self(Arc::new(Mutex::new(Running { members: BTreeMap::new(), deaths: BTreeMap::new() })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Running<C>> {
-        self.0.lock().expect("no panic")
+    pub(super) fn insert(&self, id: MemberId, raft: Raft<C>, kv: Arc<dyn LogKv>) {
+        self.0.lock().members.insert(id, (raft, kv));
     }
 
-    pub fn insert(&self, id: MemberId, raft: Raft<C>, kv: Arc<dyn LogKv>) {
-        self.lock().members.insert(id, (raft, kv));
-    }
-
-    pub fn remove(&self, id: MemberId) -> Option<Raft<C>> {
-        let mut running = self.lock();
+    pub(super) fn remove(&self, id: MemberId) -> Option<Raft<C>> {
+        let mut running = self.0.lock();
         *running.deaths.entry(id).or_default() += 1;
         running.members.remove(&id).map(|(raft, _)| raft)
     }
 
-    pub fn get(&self, id: MemberId) -> Option<Raft<C>> {
-        self.lock().members.get(&id).map(|(raft, _)| raft.clone())
+    pub(super) fn get(&self, id: MemberId) -> Option<Raft<C>> {
+        self.0.lock().members.get(&id).map(|(raft, _)| raft.clone())
     }
 
     /// Returns a master that believes itself to be the leader.
-    pub fn leader(&self) -> Option<(MemberId, Raft<C>)> {
-        let running = self.lock();
+    pub(super) fn leader(&self) -> Option<(MemberId, Raft<C>)> {
+        let running = self.0.lock();
         let leader = running.members.iter().find(|(_, (raft, _))| raft.is_leader());
         leader.map(|(id, (raft, _))| (*id, raft.clone()))
     }
 
     fn deaths(&self, id: MemberId) -> u64 {
-        self.lock().deaths.get(&id).copied().unwrap_or(0)
+        self.0.lock().deaths.get(&id).copied().unwrap_or(0)
     }
 }
 
 #[derive(Clone)]
-pub struct Network<C: LogTypes> {
+pub(super) struct Network<C: LogTypes> {
     rafts: Rafts<C>,
     /// The (sender, receiver) pairs whose messages are dropped.
     cuts: Arc<Mutex<BTreeSet<(MemberId, MemberId)>>>,
     /// Masters that refuse to vote.
     pub abstainers: Arc<Mutex<BTreeSet<MemberId>>>,
     /// The source of delays and losses, if messages have any.
-    chance: Option<Chance>,
+    rng: Option<SharedRng>,
     from: MemberId,
     /// The sender's death count when it started. Messages of an earlier process are dropped.
     deaths: u64,
@@ -93,32 +90,24 @@ fn lost<C: LogTypes>(problem: &str) -> Unreachable<C> {
     Unreachable::new(&io::Error::other(problem.to_owned()))
 }
 
-/// Returns a request as `raft` gets it from the wire.
+/// Returns a vote request after a round trip through its wire format.
 fn received<C: LogTypes>(raft: &Raft<C>, request: VoteRequest<C>) -> VoteRequest<C> {
     let own = raft.metrics().borrow_watched().vote;
     VoteMessage::new(request).into_request(own)
 }
 
 impl<C: LogTypes> Network<C> {
-    pub fn new(rafts: &Rafts<C>, chance: Option<Chance>) -> Self {
-        Self {
-            rafts: rafts.clone(),
-            cuts: Arc::default(),
-            abstainers: Arc::default(),
-            chance,
-            from: 0,
-            deaths: 0,
-            to: 0,
-        }
+    pub(super) fn new(rafts: &Rafts<C>, rng: Option<SharedRng>) -> Self {
+        Self { rafts: rafts.clone(), cuts: Arc::default(), abstainers: Arc::default(), rng, from: 0, deaths: 0, to: 0 }
     }
 
-    pub fn of(&self, from: MemberId) -> Self {
+    pub(super) fn for_member(&self, from: MemberId) -> Self {
         Self { from, deaths: self.rafts.deaths(from), ..self.clone() }
     }
 
     /// Drops the messages from `lone` to `others` and, if `is_deaf`, also those in the other direction.
-    pub fn cut(&self, lone: MemberId, others: &[MemberId], is_deaf: bool) {
-        let mut cuts = self.cuts.lock().expect("no panic");
+    pub(super) fn cut(&self, lone: MemberId, others: &[MemberId], is_deaf: bool) {
+        let mut cuts = self.cuts.lock();
         for other in others.iter().filter(|other| **other != lone) {
             cuts.insert((lone, *other));
             if is_deaf {
@@ -127,28 +116,24 @@ impl<C: LogTypes> Network<C> {
         }
     }
 
-    pub fn mend(&self) {
-        self.cuts.lock().expect("no panic").clear();
+    pub(super) fn mend(&self) {
+        self.cuts.lock().clear();
     }
 
     async fn hop(&self, from: MemberId, to: MemberId) -> Result<(), Unreachable<C>> {
-        if let Some(chance) = &self.chance {
-            let late = if chance.one_in(50) { 60_000 } else { 1_500 };
-            C::sleep(chance.time(Duration::from_micros(late))).await;
-            if chance.one_in(60) {
+        if let Some(rng) = &self.rng {
+            let late = if rng.one_in(50) { 60_000 } else { 1_500 };
+            C::sleep(rng.time(Duration::from_micros(late))).await;
+            if rng.one_in(60) {
                 return Err(lost("a message is lost"));
             }
         }
         let is_gone = self.rafts.deaths(self.from) != self.deaths;
-        if is_gone || self.cuts.lock().expect("no panic").contains(&(from, to)) {
-            Err(lost("the network is cut"))
-        } else {
-            Ok(())
-        }
+        if is_gone || self.cuts.lock().contains(&(from, to)) { Err(lost("the network is cut")) } else { Ok(()) }
     }
 
     fn check_voter(&self) -> Result<(), RPCError<C>> {
-        if self.abstainers.lock().expect("no panic").contains(&self.to) {
+        if self.abstainers.lock().contains(&self.to) {
             Err(RPCError::Unreachable(lost("it does not vote")))
         } else {
             Ok(())
@@ -157,7 +142,7 @@ impl<C: LogTypes> Network<C> {
 
     async fn peer(&self) -> Result<(Raft<C>, Arc<dyn LogKv>), Unreachable<C>> {
         self.hop(self.from, self.to).await?;
-        self.rafts.lock().members.get(&self.to).cloned().ok_or_else(|| lost("nobody is there"))
+        self.rafts.0.lock().members.get(&self.to).cloned().ok_or_else(|| lost("the master is not running"))
     }
 
     async fn ask<T: Send, F: Future<Output = Result<T, String>> + Send>(
@@ -240,10 +225,10 @@ impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
         let (raft, kv) = self.peer().await.map_err(StreamingError::Unreachable)?;
         let SnapshotData::Own(view) = snapshot.snapshot else { return Err(failed("it is another master's".into())) };
         let mut stream = Outgoing::new(view);
-        if let Some(chance) = self.chance.as_ref().filter(|chance| chance.one_in(4)) {
+        if let Some(rng) = self.rng.as_ref().filter(|rng| rng.one_in(4)) {
             // The connection breaks during the transfer.
-            let cut = stream.take(chance.below(2_000));
-            return Err(failed(receive(kv, cut).err().map_or("it is whole".into(), |error| error.to_string())));
+            let cut = stream.take(rng.below(2_000));
+            return Err(failed(receive(kv, cut).err().map_or("it is complete".into(), |error| error.to_string())));
         }
         let received = receive(kv, &mut stream).map_err(|error| failed(error.to_string()))?;
         self.hop(self.from, self.to).await.map_err(StreamingError::Unreachable)?;

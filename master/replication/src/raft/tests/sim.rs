@@ -14,13 +14,14 @@ mod volumes;
 use super::super::log::LogStore;
 use super::super::machine::Machine;
 use super::super::{Answer, LogTypes, MemberId, Proposal, config, found};
-use super::Chance;
+use super::SharedRng;
 use super::network::{Network, Rafts};
 use clients::Clients;
 use disk::{Broken, Disk, Fault, Handle, SimSyncs, States};
 use openraft::async_runtime::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, Config, SnapshotPolicy};
+use parking_lot::Mutex;
 use quipu_api::service::JobState;
 use quipu_master_store::apply::{Changes, apply};
 use quipu_master_store::command::LogEntry;
@@ -31,12 +32,12 @@ use quipu_spec::ids::JobId;
 use runtime::{SimRuntime, simulate};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 openraft::declare_raft_types!(
     /// The types of the log in a simulation.
-    pub SimTypes: D = Proposal, R = Answer, NodeId = MemberId, AsyncRuntime = SimRuntime
+    pub(crate) SimTypes: D = Proposal, R = Answer, NodeId = MemberId, AsyncRuntime = SimRuntime
 );
 
 impl LogTypes for SimTypes {}
@@ -62,12 +63,12 @@ fn seconds(seconds: u64) -> Duration {
 }
 
 /// Sleeps for a random duration of at most `up_to`.
-async fn pause(chance: &Chance, up_to: Duration) {
-    SimRuntime::sleep(chance.time(up_to)).await;
+async fn pause(rng: &SharedRng, up_to: Duration) {
+    SimRuntime::sleep(rng.time(up_to)).await;
 }
 
 struct World {
-    chance: Chance,
+    rng: SharedRng,
     rafts: Rafts<SimTypes>,
     network: Network<SimTypes>,
     disks: Vec<Arc<Mutex<Disk>>>,
@@ -79,12 +80,12 @@ struct World {
 
 impl World {
     fn new(seed: u64, fault: Option<Fault>) -> Self {
-        let (chance, rafts) = (Chance::new(seed), Rafts::new());
-        let network = Network::new(&rafts, Some(chance.clone()));
+        let (rng, rafts) = (SharedRng::new(seed), Rafts::new());
+        let network = Network::new(&rafts, Some(rng.clone()));
         let states = Arc::default();
         let disks = (0..MASTERS).map(|_| Arc::new(Mutex::new(Disk::new(&states)))).collect();
         let observed = (0..MASTERS).map(|_| Arc::default()).collect();
-        Self { chance, rafts, network, disks, observed, states, fault }
+        Self { rng, rafts, network, disks, observed, states, fault }
     }
 
     async fn start(&self, id: MemberId) {
@@ -100,9 +101,9 @@ impl World {
         let handle = Handle::open(&self.disks[id as usize], self.fault, id);
         let kv: Arc<dyn LogKv> = handle.clone();
         let observed = Arc::clone(&self.observed[id as usize]);
-        *observed.lock().expect("alone") = states(&*kv);
+        *observed.lock() = states(&*kv);
         let observer = move |changes: &Changes| {
-            let mut observed = observed.lock().expect("alone");
+            let mut observed = observed.lock();
             for (job, record) in &changes.jobs {
                 match record {
                     Some(record) => observed.insert(*job, record.state),
@@ -110,18 +111,18 @@ impl World {
                 };
             }
         };
-        let syncs = SimSyncs { handle, chance: self.chance.clone() };
+        let syncs = SimSyncs { handle, rng: self.rng.clone() };
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs)).expect("a log");
         let machine = Machine::open(Arc::clone(&kv), head(&*kv), Arc::new(observer)).expect("a machine");
-        let network = self.network.of(id);
-        let raft = Raft::new(id, Arc::new(config), network, log, machine).await.expect("a part in the log");
+        let network = self.network.for_member(id);
+        let raft = Raft::new(id, Arc::new(config), network, log, machine).await.expect("a Raft node");
         self.rafts.insert(id, raft, kv);
     }
 
     /// Kills a master immediately. It may lose its unsynced writes.
     fn crash(&self, id: MemberId) {
         let raft = self.rafts.remove(id);
-        self.disks[id as usize].lock().expect("alone").lose_power(&self.chance);
+        self.disks[id as usize].lock().lose_power(&self.rng);
         if let Some(raft) = raft {
             SimRuntime::spawn(async move { drop(raft.shutdown().await) });
         }
@@ -153,7 +154,7 @@ impl World {
     async fn change_members(&self) {
         let Some((_, leader)) = self.rafts.leader() else { return };
         let voters: BTreeSet<MemberId> = leader.voter_ids().collect();
-        let id = self.chance.below(MASTERS);
+        let id = self.rng.below(MASTERS);
         // Keep at least three voters, so that one may be down.
         let change = if voters.contains(&id) {
             if voters.len() <= 3 {
@@ -172,52 +173,52 @@ impl World {
     }
 
     async fn inject(&self) {
-        let chance = &self.chance;
-        match chance.below(8) {
+        let rng = &self.rng;
+        match rng.below(8) {
             0 => {
-                let id = chance.below(MASTERS);
+                let id = rng.below(MASTERS);
                 self.crash(id);
-                pause(chance, seconds(3)).await;
+                pause(rng, seconds(3)).await;
                 self.start(id).await;
             }
             1 => {
                 (0..MASTERS).for_each(|id| self.crash(id));
-                pause(chance, seconds(1)).await;
+                pause(rng, seconds(1)).await;
                 for id in 0..MASTERS {
                     self.start(id).await;
                 }
             }
             2 => {
-                let (lone, is_deaf) = (chance.below(MASTERS), chance.one_in(2));
+                let (lone, is_deaf) = (rng.below(MASTERS), rng.one_in(2));
                 self.network.cut(lone, &Vec::from_iter(0..MASTERS), is_deaf);
-                pause(chance, seconds(4)).await;
+                pause(rng, seconds(4)).await;
                 self.network.mend();
             }
             3 => {
                 if let Some((id, _)) = self.rafts.leader() {
                     self.crash(id);
-                    pause(chance, seconds(3)).await;
+                    pause(rng, seconds(3)).await;
                     self.start(id).await;
                 }
             }
             4 => {
-                let disk = &self.disks[chance.below(MASTERS) as usize];
-                disk.lock().expect("alone").is_slow = true;
-                pause(chance, seconds(4)).await;
-                disk.lock().expect("alone").is_slow = false;
+                let disk = &self.disks[rng.below(MASTERS) as usize];
+                disk.lock().is_slow = true;
+                pause(rng, seconds(4)).await;
+                disk.lock().is_slow = false;
             }
             5 => {
                 if let Some((_, leader)) = self.rafts.leader() {
-                    let _ = leader.trigger().transfer_leader(chance.below(MASTERS)).await;
+                    let _ = leader.trigger().transfer_leader(rng.below(MASTERS)).await;
                 }
             }
             6 => {
-                let id = chance.below(MASTERS);
-                let broken = if chance.one_in(2) { Broken::All } else { Broken::State };
-                self.disks[id as usize].lock().expect("alone").broken = Some(broken);
-                pause(chance, seconds(3)).await;
+                let id = rng.below(MASTERS);
+                let broken = if rng.one_in(2) { Broken::All } else { Broken::State };
+                self.disks[id as usize].lock().broken = Some(broken);
+                pause(rng, seconds(3)).await;
                 self.crash(id);
-                self.disks[id as usize].lock().expect("alone").broken = None;
+                self.disks[id as usize].lock().broken = None;
                 self.start(id).await;
             }
             _ => self.change_members().await,
@@ -235,8 +236,8 @@ fn states(kv: &dyn Kv) -> BTreeMap<JobId, JobState> {
     records(kv, |record| record.state)
 }
 
-/// Returns `of` applied to the record of each job.
-fn records<T>(kv: &dyn Kv, of: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
+/// Returns `project` applied to the record of each job.
+fn records<T>(kv: &dyn Kv, project: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
     use quipu_master_store::reads::Reads;
     struct Tables<'a>(&'a dyn Kv);
     impl Reads for Tables<'_> {
@@ -246,7 +247,7 @@ fn records<T>(kv: &dyn Kv, of: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
     }
     let mut found = BTreeMap::new();
     let read = Tables(kv).jobs(&mut |job, record| {
-        found.insert(job, of(&record));
+        found.insert(job, project(&record));
         true
     });
     read.expect("read");
@@ -258,15 +259,15 @@ async fn run(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
     let world = World::new(seed, fault);
     let ran = live(&world).await;
     // Report diverged states first, since they cause any other failure.
-    let problem = world.states.lock().expect("alone").problem.take();
+    let problem = world.states.lock().problem.take();
     problem.map_or(ran, Err)
 }
 
 async fn live(world: &World) -> Result<u64, String> {
     world.begin().await?;
-    let clients = Clients::start(&world.rafts, &world.chance);
+    let clients = Clients::start(&world.rafts, &world.rng);
     for _ in 0..FAULTS {
-        pause(&world.chance, seconds(1)).await;
+        pause(&world.rng, seconds(1)).await;
         world.inject().await;
     }
     settle(world, clients).await
@@ -274,10 +275,10 @@ async fn live(world: &World) -> Result<u64, String> {
 
 /// Stops the clients, and checks all masters against what was acknowledged.
 async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
-    let said = clients.stop().await?;
+    let outcomes = clients.stop().await?;
     // Wait for a stable leader, and then add the removed masters back as learners.
     SimRuntime::sleep(seconds(5)).await;
-    let (_, leader) = world.rafts.leader().ok_or("nobody leads, without any fault")?;
+    let (_, leader) = world.rafts.leader().ok_or("no leader after the faults ended")?;
     for id in 0..MASTERS {
         let joined = leader.add_learner(id, BasicNode::default(), false);
         SimRuntime::timeout(seconds(5), joined).await.map_err(|_| "no answer")?.map_err(|error| error.to_string())?;
@@ -288,7 +289,7 @@ async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
         let wait = raft.wait(Some(seconds(30)));
         wait.applied_index_at_least(Some(last.index), "all of it").await.map_err(|error| format!("{id}: {error}"))?;
     }
-    let tables: Vec<_> = world.disks.iter().map(|disk| disk.lock().expect("alone").shared_records()).collect();
+    let tables: Vec<_> = world.disks.iter().map(|disk| disk.lock().shared_records()).collect();
     for id in 1..MASTERS as usize {
         if let Some(((table, key), _)) = tables[0].iter().find(|(key, value)| tables[id].get(*key) != Some(*value)) {
             return Err(format!("master {id} has another state: table {}, key {key:?}", table.name()));
@@ -299,11 +300,11 @@ async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
     }
     for id in 0..MASTERS {
         let kv = Handle::open(&world.disks[id as usize], None, id);
-        if *world.observed[id as usize].lock().expect("alone") != states(&*kv) {
+        if *world.observed[id as usize].lock() != states(&*kv) {
             return Err(format!("the observer of master {id} knows other jobs than its tables"));
         }
     }
-    said.check(&*Handle::open(&world.disks[0], None, 0))
+    outcomes.check(&*Handle::open(&world.disks[0], None, 0))
 }
 
 fn outcome(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
@@ -316,7 +317,7 @@ fn from_env(name: &str) -> Option<u64> {
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "what a person reads of a run")]
+#[expect(clippy::print_stderr, reason = "prints a summary of the run")]
 fn sim_masters_keep_acknowledged_commands() {
     let (first, seeds) = match from_env("QUIPU_SIM_SEED") {
         Some(seed) => (seed, 1),
@@ -333,18 +334,18 @@ fn sim_masters_keep_acknowledged_commands() {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                    if seed >= first + seeds || !failures.lock().expect("alone").is_empty() {
+                    if seed >= first + seeds || !failures.lock().is_empty() {
                         break;
                     }
                     match outcome(seed, None) {
                         Ok(count) => drop(acknowledged.fetch_add(count, std::sync::atomic::Ordering::Relaxed)),
-                        Err(problem) => failures.lock().expect("alone").push(format!("seed {seed}: {problem}")),
+                        Err(problem) => failures.lock().push(format!("seed {seed}: {problem}")),
                     }
                 }
             });
         }
     });
-    let failures = failures.into_inner().expect("alone");
+    let failures = failures.into_inner();
     assert!(
         failures.is_empty(),
         "{failures:?}; replay one: QUIPU_SIM_SEED=N cargo nextest run -p quipu-master-replication sim_masters"
@@ -378,7 +379,7 @@ async fn accepted(world: &World, number: u64) -> Result<MemberId, String> {
                     return id;
                 }
             }
-            pause(&world.chance, Duration::from_millis(100)).await;
+            pause(&world.rng, Duration::from_millis(100)).await;
         }
     };
     SimRuntime::timeout(seconds(30), ask).await.map_err(|_| "nothing is accepted".to_owned())
@@ -391,7 +392,7 @@ fn sim_broken_disk_stops_only_its_master() {
             let world = World::new(seed, None);
             world.begin().await?;
             let leader = accepted(&world, 0).await?;
-            world.disks[leader as usize].lock().expect("alone").broken = Some(broken);
+            world.disks[leader as usize].lock().broken = Some(broken);
             let asked = accepted(&world, 1).await?;
             let next = accepted(&world, 2).await?;
             let has_stopped = |id: MemberId| {

@@ -26,8 +26,8 @@ struct Sample {
     all_ms: u64,
 }
 
-/// The share that a tenant has had so far.
-pub struct Sharing {
+/// The watched tenant's share of executor time so far.
+pub(super) struct Sharing {
     /// The watched tenant's weight, and the total of all weights.
     weights: (u64, u64),
     tenants: Vec<Arc<str>>,
@@ -38,12 +38,12 @@ pub struct Sharing {
 
 impl World {
     /// Creates a fault-free cluster whose tenants compete for the executors.
-    pub fn shared(seed: u64) -> Self {
+    pub(crate) fn shared(seed: u64) -> Self {
         let mut world = Self::new(seed);
         for process in &mut world.processes {
             process.broken_until = 0;
         }
-        let (tenants, jobs) = workload::tenants(&mut world.chance);
+        let (tenants, jobs) = workload::tenants(&mut world.rng);
         let is_modest = |group: &str| group == MODEST;
         let weight = |is: &dyn Fn(&str) -> bool| -> u64 {
             tenants.iter().filter(|(group, _)| is(group)).map(|(_, terms)| u64::from(terms.weight)).sum()
@@ -62,8 +62,8 @@ impl World {
         world
     }
 
-    /// Lets the tenants compete for a while.
-    pub fn compete(&mut self) {
+    /// Lets the tenants compete for [`DURATION_MS`].
+    pub(crate) fn compete(&mut self) {
         for process in 0..self.processes.len() {
             self.at(0, Act::Start(process));
         }

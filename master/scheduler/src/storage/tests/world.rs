@@ -1,6 +1,6 @@
 //! A model of a cluster: the checks, the real scheduler, and nodes that each see one of several disks.
 
-use crate::sim::chance::Chance;
+use crate::sim::rng::SimRng;
 use crate::storage::{ProbedNode, StorageChecks, StorageEffect, StorageEvent, TICK_MS};
 use crate::{Effect, JobOutcome, JobPlan, Millis, Scheduler, SchedulerConfig, SchedulerEvent, WorkerFacts};
 use quipu_spec::error::Code;
@@ -12,14 +12,14 @@ use quipu_spec::storage::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const FOLDER: &str = "/out/d/";
-pub const BUCKET: &str = "s3://lake/";
-pub const INPUT: &str = "/in/t.csv";
+pub(super) const DIR: &str = "/out/d/";
+pub(super) const BUCKET: &str = "s3://lake/";
+pub(super) const INPUT: &str = "/in/t.csv";
 /// The disk that all nodes should have.
-pub const SHARED: u64 = 0;
+pub(super) const SHARED: u64 = 0;
 
 #[derive(Default)]
-pub struct Disk {
+pub(super) struct Disk {
     pub marks: BTreeSet<(ProbeId, u64)>,
     pub content: StorageContent,
     pub is_accepted: bool,
@@ -27,7 +27,7 @@ pub struct Disk {
 
 /// The storage that one node sees under the job's paths.
 #[derive(Clone, Debug)]
-pub struct Site {
+pub(super) struct Site {
     pub disk: u64,
     pub point: &'static str,
     pub is_network: bool,
@@ -40,21 +40,21 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn on(disk: u64) -> Self {
+    pub(super) fn on(disk: u64) -> Self {
         let (is_network, is_overlay, write_problem, read_problem, stopped_until) = Default::default();
         Self { disk, point: "/out/", is_network, is_overlay, write_problem, read_problem, stopped_until }
     }
 
     /// Returns a site with only the empty mount point.
-    pub fn unmounted(disk: u64) -> Self {
+    pub(super) fn unmounted(disk: u64) -> Self {
         Self { point: "/", ..Self::on(disk) }
     }
 
-    pub fn in_store(disk: u64) -> Self {
+    pub(super) fn in_store(disk: u64) -> Self {
         Self { point: BUCKET, is_network: true, ..Self::on(disk) }
     }
 
-    pub fn read_only(self) -> Self {
+    pub(super) fn read_only(self) -> Self {
         Self { write_problem: Some(StorageProblem::Denied("read-only".into())), ..self }
     }
 
@@ -72,7 +72,7 @@ enum Message {
 }
 
 #[derive(Default)]
-pub struct Run {
+pub(super) struct Run {
     needs: StorageNeeds,
     pub leased_to: BTreeSet<WorkerId>,
     /// The disks on which the job's completed shards have written.
@@ -80,12 +80,12 @@ pub struct Run {
     pub end: Option<Result<(), (Code, String)>>,
 }
 
-pub struct World {
+pub(super) struct World {
     pub now: Millis,
-    pub chance: Chance,
+    pub rng: SimRng,
     pub checks: StorageChecks,
     scheduler: Scheduler,
-    pub folder: &'static str,
+    pub dir: &'static str,
     pub roots: Vec<String>,
     pub recorded: Vec<UsedMount>,
     pub disks: BTreeMap<u64, Disk>,
@@ -106,15 +106,15 @@ fn input() -> PinnedInput {
 
 impl World {
     /// Creates a world with a master that sees `site`, and no worker.
-    pub fn new(seed: u64, site: Site) -> Self {
+    pub(super) fn new(seed: u64, site: Site) -> Self {
         let (roots, recorded, disks, runs, messages, arrivals) = Default::default();
         Self {
             now: 0,
-            chance: Chance::new(seed),
+            rng: SimRng::new(seed),
             checks: StorageChecks::new(seed, Vec::new(), Vec::new()),
             scheduler: Scheduler::new(Epoch(1), SchedulerConfig::default()),
             sites: [(ProbedNode::Master, site)].into(),
-            folder: FOLDER,
+            dir: DIR,
             master_probes: 0,
             serial: 0,
             connections: 0,
@@ -127,19 +127,19 @@ impl World {
         }
     }
 
-    pub fn disk(&mut self, disk: u64) -> &mut Disk {
+    pub(super) fn disk(&mut self, disk: u64) -> &mut Disk {
         self.disks.entry(disk).or_default()
     }
 
-    pub fn workers(&self) -> Vec<WorkerId> {
+    pub(super) fn workers(&self) -> Vec<WorkerId> {
         self.sites.keys().filter_map(|node| if let ProbedNode::Worker(id) = node { Some(*id) } else { None }).collect()
     }
 
-    pub fn set(&mut self, worker: WorkerId, site: Site) {
+    pub(super) fn set(&mut self, worker: WorkerId, site: Site) {
         self.sites.insert(ProbedNode::Worker(worker), site);
     }
 
-    pub fn join(&mut self, site: Site) -> WorkerId {
+    pub(super) fn join(&mut self, site: Site) -> WorkerId {
         self.connections += 1;
         let (worker, node) = (WorkerId(self.connections), NodeId::try_from(format!("w{}", self.connections)).unwrap());
         self.set(worker, site);
@@ -149,7 +149,7 @@ impl World {
         worker
     }
 
-    pub fn lose(&mut self, worker: WorkerId) {
+    pub(super) fn lose(&mut self, worker: WorkerId) {
         self.sites.remove(&ProbedNode::Worker(worker));
         // A worker removes its marks when its link closes.
         self.disks.values_mut().for_each(|disk| disk.marks.retain(|(_, number)| *number != worker.0));
@@ -158,19 +158,18 @@ impl World {
     }
 
     /// Starts a new master, which has only the job log. Its workers are gone, and its unfinished jobs start again.
-    pub fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         self.workers().into_iter().for_each(|worker| self.lose(worker));
         self.messages.clear();
-        self.checks = StorageChecks::new(self.chance.within(0..u64::MAX), self.recorded.clone(), self.roots.clone());
-        self.scheduler = Scheduler::new(Epoch(self.scheduler.epoch().0 + 1), SchedulerConfig::default());
+        self.checks = StorageChecks::new(self.rng.within(0..u64::MAX), self.recorded.clone(), self.roots.clone());
+        self.scheduler = Scheduler::new(Epoch(self.scheduler.epoch.0 + 1), SchedulerConfig::default());
         for job in Vec::from_iter(self.runs.iter().filter(|(_, run)| run.end.is_none()).map(|(job, _)| *job)) {
             self.begin(job);
         }
     }
 
-    pub fn submit(&mut self, reads: bool, writes: bool) -> JobId {
-        let needs =
-            StorageNeeds { inputs: Vec::from_iter(reads.then(input)), output: writes.then(|| self.folder.into()) };
+    pub(super) fn submit(&mut self, reads: bool, writes: bool) -> JobId {
+        let needs = StorageNeeds { inputs: Vec::from_iter(reads.then(input)), output: writes.then(|| self.dir.into()) };
         let job = JobId(self.runs.len() as u64 + 1);
         self.runs.insert(job, Run { needs, ..Run::default() });
         self.begin(job);
@@ -184,7 +183,7 @@ impl World {
     }
 
     /// Runs until the job ends.
-    pub fn finish(&mut self, job: JobId) -> &Run {
+    pub(super) fn finish(&mut self, job: JobId) -> &Run {
         let deadline = self.now + 120_000;
         while self.runs[&job].end.is_none() {
             assert!(self.now < deadline, "job {job} does not end: {:?}", self.checks.explain(job));
@@ -193,7 +192,7 @@ impl World {
         &self.runs[&job]
     }
 
-    pub fn pass(&mut self, ms: Millis) {
+    pub(super) fn pass(&mut self, ms: Millis) {
         let end = self.now + ms;
         loop {
             let tick_at = (self.now / TICK_MS + 1) * TICK_MS;
@@ -212,19 +211,19 @@ impl World {
     }
 
     /// Returns the workers that the status names.
-    pub fn blamed(&self) -> BTreeSet<String> {
+    pub(super) fn blamed(&self) -> BTreeSet<String> {
         self.checks.faults().into_iter().map(|(node, ..)| node.to_string()).collect()
     }
 
     fn send(&mut self, node: ProbedNode, message: Message) {
         let Some(site) = self.sites.get(&node) else { return };
         let at = self.arrivals.entry(node).or_default();
-        *at = (self.now.max(site.stopped_until) + self.chance.within(1..30)).max(*at);
+        *at = (self.now.max(site.stopped_until) + self.rng.within(1..30)).max(*at);
         self.serial += 1;
         self.messages.insert((*at, self.serial), (node, message));
     }
 
-    pub fn step(&mut self, event: StorageEvent) {
+    pub(super) fn step(&mut self, event: StorageEvent) {
         for effect in self.checks.step(self.now, event) {
             match effect {
                 StorageEffect::Probe { to, probe, request } => {
@@ -314,10 +313,11 @@ impl World {
         let needs = &self.runs[&lease.job].needs;
         let (reads, writes) = (!needs.inputs.is_empty(), needs.output.is_some());
         let remounted = (mount != Some(site.mount())).then_some(StorageProblem::Remounted);
-        let of_output = if writes { remounted.or(site.write_problem.clone()).map(StorageFault::Output) } else { None };
-        let of_input =
+        let output_fault =
+            if writes { remounted.or(site.write_problem.clone()).map(StorageFault::Output) } else { None };
+        let input_fault =
             if reads { site.read_problem.clone().map(|problem| StorageFault::Input(input(), problem)) } else { None };
-        if let Some(fault) = of_output.or(of_input) {
+        if let Some(fault) = output_fault.or(input_fault) {
             self.step(StorageEvent::AttemptFailed { worker, job: lease.job, fault });
             return self.schedule(SchedulerEvent::ShardRejected { worker, lease });
         }

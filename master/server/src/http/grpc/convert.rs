@@ -10,7 +10,7 @@ use quipu_api::eval::{
     CheckAnswer, CheckRequest, CheckedColumn, CheckedError, EvalRequest, EvalSubject, Evaluated, Evaluation, Numbers,
     Variables,
 };
-use quipu_api::service::{ErrorKind, JobState as State, JobView, Place, ServiceError, StagedProgress};
+use quipu_api::service::{ErrorKind, FormulaPosition, JobState as State, JobView, ServiceError, StagedProgress};
 use quipu_calc::render::EvalFailure;
 use quipu_spec::access::Namespace;
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
@@ -47,7 +47,7 @@ pub(super) fn status_of(error: &ServiceError) -> Status {
         tracing::error!(code = error.code.as_str(), error = error.message, "call failed");
     }
     let mut facts = HashMap::new();
-    if let Some(Place { formula, line, column }) = &error.place {
+    if let Some(FormulaPosition { formula, line, column }) = &error.place {
         facts.extend([
             ("formula".to_owned(), shortened(formula)),
             ("line".to_owned(), line.to_string()),
@@ -132,7 +132,7 @@ fn state(state: State) -> JobState {
 }
 
 pub(super) fn problem(error: ServiceError) -> Problem {
-    let (line, column) = error.place.map_or((0, 0), |place| (place.line, place.column));
+    let (line, column) = error.place.map_or((0, 0), |position| (position.line, position.column));
     let retry_after_s = error.retry_after_s.unwrap_or_default();
     Problem { code: error.code.into(), message: error.message, line, column, retry_after_s, length: 0 }
 }
@@ -155,8 +155,8 @@ pub(super) fn evaluation(request: EvaluateRequest) -> Result<EvalRequest, Refusa
 /// Converts the request's variables to their declared types.
 fn typed(mut request: EvalRequest, types: BTreeMap<String, i32>) -> Result<EvalRequest, Refusal> {
     request
-        .convert(Numbers::Written, &column_types(types))
-        .map_err(|message| Refusal::new(quipu_api::service::Code::BadField, message))?;
+        .apply_types(Numbers::Written, &column_types(types))
+        .map_err(|error| Refusal::new(quipu_api::service::Code::BadField, error.to_string()))?;
     Ok(request)
 }
 
@@ -180,7 +180,7 @@ pub(super) fn eval_request(request: proto::EvalRequest) -> Result<EvalRequest, R
         Some(eval_request::Subject::Rows(proto::Rows { formula, columns })) => {
             let columns = columns.into_iter().map(|(name, column)| Ok((name, scalars(column.values)?)));
             EvalSubject::rows(formula, columns.collect::<Result<_, Refusal>>()?)
-                .map_err(|message| Refusal::new(quipu_api::service::Code::BadField, message))?
+                .map_err(|error| Refusal::new(quipu_api::service::Code::BadField, error.to_string()))?
         }
         Some(eval_request::Subject::Evaluations(proto::Evaluations { evaluations })) => {
             let evaluations = evaluations.into_iter().map(|proto::Evaluation { formula, variables: own }| {
@@ -304,7 +304,7 @@ fn scalars(values: Vec<Value>) -> Result<Vec<Scalar>, Refusal> {
 }
 
 fn refused(code: quipu_api::service::Code, message: String) -> Refusal {
-    Refusal::from(ServiceError::new(code, message).of_kind(ErrorKind::Usage))
+    Refusal::from(ServiceError::new(code, message).with_kind(ErrorKind::Usage))
 }
 
 /// Checks that a date or timestamp is within `range`.
@@ -431,8 +431,9 @@ mod tests {
     #[test]
     fn long_status_fits_client_metadata_limit() {
         let long = "€".repeat(9000);
-        let place = Some(Place { formula: long.clone(), line: 1, column: 3 });
-        let error = ServiceError::new(quipu_api::service::Code::BadField, format!("field {long}; remove it")).at(place);
+        let position = Some(FormulaPosition { formula: long.clone(), line: 1, column: 3 });
+        let error =
+            ServiceError::new(quipu_api::service::Code::BadField, format!("field {long}; remove it")).at(position);
         let status = status_of(&error);
         assert!(status.message().starts_with("field €"));
         assert!(status.message().ends_with("€; remove it"));
@@ -445,9 +446,9 @@ mod tests {
 
     #[test]
     fn status_carries_error_details() {
-        let place = Some(Place { formula: "1 +".into(), line: 1, column: 3 });
+        let position = Some(FormulaPosition { formula: "1 +".into(), line: 1, column: 3 });
         let code = quipu_api::service::Code::TooManyRequests;
-        let error = ServiceError::new(code, "wait").at(place).retry_after(3);
+        let error = ServiceError::new(code, "wait").at(position).retry_after(3);
         let status = status_of(&error);
         assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "wait"));
         assert_eq!(status.metadata().get(CODE_KEY).unwrap(), "too_many_requests");

@@ -12,9 +12,10 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::{ByteBudget, Charge};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Parsed size of a message with evaluations, as a multiple of its encoded size: an empty one grows from 2 bytes to 100.
 const EVALUATIONS_FACTOR: u64 = 64;
@@ -38,8 +39,8 @@ pub(super) async fn charge_call(State(api): ApiState, mut request: Request, next
     let memory = CallMemory(Arc::new(Mutex::new(call)));
     request.extensions_mut().insert(memory.clone());
     let charged = memory.clone();
-    let charge_pieces = |body: Body| body.into_data_stream().map(move |piece| charged.receive(piece?));
-    let response = next.run(request.map(|body| Body::from_stream(charge_pieces(body)))).await;
+    let charge_chunks = |body: Body| body.into_data_stream().map(move |chunk| charged.receive(chunk?));
+    let response = next.run(request.map(|body| Body::from_stream(charge_chunks(body)))).await;
     match memory.refused() {
         Some(error) => Refusal::from(error).into_response(),
         None => response.map(|body| HeldBody::around(body, memory)),
@@ -79,27 +80,23 @@ impl CallCharge {
 }
 
 impl CallMemory {
-    fn lock(&self) -> MutexGuard<'_, CallCharge> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Charges a chunk of the request.
-    fn receive(&self, piece: Bytes) -> Result<Bytes, axum::Error> {
-        let mut call = self.lock();
-        match call.receive(&piece) {
-            Ok(()) => Ok(piece),
+    fn receive(&self, chunk: Bytes) -> Result<Bytes, axum::Error> {
+        let mut call = self.0.lock();
+        match call.receive(&chunk) {
+            Ok(()) => Ok(chunk),
             Err(refusal) => Err(axum::Error::new(call.refused.insert(refusal.into_error()).clone())),
         }
     }
 
     /// Charges memory for the response.
     pub(super) fn grow(&self, bytes: usize) -> Result<(), Refusal> {
-        self.lock().charge.grow(bytes as u64).map_err(no_memory)
+        self.0.lock().charge.grow(bytes as u64).map_err(no_memory)
     }
 
     /// Takes the charge for the bytes received since the last call. A stream holds it until that message is answered.
     pub(super) fn take(&self) -> Result<Charge, Refusal> {
-        let mut call = self.lock();
+        let mut call = self.0.lock();
         call.message_bytes = 0;
         let next = call.budget.charge(0).map_err(no_memory)?;
         Ok(std::mem::replace(&mut call.charge, next))
@@ -107,6 +104,6 @@ impl CallMemory {
 
     /// Returns the error that stopped the reading of the request, if any.
     pub(super) fn refused(&self) -> Option<ServiceError> {
-        self.lock().refused.clone()
+        self.0.lock().refused.clone()
     }
 }

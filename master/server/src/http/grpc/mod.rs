@@ -14,7 +14,7 @@ mod quipu;
 pub mod proto {
     tonic::include_proto!("quipu.v1");
 
-    /// The definitions, for reflection.
+    /// The protobuf descriptors, for gRPC reflection.
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/quipu.bin"));
 }
 
@@ -65,7 +65,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
         Endpoint::call(EVALUATE_PATH, Access::SUBMIT).anywhere().limited(BodyLimit::Eval).not_audited(),
         Endpoint::call("/quipu.v1.Quipu/Eval", Access::SUBMIT).anywhere().limited(BodyLimit::Eval).not_audited(),
         Endpoint::call("/quipu.v1.Quipu/Check", Access::READ).anywhere().limited(BodyLimit::Eval).not_audited(),
-        // Like `/readyz`.
+        // The health check needs no token, like `/readyz`.
         Endpoint::call(CHECK_HEALTH_PATH, Access::Probe)
             .anywhere()
             .limited(BodyLimit::Bytes(HEALTH_BYTES_MAX))
@@ -192,17 +192,17 @@ impl HttpBody for Timely {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             if let Some(Ok(frame)) = &frame {
                 self.arrival.note(frame.data_ref().map_or(0, Bytes::len));
-                if let Err(refusal) = self.arrival.look(Instant::now()) {
+                if let Err(refusal) = self.arrival.check(Instant::now()) {
                     return late(refusal);
                 }
             }
             return Poll::Ready(frame);
         }
         loop {
-            let next_look = self.arrival.next_look();
-            let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep_until(next_look)));
+            let next_check = self.arrival.next_check();
+            let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep_until(next_check)));
             std::task::ready!(alarm.as_mut().poll(cx));
-            if let Err(refusal) = self.arrival.look(Instant::now()) {
+            if let Err(refusal) = self.arrival.check(Instant::now()) {
                 return late(refusal);
             }
             self.alarm = None;

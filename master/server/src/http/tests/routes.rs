@@ -3,10 +3,10 @@
 use super::raw::{DEADLINE, TOKEN, exchange, wait_until};
 use super::start;
 use crate::http::{HttpConfig, HttpError, serve};
-use quipu_api::service::{ErrorKind, NodeState, Place};
+use quipu_api::service::{ErrorKind, FormulaPosition, NodeState};
 use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
-use quipu_node::files::SharedFolders;
+use quipu_node::files::SharedDirs;
 use quipu_spec::ids::JobId;
 use quipu_test_master::{TestMaster, error, eval_spec};
 use std::sync::Arc;
@@ -73,7 +73,7 @@ async fn invalid_requests_return_problem_documents() {
         ("GET", "/v1/jobs/9/results", 404, "unknown_job"),
         ("POST", "/v1/jobs/9:cancel", 404, "unknown_job"),
         ("POST", "/v1/jobs/1:explode", 404, "no_such_action"),
-        ("POST", "/v1/nodes/nobody:drain", 404, "unknown_node"),
+        ("POST", "/v1/nodes/unknown:drain", 404, "unknown_node"),
         ("POST", "/v1/nodes/worker-1:forget", 409, "node_is_there"),
         ("POST", "/v1/masters/master-1:remove", 409, "masters_stay"),
         ("POST", "/v1/masters/master-1:lead", 409, "masters_stay"),
@@ -138,7 +138,7 @@ async fn invalid_requests_return_problem_documents() {
 
 #[tokio::test]
 async fn backup_needs_data_directory() {
-    let admission = Admission::new(&Default::default(), &Default::default(), SharedFolders::Any);
+    let admission = Admission::new(&Default::default(), &Default::default(), SharedDirs::Any);
     let (_master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await.unwrap();
     let config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
     let (address, _) = serve(config, Arc::new(service), std::future::pending()).await.unwrap();
@@ -164,10 +164,10 @@ async fn every_kind_of_error_has_its_status() {
         (ErrorKind::Unreachable, 503),
         (ErrorKind::Internal, 500),
     ] {
-        let mut told = error(kind, "some_code");
-        told.place = Some(Place { formula: "1 +".into(), line: 1, column: 3 });
-        told.retry_after_s = (kind == ErrorKind::Busy).then_some(9);
-        server.master.spy.set_error(Some(told));
+        let mut injected = error(kind, "some_code");
+        injected.place = Some(FormulaPosition { formula: "1 +".into(), line: 1, column: 3 });
+        injected.retry_after_s = (kind == ErrorKind::Busy).then_some(9);
+        server.master.spy.set_error(Some(injected));
         let answer = server.submit(EVAL).await;
         assert_eq!((answer.status, answer.problem().as_str()), (status, "some_code"));
         assert_eq!(answer.json()["kind"], serde_json::to_value(kind).unwrap());
@@ -377,7 +377,7 @@ async fn panic_fails_only_its_request() {
     server.master.spy.panic_once();
     let answer = server.submit(EVAL).await;
     assert_eq!((answer.status, answer.problem().as_str()), (500, "panic"));
-    assert!(!answer.text().contains("told to"), "{}", answer.text());
+    assert!(!answer.text().contains("injected"), "{}", answer.text());
     assert_eq!(server.submit(EVAL).await.status, 202);
     assert!(!server.task.is_finished());
 }

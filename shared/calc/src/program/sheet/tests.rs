@@ -1,4 +1,4 @@
-//! Tests that a job with several formulas gives the same bytes on every tier and with any sharding.
+//! Tests that a job with several formulas gives identical output on every tier and with any sharding.
 
 use super::super::{CompileError, JobProgram, ProgramInput, RunControl};
 use quipu_kernel::budget::ByteBudget;
@@ -64,7 +64,7 @@ const FORMULAS: [(&str, &str); 9] = [
 #[test]
 fn output_is_independent_of_tier_or_sharding() {
     for on_error in [OnError::Null, OnError::Skip] {
-        // The share has rows that divide by 0.
+        // The formula `share` divides by 0 in some rows.
         let spec = JobSpec { on_error, ..sweep(&FORMULAS, "") };
         let expected = run(&compile(&spec, TierChoice::Evalexpr).unwrap(), &ProgramInput::Generated, 13_000, 4);
         assert_eq!((expected.1, expected.2[0].row), (20 * 130, 0));
@@ -136,7 +136,7 @@ fn plan_omits_duplicate_or_unused_work() {
     let set = [("a", "math::exp(x) + 1.0"), ("b", "math::exp(x) * 2.0"), ("c", "a + b"), ("d", "1 / (i - i)")];
     let spec = sweep(&set, r#","let":{"e":"i","f":"e"},"select":["c","b"]"#);
     let program = compile(&spec, TierChoice::Auto).unwrap();
-    let (facts, _) = program.form().unwrap();
+    let (facts, _) = program.facts().unwrap();
     let lines = facts.instructions.unwrap();
     assert_eq!(lines.iter().filter(|line| line.contains("Exp")).count(), 1, "{lines:?}");
     assert_eq!(lines[0], "b, c of (x)", "{lines:?}");
@@ -167,18 +167,16 @@ fn invalid_sheets_have_specific_errors() {
 
 #[test]
 fn thousands_of_formulas_are_within_limits() {
-    let chain = |count: usize| -> JobSpec {
-        let mut spec = sweep(&[], r#","select":["last"]"#);
-        spec.lets.insert("v0".into(), "i".into());
-        spec.lets.extend((1..count).map(|at| (format!("v{at}"), format!("v{} + 1", at - 1))));
-        spec.set.insert("last".into(), format!("v{}", count - 1));
-        spec
-    };
+    let mut spec = sweep(&[], r#","select":["last"]"#);
+    spec.lets.insert("v0".into(), "i".into());
+    spec.lets.extend((1..10_000).map(|at| (format!("v{at}"), format!("v{} + 1", at - 1))));
+    spec.set.insert("last".into(), "v9999".into());
     let begun = Instant::now();
-    let program = compile(&chain(10_000), TierChoice::Interpreter).unwrap();
+    let program = compile(&spec, TierChoice::Interpreter).unwrap();
     assert_eq!(run(&program, &ProgramInput::Generated, 130, 1).0.lines().next(), Some("9959"));
-    let (code, message) = message(&chain(100_000));
-    assert_eq!(code, Code::TooManyNodes);
-    assert!(message.contains("limits.formula.job_nodes_max"), "{message}");
+    let limits = FormulaLimits { job_nodes_max: 1_000, ..FormulaLimits::default() };
+    let error = JobProgram::compile(&spec, &limits, TierChoice::Auto).unwrap_err();
+    assert_eq!(error.code(), Code::TooManyNodes);
+    assert!(error.to_string().contains("limits.formula.job_nodes_max"), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
 }

@@ -1,5 +1,6 @@
 //! Tests of shards with unexpectedly long rows under a small memory budget.
 
+mod digests;
 #[cfg(feature = "wasm")]
 mod modules;
 mod plans;
@@ -63,7 +64,7 @@ fn long_output_splits_its_shard() {
         next = rows - output.rows_left;
         shards += 1;
     }
-    assert_eq!((lines, shards), (rows, 4), "150 MB in parts of some 40 MB");
+    assert_eq!((lines, shards), (rows, 4), "150 MB in shards of about 40 MB");
     assert_eq!(memory.budget().used(), 0);
 }
 
@@ -73,8 +74,8 @@ fn worker_spec_keeps_namespace_not_priority() {
     let queue = QueueOptions { namespace: namespace.clone(), priority: 7, ..QueueOptions::default() };
     let spec = JobSpec { queue, ..JobSpec::clone(long_rows(1, "n", RowFormat::Csv, Vec::new()).spec()) };
     let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
-    let told = &program.spec().queue;
-    assert_eq!((&told.namespace, told.priority), (&namespace, 0));
+    let queue_options = &program.spec().queue;
+    assert_eq!((&queue_options.namespace, queue_options.priority), (&namespace, 0));
 }
 
 #[test]

@@ -103,19 +103,19 @@ impl Lowerer<'_> {
             L::ToInt | L::ToFloat | L::ToBool | L::ToNumber => {
                 exactly(name, arguments).and_then(|[a]| self.convert(lowering, name, a))
             }
-            L::ToDecimal => exactly(name, arguments).and_then(|[a]| self.beside(a, name)),
+            L::ToDecimal => exactly(name, arguments).and_then(|[a]| self.as_decimal(a, name)),
             L::Divide(rounding) => {
                 exactly(name, arguments).and_then(|[a, b, places]| self.divide(rounding, a, b, places))
             }
             L::Date => self.date_from(arguments),
             L::Timestamp => exactly(name, arguments).and_then(|[a]| self.timestamp_from(name, a)),
             L::DateField(field) => exactly(name, arguments).and_then(|[a]| self.utc_field(field, name, a)),
-            // These need constant strings or inline tables, and `call` has found none.
+            // These functions need constant strings or inline tables, which `call` has not found.
             L::DateAdd | L::DateDiff => unsupported(name),
             L::Contains | L::Lookup | L::Step | L::Interpolate => unsupported(name),
             // `value` lowers special forms, and `expensive_call` lowers distributions.
             L::Special(_) | L::Distribution(_) => unsupported(name),
-            // `text_function` lowers these.
+            // `text_function` lowers string kernels and calls of bodies.
             L::Body | L::Text(_) => unsupported(name),
         }
     }

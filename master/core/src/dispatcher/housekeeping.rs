@@ -1,0 +1,336 @@
+//! Time-driven work: releases scheduled jobs, ends queued jobs whose deadline has passed, removes expired jobs and
+//! submits the runs of schedules. Reading the store and compiling the jobs of schedules happen on a blocking thread.
+
+use super::{Context, DispatcherArgs, DispatcherMessage};
+use crate::errors::store_error;
+use crate::jobs::entry::ArrivingJobs;
+use crate::jobs::submission::JobOrigin;
+use crate::schedules::ScheduleFigures;
+use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
+use quipu_api::calendar::CronPattern;
+use quipu_api::service::{ServiceError, SubmitRequest};
+use quipu_calc::budget::Charge;
+use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
+use quipu_master_store::command::{Command, CommandOutcome, LeftOut};
+use quipu_master_store::index::Opener;
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::ScheduleRecord;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_master_store::{Store, StoreError};
+use quipu_net::tasks;
+use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
+use quipu_spec::ids::{JobId, ScheduleId};
+use quipu_spec::job::{Dependency, DependencyEnd, ScheduleSpec};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::AbortHandle;
+
+/// The maximum number of changes of one kind in one batch.
+const BATCH_MAX: usize = 1_000;
+/// The maximum timer interval. It is short because the system clock may be adjusted at any time.
+const PERIOD_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Housekeeping {
+    is_running: bool,
+    timer: Option<AbortHandle>,
+    swept_at: Option<Instant>,
+    results_swept: bool,
+    schedules_read: bool,
+    schedules: Arc<Vec<Recurring>>,
+    /// The Unix time at which the next of `schedules` is due.
+    schedule_due_ms: Option<u64>,
+}
+
+/// A schedule with its parsed pattern, which is cached because parsing costs more than matching.
+struct Recurring {
+    id: ScheduleId,
+    record: ScheduleRecord,
+    spec: ScheduleSpec,
+    pattern: CronPattern,
+}
+
+impl Recurring {
+    fn figures(&self) -> ScheduleFigures {
+        ScheduleFigures {
+            schedule: self.id,
+            namespace: self.spec.job.queue.namespace.clone(),
+            skipped: self.record.missed,
+            history: self.record.history.clone(),
+        }
+    }
+}
+
+/// Jobs and schedules that are due, as read from the store.
+pub(crate) struct DueRead {
+    /// Jobs whose deadline passed while they were queued, each with that deadline in milliseconds.
+    pub(super) overdue: Vec<(JobId, u64)>,
+    schedules: Arc<Vec<Recurring>>,
+    runs: DueRuns,
+}
+
+/// The reservations of a scheduled run: its share of the job limits, and the memory of the functions that it calls.
+type RunReservation = (ArrivingJobs, Option<Charge>);
+
+/// The commands of schedules that are due, at most one for each schedule.
+#[derive(Default)]
+struct DueRuns {
+    commands: Vec<Command>,
+    /// For each command, the earlier runs that its job replaces.
+    replaced: Vec<Vec<JobId>>,
+    /// The reservations of the commands that submit a job.
+    arriving: Vec<RunReservation>,
+    next_due_ms: Option<u64>,
+}
+
+fn deadline_ms(store: &Store, job: JobId) -> u64 {
+    let facts = store.job(job).ok().flatten().map(|record| record.fixed);
+    facts.map_or(0, |facts| facts.deadline_at_ms.unwrap_or(0).saturating_sub(facts.submitted_at_ms))
+}
+
+impl DueRuns {
+    fn find(schedules: &[Recurring], args: &DispatcherArgs, now_ms: u64) -> Self {
+        let mut due = Self::default();
+        // The schedules whose latest run may change with this batch. Their dependents have higher ids, so they are
+        // visited later.
+        let mut changing = BTreeSet::new();
+        for schedule in schedules.iter().filter(|schedule| !schedule.record.paused) {
+            let unfinished = args.jobs.index(|index| index.unfinished_runs(schedule.id));
+            let ScheduleSpec { missed, missed_within_ms, overlap, .. } = schedule.spec;
+            let rules = RunRules { missed, missed_within_ms, catch_up_max: args.catch_up_max, overlap };
+            let decided_ms = schedule.record.decided_at(now_ms);
+            let mut decision = decide(&schedule.pattern, decided_ms, &rules, !unfinished.is_empty(), now_ms);
+            if !matches!(decision, ScheduleDecision::Wait(_)) {
+                changing.insert(schedule.id);
+                if schedule.spec.after.iter().any(|earlier| changing.contains(earlier)) {
+                    decision = ScheduleDecision::Wait(Some(now_ms));
+                }
+            }
+            match decision {
+                ScheduleDecision::Wait(at_ms) => due.next_due_ms = due.next_due_ms.into_iter().chain(at_ms).min(),
+                ScheduleDecision::Skip { runs, up_to_ms, reason } => {
+                    let reason = match reason {
+                        SkipReason::Missed => LeftOut::Missed,
+                        SkipReason::Overlap => LeftOut::Overlap,
+                    };
+                    due.skip_runs(schedule.id, up_to_ms, runs, reason);
+                }
+                ScheduleDecision::Run { due_ms, earlier } => {
+                    let after = if earlier == EarlierRuns::FinishFirst { unfinished.last() } else { None };
+                    match run(args, schedule, due_ms, after.copied()) {
+                        Ok((command, reservation)) => {
+                            due.arriving.push(reservation);
+                            due.commands.push(command);
+                            due.replaced.push(if earlier == EarlierRuns::Cancel { unfinished } else { Vec::new() });
+                        }
+                        Err(error) => due.skip_runs(schedule.id, due_ms, 1, LeftOut::Refused(error.into())),
+                    }
+                }
+            }
+        }
+        due
+    }
+
+    fn skip_runs(&mut self, schedule: ScheduleId, up_to_ms: u64, runs: u64, reason: LeftOut) {
+        match &reason {
+            LeftOut::Missed => tracing::warn!(schedule_id = %schedule, runs, "missed runs of a schedule skipped"),
+            LeftOut::Overlap => {
+                tracing::info!(schedule_id = %schedule, "run of a schedule skipped: an earlier one is still running");
+            }
+            LeftOut::Refused(error) => {
+                tracing::warn!(schedule_id = %schedule, error = error.message, "run of a schedule rejected and skipped");
+            }
+        }
+        self.commands.push(Command::SkipRuns { schedule, up_to_ms, runs, reason });
+        self.replaced.push(Vec::new());
+    }
+}
+
+impl Housekeeping {
+    /// Reads the due work from the store on a blocking thread. The result arrives as [`DispatcherMessage::DueRead`].
+    pub(super) fn begin(&mut self, ctx: &Context) {
+        if std::mem::replace(&mut self.is_running, true) {
+            return;
+        }
+        self.sweep_uploads(ctx);
+        if !std::mem::replace(&mut self.results_swept, true) {
+            let (opener, jobs) = (ctx.args.opener.clone(), Arc::clone(&ctx.args.jobs));
+            tasks::spawn_blocking(move || {
+                opener.sweep_results(&jobs);
+                if opener.store.is_durable() {
+                    opener.count_documents(&jobs);
+                }
+            });
+        }
+        let now_ms = unix_ms();
+        let overdue = ctx.args.jobs.index(|index| index.overdue(now_ms, BATCH_MAX));
+        // A restarted dispatcher has no schedules cached, so it reads them even if they have not changed.
+        let changed = ctx.args.jobs.take_schedules_changed() || !std::mem::replace(&mut self.schedules_read, true);
+        let is_due = changed || self.schedule_due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        if overdue.is_empty() && !is_due {
+            return self.propose(ctx, DueRuns { next_due_ms: self.schedule_due_ms, ..DueRuns::default() });
+        }
+        let (store, dispatcher) = (Arc::clone(ctx.store()), ctx.myself.clone());
+        let (mut schedules, next_due_ms) = (Arc::clone(&self.schedules), self.schedule_due_ms);
+        let args = ctx.args.clone();
+        let read = move || {
+            if changed {
+                match store.schedules() {
+                    Ok(records) => {
+                        schedules = Arc::new(records.into_iter().filter_map(recurring).collect());
+                        args.jobs.set_schedule_figures(schedules.iter().map(Recurring::figures).collect());
+                    }
+                    Err(error) => tracing::error!(error = %error, "read the schedules"),
+                }
+            }
+            let runs = if is_due {
+                DueRuns::find(&schedules, &args, now_ms)
+            } else {
+                DueRuns { next_due_ms, ..DueRuns::default() }
+            };
+            let overdue = overdue.into_iter().map(|job| (job, deadline_ms(&store, job))).collect();
+            DueRead { overdue, schedules, runs }
+        };
+        tasks::spawn(async move {
+            match tasks::spawn_blocking(read).await {
+                // If the dispatcher has stopped, its successor finds the due work.
+                Ok(read) => drop(dispatcher.cast(DispatcherMessage::DueRead(read))),
+                // The read panicked. Stop the dispatcher, so that its supervisor restarts it.
+                Err(_) => dispatcher.kill(),
+            }
+        });
+    }
+
+    pub(super) fn resume(&mut self, ctx: &Context, read: DueRead) {
+        self.schedules = read.schedules;
+        self.propose(ctx, read.runs);
+    }
+
+    fn propose(&mut self, ctx: &Context, runs: DueRuns) {
+        let DueRuns { commands: schedule_commands, replaced, arriving, next_due_ms } = runs;
+        self.schedule_due_ms = next_due_ms;
+        let now_ms = unix_ms();
+        let kept_max = ctx.args.jobs_kept_max;
+        let due = ctx.args.jobs.index(|index| index.due(now_ms, BATCH_MAX));
+        let outdated = ctx.args.jobs.index(|index| index.outdated(now_ms, kept_max, BATCH_MAX));
+        let more = !schedule_commands.is_empty() || due.len() == BATCH_MAX || outdated.len() == BATCH_MAX;
+        let mut commands: Vec<Command> = due.iter().map(|&job| Command::Release { job }).collect();
+        commands.extend(outdated.iter().map(|&job| Command::Forget { job }));
+        commands.extend(schedule_commands);
+        if commands.is_empty() {
+            self.is_running = false;
+            return self.watch_clock(ctx);
+        }
+        let dispatcher = ctx.myself.clone();
+        ctx.store().propose(
+            commands,
+            Box::new(move |decided| {
+                // The index counts the submitted jobs now, so release their reservations.
+                drop(arriving);
+                if decided.as_ref().is_err_and(StoreError::is_leadership_change) {
+                    // Stop, or this dispatcher would wait forever for the outcome. Its successor finds the due work.
+                    dispatcher.kill();
+                }
+                if let Ok(outcomes) = decided {
+                    let refused = |outcome: &&CommandOutcome| {
+                        matches!(outcome, CommandOutcome::Unknown | CommandOutcome::KeyReused(_))
+                    };
+                    let schedule_outcomes =
+                        outcomes.get(outcomes.len().saturating_sub(replaced.len())..).unwrap_or_default();
+                    if let Some(outcome) = schedule_outcomes.iter().find(refused) {
+                        tracing::warn!(outcome = ?outcome, "run of a schedule not submitted");
+                    }
+                    let accepted =
+                        schedule_outcomes.iter().map(|outcome| matches!(outcome, CommandOutcome::Accepted(_)));
+                    let ended = accepted.zip(replaced).filter(|(is_accepted, _)| *is_accepted);
+                    // If the dispatcher has stopped, the replaced runs are not cancelled and run to completion.
+                    let _ = dispatcher.cast(DispatcherMessage::Cancel(ended.flat_map(|(_, jobs)| jobs).collect()));
+                    // If the dispatcher has stopped, its successor finds the due work.
+                    let _ = dispatcher.cast(DispatcherMessage::HousekeepingDone { forgotten: outdated, more });
+                }
+            }),
+        );
+    }
+
+    /// Removes uploads that no job reads, once in [`SWEEP_PERIOD`]. A new upload may still wait for its job.
+    fn sweep_uploads(&mut self, ctx: &Context) {
+        if self.swept_at.is_some_and(|at| at.elapsed() < SWEEP_PERIOD) {
+            return;
+        }
+        self.swept_at = Some(Instant::now());
+        let Some(uploads) = ctx.args.opener.uploads.clone() else { return };
+        let (jobs, store) = (Arc::clone(&ctx.args.jobs), Arc::clone(ctx.store()));
+        tasks::spawn_blocking(move || {
+            let specs: Result<Vec<_>, _> = store
+                .schedules()
+                .map_err(store_error)
+                .and_then(|records| records.iter().map(|(_, record)| spec_of(record)).collect());
+            match specs.map(|specs| ScheduledUploads::from_schedules(&specs)) {
+                Ok(scheduled) => uploads.sweep(UPLOAD_KEPT_MIN, |digest, owner| {
+                    scheduled.reads(digest, owner) || jobs.index(|index| index.uses_upload(digest, owner))
+                }),
+                Err(error) => tracing::error!(error = %error, "read the schedules; unused uploads stay"),
+            }
+        });
+    }
+
+    pub(super) fn done(&mut self, ctx: &Context, forgotten: Vec<JobId>) {
+        self.is_running = false;
+        if !forgotten.is_empty() {
+            let opener = ctx.args.opener.clone();
+            tasks::spawn_blocking(move || forgotten.into_iter().for_each(|job| opener.remove_results(job)));
+        }
+    }
+
+    /// Sets the timer for the next due job or schedule.
+    pub(super) fn watch_clock(&mut self, ctx: &Context) {
+        let now_ms = unix_ms();
+        let due_ms = ctx.args.jobs.index(|index| index.next_due_ms());
+        let due_ms = due_ms.into_iter().chain(self.schedule_due_ms).min();
+        let wait = due_ms.map_or(PERIOD_MAX, |at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms).max(1)));
+        if let Some(timer) = self.timer.take() {
+            timer.abort();
+        }
+        let timer = ctx.myself.send_after(wait.min(PERIOD_MAX), || DispatcherMessage::Tick);
+        self.timer = Some(timer.abort_handle());
+    }
+}
+
+fn recurring((id, record): (ScheduleId, ScheduleRecord)) -> Option<Recurring> {
+    let spec = spec_of(&record).map_err(|error| error.message);
+    let pattern = spec.and_then(|spec| match CronPattern::parse(&spec.cron, &spec.time_zone) {
+        Ok(pattern) => Ok((spec, pattern)),
+        Err(error) => Err(error.to_string()),
+    });
+    match pattern {
+        Ok((spec, pattern)) => Some(Recurring { id, record, spec, pattern }),
+        Err(error) => {
+            tracing::error!(schedule_id = %id, error, "schedule can't be followed");
+            None
+        }
+    }
+}
+
+/// Builds the submission of a run, under its namespace's current rules and quotas. The run waits for `after` to end.
+fn run(
+    args: &DispatcherArgs,
+    schedule: &Recurring,
+    due_ms: u64,
+    after: Option<JobId>,
+) -> Result<(Command, RunReservation), ServiceError> {
+    let (mut spec, opener) = (schedule.spec.job.clone(), &args.opener);
+    spec.queue.after = opener.unfinished_runs_of(&schedule.spec.after, &args.jobs)?;
+    spec.queue.after.extend(after.map(|job| Dependency { job, on: DependencyEnd::Any }));
+    let one = [(spec.queue.namespace.clone(), 1)].into();
+    let reservation = args.jobs.reserve_capacity(&opener.admission.get(), Opener::Cluster, one)?;
+    let memory = opener.charge_functions(&spec)?;
+    // A scheduled run has no client request, so it starts a new trace.
+    let mut span = TraceSpan::begin("submit scheduled job", SpanKind::Internal, None);
+    span.set_number("quipu.schedule.id", schedule.id.0);
+    let traceparent = span.context().map(|context| context.to_string());
+    let request = SubmitRequest { spec, traceparent, idempotency_key: None, token: None };
+    let (command, _) =
+        opener.submission(request, JobOrigin::Schedule { schedule: schedule.id, due_ms: Some(due_ms) })?;
+    Ok((command, (reservation, memory)))
+}

@@ -1,0 +1,353 @@
+//! A dataset's directory, local or in an object store. Everything here blocks.
+//!
+//! A run stages its files under names that no reader selects. A compare-and-swap of the manifest commits it. The removal of
+//! replaced files and the publication of new ones follow, and any process can complete them.
+
+mod abort;
+mod committed;
+pub(crate) mod layout;
+mod listing;
+mod manifest;
+mod publish;
+
+pub(crate) use abort::marked_runs;
+pub use committed::DatasetVersion;
+pub(crate) use committed::{CommittedFiles, WrittenTypes};
+pub(crate) use listing::{Selection, StoredFile};
+pub(crate) use manifest::{DatasetRun, Manifest};
+
+use crate::error::DatasetError;
+use crate::storage::SharedStorage;
+use layout::{LOCK, MANIFEST, PRIVATE_DIR, abort_marker, absolute, is_run_path, private_path};
+use quipu_node::config::LimitsConfig;
+use quipu_node::files::{SharedDirs, SharedFileError, revalidate};
+use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
+use quipu_spec::dataset::{DatasetSink, run_id};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use uuid::Uuid;
+
+/// The maximum size of a manifest, which is enough for a million files.
+const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+/// The maximum size of a manifest on a worker, which reads its tenants' manifests and has less memory for them.
+const WORKER_MANIFEST_BYTES_MAX: u64 = 16 << 20;
+/// The most attempts to replace the manifest against concurrent runs. With their pauses they take about 45 s.
+pub(crate) const COMMIT_TRIES_MAX: u32 = 100;
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The maximum number of attempts to read a manifest that another machine may replace meanwhile, which NFS reports as a
+/// stale handle.
+const READ_TRIES_MAX: usize = 5;
+
+/// A manifest as it was read, or the default manifest if none exists.
+#[derive(Default)]
+pub(crate) struct SeenManifest {
+    pub(crate) manifest: Manifest,
+    /// The object's version, if the manifest exists in an object store.
+    version: Option<ObjectVersion>,
+}
+
+pub(crate) fn new_run_id() -> String {
+    run_id(jiff::Timestamp::now().as_millisecond().unsigned_abs(), Uuid::new_v4().as_u128())
+}
+
+/// Sleeps before another attempt: exponentially longer with each failed one, and with jitter.
+pub(crate) fn back_off(failed: u32) {
+    if failed > 0 {
+        let longest = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(failed)).min(BACKOFF_MAX);
+        std::thread::sleep(longest * u32::from(Uuid::new_v4().as_bytes()[0]) / 255);
+    }
+}
+
+/// A local directory or object store prefix that holds a dataset. Its methods block.
+#[derive(Clone)]
+pub struct DatasetDir {
+    /// A path or URL with a trailing slash, or empty.
+    pub root: String,
+    pub(crate) stores: Arc<ObjectStores>,
+    /// The directories to which local paths are confined.
+    pub(crate) dirs: SharedDirs,
+    /// Whether the manifest in an object store is written without a condition.
+    pub(crate) is_unconditional: bool,
+    /// Whether the dataset is an input, whose path may have symbolic links that stay within the shared directories.
+    pub(crate) is_input: bool,
+}
+
+impl DatasetDir {
+    /// Refers to the dataset at a path or URL.
+    ///
+    /// # Errors
+    /// If `location` is empty.
+    pub fn new(location: &str, limits: &LimitsConfig) -> Result<Self, DatasetError> {
+        if location.is_empty() {
+            return Err(DatasetError::options("the name of the directory is empty"));
+        }
+        let root = format!("{}/", location.trim_end_matches('/'));
+        Ok(Self::for_user(&root, &Arc::new(ObjectStores::for_user(limits))))
+    }
+
+    pub(crate) fn for_user(root: &str, stores: &Arc<ObjectStores>) -> Self {
+        Self {
+            root: root.to_owned(),
+            stores: Arc::clone(stores),
+            dirs: SharedDirs::Any,
+            is_unconditional: false,
+            is_input: false,
+        }
+    }
+
+    /// Refers to a dataset that is read within `storage`.
+    pub(crate) fn for_reader(root: &str, storage: &SharedStorage) -> Self {
+        Self { dirs: storage.folders.clone(), is_input: true, ..Self::for_user(root, &storage.stores) }
+    }
+
+    /// Refers to the dataset of a job, if this worker may write to its URL. Local paths are checked at each access.
+    pub(crate) fn for_worker(sink: &DatasetSink, storage: &SharedStorage) -> Result<Self, DatasetError> {
+        if is_url(&sink.folder) {
+            let allowed = storage.stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
+            allowed.map_err(|error| DatasetError::object(&sink.folder, error))?;
+        }
+        Ok(Self { dirs: storage.output_folders.clone(), ..Self::for_user(&sink.folder, &storage.stores) })
+    }
+
+    /// Returns whether a run was ever committed here.
+    pub fn has_manifest(&self) -> Result<bool, DatasetError> {
+        Ok(self.manifest()?.manifest.has_dataset())
+    }
+
+    /// Returns whether this process is a node that acts for a tenant.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.dirs != SharedDirs::Any
+    }
+
+    pub(crate) fn at(&self, path: &str) -> String {
+        format!("{}{path}", self.root)
+    }
+
+    fn local_path(&self, path: &str) -> io::Result<PathBuf> {
+        std::path::absolute(Path::new(".").join(self.at(path)))
+    }
+
+    /// Runs an operation on the absolute path of a local file.
+    fn on_disk<T>(
+        &self,
+        path: &str,
+        operation: impl FnOnce(&SharedDirs, &Path) -> Result<T, SharedFileError>,
+    ) -> io::Result<T> {
+        Ok(operation(&self.dirs, &self.local_path(path)?)?)
+    }
+
+    /// Creates the local `_quipu/`, and returns its device.
+    fn prepare_private_directory(&self) -> Result<u64, DatasetError> {
+        let device = self.on_disk(MANIFEST, |dirs, path| dirs.prepare_directory_of(path));
+        device.map_err(|error| DatasetError::write(&self.at(PRIVATE_DIR), error))
+    }
+
+    /// Writes a file of a run, which appears complete or not at all.
+    pub(crate) fn put(&self, path: &str, bytes: &[u8], run: &str) -> Result<(), DatasetError> {
+        let whole = self.at(path);
+        let written = if is_url(&whole) {
+            self.stores.put(&whole, bytes)
+        } else {
+            let temporary = self.local_path(&private_path(run, &format!("{}.tmp", Uuid::new_v4())));
+            temporary.and_then(|temporary| self.on_disk(path, |dirs, path| dirs.write(path, &temporary, bytes)))
+        };
+        written.map_err(|error| DatasetError::write(&whole, error))
+    }
+
+    /// Creates an empty file.
+    pub(crate) fn mark(&self, path: &str) -> Result<(), DatasetError> {
+        if is_url(&self.root) {
+            return self.put(path, &[], "");
+        }
+        let marker = self.on_disk(path, |dirs, path| dirs.open_lock(path));
+        marker.map(drop).map_err(|error| DatasetError::write(&self.at(path), error))
+    }
+
+    /// Returns whether a run has an abort marker.
+    pub(crate) fn is_marked_aborted(&self, run: &str) -> Result<bool, DatasetError> {
+        let marker = abort_marker(run);
+        let whole = self.at(&marker);
+        if !is_url(&whole) {
+            return Ok(self.read_local(&marker).map_err(|error| DatasetError::read(&whole, error))?.is_some());
+        }
+        match self.stores.head(&whole) {
+            Err(ObjectError::NotFound) => Ok(false),
+            found => found.map(|_| true).map_err(|error| DatasetError::object(&whole, error)),
+        }
+    }
+
+    /// Removes a file by its path relative to `root`. Ignores a missing file, and paths that no run would write, because a
+    /// manifest is untrusted.
+    pub fn remove(&self, path: &str) -> Result<(), DatasetError> {
+        let whole = self.at(path);
+        if !is_run_path(path) {
+            return Ok(());
+        }
+        if is_url(&whole) {
+            return self.stores.delete(&whole).map_err(|error| DatasetError::object(&whole, error));
+        }
+        match self.on_disk(path, |dirs, path| dirs.remove(path)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DatasetError::write(&whole, error)),
+            _ => Ok(()),
+        }
+    }
+
+    fn manifest_bytes_max(&self) -> u64 {
+        if self.is_confined() { WORKER_MANIFEST_BYTES_MAX } else { MANIFEST_BYTES_MAX }
+    }
+
+    fn check_manifest_size(&self, bytes: &[u8]) -> Result<(), DatasetError> {
+        if !self.is_confined() || bytes.len() as u64 <= WORKER_MANIFEST_BYTES_MAX {
+            return Ok(());
+        }
+        Err(DatasetError::InvalidData {
+            message: format!("{} is over a worker's limit of {WORKER_MANIFEST_BYTES_MAX} bytes", self.at(MANIFEST)),
+            hint: Some("write fewer files, or begin another dataset"),
+        })
+    }
+
+    /// Reads the current version of a small local file, bypassing the caches of a network file system.
+    fn read_local(&self, path: &str) -> io::Result<Option<Vec<u8>>> {
+        let path = self.local_path(path)?;
+        self.dirs.dir_of(&path)?;
+        let read = || {
+            revalidate(&path);
+            if !self.is_confined() {
+                return fs::read(&path);
+            }
+            let mut bytes = Vec::new();
+            let file = if self.is_input { self.dirs.open(None, &path) } else { self.dirs.open_output(&path) };
+            file?.take(WORKER_MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+            Ok(bytes)
+        };
+        let is_stale = |error: &io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
+        let mut tries = std::iter::repeat_with(read).take(READ_TRIES_MAX - 1);
+        match tries.find(|bytes| !bytes.as_ref().is_err_and(is_stale)).unwrap_or_else(read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => bytes.map(Some),
+        }
+    }
+
+    /// Opens a file of a run by its path relative to `root`. Returns `None` if it cannot be read, and for paths that no
+    /// run would write, because a manifest is untrusted.
+    pub(crate) fn open_run_file(&self, path: &str) -> Option<Box<dyn Read>> {
+        if !is_run_path(path) {
+            return None;
+        }
+        if is_url(&self.root) {
+            return Some(Box::new(self.stores.download(&self.at(path)).ok()?));
+        }
+        let path = self.local_path(path).ok()?;
+        let file = if self.is_confined() { self.dirs.open_output(&path).ok()? } else { File::open(&path).ok()? };
+        Some(Box::new(file))
+    }
+
+    /// Locks a local manifest. Returns `None` if a worker has to try again: it never blocks, because a tenant could hold the
+    /// lock for ever.
+    fn lock(&self) -> Result<Option<File>, DatasetError> {
+        let failure = |error| DatasetError::write(&self.at(LOCK), error);
+        let lock = self.on_disk(LOCK, |dirs, path| dirs.open_lock(path)).map_err(failure)?;
+        match if self.is_confined() { lock.try_lock() } else { lock.lock().map_err(TryLockError::Error) } {
+            Ok(()) => Ok(Some(lock)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(failure(error)),
+        }
+    }
+
+    pub(crate) fn manifest(&self) -> Result<SeenManifest, DatasetError> {
+        let whole = self.at(MANIFEST);
+        let (bytes, version) = if is_url(&whole) {
+            match self.stores.get(&whole, self.manifest_bytes_max()) {
+                Ok((bytes, version)) => (bytes, Some(version)),
+                Err(ObjectError::NotFound) => return Ok(SeenManifest::default()),
+                Err(error) => return Err(DatasetError::object(&whole, error)),
+            }
+        } else {
+            match self.read_local(MANIFEST).map_err(|error| DatasetError::read(&whole, error))? {
+                Some(bytes) => (bytes, None),
+                None => return Ok(SeenManifest::default()),
+            }
+        };
+        self.check_manifest_size(&bytes)?;
+        let damaged = |error| DatasetError::InvalidData {
+            message: format!("{whole} is not a manifest: {error}"),
+            hint: Some("restore it from a backup, or write the dataset again in an empty directory"),
+        };
+        Ok(SeenManifest { manifest: serde_json::from_slice(&bytes).map_err(damaged)?, version })
+    }
+
+    /// Replaces the manifest for a run, if it still equals `seen`. Returns whether it did.
+    pub(crate) fn replace_manifest(
+        &self,
+        seen: &SeenManifest,
+        new: &Manifest,
+        run: &str,
+    ) -> Result<bool, DatasetError> {
+        let whole = self.at(MANIFEST);
+        let bytes = serde_json::to_vec_pretty(new).map_err(|error| DatasetError::write(&whole, error.into()))?;
+        self.check_manifest_size(&bytes)?;
+        if is_url(&whole) && self.is_unconditional {
+            return self.put(MANIFEST, &bytes, run).map(|()| true);
+        }
+        if is_url(&whole) {
+            return match self.stores.put_if(&whole, bytes, seen.version.clone()) {
+                Err(ObjectError::Changed) => Ok(false),
+                written => written.map(|()| true).map_err(|error| DatasetError::object(&whole, error)),
+            };
+        }
+        let Some(_lock) = self.lock()? else { return Ok(false) };
+        if self.manifest()?.manifest != seen.manifest {
+            return Ok(false);
+        }
+        if self.is_marked_aborted(run)? {
+            return Err(self.aborted(run));
+        }
+        self.put(MANIFEST, &bytes, run).map(|()| true)
+    }
+
+    /// Returns the error of a run that was aborted.
+    pub(crate) fn aborted(&self, run: &str) -> DatasetError {
+        DatasetError::InvalidData {
+            message: format!("the run {run} in {} was aborted", self.root),
+            hint: Some("nothing was committed; its job has ended, or `quipu dataset clean` took it for abandoned"),
+        }
+    }
+
+    /// Refuses a store without working conditional writes, in which two runs could both appear to commit.
+    pub(crate) fn probe(&self, run: &str) -> Result<(), DatasetError> {
+        let keeps = || self.stores.keeps_conditions(&self.at(&private_path(run, &format!("probe-{}", Uuid::new_v4()))));
+        let needs_conditions = is_url(&self.root) && !self.is_unconditional;
+        if !needs_conditions || keeps().map_err(|error| DatasetError::object(&self.root, error))? {
+            return Ok(());
+        }
+        Err(DatasetError::InvalidData {
+            message: format!("the object storage of {} rejects or ignores conditional writes", self.root),
+            hint: Some("one of two concurrent runs could be lost; if there is only one, give --unsafe-commit"),
+        })
+    }
+
+    /// Returns the directories above this one in which this process may look for a dataset, innermost first, each with the
+    /// path from there to here.
+    pub(crate) fn ancestors(&self) -> Vec<(Self, String)> {
+        let mut root = absolute(&self.root);
+        if !is_url(&root) && !self.is_confined() {
+            let path = Path::new(&root);
+            let real = path.ancestors().find_map(|up| Some(up.canonicalize().ok()?.join(path.strip_prefix(up).ok()?)));
+            root = real.map_or(root.clone(), |real| absolute(&format!("{}/", real.display())));
+        }
+        let is_allowed = |above: &&str| {
+            if is_url(&root) {
+                self.stores.outputs.check(above, "").is_ok()
+            } else {
+                self.dirs.dir_of(Path::new(above)).is_ok()
+            }
+        };
+        let above = root.trim_end_matches('/').rmatch_indices('/').map(|(slash, _)| &root[..=slash]);
+        let dir = |above: &str| (Self { root: above.to_owned(), ..self.clone() }, root[above.len()..].to_owned());
+        above.take_while(is_allowed).map(dir).collect()
+    }
+}

@@ -1,0 +1,148 @@
+//! Manifest lookups for readers: which files are committed, in which version, and with which types.
+
+use super::layout::{absolute, dataset_dirs};
+use super::{DatasetDir, Manifest};
+use crate::error::DatasetError;
+use crate::storage::SharedStorage;
+use quipu_node::files::SharedDirs;
+use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
+use quipu_spec::dataset::{DatasetRead, run_of};
+use quipu_spec::job::ColumnType;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The state in which a reader has found a dataset.
+#[derive(Clone, Debug)]
+pub struct DatasetVersion {
+    root: String,
+    /// The run that was committed last.
+    last_run: String,
+    pub(crate) read_at: Instant,
+}
+
+impl DatasetVersion {
+    /// Returns whether this is the dataset at a path or URL, however that is spelled.
+    pub(crate) fn is_of(&self, root: &str, dirs: &SharedDirs) -> bool {
+        if is_url(root) {
+            return ObjectUrl::parse(root).is_ok_and(|url| ObjectUrl::parse(&self.root).is_ok_and(|own| own == url));
+        }
+        let identity =
+            |root: &str| dirs.metadata(root.as_ref()).ok().map(|directory| (directory.dev(), directory.ino()));
+        identity(root).is_some_and(|other| identity(&self.root) == Some(other))
+    }
+
+    /// Returns the oldest of `versions` that is of the dataset at `root`, as the `output_read` of a job that overwrites it.
+    pub fn oldest_read<'v>(
+        versions: impl Iterator<Item = &'v Self>,
+        root: &str,
+        dirs: &SharedDirs,
+    ) -> Option<DatasetRead> {
+        let own = versions.filter(|version| version.is_of(root, dirs));
+        own.min_by_key(|version| version.read_at).map(Self::as_read)
+    }
+
+    pub(crate) fn as_read(&self) -> DatasetRead {
+        DatasetRead { runs: [self.last_run.clone()].into(), partitions: BTreeSet::new() }
+    }
+}
+
+/// The types with which runs wrote their columns.
+#[derive(Default)]
+pub(crate) struct WrittenTypes {
+    by_run: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl WrittenTypes {
+    /// Returns the type of a column of a file, if the file's run has recorded it.
+    pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
+        ColumnType::named(self.by_run.get(run_of(path)?)?.get(column)?)
+    }
+}
+
+struct KnownDataset {
+    manifest: Manifest,
+    paths: BTreeSet<String>,
+    read_at: Instant,
+}
+
+/// Looks up whether files are committed. It reads each manifest once, so its answers are of one version of each dataset.
+pub(crate) struct CommittedFiles {
+    storage: SharedStorage,
+    by_dir: HashMap<String, Option<KnownDataset>>,
+    /// The datasets in which files were found.
+    used: HashSet<String>,
+}
+
+impl CommittedFiles {
+    pub(crate) fn new(stores: &Arc<ObjectStores>) -> Self {
+        let (inputs, outputs) = (SharedDirs::Any, SharedDirs::Any);
+        Self::within(&SharedStorage { folders: inputs, output_folders: outputs, stores: Arc::clone(stores) })
+    }
+
+    /// Creates a lookup that ignores datasets outside `storage`.
+    pub(crate) fn within(storage: &SharedStorage) -> Self {
+        Self { storage: storage.clone(), by_dir: HashMap::new(), used: HashSet::new() }
+    }
+
+    /// Returns the relative paths in the manifest of an absolute directory, or `None` without a dataset.
+    pub(crate) fn paths_in(&mut self, root: &str) -> Result<Option<&BTreeSet<String>>, DatasetError> {
+        if !self.by_dir.contains_key(root) {
+            if self.storage.is_confined() && self.storage.check_input(root).is_err() {
+                return Ok(None);
+            }
+            let manifest = DatasetDir::for_reader(root, &self.storage).manifest()?.manifest;
+            let known = manifest.has_dataset().then(|| KnownDataset {
+                paths: manifest.paths().map(Into::into).collect(),
+                manifest,
+                read_at: Instant::now(),
+            });
+            self.by_dir.insert(root.to_owned(), known);
+        }
+        Ok(self.by_dir[root].as_ref().map(|known| &known.paths))
+    }
+
+    /// Returns whether a manifest lists the file, or `None` without a dataset.
+    pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
+        let (path, mut found) = (absolute(path), None);
+        for root in dataset_dirs(&path).into_iter().rev() {
+            found = self.paths_in(root)?.map(|paths| paths.contains(&path[root.len()..])).or(found);
+            if found == Some(true) {
+                if !self.used.contains(root) {
+                    self.used.insert(root.to_owned());
+                }
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn has_any(&mut self, paths: impl Iterator<Item = String>) -> Result<bool, DatasetError> {
+        for path in paths {
+            if self.has(&path)? == Some(true) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn used(&self) -> impl Iterator<Item = (&String, &KnownDataset)> {
+        self.used.iter().filter_map(|root| Some((root, self.by_dir.get(root)?.as_ref()?)))
+    }
+
+    /// Returns the versions of the datasets in which [`Self::has`] has found files.
+    pub(crate) fn versions(&self) -> Vec<DatasetVersion> {
+        let version = |(root, known): (&String, &KnownDataset)| {
+            let last_run = known.manifest.runs.last()?.id.clone();
+            Some(DatasetVersion { root: root.clone(), last_run, read_at: known.read_at })
+        };
+        self.used().filter_map(version).collect()
+    }
+
+    /// Returns the column types of the datasets in which [`Self::has`] has found files.
+    pub(crate) fn types(&self) -> WrittenTypes {
+        let runs = self.used().flat_map(|(_, known)| &known.manifest.runs);
+        WrittenTypes { by_run: runs.map(|run| (run.id.clone(), run.columns.clone())).collect() }
+    }
+}

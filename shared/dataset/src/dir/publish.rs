@@ -1,0 +1,198 @@
+//! Makes the files of a directory agree with its manifest: removes replaced files, and publishes committed ones.
+//!
+//! Any process may do so at any time, also with an outdated manifest, because two facts never revert: a run has ended, and a
+//! file of an ended run is not listed.
+
+use super::layout::{abort_marker, is_final_path, is_run_path, staged_path};
+use super::{DatasetDir, Manifest, Selection, StoredFile};
+use crate::error::DatasetError;
+use quipu_calc::run_ids::identity_of;
+use quipu_calc::table::dataset::in_parallel;
+use quipu_node::objects::{ListScope, ObjectError, is_url};
+use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::io;
+
+/// The number of concurrent copies in an object store.
+const REQUESTS_AT_ONCE: usize = 32;
+/// The number of concurrent copies that hold their file in memory.
+const UPLOADS_AT_ONCE: usize = 4;
+
+/// The files that could not be published or removed, by their relative paths.
+pub(crate) type FileFailures = Vec<(String, DatasetError)>;
+
+/// Decides which files are left over.
+pub(super) struct Leftovers<'m> {
+    /// The runs that the manifest knows.
+    recorded: HashSet<&'m str>,
+    /// The identities of the committed runs, whose repeats count as recorded.
+    identities: HashSet<&'m str>,
+    /// Aborted runs that the manifest does not know yet.
+    fenced: &'m [String],
+    /// The listed files under their final and their staged paths.
+    kept: HashSet<String>,
+}
+
+impl<'m> Leftovers<'m> {
+    pub(super) fn new(manifest: &'m Manifest, fenced: &'m [String]) -> Self {
+        let kept = manifest.paths().flat_map(|path| [path.to_owned(), staged_path(path)]).collect();
+        Self { recorded: manifest.ended_runs(), identities: manifest.identities(), fenced, kept }
+    }
+
+    pub(super) fn is_recorded(&self, run: &str) -> bool {
+        self.recorded.contains(run) || self.identities.contains(identity_of(run))
+    }
+
+    pub(super) fn contains(&self, path: &str) -> bool {
+        let Some(run) = run_of(path) else { return false };
+        if self.kept.contains(path) {
+            return false;
+        }
+        self.is_recorded(run) || (self.fenced.iter().any(|id| id == run) && path != abort_marker(run))
+    }
+
+    fn among<'f>(&self, files: &'f [StoredFile]) -> Vec<&'f str> {
+        files.iter().map(|file| file.path.as_str()).filter(|path| self.contains(path)).collect()
+    }
+}
+
+impl DatasetDir {
+    /// Completes all commits and aborts so far. `fenced` are further runs that can never be committed. `replaced` are paths that
+    /// an earlier manifest had; they may be behind a symbolic link, which listings do not follow.
+    pub(crate) fn reconcile(&self, fenced: &[String], replaced: &[&str]) -> Result<FileFailures, DatasetError> {
+        let manifest = self.manifest()?.manifest;
+        let leftovers = Leftovers::new(&manifest, fenced);
+        // Staged files go first, so that a slow publisher of a replaced run finds none after the second listing.
+        let private = self.list(Selection::Private)?;
+        let mut failures = self.remove_all(&leftovers.among(&private));
+        let published = self.list_data(Selection::Published, &manifest.partition_by)?;
+        // Old rows disappear before new ones appear, so other readers never see both.
+        let mut old = BTreeSet::from_iter(leftovers.among(&published));
+        old.extend(replaced.iter().copied().filter(|path| !leftovers.kept.contains(*path)));
+        failures.extend(self.remove_all(&Vec::from_iter(old)));
+
+        let staged: HashSet<&str> = private.iter().map(|file| file.path.as_str()).collect();
+        let sizes: HashMap<&str, u64> = published.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
+        let is_staged = |file: &&DatasetFile| staged.contains(staged_path(&file.path).as_str());
+        let waiting = manifest.files().filter(is_staged).filter(|file| is_final_path(&file.path));
+        let (done, pending): (Vec<_>, Vec<_>) = waiting.partition(|file| sizes.get(&*file.path) == Some(&file.bytes));
+        // A late attempt has staged these again. Replacing the published files would fail the jobs that read them.
+        let copies: Vec<String> = done.iter().map(|file| staged_path(&file.path)).collect();
+        failures.extend(self.remove_all(&Vec::from_iter(copies.iter().map(String::as_str))));
+        failures.extend(self.publish_all(&pending)?);
+
+        // An overwrite may have missed these files: a copy can end after its source is removed, and a late
+        // attempt can stage a file again.
+        if !pending.is_empty() {
+            let latest = self.manifest()?.manifest;
+            let listed: HashSet<&str> = latest.paths().collect();
+            let paths = pending.iter().map(|file| file.path.as_str());
+            failures.extend(self.remove_all(&Vec::from_iter(paths.filter(|path| !listed.contains(path)))));
+        }
+        Ok(failures)
+    }
+
+    /// Creates the directories of files, so that nothing predictable can prevent their publication after the commit.
+    pub(crate) fn prepare_publication(&self, files: &[&DatasetFile]) -> Result<(), DatasetError> {
+        if is_url(&self.root) || files.is_empty() {
+            return Ok(());
+        }
+        let staging = self.prepare_private_directory()?;
+        for (directory, path) in one_per_directory(files) {
+            let device = self.on_disk(path, |dirs, path| dirs.prepare_directory_of(path));
+            let failure = |error| DatasetError::write(&self.at(directory), error);
+            if device.map_err(failure)? != staging {
+                return Err(failure(io::ErrorKind::CrossesDevices.into()));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove_all(&self, paths: &[&str]) -> FileFailures {
+        if !is_url(&self.root) {
+            return paths.iter().filter_map(|path| Some(((*path).to_owned(), self.remove(path).err()?))).collect();
+        }
+        // A manifest is untrusted.
+        let paths = Vec::from_iter(paths.iter().copied().filter(|path| is_run_path(path)));
+        let urls = Vec::from_iter(paths.iter().map(|path| self.at(path)));
+        let failed = self.stores.delete_all(&urls).into_iter();
+        failed.map(|(index, error)| (paths[index].to_owned(), DatasetError::object(&urls[index], error))).collect()
+    }
+
+    /// Gives staged files their final names. If one is gone, another process has published or replaced it.
+    fn publish_all(&self, files: &[&DatasetFile]) -> Result<FileFailures, DatasetError> {
+        if is_url(&self.root) { self.publish_objects(files) } else { Ok(self.publish_files(files)) }
+    }
+
+    fn publish_files(&self, files: &[&DatasetFile]) -> FileFailures {
+        let mut failures = FileFailures::new();
+        for DatasetFile { path, .. } in files {
+            let from = self.local_path(&staged_path(path));
+            let renamed = from.and_then(|from| self.on_disk(path, |dirs, to| dirs.rename(&from, to)));
+            if let Err(error) = renamed
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                failures.push((path.clone(), DatasetError::write(&self.at(path), error)));
+            }
+        }
+        for (directory, path) in one_per_directory(files) {
+            if let Err(error) = self.on_disk(path, |dirs, path| dirs.sync_directory_of(path)) {
+                failures.push((path.to_owned(), DatasetError::write(&self.at(directory), error)));
+            }
+        }
+        failures
+    }
+
+    /// Publishes files in an object store, with one request per file plus one listing and one batch of deletions.
+    fn publish_objects(&self, files: &[&DatasetFile]) -> Result<FileFailures, DatasetError> {
+        if files.is_empty() {
+            return Ok(FileFailures::new());
+        }
+        let urls = |file: &DatasetFile| (self.at(&staged_path(&file.path)), self.at(&file.path));
+        let mut copies = in_parallel(files, REQUESTS_AT_ONCE, |file| {
+            let (from, to) = urls(file);
+            self.stores.copy(&from, &to)
+        });
+        let stem = files.iter().map(|file| file.path.as_str()).reduce(common_prefix).unwrap_or_default().to_owned();
+        let published = self.list_within(Selection::Published, &ListScope { stem, is_shallow: false })?;
+        let sizes: HashMap<&str, u64> = published.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
+        let is_short = |index: &usize| sizes.get(files[*index].path.as_str()) != Some(&files[*index].bytes);
+        let short = Vec::from_iter((0..files.len()).filter(|index| copies[*index].is_ok()).filter(is_short));
+        let repeats = in_parallel(&short, UPLOADS_AT_ONCE, |index| {
+            let (from, to) = urls(files[*index]);
+            self.stores.copy_through_memory(&from, &to, files[*index].bytes)
+        });
+        short.into_iter().zip(repeats).for_each(|(index, repeat)| copies[index] = repeat);
+
+        let (mut copied, mut failures) = (Vec::new(), FileFailures::new());
+        for (DatasetFile { path, .. }, copy) in files.iter().zip(copies) {
+            match copy {
+                Ok(()) => copied.push(staged_path(path)),
+                Err(ObjectError::NotFound) => {}
+                Err(error) => failures.push((path.clone(), DatasetError::object(&self.at(path), error))),
+            }
+        }
+        // A user who may not delete can still append.
+        self.remove_all(&Vec::from_iter(copied.iter().map(String::as_str)));
+        Ok(failures)
+    }
+}
+
+fn one_per_directory<'f>(files: &[&'f DatasetFile]) -> BTreeMap<&'f str, &'f str> {
+    files.iter().map(|file| (directory_of(&file.path), file.path.as_str())).collect()
+}
+
+fn common_prefix<'a>(one: &'a str, other: &'a str) -> &'a str {
+    let common = one.chars().zip(other.chars()).take_while(|(left, right)| left == right);
+    &one[..common.map(|(left, _)| left.len_utf8()).sum::<usize>()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn common_prefix_ends_between_characters() {
+        assert_eq!(common_prefix("k=äö/a", "k=äü/a"), "k=ä");
+    }
+}
