@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn own_store_is_awaited_until_timeout() {
+    fn worker_waits_for_a_master_with_the_same_store_until_a_timeout() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         let stranger = (PeerId(1), master(2, 9));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn new_store_at_same_address_is_served() {
+    fn master_with_a_new_store_at_the_same_address_is_chosen_at_once() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         selector.serves(master(1, 1));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_leader_of_highest_term_is_served() {
+    fn only_the_leader_with_the_highest_term_is_chosen() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         let [follower, deposed, leader] = [(1, None), (2, Some(5)), (3, Some(6))]
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn sole_master_is_served_without_term() {
+    fn unreplicated_master_is_chosen_although_it_has_no_term() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         selector.serves(replicated_master(1, 1, Some(6)));

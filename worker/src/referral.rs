@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn unreachable_leader_closes_follower_links() {
+    async fn links_to_followers_are_closed_if_the_leader_is_unreachable() {
         let (balancer, leader) = (SocketAddr::from(([10, 0, 0, 9], 1)), SocketAddr::from(([10, 0, 0, 1], 1)));
         let (mut referral, mut dialed) = Referral::new(watch::channel(BTreeSet::from([balancer])).1);
         assert!((0..10).all(|_| referral.tick() == FollowerAction::Ask));

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn warnings_stop_when_worker_ends() {
+    async fn warnings_about_a_missing_master_stop_when_the_worker_exits() {
         let (worker, linked) = watch::channel(false);
         let warnings = tokio::spawn(warn_while_alone(SearchTarget::Links(Vec::new()), linked));
         drop(worker);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn reason_depends_on_known_members() {
+    fn diagnosis_of_a_missing_master_depends_on_the_known_members() {
         assert_eq!(reason_from_members(&[]), None);
         let mut members = vec![member("w1", Role::Worker), member("w2", Role::Worker)];
         assert!(reason_from_members(&members).unwrap().starts_with("2 nodes have answered, and none"));

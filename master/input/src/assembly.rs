@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_join_in_any_order() {
+    fn indexes_of_byte_ranges_can_arrive_in_any_order() {
         let mut assembly = IndexAssembly::new(&[130_000], None).unwrap();
         assembly.add(81_915..140_000, &output(&[(8_192, 13_000)])).unwrap();
         assembly.add(0..39_999, &output(&[(0, 4_000)])).unwrap();
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_numbered_through_all_files() {
+    fn rows_are_numbered_consecutively_across_files() {
         let mut assembly = IndexAssembly::new(&[50_000, 0, 80_000, 0], None).unwrap();
         let cut = 2 * FILE_BYTES_MIN + 10_000;
         assert_eq!(assembly.ranges(0..cut), [(0, 0..50_000), (1, 0..0), (2, 0..10_000)]);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_range_needs_sequential_pass() {
+    fn invalid_range_index_forces_sequential_indexing() {
         let wrong = [&[(11, 20)][..], &[(10, 19)], &[(10, 21)], &[]].map(output);
         for second in wrong.into_iter().chain([vec![0], vec![1, 0xff]]) {
             let mut assembly = IndexAssembly::new(&[200], None).unwrap();

@@ -57,7 +57,7 @@ mod tests {
     use futures_util::stream;
 
     #[tokio::test(start_paused = true)]
-    async fn batches_end_when_full_or_late() {
+    async fn batch_ends_when_it_is_full_or_times_out() {
         let chunks = [0, BATCH_BYTES - 1].into_iter().chain([1; 1 + BATCH_CHUNKS_MAX]).chain([7]);
         let mut body = stream::iter(chunks.map(|len| Ok(Bytes::from(vec![0; len])))).chain(stream::pending());
         for len in [BATCH_BYTES, BATCH_CHUNKS_MAX, 7] {
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn short_write_fails_batch() {
+    fn storing_a_batch_fails_on_a_short_write() {
         let batch = UploadBatch { chunks: vec!["ab".into(), "cd".into()], bytes: 4 };
         assert!(batch.store(&mut blake3::Hasher::new(), &mut &mut [0; 3][..]).is_err());
     }

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn footers_are_reread_only_after_change() {
+    fn file_footers_are_read_again_only_if_the_dataset_changed() {
         let (opened, progress, input) = index_objects(["1", "2"]);
         assert!(opened == 2 && progress.last && progress.rows > 0);
         assert_eq!(index_objects(["1", "2"]), (0, progress, input));

@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn early_reader_sees_upload_outcome() {
+    async fn job_reading_an_unfinished_upload_learns_whether_it_succeeded() {
         use futures_util::FutureExt;
         let dir = tempfile::tempdir().expect("a directory");
         let (uploads, namespace) = (open(dir.path(), 100), Namespace::default());
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn oversized_upload_leaves_no_trace() {
+    async fn oversized_upload_leaves_no_file_or_quota_charge() {
         let dir = tempfile::tempdir().expect("a directory");
         let uploads = open(dir.path(), 5);
         let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("too large");

@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn segments_follow_header_in_row_order() {
+    async fn shard_outputs_are_streamed_in_row_order_after_the_header() {
         let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h")));
         put(&log, 2, "cd");
         put(&log, 0, "ab");
@@ -608,7 +608,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn result_replaces_hidden_outputs() {
+    async fn reader_gets_the_final_result_instead_of_intermediate_outputs() {
         let log = Arc::new(ResultLog::in_memory(Bytes::new()).with_hidden_outputs());
         put(&log, 0, "ba");
         let reader = tokio::spawn({
@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn read_from_skips_offset_bytes() {
+    async fn reading_from_an_offset_skips_the_earlier_bytes() {
         for offset in 0..=5 {
             let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h")));
             put(&log, 0, "ab");
@@ -646,7 +646,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn deleted_output_reports_job_error() {
+    async fn reading_a_deleted_output_returns_the_error_of_its_job() {
         let dir = tempfile::tempdir().expect("a directory");
         let opened = quipu_master_store::Opened::on_disk(dir.path()).expect("opens");
         let disk = DiskResults {
@@ -676,7 +676,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn job_error_ends_stream() {
+    async fn result_stream_ends_with_the_error_of_a_failed_job() {
         let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         log.finish_error(ServiceError::new(Code::Panic, "y"));
         assert_eq!(collect(&log).await.expect_err("error").code, "panic");

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn light_payer_is_served_next() {
+    fn payer_with_least_usage_is_served_next() {
         for attackers in [1, 4, 32, 500] {
             let mut pool = Pool::new(attackers, |_| 4);
             // Serve each attacker once.
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn new_payers_do_not_overtake_light_payer() {
+    fn new_payers_do_not_overtake_a_payer_with_low_usage() {
         let mut pool = Pool::new(1, |_| 1);
         assert!(pool.queue.push(&BYSTANDER, 0).is_none());
         pool.serve_many(50);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_ignore_request_count() {
+    fn time_shares_are_independent_of_request_count() {
         let mut pool = Pool::new(4, |payer| [0, 1, 3, 50, 200][payer as usize]);
         pool.serve_many(4_000);
         for (payer, used) in &pool.used {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_payer_saves_bounded_credit() {
+    fn idle_payer_accumulates_only_bounded_credit() {
         let mut pool = Pool::new(2, |_| 1);
         let (payer, _) = pool.queue.take().expect("both payers have an item");
         pool.queue.give_back(&payer, SLICE, None);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn full_queue_evicts_from_largest_payer() {
+    fn full_queue_evicts_from_the_payer_with_most_items() {
         let mut queue = FairQueue::new(4);
         (0..4).for_each(|number| assert_eq!(queue.push(&"many", number), None));
         assert_eq!(queue.push(&"many", 4), Some(4), "the largest payer loses its new item");

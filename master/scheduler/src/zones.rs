@@ -19,7 +19,7 @@ mod tests {
     use super::is_within;
 
     #[test]
-    fn zones_nest_by_whole_levels() {
+    fn zone_prefix_matches_only_whole_path_segments() {
         assert!(is_within("eu/a", "eu"));
         assert!(is_within("eu", "eu"));
         assert!(!is_within("eu", "eu/a"));

@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn single_pass_is_not_staged() {
+    fn job_with_a_single_pass_reports_no_stage_progress() {
         let mut figures = planned(0, false);
         figures.leased(ROWS, 0);
         assert_eq!(figures.progress(), None);
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn second_totals_pass_keeps_progress() {
+    fn second_pass_of_totals_does_not_reset_progress() {
         let mut figures = JobFigures::default();
         figures.plan_totals();
         figures.set_totals((1, 2), 10);
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn backlog_extrapolates_measured_stages() {
+    fn remaining_work_is_extrapolated_from_measured_stages() {
         let mut figures = planned(1, true);
         assert_eq!(figures.backlog().work_us, None);
         figures.completed(ARGUMENTS, &shard(JOB_ROWS / 2, 1_024), 0);
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_held_until_last_reader_ends() {
+    fn runs_are_held_until_the_last_stage_that_reads_them_ends() {
         let mut figures = planned(0, true);
         assert!(!figures.backlog().holds_runs);
         figures.leased(ROWS, 0);
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_shard_counts_bytes_not_rows() {
+    fn recomputed_shard_adds_to_the_byte_count_but_not_the_row_count() {
         let mut figures = planned(1, false);
         let bytes = RunBytes { written: 10, spilled: 4, ..RunBytes::default() };
         let all_rows = MeasuredShard { bytes, ..shard(JOB_ROWS, 1) };
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_worker_is_found_by_its_rate() {
+    fn slow_worker_is_detected_by_its_time_per_row() {
         let [one, other] = ["w1", "w2"].map(|name| NodeId::try_from(name.to_owned()).unwrap());
         let slow_worker = |other_rows: u64| {
             let mut figures = planned(0, false);
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn shard_times_take_bounded_memory() {
+    fn shard_duration_statistics_use_bounded_memory() {
         let mut figures = planned(0, false);
         for busy_ms in 1..=10_000 {
             figures.completed(ROWS, &shard(1, busy_ms), 0);

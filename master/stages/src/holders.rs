@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_first_answer_of_holder_is_relayed() {
+    fn only_the_first_answer_from_the_worker_holding_a_run_is_relayed() {
         let mut holders = two_workers();
         let Ok((HOLDER, ExchangeCommand::ReadRun { request, .. })) = ask(&mut holders, 3) else {
             panic!("not relayed")
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_of_lost_holder_are_missing() {
+    fn runs_on_a_disconnected_worker_are_reported_as_missing() {
         let mut holders = two_workers();
         ask(&mut holders, 3).unwrap();
         assert_eq!(
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn relay_requests_are_bounded() {
+    fn relayed_requests_are_limited_in_size_and_number() {
         let mut holders = two_workers();
         assert_eq!(ask(&mut holders, CHUNK_BYTES as u64 + 1), Err(RunAnswer::Refused));
         assert_eq!((0..100).flat_map(|_| ask(&mut holders, 3)).count(), FETCHES_PER_SLOT * (1 + SPARE_SLOTS as usize));

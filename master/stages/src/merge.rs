@@ -184,17 +184,17 @@ mod tests {
     }
 
     #[test]
-    fn small_runs_make_fewer_objects() {
+    fn small_runs_are_merged_into_fewer_files_for_object_storage() {
         assert!(ranges(true, SMALL_RUNS_BYTES_MAX, None) < ranges(false, SMALL_RUNS_BYTES_MAX, None));
     }
 
     #[test]
-    fn large_runs_keep_their_ranges() {
+    fn preferring_few_files_has_no_effect_on_large_runs() {
         assert_eq!(ranges(true, SMALL_RUNS_BYTES_MAX + 1, None), ranges(false, SMALL_RUNS_BYTES_MAX + 1, None));
     }
 
     #[test]
-    fn chosen_range_size_is_kept() {
+    fn explicit_range_size_overrides_the_preference_for_few_files() {
         assert_eq!(ranges(true, 1 << 20, Some(10_000)), ranges(false, 1 << 20, Some(10_000)));
     }
 }

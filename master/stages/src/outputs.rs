@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn unleased_commit_does_not_delay_end() {
+    fn cancelled_job_ends_at_once_if_its_commit_was_never_leased() {
         let mut outputs = DirectOutputs::default();
         outputs.begin_commit(JOB);
         effects(&mut outputs);
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_for_file_removal_times_out() {
+    fn cancelled_job_ends_after_a_timeout_if_file_removal_is_slow() {
         let mut outputs = DirectOutputs::default();
         outputs.leased(JOB);
         assert_eq!(cancel(&mut outputs, ABORT_WAIT_MS), [OutputEffect::StartAbort(JOB)]);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn job_without_output_state_is_in_doubt() {
+    fn commit_is_in_doubt_if_a_resumed_job_has_no_state_and_abort_fails() {
         let mut outputs = DirectOutputs::default();
         outputs.resume(JOB);
         assert_eq!(cancel(&mut outputs, 0), [OutputEffect::StartAbort(JOB)]);

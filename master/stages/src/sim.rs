@@ -516,7 +516,7 @@ fn faults_do_not_change_result() {
 }
 
 #[test]
-fn lowest_failing_range_is_reported() {
+fn error_of_the_lowest_failing_key_range_is_reported() {
     for seed in 0..40 {
         let error = SimCluster { failing_ranges: &[1, 3, 4], ..SimCluster::new(seed) }.run(3).unwrap_err();
         assert_eq!(error.message, "range 1", "seed {seed}");
@@ -530,7 +530,7 @@ fn job_fails_if_its_runs_are_always_lost() {
 }
 
 #[test]
-fn cancelled_job_is_aborted_after_any_faults() {
+fn cancelled_job_is_aborted_despite_injected_faults() {
     let ends = (0..60).map(|seed| SimCluster { cancelled_in: Some(Stage::Merge), ..SimCluster::new(seed) }.run(4));
     let errors = Vec::from_iter(ends.filter_map(Result::err));
     assert!(errors.iter().all(|error| *error == cancelled()), "{errors:?}");
@@ -538,7 +538,7 @@ fn cancelled_job_is_aborted_after_any_faults() {
 }
 
 #[test]
-fn cancel_racing_commit_reports_winner() {
+fn job_cancelled_during_its_commit_either_succeeds_or_is_cancelled() {
     let ends = (0..300).map(|seed| SimCluster { cancelled_in: Some(Stage::Commit), ..SimCluster::new(seed) }.run(4));
     let (succeeded, stopped): (Vec<_>, Vec<_>) = ends.partition(Result::is_ok);
     assert!(stopped.iter().all(|end| *end == Err(cancelled())));
@@ -569,7 +569,7 @@ fn rewrite(graph: &mut StageGraph, positions: &[u64]) -> Result<Vec<u64>, Servic
 }
 
 #[test]
-fn only_shards_of_lost_files_are_repeated() {
+fn only_the_shards_that_wrote_lost_files_are_run_again() {
     assert_eq!(rewrite(&mut committing(), &[16, 4, 20]), Ok(vec![0, 16]));
 }
 

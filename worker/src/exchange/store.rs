@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn read_spans_spilled_segments() {
+    fn one_read_can_cover_several_spilled_segments() {
         let (store, [own, _]) = store();
         let read = |offset, len| store.read(&own, JobId(1), RunPart { run: RUN, offset, len });
         assert_eq!(read(1, 7).unwrap(), b"1234567");

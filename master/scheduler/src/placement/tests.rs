@@ -20,7 +20,7 @@ fn candidate(worker: u64) -> Candidate<'static> {
 }
 
 #[test]
-fn least_loaded_breaks_ties_by_rate() {
+fn least_loaded_policy_breaks_ties_by_worker_speed() {
     let at = |worker, load_permille, rate| Candidate { load_permille, rate, ..candidate(worker) };
     let choose =
         |candidates: &[Candidate<'static>]| least_loaded::choose(candidates.iter().copied()).map(|worker| worker.0);
@@ -45,7 +45,7 @@ fn round_robin_ignores_load() {
 }
 
 #[test]
-fn weighted_gives_shards_in_proportion() {
+fn weighted_policy_places_shards_in_proportion_to_weight() {
     let weights = [1, 3, 6];
     let (mut passes, mut counts) = ([0_u64; 3], [0; 3]);
     for _ in 0..1_000 {
@@ -78,7 +78,7 @@ fn consistent_hash_is_stable_on_node_loss() {
 }
 
 #[test]
-fn consistent_hash_bounds_load() {
+fn consistent_hash_bounds_the_load_of_each_worker() {
     // As the shards of one formula are placed, idle slots fill first, and no worker exceeds the mean load by more than
     // a quarter.
     let slots = 3;
@@ -96,7 +96,7 @@ fn consistent_hash_bounds_load() {
 }
 
 #[test]
-fn zone_spread_ranks_regions_before_zones() {
+fn zone_spread_policy_balances_regions_before_zones() {
     let all = [(1, "eu/a"), (2, "eu/b"), (3, "us/a")].map(|(worker, zone)| Candidate { zone, ..candidate(worker) });
     let choose = |leased: [(&str, u64); 2]| zone_spread::choose(all.iter().copied(), &leased.into());
     assert_eq!(choose([("eu/a", 2), ("us/a", 1)]), Some(WorkerId(3)));
@@ -104,7 +104,7 @@ fn zone_spread_ranks_regions_before_zones() {
 }
 
 #[test]
-fn zone_spread_ranks_zones_before_load() {
+fn zone_spread_policy_balances_zones_before_worker_load() {
     let at = |worker, zone, load_permille| Candidate { zone, load_permille, ..candidate(worker) };
     let all = [at(1, "a", 0), at(2, "a", 0), at(3, "b", 900), at(4, "b", 500)];
     let choose = |leased: &[(&'static str, u64)]| {
@@ -116,7 +116,7 @@ fn zone_spread_ranks_zones_before_load() {
 }
 
 #[test]
-fn policies_are_deterministic() {
+fn placement_policies_are_deterministic() {
     let all: Vec<Candidate<'static>> = (1..=20)
         .map(|worker| Candidate {
             zone: ["a", "b", "c"][worker as usize % 3],

@@ -9,7 +9,7 @@ const JOB: JobId = JobId(1);
 const MEMORY_BYTES_MAX: u64 = 48 << 20;
 
 #[test]
-fn merge_goal_depends_on_run_status() {
+fn kind_of_compaction_depends_on_memory_and_disk_state() {
     let in_memory = RunStatus { can_compact: true, can_spill: true, ..RunStatus::default() };
     let with_files = RunStatus { has_files: true, ..in_memory };
     for (runs, goal) in [
@@ -29,7 +29,7 @@ fn merge_goal_depends_on_run_status() {
 }
 
 #[test]
-fn low_disk_lowers_checkpoint_threshold() {
+fn low_disk_space_lowers_the_checkpoint_threshold() {
     for (disk, stored_bytes) in [(DiskSpace::Ample, 200), (DiskSpace::Low, 125)] {
         let mut state = MergeState::default();
         assert!(!state.begin_checkpoint(JOB, stored_bytes, 100, disk));

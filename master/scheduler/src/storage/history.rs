@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_is_known_for_all_its_datasets() {
+    fn recorded_mount_is_recognized_for_other_datasets_on_it() {
         let history = history(&[("/out/a/", "/out/", "nfs")]);
         assert_eq!(history.standing("/out/b/", &mount("/out/", "nfs")), Standing::Known);
         assert_eq!(history.standing("/out/b/", &mount("/out/", "copy")), Standing::Replaced);
@@ -103,39 +103,39 @@ mod tests {
     }
 
     #[test]
-    fn sibling_dataset_does_not_hide_lost_mount() {
+    fn missing_mount_is_detected_despite_a_dataset_on_its_parent() {
         let history = history(&[("/srv/local/", "/", "disk"), ("/srv/out/a/", "/srv/out/", "nfs")]);
         assert_eq!(history.standing("/srv/out/b/", &mount("/", "disk")), Standing::Unmounted("/srv/out/".into()));
         assert_eq!(history.standing("/srv/b/", &mount("/", "disk")), Standing::Known);
     }
 
     #[test]
-    fn new_mount_is_suspect_only_over_dataset() {
+    fn new_mount_is_a_replacement_only_if_it_covers_a_known_dataset() {
         let history = history(&[("/srv/a/x/", "/", "disk")]);
         assert_eq!(history.standing("/srv/a/y/", &mount("/srv/a/", "tmpfs")), Standing::Replaced);
         assert_eq!(history.standing("/srv/b/y/", &mount("/srv/b/", "tmpfs")), Standing::Unknown);
     }
 
     #[test]
-    fn new_storage_replaces_old_record() {
+    fn new_mount_replaces_the_record_of_the_old_mount() {
         let history = history(&[("/out/a/", "/out/", "old"), ("/out/b/", "/out/", "new")]);
         assert_eq!(history.standing("/out/a/", &mount("/out/", "old")), Standing::Replaced);
     }
 
     #[test]
-    fn one_dataset_records_several_mounts() {
+    fn several_mounts_can_be_recorded_for_one_dataset() {
         let (mut history, mounts) = (history(&[]), [mount("/", "disk"), mount("/out/", "nfs")]);
         history.record("/out/a/", mounts.iter().collect());
         assert_eq!(mounts.map(|mount| history.standing("/out/b/", &mount)), [Standing::Known, Standing::Known]);
     }
 
     #[test]
-    fn repeated_job_records_nothing() {
+    fn recording_the_same_mount_again_changes_nothing() {
         assert_eq!(history(&[("/out/a/", "/out/", "nfs")]).record("/out/a/", vec![&mount("/out/", "nfs")]), None);
     }
 
     #[test]
-    fn many_datasets_do_not_evict_rare_mount() {
+    fn many_datasets_on_one_mount_do_not_evict_another_mount() {
         let mut history = history(&[("/rare/a/", "/rare/", "one")]);
         for number in 0..2 * USED_MAX {
             history.record(&format!("/out/{number}/"), vec![&mount("/out/", "other")]);

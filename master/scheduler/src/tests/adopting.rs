@@ -32,7 +32,7 @@ fn assert_ended(effects: &[Effect], held: HeldShard) {
 }
 
 #[test]
-fn adopted_rows_are_not_cut_again() {
+fn rows_of_an_adopted_attempt_are_not_leased_again() {
     let mut fixture = Fixture::new();
     fixture.step(SchedulerEvent::JobRecovered { job: JOB, plan: plan(100), done: done(&[(0, 20)], 9, None) });
     let effects = fixture.join_with(1, 4, 8, vec![held(3, 40, 30)]);
@@ -51,7 +51,7 @@ fn adopted_rows_are_not_cut_again() {
 }
 
 #[test]
-fn adoption_takes_credits_before_leases() {
+fn adopted_attempts_get_worker_credits_before_new_leases_do() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let effects = fixture.join_with(1, 1, 2, vec![held(1, 0, 10), held(2, 500, 10), held(3, 600, 10)]);
@@ -62,7 +62,7 @@ fn adoption_takes_credits_before_leases() {
 }
 
 #[test]
-fn unadoptable_shard_is_ended() {
+fn attempt_that_cannot_be_adopted_is_cancelled() {
     let stream = JobPlan { rows_known: 95, rows_final: false, ..plan(0) };
     let cases = [
         (plan(95), held(1, 0, 10), "done"),
@@ -92,14 +92,14 @@ fn unadoptable_shard_is_ended() {
 }
 
 #[test]
-fn partial_last_granule_is_adopted() {
+fn attempt_on_the_short_last_block_of_a_job_is_adopted() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(95));
     assert_eq!(adopted(&fixture.join_with(1, 1, 2, vec![held(1, 90, 5)])).len(), 1);
 }
 
 #[test]
-fn rows_of_open_shard_are_not_adopted() {
+fn attempt_that_overlaps_a_leased_shard_is_not_adopted() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let sent = leases(&fixture.join(2, 1, 2));
@@ -110,7 +110,7 @@ fn rows_of_open_shard_are_not_adopted() {
 }
 
 #[test]
-fn only_older_epochs_are_adopted() {
+fn only_attempts_from_older_epochs_are_adopted() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { rows_known: 0, rows_final: false, ..plan(0) });
     let held_in = |epoch| HeldShard { lease: Lease { epoch, ..held(1, 50, 10).lease }, ..held(1, 50, 10) };
@@ -137,7 +137,7 @@ fn adopted_attempt_is_retried_normally() {
 }
 
 #[test]
-fn adopted_shard_beyond_window_waits() {
+fn adopted_shard_is_not_retried_beyond_the_backpressure_window() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { up_to_row: 5, ..plan(1_000) });
     let effects = fixture.join_with(1, 2, 4, vec![held(1, 500, 10)]);
@@ -151,7 +151,7 @@ fn adopted_shard_beyond_window_waits() {
 }
 
 #[test]
-fn failing_row_cancels_adopted_shard_above() {
+fn failing_row_cancels_an_adopted_shard_of_later_rows() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { fail_fast: true, initial_rows: 10, ..plan(1_000) });
     let effects = fixture.join_with(1, 1, 2, vec![held(1, 500, 10)]);

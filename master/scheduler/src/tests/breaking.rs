@@ -50,7 +50,7 @@ fn fail_until_open(fixture: &mut Fixture, bad: u64) -> Vec<(u64, BreakerState, u
 }
 
 #[test]
-fn quarantined_worker_returns_after_probe() {
+fn quarantine_of_a_worker_ends_after_a_successful_probe() {
     let (mut fixture, _) = pair();
     assert_eq!(fail_until_open(&mut fixture, 1), [(1, BreakerState::Open, 5_000)]);
     let opened_at = fixture.now;
@@ -102,7 +102,7 @@ fn half_open_breaker_ignores_old_failures() {
 }
 
 #[test]
-fn failed_probe_doubles_open_time_up_to_cap() {
+fn failed_probe_doubles_the_breaker_timeout_up_to_a_limit() {
     let (mut fixture, _) = pair();
     fixture.core.context.config.settings.breaker_open_max_ms = 15_000;
     fixture.core.context.config.settings.lease_ttl_ms = 1_000_000;
@@ -115,7 +115,7 @@ fn failed_probe_doubles_open_time_up_to_cap() {
 }
 
 #[test]
-fn half_open_worker_gets_one_shard() {
+fn worker_with_a_half_open_breaker_gets_only_one_shard() {
     let (mut fixture, _) = pair();
     fixture.join(3, 4, 8);
     fail_until_open(&mut fixture, 3);
@@ -126,7 +126,7 @@ fn half_open_worker_gets_one_shard() {
 }
 
 #[test]
-fn poisoned_jobs_quarantine_no_worker() {
+fn jobs_that_fail_everywhere_do_not_open_any_breaker() {
     let mut fixture = Fixture::new();
     fixture.core.context.config.settings.breaker_failures = 2;
     let mut sent = leases(&fixture.join(1, 1, 2));
@@ -151,7 +151,7 @@ fn poisoned_jobs_quarantine_no_worker() {
 }
 
 #[test]
-fn only_failing_group_avoids_node() {
+fn node_is_avoided_only_by_the_group_that_failed_on_it() {
     let (mut fixture, mut bad) = pair();
     let next = |effects: &[Effect]| leases(effects).into_iter().find(|sent| sent.worker == WorkerId(1));
     for _ in 0..2 {
@@ -167,7 +167,7 @@ fn only_failing_group_avoids_node() {
 }
 
 #[test]
-fn spare_lease_avoids_failing_node() {
+fn lease_on_a_spare_credit_avoids_the_node_where_it_failed() {
     let mut fixture = Fixture::with(SchedulerConfig::default());
     fixture.core.context.config.settings.breaker_failures = 1;
     fixture.submit(JobPlan { initial_rows: 10, ..plan(10) });
@@ -181,7 +181,7 @@ fn spare_lease_avoids_failing_node() {
 }
 
 #[test]
-fn failed_shard_prefers_busy_other_worker() {
+fn failed_shard_is_retried_on_another_worker_even_if_it_is_busy() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
     let failed = leases(&fixture.join(1, 1, 1))[0];
@@ -191,7 +191,7 @@ fn failed_shard_prefers_busy_other_worker() {
 }
 
 #[test]
-fn breaker_survives_reconnect() {
+fn breaker_stays_open_when_its_worker_reconnects() {
     let (mut fixture, _) = pair();
     fail_until_open(&mut fixture, 1);
     fixture.lose(1);
@@ -236,7 +236,7 @@ fn lost_connection_counts_as_one_failure() {
 }
 
 #[test]
-fn quarantined_shard_avoids_failed_node() {
+fn quarantined_shard_avoids_the_node_where_it_failed() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(10) });
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -253,7 +253,7 @@ fn quarantined_shard_avoids_failed_node() {
 }
 
 #[test]
-fn retries_find_only_healthy_worker() {
+fn job_succeeds_by_retries_if_only_one_worker_is_healthy() {
     let mut fixture = Fixture::new();
     (1..=6).for_each(|worker| drop(fixture.join(worker, 1, 1)));
     let mut effects = fixture.submit(plan(600));

@@ -39,7 +39,7 @@ fn completion_costs_with(workers: u64, jobs: u64, shards: u64, groups: u64) -> (
 }
 
 #[test]
-fn step_cost_ignores_job_count() {
+fn cost_of_a_step_is_independent_of_the_number_of_jobs() {
     let few = completion_costs(10, 100, 1);
     for groups in [1, 10, 1_000] {
         let many = completion_costs(1_000, 100, groups);
@@ -51,14 +51,14 @@ fn step_cost_ignores_job_count() {
 }
 
 #[test]
-fn step_cost_ignores_worker_count() {
+fn cost_of_a_step_is_independent_of_the_number_of_workers() {
     let [few, many] = [100, 10_000].map(|workers| completion_costs_with(workers, 1, 5 * workers, 1).1);
     assert!(many <= few + few / 4, "{few} and then {many}");
 }
 
 /// A rate-limited group leaves the queue as a whole, not job by job.
 #[test]
-fn rate_limit_cost_ignores_job_count() {
+fn cost_of_rate_limiting_is_independent_of_the_number_of_jobs() {
     let costs = |jobs: u64| {
         let mut fixture = Fixture::new();
         let terms = GroupTerms { rows_per_s: Some(100), ..GroupTerms::default() };
@@ -76,7 +76,7 @@ fn rate_limit_cost_ignores_job_count() {
 }
 
 #[test]
-fn job_end_visits_only_its_workers() {
+fn ending_a_job_does_not_scan_all_workers() {
     let (most, _) = completion_costs(1_000, 1, 1_000);
     assert!(most < WORKERS, "{most}");
 }

@@ -24,7 +24,7 @@ fn shards_cover_all_rows_in_order() {
 }
 
 #[test]
-fn shards_grow_fourfold_up_to_target_time() {
+fn shard_size_grows_fourfold_until_the_target_duration() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -38,7 +38,7 @@ fn shards_grow_fourfold_up_to_target_time() {
 }
 
 #[test]
-fn time_factor_lengthens_shards() {
+fn time_factor_multiplies_the_target_shard_duration() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { time_factor: 8, ..plan(1_000_000) });
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -49,7 +49,7 @@ fn time_factor_lengthens_shards() {
 }
 
 #[test]
-fn tail_ignores_slots_of_draining_worker() {
+fn shard_size_is_independent_of_the_slots_of_draining_workers() {
     let mut fixture = Fixture::new();
     fixture.join(1, 500, 1_000);
     fixture.step(SchedulerEvent::WorkerDraining { worker: WorkerId(1), returned: vec![] });
@@ -58,7 +58,7 @@ fn tail_ignores_slots_of_draining_worker() {
 }
 
 #[test]
-fn partial_result_splits_its_shard() {
+fn rows_left_by_an_incomplete_result_become_a_new_shard() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -97,7 +97,7 @@ fn slower_worker_gets_smaller_shards() {
 }
 
 #[test]
-fn tail_shards_shrink_to_minimum_time() {
+fn last_shards_of_a_job_shrink_to_the_minimum_duration() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_200));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -120,7 +120,7 @@ fn tail_shards_shrink_to_minimum_time() {
 }
 
 #[test]
-fn only_short_job_ends_with_shorter_shards() {
+fn lower_minimum_shard_duration_applies_only_to_short_jobs() {
     // At 10 rows a millisecond, 20 ms are 200 rows.
     for (rows, short_job_shard_min_ms, expected) in [(800, 20, 200), (800, 2, 100), (8_000, 2, 200)] {
         let config = SchedulerConfig { spare_credits: 0, short_job_shard_min_ms, ..SchedulerConfig::default() };
@@ -135,7 +135,7 @@ fn only_short_job_ends_with_shorter_shards() {
 }
 
 #[test]
-fn short_job_is_detected_from_late_row_count() {
+fn job_counts_as_short_even_if_its_row_count_arrives_late() {
     let config = SchedulerConfig { spare_credits: 0, short_job_shard_min_ms: 2, ..SchedulerConfig::default() };
     let mut fixture = Fixture::with(config);
     fixture.submit(JobPlan { rows_final: false, ..plan(0) });
@@ -147,7 +147,7 @@ fn short_job_is_detected_from_late_row_count() {
 }
 
 #[test]
-fn partial_block_waits_for_end_of_stream() {
+fn incomplete_block_is_not_leased_until_the_input_ends() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
     assert_eq!(leases(&fixture.submit(JobPlan { rows_known: 15, rows_final: false, ..plan(0) })).len(), 1);
@@ -157,7 +157,7 @@ fn partial_block_waits_for_end_of_stream() {
 }
 
 #[test]
-fn stream_ends_only_after_final_row_count() {
+fn streaming_job_ends_only_after_its_row_count_is_final() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 2);
     let sent = leases(&fixture.submit(JobPlan { rows_final: false, ..plan(10) }))[0];
@@ -167,7 +167,7 @@ fn stream_ends_only_after_final_row_count() {
 }
 
 #[test]
-fn only_lowest_shard_may_exceed_window() {
+fn only_the_lowest_shard_may_exceed_the_backpressure_window() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
     let sent = leases(&fixture.submit(JobPlan { up_to_row: 5, ..plan(1_000) }));
@@ -177,7 +177,7 @@ fn only_lowest_shard_may_exceed_window() {
 }
 
 #[test]
-fn full_window_stops_leasing() {
+fn leasing_stops_when_the_backpressure_window_is_full() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
     let sent = leases(&fixture.submit(JobPlan { up_to_row: 10, ..plan(1_000) }));
@@ -185,7 +185,7 @@ fn full_window_stops_leasing() {
 }
 
 #[test]
-fn requeued_shard_beyond_window_waits() {
+fn requeued_shard_is_not_leased_beyond_the_backpressure_window() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 2);
     let sent = leases(&fixture.submit(plan(400)));
@@ -195,7 +195,7 @@ fn requeued_shard_beyond_window_waits() {
 }
 
 #[test]
-fn recovered_job_cuts_gaps_with_new_ids() {
+fn recovered_job_leases_unfinished_rows_under_new_shard_ids() {
     let mut fixture = Fixture::new();
     fixture.join(1, 8, 16);
     let done = done(&[(30, 50), (0, 20)], 10, None);
@@ -215,7 +215,7 @@ fn recovered_complete_job_ends_immediately() {
 }
 
 #[test]
-fn outstanding_shards_do_not_slow_steps() {
+fn scheduler_stays_fast_with_many_outstanding_shards() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { granule: 1, initial_rows: 1, ..plan(100_000) });
     fixture.step(SchedulerEvent::JobSubmitted { job: JobId(2), plan: plan(100_000) });
@@ -248,7 +248,7 @@ fn job_without_prefetch_waits_for_idle_slot() {
 }
 
 #[test]
-fn short_job_without_prefetch_splits_evenly() {
+fn short_job_without_prefetch_is_split_evenly_among_slots() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { prefetches: false, granule: 1, initial_rows: 16, ..plan(13) });
     let sent = leases(&fixture.join(1, 4, 8));

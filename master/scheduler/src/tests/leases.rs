@@ -5,7 +5,7 @@ use crate::{Effect, JobPlan, SchedulerEvent, WorkerFacts};
 use quipu_spec::ids::{Epoch, JobId, NodeId, WorkerId};
 
 #[test]
-fn leases_never_exceed_credits() {
+fn leases_of_a_worker_never_exceed_its_credits() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));
     assert_eq!(leases(&fixture.join(1, 2, 3)).len(), 3);
@@ -13,7 +13,7 @@ fn leases_never_exceed_credits() {
 }
 
 #[test]
-fn requeued_shards_go_first_in_row_order() {
+fn requeued_shards_are_leased_first_and_in_row_order() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));
     let sent = leases(&fixture.join(1, 2, 4));
@@ -25,7 +25,7 @@ fn requeued_shards_go_first_in_row_order() {
 }
 
 #[test]
-fn idle_slots_fill_before_queues() {
+fn idle_slots_are_filled_before_shards_are_queued_on_workers() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 2);
     fixture.join(2, 1, 2);
@@ -34,7 +34,7 @@ fn idle_slots_fill_before_queues() {
 }
 
 #[test]
-fn jobs_take_turns_by_fewest_leases() {
+fn job_with_the_fewest_leases_gets_the_next_lease() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));
     fixture.join(1, 1, 2);
@@ -58,7 +58,7 @@ fn first_completion_cancels_other_attempt() {
 }
 
 #[test]
-fn completion_after_expiry_is_recorded() {
+fn completion_after_lease_expiry_is_recorded() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -83,7 +83,7 @@ fn completion_after_reconnect_is_recorded() {
 }
 
 #[test]
-fn older_epoch_completion_is_discarded() {
+fn completion_from_an_older_epoch_is_discarded() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut stale = leases(&fixture.join(1, 1, 1))[0];
@@ -92,7 +92,7 @@ fn older_epoch_completion_is_discarded() {
 }
 
 #[test]
-fn newer_epoch_completion_gets_no_answer() {
+fn completion_from_a_newer_epoch_is_not_acknowledged() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut newer = leases(&fixture.join(1, 1, 1))[0];
@@ -101,7 +101,7 @@ fn newer_epoch_completion_gets_no_answer() {
 }
 
 #[test]
-fn unknown_job_completion_is_acknowledged() {
+fn completion_for_an_unknown_job_is_acknowledged() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut unknown = leases(&fixture.join(1, 1, 1))[0];
@@ -110,7 +110,7 @@ fn unknown_job_completion_is_acknowledged() {
 }
 
 #[test]
-fn unissued_attempt_is_not_recorded() {
+fn completion_of_an_attempt_that_was_never_leased_is_discarded() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut forged = leases(&fixture.join(1, 1, 1))[0];
@@ -119,7 +119,7 @@ fn unissued_attempt_is_not_recorded() {
 }
 
 #[test]
-fn expired_lease_keeps_its_credit() {
+fn expired_lease_holds_its_credit_until_the_worker_answers() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -133,7 +133,7 @@ fn expired_lease_keeps_its_credit() {
 }
 
 #[test]
-fn progress_renews_lease() {
+fn progress_report_renews_the_lease() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -145,7 +145,7 @@ fn progress_renews_lease() {
 }
 
 #[test]
-fn other_progress_renews_queued_lease() {
+fn queued_lease_is_renewed_by_progress_on_another_lease() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(100));
     let sent = leases(&fixture.join(1, 1, 2));
@@ -158,7 +158,7 @@ fn other_progress_renews_queued_lease() {
 }
 
 #[test]
-fn master_pause_expires_no_lease() {
+fn leases_do_not_expire_while_the_master_is_paused() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -167,7 +167,7 @@ fn master_pause_expires_no_lease() {
 }
 
 #[test]
-fn silent_worker_is_eventually_closed() {
+fn unresponsive_worker_is_eventually_disconnected() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -204,7 +204,7 @@ fn straggler_gets_one_speculative_attempt() {
 }
 
 #[test]
-fn plan_can_delay_speculation() {
+fn job_plan_can_delay_speculative_attempts() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { straggler_min_ms: 3_000, ..plan(10) });
     fixture.join(1, 1, 1);
@@ -214,7 +214,7 @@ fn plan_can_delay_speculation() {
 }
 
 #[test]
-fn straggler_timeout_follows_worker_rate() {
+fn straggler_timeout_depends_on_measured_worker_speed() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -226,7 +226,7 @@ fn straggler_timeout_follows_worker_rate() {
 }
 
 #[test]
-fn first_rate_postpones_straggler_timeout() {
+fn first_speed_measurement_extends_straggler_timeouts() {
     for (busy_us, due_at) in [(1_000, 1_000), (900_000, 3_600)] {
         let mut fixture = Fixture::new();
         fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
@@ -252,7 +252,7 @@ fn straggler_is_not_duplicated_on_same_worker() {
 }
 
 #[test]
-fn rejection_backoff_doubles() {
+fn worker_backoff_doubles_with_each_rejected_lease() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -268,7 +268,7 @@ fn rejection_backoff_doubles() {
 }
 
 #[test]
-fn draining_worker_only_finishes_attempts() {
+fn draining_worker_finishes_its_attempts_but_gets_no_new_lease() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let sent = leases(&fixture.join(1, 1, 2));
@@ -333,7 +333,7 @@ fn each_attempt_has_one_outcome() {
 }
 
 #[test]
-fn report_of_other_nodes_attempt_is_ignored() {
+fn report_about_an_attempt_of_another_node_is_ignored() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];

@@ -5,7 +5,7 @@ use crate::{Done, Effect, JobOutcome, JobPlan, SchedulerEvent};
 use quipu_spec::ids::{JobId, ShardId, WorkerId};
 
 #[test]
-fn record_precedes_acknowledgement() {
+fn completion_is_recorded_before_it_is_acknowledged() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -27,7 +27,7 @@ fn empty_job_ends_immediately() {
 }
 
 #[test]
-fn cancelled_attempt_holds_credit_until_reported() {
+fn cancelled_attempt_holds_its_credit_until_the_worker_answers() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let sent = leases(&fixture.join(1, 1, 2));
@@ -41,7 +41,7 @@ fn cancelled_attempt_holds_credit_until_reported() {
 }
 
 #[test]
-fn fourth_death_poisons_shard() {
+fn job_fails_when_a_shard_crashes_for_the_fourth_time() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     for worker in 1..4 {
@@ -54,7 +54,7 @@ fn fourth_death_poisons_shard() {
 }
 
 #[test]
-fn returned_lease_is_not_counted_as_death() {
+fn returned_lease_does_not_count_as_a_failed_attempt() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     for worker in 1..20 {
@@ -72,7 +72,7 @@ fn returned_lease_is_not_counted_as_death() {
 }
 
 #[test]
-fn unaccepted_expiry_is_not_counted_as_death() {
+fn expiry_of_an_unaccepted_lease_is_not_a_failed_attempt() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -84,7 +84,7 @@ fn unaccepted_expiry_is_not_counted_as_death() {
 }
 
 #[test]
-fn only_poison_shard_is_blamed() {
+fn job_error_names_the_shard_that_crashes_its_workers() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(40) });
     let poison_row = 10;
@@ -111,7 +111,7 @@ fn only_poison_shard_is_blamed() {
 }
 
 #[test]
-fn worker_is_emptied_for_quarantined_shard() {
+fn quarantined_shard_runs_alone_on_a_reserved_worker() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
     let sent = leases(&fixture.join(1, 1, 2));
@@ -136,7 +136,7 @@ fn job_fails_with_lowest_failing_row() {
 }
 
 #[test]
-fn failing_row_ends_only_fail_fast_job() {
+fn failing_row_does_not_fail_a_job_without_fail_fast() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -144,7 +144,7 @@ fn failing_row_ends_only_fail_fast_job() {
 }
 
 #[test]
-fn recovered_failing_row_ends_job() {
+fn recovered_job_fails_at_its_recorded_failing_row() {
     let mut fixture = Fixture::new();
     fixture.join(1, 2, 4);
     let plan = JobPlan { fail_fast: true, ..plan(1_000) };
@@ -157,7 +157,7 @@ fn recovered_failing_row_ends_job() {
 }
 
 #[test]
-fn deadline_timer_ends_job() {
+fn job_ends_when_its_deadline_timer_fires() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { deadline_at: Some(700), ..plan(10) });
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -176,7 +176,7 @@ fn completion_after_deadline_is_ignored() {
 }
 
 #[test]
-fn overdue_recovered_job_gets_no_lease() {
+fn job_recovered_after_its_deadline_gets_no_lease() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 1);
     fixture.now = 10;

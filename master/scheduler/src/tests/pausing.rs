@@ -12,7 +12,7 @@ fn resumes_at(effects: &[Effect]) -> Millis {
 }
 
 #[test]
-fn failed_shard_backoff_doubles() {
+fn shard_backoff_doubles_with_each_failure() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -43,7 +43,7 @@ fn backoff_is_capped_before_jitter() {
 }
 
 #[test]
-fn jitter_spreads_retries_deterministically() {
+fn retry_jitter_is_deterministic_and_differs_between_shards() {
     let pauses = || {
         let mut fixture = Fixture::new();
         fixture.submit(JobPlan { initial_rows: 10, ..plan(1_000) });
@@ -64,7 +64,7 @@ fn jitter_spreads_retries_deterministically() {
 }
 
 #[test]
-fn shard_of_lost_worker_has_no_backoff() {
+fn shard_of_a_lost_worker_is_retried_without_backoff() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     fixture.join(1, 1, 1);

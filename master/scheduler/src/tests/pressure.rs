@@ -12,7 +12,7 @@ fn press(fixture: &mut Fixture, worker: u64, cpu_pressure: u8) -> Vec<super::Sen
 }
 
 #[test]
-fn strained_worker_is_last_resort() {
+fn overloaded_worker_is_used_only_as_a_last_resort() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 4);
     fixture.join(2, 1, 2);
@@ -32,7 +32,7 @@ fn strained_worker_is_last_resort() {
 }
 
 #[test]
-fn memory_pressure_counts_like_cpu_pressure() {
+fn worker_under_memory_pressure_counts_as_overloaded() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 1);
     fixture.join(2, 1, 1);
@@ -47,7 +47,7 @@ fn memory_pressure_counts_like_cpu_pressure() {
 }
 
 #[test]
-fn placement_policy_changes_at_runtime() {
+fn placement_policy_can_be_changed_at_runtime() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
     fixture.join(2, 4, 8);
@@ -66,7 +66,7 @@ fn placement_policy_changes_at_runtime() {
 }
 
 #[test]
-fn idle_cluster_places_shards_by_weight() {
+fn shards_are_placed_by_worker_weight_in_an_idle_cluster() {
     let mut fixture = Fixture::new();
     fixture.core.context.config.settings.placement = PlacementPolicy::Weighted;
     fixture.join(1, 100, 200);
@@ -78,7 +78,7 @@ fn idle_cluster_places_shards_by_weight() {
 }
 
 #[test]
-fn workers_near_data_fill_first() {
+fn workers_nearest_to_the_data_get_shards_first() {
     let mut fixture = Fixture::new();
     for (worker, zone) in [(1, "us/a"), (2, "eu/b"), (3, "eu/a")] {
         let node = quipu_spec::ids::NodeId::try_from(format!("worker-{worker}")).expect("a node id");

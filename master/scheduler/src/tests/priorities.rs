@@ -16,7 +16,7 @@ fn jobs(effects: &[Effect]) -> Vec<u64> {
 }
 
 #[test]
-fn higher_priority_is_exhausted_first() {
+fn all_shards_of_a_higher_priority_job_are_leased_first() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, -1, 1_000);
     submit(&mut fixture, 2, 100, 30);
@@ -25,7 +25,7 @@ fn higher_priority_is_exhausted_first() {
 }
 
 #[test]
-fn equal_priorities_take_turns() {
+fn jobs_of_equal_priority_get_leases_alternately() {
     let mut fixture = Fixture::new();
     for (job, priority) in [(1, 0), (2, 7), (3, 7)] {
         submit(&mut fixture, job, priority, 1_000);
@@ -34,7 +34,7 @@ fn equal_priorities_take_turns() {
 }
 
 #[test]
-fn higher_priority_gets_next_free_credit() {
+fn higher_priority_job_gets_the_next_lease() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 0, 1_000);
     let sent = leases(&fixture.join(1, 1, 2));
@@ -53,7 +53,7 @@ fn quarantine(fixture: &mut Fixture, job: u64, priority: i8) {
 }
 
 #[test]
-fn low_priority_quarantine_reserves_no_worker() {
+fn quarantined_shard_waits_for_jobs_of_higher_priority() {
     let mut fixture = Fixture::new();
     quarantine(&mut fixture, 1, 0);
     submit(&mut fixture, 2, 3, 50);
@@ -68,7 +68,7 @@ fn low_priority_quarantine_reserves_no_worker() {
 }
 
 #[test]
-fn high_priority_quarantine_comes_first() {
+fn quarantined_shard_runs_before_jobs_of_lower_priority() {
     let mut fixture = Fixture::new();
     quarantine(&mut fixture, 1, 3);
     submit(&mut fixture, 2, 0, 50);
@@ -78,7 +78,7 @@ fn high_priority_quarantine_comes_first() {
 }
 
 #[test]
-fn high_priority_straggler_gets_idle_slot() {
+fn straggler_of_the_higher_priority_job_is_duplicated_first() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 0, 10);
     submit(&mut fixture, 2, 1, 10);
@@ -95,7 +95,7 @@ fn change(fixture: &mut Fixture, job: u64, priority: i8, is_paused: bool) -> Vec
 }
 
 #[test]
-fn priority_change_applies_to_next_credit() {
+fn priority_change_applies_to_the_next_lease() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 5, 1_000);
     submit(&mut fixture, 2, 0, 1_000);
@@ -106,7 +106,7 @@ fn priority_change_applies_to_next_credit() {
 }
 
 #[test]
-fn paused_job_only_finishes_attempts() {
+fn paused_job_finishes_its_attempts_but_gets_no_new_lease() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 5, 50);
     let sent = leases(&fixture.join(1, 1, 2));

@@ -14,7 +14,7 @@ fn metered(rows: u64) -> JobPlan {
 }
 
 #[test]
-fn only_group_in_debt_waits() {
+fn rate_limit_of_one_group_does_not_delay_other_groups() {
     let mut fixture = Fixture::new();
     rate(&mut fixture, Some(100));
     fixture.submit(metered(100_000));
@@ -33,7 +33,7 @@ fn only_group_in_debt_waits() {
 }
 
 #[test]
-fn rate_limit_holds_over_time() {
+fn long_term_throughput_matches_the_rate_limit() {
     let mut fixture = Fixture::new();
     rate(&mut fixture, Some(1_000));
     fixture.submit(JobPlan { initial_rows: 50_000, ..metered(1_000_000) });
@@ -57,7 +57,7 @@ fn rate_limit_holds_over_time() {
 }
 
 #[test]
-fn rate_below_granule_makes_progress() {
+fn job_progresses_with_a_rate_limit_below_one_block_per_second() {
     let mut fixture = Fixture::new();
     rate(&mut fixture, Some(1));
     fixture.submit(metered(20));
@@ -69,7 +69,7 @@ fn rate_below_granule_makes_progress() {
 }
 
 #[test]
-fn debt_lasts_until_rate_limit_is_lifted() {
+fn throttled_group_resumes_if_its_limit_is_removed_but_not_lowered() {
     let mut fixture = Fixture::new();
     rate(&mut fixture, Some(100));
     fixture.submit(metered(100_000));

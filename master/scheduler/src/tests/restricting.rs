@@ -37,7 +37,7 @@ fn only(effects: &[Effect]) -> Sent {
 }
 
 #[test]
-fn restricted_job_waits_for_admission() {
+fn restricted_job_waits_until_a_worker_is_admitted() {
     let mut fixture = two_workers(2);
     fixture.step(SchedulerEvent::JobRestricted { job: JOB });
     assert!(leases(&fixture.submit(plan(1_000))).is_empty());
@@ -45,7 +45,7 @@ fn restricted_job_waits_for_admission() {
 }
 
 #[test]
-fn stage_inherits_restriction_by_default() {
+fn stage_inherits_the_admitted_workers_of_its_job_by_default() {
     let mut fixture = two_workers(2);
     restrict(&mut fixture, JOB, 2);
     restrict(&mut fixture, Stage::Commit.id(JOB), 1);
@@ -56,7 +56,7 @@ fn stage_inherits_restriction_by_default() {
 }
 
 #[test]
-fn excluded_worker_runs_later_jobs() {
+fn worker_excluded_from_one_job_still_runs_other_jobs() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
     fixture.submit(JobPlan { priority: 5, ..plan(1_000) });
@@ -64,7 +64,7 @@ fn excluded_worker_runs_later_jobs() {
 }
 
 #[test]
-fn excluded_worker_does_not_spare_strained_one() {
+fn overloaded_worker_is_used_if_the_healthy_worker_is_excluded() {
     let mut fixture = two_workers(2);
     press(&mut fixture, 2);
     restrict(&mut fixture, JOB, 2);
@@ -81,7 +81,7 @@ fn excluded_worker_gets_no_speculative_attempt() {
 }
 
 #[test]
-fn excluded_worker_verifies_nothing() {
+fn excluded_worker_gets_no_verification_attempt() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
     let first = only(&fixture.submit(JobPlan { verification: Verification { permille: 1_000, key: 0 }, ..plan(10) }));
@@ -103,7 +103,7 @@ fn excluded_worker_gets_no_retry() {
 }
 
 #[test]
-fn retry_prefers_strained_other_worker() {
+fn retry_goes_to_another_worker_even_if_it_is_overloaded() {
     let mut fixture = two_workers(1);
     press(&mut fixture, 2);
     let sent = only(&fixture.submit(plan(10)));
@@ -111,7 +111,7 @@ fn retry_prefers_strained_other_worker() {
 }
 
 #[test]
-fn quarantine_prefers_strained_other_worker() {
+fn quarantined_shard_goes_to_another_worker_even_if_overloaded() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 1);
     let first = only(&fixture.submit(plan(10)));
@@ -122,7 +122,7 @@ fn quarantine_prefers_strained_other_worker() {
 }
 
 #[test]
-fn retry_waits_for_busy_other_worker() {
+fn retry_waits_until_another_worker_is_free() {
     let mut fixture = two_workers(1);
     let [failing, other] = leases(&fixture.submit(plan(20)))[..] else { panic!("not two leases") };
     assert!(leases(&fixture.panic_and_wait(failing)).is_empty());
@@ -130,7 +130,7 @@ fn retry_waits_for_busy_other_worker() {
 }
 
 #[test]
-fn retry_reuses_last_remaining_worker() {
+fn retry_uses_the_same_worker_if_no_other_remains() {
     let mut fixture = two_workers(1);
     let [failing, other] = leases(&fixture.submit(plan(20)))[..] else { panic!("not two leases") };
     fixture.panic_and_wait(failing);

@@ -36,7 +36,7 @@ fn run(
 }
 
 #[test]
-fn priority_does_not_starve_other_group() {
+fn high_priority_jobs_do_not_starve_another_group() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 2)));
     for job in 1..=1_000 {
@@ -50,7 +50,7 @@ fn priority_does_not_starve_other_group() {
 }
 
 #[test]
-fn unserved_group_gets_spare_credit() {
+fn group_without_leases_gets_one_lease_even_if_workers_are_full() {
     let mut fixture = Fixture::with(SchedulerConfig::default());
     let mut sent = leases(&fixture.join(1, 1, 2));
     sent.extend(submit(&mut fixture, 1, "greedy", 100, 1_000));
@@ -63,7 +63,7 @@ fn unserved_group_gets_spare_credit() {
 }
 
 #[test]
-fn time_is_shared_by_weight() {
+fn executor_time_is_shared_between_groups_by_weight() {
     let mut fixture = Fixture::new();
     weigh(&mut fixture, "heavy", 3);
     let mut sent = VecDeque::from(leases(&fixture.join(1, 4, 8)));
@@ -77,7 +77,7 @@ fn time_is_shared_by_weight() {
 }
 
 #[test]
-fn tiny_shards_pay_minimum_charge() {
+fn tiny_shards_are_charged_a_minimum_execution_time() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 4, 8)));
     sent.extend(submit(&mut fixture, 1, "tiny", 100, 1 << 40));
@@ -88,7 +88,7 @@ fn tiny_shards_pay_minimum_charge() {
 }
 
 #[test]
-fn idle_group_saves_no_credit() {
+fn idle_group_does_not_accumulate_unused_executor_time() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 2)));
     sent.extend(submit(&mut fixture, 1, "idle", 0, 10));
@@ -100,7 +100,7 @@ fn idle_group_saves_no_credit() {
 }
 
 #[test]
-fn group_debt_outlives_its_jobs() {
+fn excess_usage_of_a_group_is_remembered_after_its_jobs_end() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 1)));
     sent.extend(submit(&mut fixture, 1, "steady", 0, 1 << 40));
@@ -117,7 +117,7 @@ fn group_debt_outlives_its_jobs() {
 }
 
 #[test]
-fn next_job_waits_for_group_debt() {
+fn new_job_waits_while_its_group_is_over_its_fair_share() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 1)));
     sent.extend(submit(&mut fixture, 2, "long", 0, 10));
@@ -130,7 +130,7 @@ fn next_job_waits_for_group_debt() {
 }
 
 #[test]
-fn overrun_is_charged_while_running() {
+fn slow_attempt_is_charged_to_its_group_while_it_still_runs() {
     let mut fixture = Fixture::new();
     let mut sent = leases(&fixture.join(1, 2, 2));
     sent.extend(submit(&mut fixture, 1, "long", 0, 1 << 40));
@@ -163,7 +163,7 @@ fn unused_groups_are_dropped() {
 }
 
 #[test]
-fn explain_shows_weight() {
+fn explain_shows_the_namespace_weight() {
     let mut fixture = Fixture::new();
     weigh(&mut fixture, "heavy", 3);
     submit(&mut fixture, 1, "heavy", 0, 10);
@@ -172,7 +172,7 @@ fn explain_shows_weight() {
 }
 
 #[test]
-fn explain_lists_work_ahead() {
+fn explain_lists_the_jobs_and_namespaces_that_run_first() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 1)));
     sent.extend(submit(&mut fixture, 1, "mine", 0, 1_000));
@@ -194,7 +194,7 @@ fn explain_lists_work_ahead() {
 
 /// Every shard of one group fails, so each ends up running alone on a worker.
 #[test]
-fn quarantined_shards_stay_within_share() {
+fn quarantined_shards_do_not_starve_another_group() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 4, 8)));
     sent.extend(leases(&fixture.join(2, 4, 8)));
@@ -224,7 +224,7 @@ fn quarantined_shards_stay_within_share() {
 }
 
 #[test]
-fn quarantined_shard_waits_for_group_debt() {
+fn quarantined_shard_waits_while_its_group_is_over_its_fair_share() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::new();
     for worker in 1..=2 {

@@ -28,7 +28,7 @@ fn quarantined(effects: &[Effect]) -> Vec<WorkerId> {
 }
 
 #[test]
-fn result_counts_after_second_node_agrees() {
+fn verified_result_is_recorded_after_a_second_node_agrees() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(10));
     let first = leases(&fixture.join(1, 1, 2))[0];
@@ -46,7 +46,7 @@ fn result_counts_after_second_node_agrees() {
 }
 
 #[test]
-fn second_run_waits_for_busy_other_node() {
+fn verification_waits_until_another_node_is_free() {
     let mut fixture = Fixture::new();
     let busy = plan(10);
     fixture.join(2, 1, 1);
@@ -58,7 +58,7 @@ fn second_run_waits_for_busy_other_node() {
 }
 
 #[test]
-fn node_cannot_confirm_itself_if_others_exist() {
+fn node_cannot_verify_its_own_result_if_other_nodes_exist() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(10));
     let first = leases(&fixture.join(1, 1, 2))[0];
@@ -75,7 +75,7 @@ fn node_cannot_confirm_itself_if_others_exist() {
 }
 
 #[test]
-fn lone_node_confirms_itself() {
+fn single_node_verifies_its_own_result() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(10));
     let first = leases(&fixture.join(1, 1, 2))[0];
@@ -86,7 +86,7 @@ fn lone_node_confirms_itself() {
 }
 
 #[test]
-fn third_result_identifies_wrong_worker() {
+fn third_attempt_identifies_the_worker_with_the_faulty_result() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(1_000));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -107,7 +107,7 @@ fn third_result_identifies_wrong_worker() {
 }
 
 #[test]
-fn dispute_without_third_node_ends_job() {
+fn conflicting_results_end_the_job_if_there_is_no_third_node() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(10));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -148,7 +148,7 @@ fn bit_flips_are_caught_at_expected_rate() {
 }
 
 #[test]
-fn precut_shards_prefer_other_nodes() {
+fn recomputed_shard_prefers_a_node_that_has_not_run_it() {
     let mut fixture = Fixture::new();
     let node = |worker: u64| Some(NodeId::try_from(format!("worker-{worker}")).expect("a node id"));
     let cut = [(10, 20, 1), (50, 10, 2), (60, 40, 2)];

@@ -40,7 +40,7 @@ impl Bench {
 }
 
 #[test]
-fn hello_lists_finished_attempts_first() {
+fn hello_message_lists_finished_attempts_first() {
     let mut bench = Bench::new(2, 4);
     for shard in 0..3 {
         let (first_row, rows, input) = (shard * 10, 10, ShardInput::Generated);
@@ -63,14 +63,14 @@ fn hello_lists_finished_attempts_first() {
 }
 
 #[test]
-fn first_hello_names_no_store() {
+fn first_hello_message_has_no_store_id() {
     let bench = Bench::new(1, 2);
     let core = WorkerCore::new(bench.core.identity.clone(), Retirement::default(), false, 0);
     assert_eq!((core.hello().store, core.hello().held), (None, vec![]));
 }
 
 #[test]
-fn adopted_output_is_offered_under_new_lease() {
+fn output_of_an_adopted_attempt_is_reported_under_the_new_lease() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::AdoptShard { held: lease(0), lease: renewed(7) });
     let sent = bench.sent();
@@ -94,7 +94,7 @@ fn adopted_attempt_continues_under_new_lease() {
 }
 
 #[test]
-fn adopted_attempt_ends_under_new_lease() {
+fn cancelled_or_failed_adopted_attempt_reports_its_new_lease() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::AdoptShard { held: lease(1), lease: renewed(8) });
     bench.command(WorkerCommand::CancelAttempt { lease: renewed(8) });
@@ -111,7 +111,7 @@ fn adopted_attempt_ends_under_new_lease() {
 }
 
 #[test]
-fn every_adoption_is_answered() {
+fn every_command_to_adopt_an_attempt_is_answered() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::AdoptShard { held: lease(9), lease: renewed(9) });
     assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardRejected { lease, .. }] if *lease == renewed(9)));
@@ -127,7 +127,7 @@ fn every_adoption_is_answered() {
 }
 
 #[test]
-fn unadopted_attempts_end_under_old_lease() {
+fn attempts_that_are_not_adopted_are_cancelled_under_the_old_lease() {
     let mut bench = Bench::restarted();
     for shard in 0..2 {
         bench.command(WorkerCommand::AcknowledgeShard { lease: lease(shard) });
@@ -143,7 +143,7 @@ fn unadopted_attempts_end_under_old_lease() {
 }
 
 #[test]
-fn output_before_welcome_awaits_adoption() {
+fn output_is_not_sent_to_a_new_leader_until_it_adopts_the_attempt() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.reconnect();
@@ -155,7 +155,7 @@ fn output_before_welcome_awaits_adoption() {
 }
 
 #[test]
-fn adoption_preserves_rows_left() {
+fn adopted_output_keeps_its_count_of_unprocessed_rows() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     // The worker announces the whole shard to the next master, which assigns all of its rows to the new lease.
@@ -170,7 +170,7 @@ fn adoption_preserves_rows_left() {
 }
 
 #[test]
-fn output_before_same_epoch_is_offered_once() {
+fn output_is_sent_once_after_reconnecting_in_the_same_epoch() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.reconnect();
@@ -182,7 +182,7 @@ fn output_before_same_epoch_is_offered_once() {
 }
 
 #[test]
-fn unadopted_output_is_eventually_offered() {
+fn output_is_eventually_sent_even_if_its_attempt_is_not_adopted() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::CancelAttempt { lease: lease(1) });
     for _ in 0..PERIODS_UNANSWERED_MAX {
@@ -192,7 +192,7 @@ fn unadopted_output_is_eventually_offered() {
 }
 
 #[test]
-fn new_store_drops_attempts_silently() {
+fn attempts_are_dropped_silently_if_the_master_has_another_store() {
     let mut bench = Bench::new(2, 4);
     for shard in 0..3 {
         bench.lease(shard, ShardInput::Generated);
@@ -213,7 +213,7 @@ fn new_store_drops_attempts_silently() {
 }
 
 #[test]
-fn output_backlog_rejects_leases() {
+fn leases_are_rejected_while_too_much_output_is_unacknowledged() {
     let mut bench = Bench::new(1, 2);
     let bytes = Bytes::from(vec![0; 64 * 1024 * 1024]);
     for shard in 0..4 {

@@ -39,7 +39,7 @@ fn wanted(bench: &mut Bench) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn table_is_fetched_once_per_namespace() {
+fn lookup_table_is_fetched_once_per_namespace() {
     let mut bench = Bench::new(4, 4);
     open(&mut bench, "a", 0..2);
     deliver(&mut bench, 0, 0, &TABLE[..2]);
@@ -51,7 +51,7 @@ fn table_is_fetched_once_per_namespace() {
 }
 
 #[test]
-fn restarted_fetch_rejects_wrong_digest() {
+fn refetched_lookup_table_with_a_wrong_digest_is_rejected() {
     let mut bench = Bench::new(2, 2);
     open(&mut bench, "a", 0..2);
     bench.command(WorkerCommand::CancelAttempt { lease: lease(0) });
@@ -63,7 +63,7 @@ fn restarted_fetch_rejects_wrong_digest() {
 }
 
 #[test]
-fn fetch_waits_for_cache_capacity() {
+fn lookup_table_is_not_fetched_until_it_fits_into_the_cache() {
     let mut bench = Bench::new(4, 4);
     bench.core.lookups = LookupCache::new(TABLE.len() as u64 + 1, false);
     open(&mut bench, "a", 0..1);
@@ -85,7 +85,7 @@ fn fetch_waits_for_cache_capacity() {
 }
 
 #[test]
-fn oversized_table_fails_job() {
+fn lookup_table_larger_than_the_cache_fails_the_job() {
     let mut bench = Bench::new(1, 1);
     bench.core.lookups = LookupCache::new(TABLE.len() as u64 - 1, false);
     open(&mut bench, "a", 0..1);

@@ -114,7 +114,7 @@ fn is_completed(event: &WorkerEvent, shard: u64) -> bool {
 }
 
 #[test]
-fn leases_beyond_credits_are_rejected() {
+fn worker_rejects_more_leases_than_it_has_credits() {
     let mut bench = Bench::new(1, 2);
     for shard in 0..3 {
         bench.lease(shard, ShardInput::Generated);
@@ -171,7 +171,7 @@ fn unacknowledged_output_survives_reconnect() {
 }
 
 #[test]
-fn unacknowledged_output_is_offered_again() {
+fn unacknowledged_output_is_sent_again() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.finish(0, 0, b"x");
@@ -208,7 +208,7 @@ fn large_output_is_pulled_in_chunks() {
 }
 
 #[test]
-fn input_is_pulled_two_chunks_ahead() {
+fn two_input_chunks_are_requested_at_a_time() {
     let mut bench = Bench::new(1, 2);
     let chunk = CHUNK_BYTES as u64;
     let len = 2 * chunk + 1;
@@ -273,7 +273,7 @@ fn executor_restart_fails_only_its_attempt() {
 }
 
 #[test]
-fn every_held_lease_is_renewed() {
+fn running_and_queued_leases_are_both_renewed() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.lease(1, ShardInput::Generated);
@@ -290,7 +290,7 @@ fn every_held_lease_is_renewed() {
 }
 
 #[test]
-fn cancel_is_answered_in_every_state() {
+fn cancellation_is_answered_for_queued_running_and_unknown_attempts() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.lease(1, ShardInput::Generated);
@@ -307,7 +307,7 @@ fn cancel_is_answered_in_every_state() {
 }
 
 #[test]
-fn shard_failure_carries_its_code() {
+fn shard_failure_is_reported_with_its_error_code() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.sent();
@@ -318,7 +318,7 @@ fn shard_failure_carries_its_code() {
 }
 
 #[test]
-fn drain_finishes_only_running_shards() {
+fn draining_worker_finishes_running_shards_and_returns_queued_ones() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.lease(1, ShardInput::Generated);
@@ -339,7 +339,7 @@ fn drain_finishes_only_running_shards() {
 }
 
 #[test]
-fn unconfirmed_drain_times_out() {
+fn draining_worker_leaves_after_a_timeout_without_confirmation() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.step(CoreEvent::DrainRequested);
@@ -358,7 +358,7 @@ fn unconfirmed_drain_times_out() {
 
 /// Otherwise each refused worker would delay a rolling upgrade by the whole drain timeout.
 #[test]
-fn refused_worker_leaves_despite_outputs() {
+fn refused_worker_can_drain_despite_unacknowledged_outputs() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.finish(0, 0, b"x");
@@ -379,7 +379,7 @@ fn idle_worker_drains_without_master() {
 }
 
 #[test]
-fn close_job_drops_its_attempts() {
+fn closing_a_job_drops_its_attempts() {
     let mut bench = Bench::new(1, 3);
     bench.lease(0, ShardInput::Generated);
     bench.finish(0, 0, b"x");
@@ -393,7 +393,7 @@ fn close_job_drops_its_attempts() {
 }
 
 #[test]
-fn worker_retires_when_idle_or_expired() {
+fn worker_drains_after_its_idle_timeout_or_lifetime() {
     let begun = Instant::now();
     let after = |seconds| begun + Duration::from_secs(seconds);
     let tick = |bench: &mut Bench, now| {
@@ -419,7 +419,7 @@ fn worker_retires_when_idle_or_expired() {
 }
 
 #[test]
-fn spare_slot_serves_waiting_namespace() {
+fn spare_slot_runs_a_shard_of_a_namespace_blocked_by_long_shards() {
     let mut bench = Bench::new(1, 2);
     bench.step(CoreEvent::ExecutorReady(1));
     let other = JobSpec {

@@ -72,7 +72,7 @@ fn lacking_input(problem: StorageProblem) -> Site {
 }
 
 #[test]
-fn majority_outvotes_first_worker() {
+fn storage_seen_by_most_workers_is_chosen() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED), Site::on(SHARED)]);
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
     assert_eq!(leased_to(&world), [2, 3]);
@@ -80,44 +80,44 @@ fn majority_outvotes_first_worker() {
 }
 
 #[test]
-fn master_breaks_tie() {
+fn master_breaks_a_tie_between_workers_on_different_storage() {
     assert_eq!(write(&mut cluster(Site::on(SHARED), &[Site::on(1), Site::on(SHARED)])), Ok(vec![SHARED]));
 }
 
 #[test]
-fn existing_dataset_breaks_tie() {
+fn storage_with_an_existing_dataset_wins_a_tie() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED)]);
     world.disk(SHARED).content = StorageContent::Dataset;
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
 }
 
 #[test]
-fn recorded_mount_beats_copy() {
+fn recorded_mount_is_preferred_to_a_copy_of_the_dataset() {
     let mut world = with_history(&[Site::on(1), Site::on(SHARED)]);
     world.disk(1).content = StorageContent::Dataset;
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
 }
 
 #[test]
-fn network_mount_beats_host_with_two_nodes() {
+fn network_mount_is_preferred_to_a_local_disk_of_two_nodes() {
     let workers = [Site::unmounted(MASTERS), Site { is_network: true, ..Site::on(SHARED) }];
     assert_eq!(write(&mut without_master(&workers)), Ok(vec![SHARED]));
 }
 
 #[test]
-fn tie_fails_job_blaming_both_workers() {
+fn job_fails_if_two_workers_disagree_about_the_storage() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED)]);
     assert_refused(&mut world, &format!("worker w1 cannot use {DIR}: it sees other storage there than worker w2"));
     assert_eq!(blamed(&world), ["w1", "w2"]);
 }
 
 #[test]
-fn majority_against_recorded_mount_fails_job() {
+fn job_fails_if_most_workers_are_not_on_the_recorded_mount() {
     assert_refused(&mut with_history(&[Site::on(SHARED), Site::on(1), Site::on(1)]), "other storage");
 }
 
 #[test]
-fn overlay_counts_as_private_storage() {
+fn overlay_mount_does_not_count_as_shared_storage() {
     let overlay = Site { is_overlay: true, ..Site::on(1) };
     for workers in [[overlay.clone(), Site::on(SHARED)], [Site::on(SHARED), overlay]] {
         assert_eq!(write(&mut cluster(Site::on(SHARED), &workers)), Ok(vec![SHARED]));
@@ -125,38 +125,38 @@ fn overlay_counts_as_private_storage() {
 }
 
 #[test]
-fn lone_worker_needs_recorded_mount() {
+fn single_worker_is_refused_without_the_recorded_mount() {
     assert_refused(&mut with_history(&[Site::unmounted(1)]), "/out/ is not mounted");
     assert_refused(&mut with_history(&[Site::on(1)]), "not the storage that earlier jobs wrote to");
 }
 
 #[test]
-fn unmounted_host_cannot_confirm_itself() {
+fn workers_on_one_host_are_refused_if_its_mount_is_missing() {
     assert_refused(&mut with_history(&[Site::unmounted(MASTERS), Site::unmounted(MASTERS)]), "is not mounted");
 }
 
 #[test]
-fn lone_worker_must_see_dataset_of_master() {
+fn single_worker_must_see_the_dataset_that_the_master_sees() {
     let mut world = cluster(Site::on(SHARED), &[Site::on(1)]);
     world.disk(SHARED).content = StorageContent::Dataset;
     assert_refused(&mut world, "than the master");
 }
 
 #[test]
-fn read_only_worker_identifies_shared_storage() {
+fn dataset_seen_by_a_read_only_worker_rules_out_other_storage() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED).read_only()]);
     world.disk(SHARED).content = StorageContent::Dataset;
     assert_refused(&mut world, "read-only");
 }
 
 #[test]
-fn one_worker_cannot_outvote_stopped_one() {
+fn first_write_is_refused_if_one_of_two_workers_is_unresponsive() {
     let stopped = Site { stopped_until: 60_000, ..Site::on(SHARED) };
     assert_refused(&mut without_master(&[Site::on(1), stopped]), "does not respond");
 }
 
 #[test]
-fn stopped_worker_delays_only_one_job() {
+fn unresponsive_worker_delays_only_the_first_job() {
     let mut world = with_history(&[Site::on(SHARED), Site { stopped_until: 60_000, ..Site::on(SHARED) }]);
     write(&mut world).unwrap();
     let began = world.now;
@@ -165,14 +165,14 @@ fn stopped_worker_delays_only_one_job() {
 }
 
 #[test]
-fn job_waits_while_all_workers_are_stopped() {
+fn job_waits_while_all_workers_are_unresponsive() {
     let mut world = with_history(&[Site { stopped_until: 60_000, ..Site::on(SHARED) }]);
     let job = world.submit(true, true);
     assert_eq!(result(&mut world, job), Ok(vec![SHARED]));
 }
 
 #[test]
-fn job_waits_for_late_healthy_worker() {
+fn job_waits_for_a_healthy_worker_that_joins_late() {
     let mut world = with_history(&[Site::unmounted(1)]);
     let job = world.submit(false, true);
     world.pass(8_000);
@@ -200,7 +200,7 @@ fn paused_job_waits_without_timeout() {
 }
 
 #[test]
-fn lone_worker_uses_emptied_directory() {
+fn single_worker_may_write_to_an_emptied_recorded_mount() {
     let mut world = with_history(&[Site::on(SHARED)]);
     world.disk(SHARED).content = StorageContent::Nothing;
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
@@ -212,7 +212,7 @@ fn new_storage_is_used_once_two_nodes_share_it() {
 }
 
 #[test]
-fn operator_accepts_new_storage_once() {
+fn operator_needs_to_accept_new_storage_only_once() {
     let mut world = with_history(&[Site::unmounted(1)]);
     world.disk(1).is_accepted = true;
     assert_eq!(write(&mut world), Ok(vec![1]));
@@ -221,7 +221,7 @@ fn operator_accepts_new_storage_once() {
 }
 
 #[test]
-fn agreed_recorded_mount_needs_no_witness() {
+fn master_is_not_probed_if_workers_share_the_recorded_mount() {
     let mut world = with_history(&[Site::on(SHARED), Site::on(SHARED)]);
     world.master_probes = 0;
     let job = world.submit(true, true);
@@ -230,7 +230,7 @@ fn agreed_recorded_mount_needs_no_witness() {
 }
 
 #[test]
-fn mount_lost_during_job_gets_no_rows() {
+fn worker_that_loses_its_mount_during_a_job_stops_writing() {
     let mut world = with_history(&[Site::on(SHARED), Site::on(SHARED)]);
     let job = world.submit(false, true);
     while world.runs[&job].written.is_empty() {
@@ -242,7 +242,7 @@ fn mount_lost_during_job_gets_no_rows() {
 }
 
 #[test]
-fn repair_clears_fault_without_new_job() {
+fn fault_of_a_repaired_mount_is_cleared_without_a_new_job() {
     let mut world = with_history(&[Site::unmounted(1), Site::on(SHARED)]);
     write(&mut world).unwrap();
     world.pass(60_000);
@@ -253,14 +253,14 @@ fn repair_clears_fault_without_new_job() {
 }
 
 #[test]
-fn unmounted_worker_runs_other_jobs() {
+fn worker_without_the_output_mount_still_runs_read_only_jobs() {
     let mut world = with_history(&[Site::unmounted(1)]);
     world.submit(false, true);
     assert_eq!(read(&mut world), Ok(Vec::new()));
 }
 
 #[test]
-fn survey_finds_broken_worker_before_any_job() {
+fn worker_on_the_wrong_storage_is_detected_before_any_job() {
     let mut world = cluster(Site::on(SHARED), &[]);
     world.roots = vec!["/out/".into()];
     world.restart();
@@ -274,7 +274,7 @@ fn survey_finds_broken_worker_before_any_job() {
 }
 
 #[test]
-fn survey_ignores_unshared_directory() {
+fn unshared_output_directory_is_no_fault_without_a_job() {
     let mut world = without_master(&[]);
     world.roots = vec!["/out/".into()];
     world.restart();
@@ -285,13 +285,13 @@ fn survey_ignores_unshared_directory() {
 }
 
 #[test]
-fn output_denied_everywhere_is_not_allowed() {
+fn job_fails_as_not_allowed_if_no_worker_has_write_permission() {
     let (code, _) = write(&mut without_master(&[Site::on(SHARED).read_only()])).unwrap_err();
     assert_eq!(code, Code::UrlNotAllowed);
 }
 
 #[test]
-fn stale_input_is_blamed_on_worker() {
+fn worker_with_a_stale_input_is_reported_and_gets_no_shards() {
     let mut world = without_master(&[lacking_input(StorageProblem::OtherVersion), Site::on(SHARED)]);
     read(&mut world).unwrap();
     assert_eq!(leased_to(&world), [2]);
@@ -299,14 +299,14 @@ fn stale_input_is_blamed_on_worker() {
 }
 
 #[test]
-fn input_stale_on_all_workers_is_unavailable() {
+fn job_fails_if_all_workers_have_a_stale_input() {
     let (code, message) = read(&mut without_master(&[lacking_input(StorageProblem::OtherVersion)])).unwrap_err();
     assert_eq!(code, Code::StorageUnavailable);
     assert!(message.contains(&format!("worker w1 cannot use {INPUT}")), "{message}");
 }
 
 #[test]
-fn changed_input_blames_no_worker() {
+fn changed_input_is_not_reported_as_a_worker_fault() {
     let changed = lacking_input(StorageProblem::OtherVersion);
     let mut world = cluster(changed.clone(), &[changed]);
     assert_eq!(read(&mut world).unwrap_err().0, Code::TableChanged);
@@ -314,14 +314,14 @@ fn changed_input_blames_no_worker() {
 }
 
 #[test]
-fn unmounted_master_does_not_block_workers() {
+fn job_runs_even_if_the_master_cannot_see_its_input() {
     let mut world = without_master(&[lacking_input(StorageProblem::Missing), Site::on(SHARED)]);
     world.sites.insert(ProbedNode::Master, lacking_input(StorageProblem::Missing));
     assert_eq!(read(&mut world), Ok(Vec::new()));
 }
 
 #[test]
-fn later_stages_need_no_input() {
+fn worker_without_the_input_may_run_later_stages() {
     let mut world = with_history(&[lacking_input(StorageProblem::Missing)]);
     let job = world.submit(true, true);
     world.step(StorageEvent::InputsRead { job });
@@ -336,7 +336,7 @@ fn in_bucket(master: Site, stores: &[u64]) -> World {
 }
 
 #[test]
-fn lone_worker_on_other_store_is_refused() {
+fn single_worker_on_a_different_object_store_is_refused() {
     let mut world = in_bucket(Site::in_store(SHARED), &[SHARED]);
     write(&mut world).unwrap();
     world.set(world.workers()[0], Site::in_store(1));
@@ -344,7 +344,7 @@ fn lone_worker_on_other_store_is_refused() {
 }
 
 #[test]
-fn unreachable_bucket_delays_only_one_job() {
+fn master_does_not_probe_an_unreachable_bucket_for_the_next_job() {
     let mut world = in_bucket(Site { stopped_until: 600_000, ..Site::in_store(SHARED) }, &[SHARED]);
     write(&mut world).unwrap();
     write(&mut world).unwrap();
@@ -367,7 +367,7 @@ fn sees_its_mark(world: &mut World, job: JobId, worker: WorkerId) -> bool {
 }
 
 #[test]
-fn long_job_reprobes_bucket_before_commit() {
+fn long_job_probes_its_bucket_again_before_the_commit() {
     let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
     let job = start_writing(&mut world);
     world.pass(5_000);
@@ -380,7 +380,7 @@ fn long_job_reprobes_bucket_before_commit() {
 }
 
 #[test]
-fn bucket_mark_lasts_until_job_ends() {
+fn marker_file_stays_in_the_bucket_until_the_job_ends() {
     let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
     let (job, worker) = (start_writing(&mut world), world.workers()[0]);
     let mark = world.checks.mark_of(job, worker);
@@ -396,7 +396,7 @@ fn bucket_mark_lasts_until_job_ends() {
 }
 
 #[test]
-fn lost_files_trigger_new_probe_round() {
+fn storage_is_probed_again_after_output_files_are_lost() {
     let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
     let (job, workers) = (start_writing(&mut world), world.workers());
     world.set(workers[0], Site::in_store(1));
@@ -408,7 +408,7 @@ fn lost_files_trigger_new_probe_round() {
 }
 
 #[test]
-fn lone_worker_needs_witness_to_rewrite_files() {
+fn rewriting_lost_files_needs_a_second_node_to_confirm_the_bucket() {
     let mut world = in_bucket(Site { stopped_until: 600_000, ..Site::in_store(SHARED) }, &[SHARED]);
     write(&mut world).unwrap();
     let (job, worker) = (start_writing(&mut world), world.workers()[0]);
