@@ -1,7 +1,7 @@
 //! The agent: the only actor of a worker that talks to the master.
 //!
-//! Owned by the worker's supervisor. It converts messages, calls [`WorkerCore::step`] and carries out the effects. If
-//! it dies, its attempts are lost: the node drops the link, and the master leases them again.
+//! The worker's supervisor owns the agent. The agent converts messages, calls [`WorkerCore::step`] and carries out the
+//! effects. If it dies, its attempts are lost: the node drops the link, and the master leases their shards again.
 
 use crate::core::{CoreEffect, CoreEvent, Retirement, WorkerCore, WorkerIdentity};
 use crate::exchange::RunExchange;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 /// How often leases are renewed.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
-/// An idle worker measures its host once in this many periods.
+/// An idle worker measures its host's load once in this many progress periods.
 const IDLE_PERIODS: u64 = 5;
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(crate) struct AgentArgs {
     pub retirement: Retirement,
     pub exchange: Arc<RunExchange>,
     pub storage: ProbedStorage,
-    /// The storage prober. It outlives a restart of the agent, so that pending marks are still removed.
+    /// The storage prober. It outlives a restart of the agent, so that its marker files are still removed.
     pub prober: Prober,
     /// The maximum total bytes of lookup files.
     pub lookup_bytes_max: u64,
@@ -46,7 +46,7 @@ pub(crate) struct AgentState {
     master: Option<SendToMaster>,
     left: watch::Sender<bool>,
     embedded: bool,
-    /// The number of progress periods since the last event of another kind.
+    /// The number of progress periods since the last event other than the progress timer.
     idle_periods: u64,
     effects: Vec<CoreEffect>,
 }
@@ -62,7 +62,8 @@ impl AgentState {
                 }
                 CoreEffect::Execute { slot, task } => {
                     if let Some(executor) = &self.executors[slot] {
-                        // If the executor has stopped, it is restarted, and its restart reports this attempt as failed.
+                        // If the executor has stopped, the supervisor restarts it, and the agent then reports this
+                        // attempt as failed.
                         let _ = executor.cast(ExecutorMessage::Execute(Box::new(task)));
                     }
                 }

@@ -20,7 +20,7 @@ use std::time::SystemTime;
 const SUFFIX: &str = ".quipu-shard";
 /// The disk space in bytes that the smallest file takes.
 const FILE_BYTES_MIN: u64 = 4096;
-/// A sweep frees at least one part in this many of the cache, so that few writes need a sweep.
+/// Each eviction sweep frees at least `1 / SWEPT_PART` of the cache, so that few writes need a sweep.
 const SWEPT_PART: u64 = 8;
 
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl ShardCache {
             for (_, len, path) in self.entries()?.into_iter().rev() {
                 used += len;
                 if used > self.bytes_max {
-                    // Another process may have removed it.
+                    // Ignore errors, because another process may have removed the file.
                     let _ = fs::remove_file(path);
                 }
             }

@@ -16,12 +16,12 @@ fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFa
     Ok(WorkerRun::new(&job.spec, &sink.dataset, storage, &job.limits)?)
 }
 
-/// Fails a job before it writes files that could not be committed.
+/// Checks that a job's commit will be allowed, so that the job fails before it writes any files.
 pub(crate) fn check(job: &OpenJob, first_row: u64, storage: &SharedStorage) -> Result<(), AttemptFailure> {
     if !job.spec.worker_commits() {
         return Ok(());
     }
-    // The other executors wait for the result, instead of sending the same requests.
+    // Hold the lock during the check, so that other executors wait for its result instead of sending the same requests.
     let mut has_passed = job.sink_checked.lock();
     if !*has_passed {
         run_of(job, storage)?.check_before_shard(first_row)?;
@@ -30,7 +30,7 @@ pub(crate) fn check(job: &OpenJob, first_row: u64, storage: &SharedStorage) -> R
     Ok(())
 }
 
-/// Commits the files in `file_list`. The output lists them as the manifest does.
+/// Commits the files in `file_list`. Returns an output that lists the files as they appear in the manifest.
 pub(crate) fn commit(
     job: &OpenJob,
     file_list: &[u8],
@@ -39,7 +39,7 @@ pub(crate) fn commit(
     run_of(job, storage)?.recheck(file_list)?;
     let committed = run_of(job, storage)?.commit(file_list).map_err(|error| {
         let failure = AttemptFailure::from(error);
-        // The files of an embedded cluster cannot have gone to other storage.
+        // Only a real cluster looks for missing files: an embedded cluster cannot have written them to other storage.
         let may_be_lost = failure.code == Some(Code::CommitRefused) && storage.is_confined();
         let missing_files = if may_be_lost { missing_positions(job, file_list, storage) } else { None };
         AttemptFailure { missing_files, ..failure }
@@ -47,7 +47,7 @@ pub(crate) fn commit(
     output_of(&ShardFiles { estimates: estimates_of_files(file_list), ..committed }, 1)
 }
 
-/// Returns the positions of the files that are missing, if they are all that prevents the commit.
+/// Returns the positions of the missing files, if nothing else prevents the commit.
 fn missing_positions(job: &OpenJob, file_list: &[u8], storage: &SharedStorage) -> Option<Vec<u64>> {
     let paths = run_of(job, storage).ok()?.missing_files(file_list).ok()?;
     let mut positions = Vec::from_iter(paths.iter().filter_map(|path| position_of(path)));
@@ -55,7 +55,7 @@ fn missing_positions(job: &OpenJob, file_list: &[u8], storage: &SharedStorage) -
     (!positions.is_empty()).then_some(positions)
 }
 
-/// Fails if the dataset that this worker sees now lacks the commit that it has made.
+/// Checks that the commit that this worker just made is visible in the dataset.
 pub(crate) fn confirm(job: &OpenJob, storage: &SharedStorage) -> Result<(), AttemptFailure> {
     if run_of(job, storage)?.is_committed()? {
         return Ok(());
@@ -63,7 +63,8 @@ pub(crate) fn confirm(job: &OpenJob, storage: &SharedStorage) -> Result<(), Atte
     Err(AttemptFailure::new("the manifest lacks the run after its commit; the storage has changed".into(), None))
 }
 
-/// Fences the run and removes its files. If the run is committed, the output lists them instead of being empty.
+/// Prevents any later commit of the run, and removes its files. Returns an empty output, or the list of the run's files
+/// if it was already committed.
 pub(crate) fn abort(job: &OpenJob, storage: &SharedStorage) -> Result<ProgramOutput, AttemptFailure> {
     match run_of(job, storage)?.abort()? {
         Some(committed) => output_of(&committed, 1),
@@ -71,7 +72,8 @@ pub(crate) fn abort(job: &OpenJob, storage: &SharedStorage) -> Result<ProgramOut
     }
 }
 
-/// Handles a failed merge. A new leader repeats the merge stage even if the commit has already removed its inputs.
+/// Returns `failure` for a failed merge, unless the job is already committed. A new leader repeats the merge stage even
+/// if the commit has already removed the stage's inputs.
 pub(crate) fn unless_committed(
     failure: AttemptFailure,
     ranges: usize,
@@ -87,7 +89,7 @@ fn output_of(files: &ShardFiles, lines: usize) -> Result<ProgramOutput, AttemptF
     Ok(output_without_rows(line.repeat(lines).into()))
 }
 
-/// Returns the code of an error that every attempt would have. Such errors do not count against a worker.
+/// Returns the error code if every attempt would fail with this error. Such errors do not count against a worker.
 fn final_code(error: &DatasetError) -> Option<Code> {
     match error {
         DatasetError::Cleanup(error) => final_code(error),

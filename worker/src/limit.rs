@@ -11,22 +11,23 @@ pub(crate) fn top_rows(reader: RunReader<'_>, mut output: ProgramOutput) -> Resu
     if reader.task.job.spec.limit.is_none_or(|limit| count_arrow_rows(&output.bytes) <= limit) {
         return Ok(output);
     }
-    // Release the charge, so that shards which wait for each other's memory hold none. The step charges the output
-    // again.
+    // Release the output's memory charge, so that shards that wait for memory hold none and cannot deadlock. The sorter
+    // charges the output again.
     output.charge = None;
     let advice = "raise worker.memory_bytes_max";
     if let Some(bytes) = with_sorter(reader, advice, |sorter, reserve| sorter.top_rows(&output.bytes, reserve))? {
         output.bytes = bytes.into();
     }
-    // The rows exist either way, so a full budget does not fail the shard.
+    // The rows are already in memory, so an exhausted memory budget does not fail the shard.
     output.charge = reader.memory.charge(output.bytes.len() as u64).ok();
     Ok(output)
 }
 
-/// Discards a failure past the limit of an unordered job. `run` runs the shard again.
+/// Discards a row error that occurs after the row limit of an unordered job is reached. `run` runs the shard again.
 ///
-/// If the rows before the failed one reach the limit, the output has only those and no failure. Otherwise, a shard that
-/// fails the job still yields them, because they may reach it together with those of earlier shards.
+/// If the rows before the failed row reach the limit, the output has only those rows and no error. Otherwise, a shard
+/// that fails the job still yields those rows, because they may reach the limit together with the rows of earlier
+/// shards.
 pub(crate) fn before_failure(
     job: &OpenJob,
     output: ProgramOutput,

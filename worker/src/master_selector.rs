@@ -1,10 +1,10 @@
-//! Chooses the master to serve when a worker is linked to several.
+//! Chooses which master a worker takes leases from (*serves*), when it is linked to several masters.
 //!
-//! Pure: links and times are arguments. Only a leader is served, and among the masters of one store the one with the
-//! highest term, because a deposed leader may not know it yet. A worker stays with the store that it has served: it
-//! holds that store's shards, and a master of another store may have joined by accident. When its master disconnects,
-//! the worker waits for a master of the same store. It switches immediately to a master that replaces the old one at
-//! its address, and to any master after a timeout.
+//! This module is pure: links and times are arguments. Only a leader is served, and among the masters of one store the
+//! one with the highest term, because a deposed leader may not know it yet. A worker stays with the store that it has
+//! served: it holds that store's shards, and a master of another store may have joined by accident. When its master
+//! disconnects, the worker waits for a master of the same store. It switches immediately to a master that replaces the
+//! old one at its address, and to any master after a timeout.
 
 use quipu_net::link::{LinkedMaster, PeerId};
 use std::cmp::Reverse;
@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
     Serve(PeerId),
-    /// Only masters of other stores are linked. Wait until this time for a master of the served store to return.
+    /// Only masters with other stores are linked. Wait until this time for a master with the worker's previous store to
+    /// return.
     WaitUntil(Instant),
     NoMaster,
 }
 
 #[derive(Debug)]
 pub(crate) struct MasterSelector {
-    /// How long to wait for a master of the served store before switching to another store.
+    /// How long to wait for a master with the worker's previous store before switching to another store.
     time_limit: Duration,
     served: Option<LinkedMaster>,
     left_at: Option<Instant>,
@@ -32,7 +33,7 @@ impl MasterSelector {
         Self { time_limit, served: None, left_at: None }
     }
 
-    /// Returns the master that is served, or was served last.
+    /// Returns the worker's current master, or its last master if it has none now.
     pub(crate) fn served(&self) -> Option<LinkedMaster> {
         self.served
     }
@@ -45,14 +46,14 @@ impl MasterSelector {
         self.left_at = Some(now);
     }
 
-    /// Returns whether the served master is deposed: another master of its store leads in a later term.
+    /// Returns whether the worker's current master is deposed: another master of the same store leads in a later term.
     pub(crate) fn is_deposed(&self, linked: &BTreeMap<PeerId, LinkedMaster>) -> bool {
         self.served.is_some_and(|served| {
             linked.values().any(|master| master.store == served.store && master.leads > served.leads)
         })
     }
 
-    /// Chooses a linked master while there is no current one.
+    /// Chooses one of the linked masters, for a worker that has no current master.
     pub(crate) fn choose(&self, now: Instant, linked: &BTreeMap<PeerId, LinkedMaster>) -> Choice {
         let leading = |wanted: &dyn Fn(&LinkedMaster) -> bool| {
             let leaders = linked.iter().filter(|(_, master)| master.leads.is_some() && wanted(master));

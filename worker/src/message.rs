@@ -15,7 +15,7 @@ pub enum AgentMessage {
     Connected(SendToMaster),
     /// A slot's executor was started, or started again.
     ExecutorReady { slot: Slot, executor: ActorRef<ExecutorMessage> },
-    /// Any other event, for the core alone.
+    /// Any other event, which the agent passes on to its state machine.
     Core(CoreEvent),
 }
 
@@ -23,7 +23,7 @@ impl ractor::Message for AgentMessage {}
 
 pub enum ExecutorMessage {
     Execute(Box<ShardTask>),
-    /// The agent was restarted: report to the given one from now on.
+    /// The agent was restarted, so the executor must report to this new agent from now on.
     ServeAgent(ActorRef<AgentMessage>),
 }
 

@@ -43,7 +43,7 @@ pub struct WorkerNodeConfig {
     /// The certificate of a worker that joined with a token, and the file that stores it.
     pub joined: Option<(WorkerCredentials, PathBuf)>,
     pub link: LinkConfig,
-    /// How long to wait for the served store's master before serving a master of another store.
+    /// How long to wait for a master with the worker's previous store before switching to a master with another store.
     pub master_timeout: Duration,
     /// The drain timeout, after which the worker leaves in any case.
     pub drain_timeout: Duration,
@@ -92,14 +92,14 @@ pub enum WorkerNodeError {
 
 pub struct WorkerNode {
     gossip: Option<GossipHandle>,
-    /// The task that renews the certificate of a worker without the secret. It ends if the worker is expelled.
+    /// The task that renews the certificate of a worker that joined with a token. It ends if the worker is expelled.
     certificate: Option<JoinHandle<JoinRefusal>>,
     link: Arc<WorkerLink>,
     tree: WorkerTree,
     node_id: NodeId,
     /// Whether a master has welcomed this worker.
     linked: Arc<watch::Sender<bool>>,
-    /// Set if the worker dials fixed addresses.
+    /// The state of the search for the leader, if the worker dials fixed addresses instead of using gossip.
     referral: Option<Referral>,
     drain_timeout: Duration,
     master_timeout: Duration,
@@ -196,7 +196,7 @@ impl WorkerNode {
         };
         let peer = *master.borrow();
         if let Some(peer) = peer {
-            // Messages that are not written by then are lost, and their leases expire.
+            // Messages that are not sent before the timeout are lost, and their leases expire.
             let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.link.flush(peer)).await;
         }
         pump.abort();
@@ -244,10 +244,11 @@ async fn exchange_port(
     bound.map(Some).map_err(|error| WorkerNodeError::Exchange(bind, error))
 }
 
-/// Resolves when a worker without the secret does not belong to the cluster any more.
+/// Resolves when a worker that joined with a token is expelled from the cluster.
 async fn expelled(certificate: &mut Option<JoinHandle<JoinRefusal>>) -> JoinRefusal {
     match certificate {
-        // A panic is already logged, and the certificate stays valid for a while.
+        // If the renewal task panicked, keep running: the panic is already logged, and the certificate stays valid for
+        // a while.
         Some(task) => match task.await {
             Ok(refusal) => refusal,
             Err(_) => std::future::pending().await,
@@ -305,7 +306,7 @@ fn masters_of(gossip: &GossipHandle) -> watch::Receiver<BTreeSet<SocketAddr>> {
     receiver
 }
 
-/// Carries messages between link and agent, and tells the agent its master, which [`MasterSelector`] chooses.
+/// Forwards messages between the link and the agent, and tells the agent which master [`MasterSelector`] has chosen.
 async fn pump(
     link: Arc<WorkerLink>,
     mut agents: watch::Receiver<Option<ActorRef<AgentMessage>>>,
@@ -426,7 +427,7 @@ async fn pump(
     }
 }
 
-/// Stops serving the current master. Running and finished shards are kept for the next one.
+/// Stops working for the current master. Running and finished shards are kept for the next master.
 fn leave(
     current: &watch::Sender<Option<PeerId>>,
     is_linked: &watch::Sender<bool>,
@@ -441,7 +442,7 @@ fn leave(
 
 fn notify_agent(agents: &watch::Receiver<Option<ActorRef<AgentMessage>>>, message: AgentMessage) {
     if let Some(agent) = &*agents.borrow() {
-        // If the agent has stopped, its successor receives the current master.
+        // Ignore a failed send: if the agent has stopped, the restarted agent is told the current master.
         let _ = agent.cast(message);
     }
 }

@@ -8,26 +8,28 @@ use tokio::sync::watch;
 
 /// The interval at which followers are asked for the leader.
 pub(crate) const ASK_PERIOD: Duration = Duration::from_millis(500);
-/// The number of further requests after a leader is named, before the links to followers are closed.
+/// How many more times followers are asked for the leader after one has named it, before the links to followers are
+/// closed.
 const QUESTIONS_MAX: u32 = 2;
 
 /// What to do with the links to followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FollowerAction {
     Ask,
-    /// The leader's own address is unreachable. A load balancer may choose the leader for the next link.
+    /// Close the links, because the leader's own address is unreachable. A load balancer may route the next link to the
+    /// leader.
     Close,
 }
 
 pub(crate) struct Referral {
     leader: watch::Sender<Option<SocketAddr>>,
-    /// The number of requests since a leader was named, while no master is served.
+    /// The number of requests since a follower named the leader, counted while the worker has no master.
     questions: Option<u32>,
 }
 
 impl Referral {
-    /// Creates a referral, and a watch on the addresses to dial: the `configured` ones, and that of the leader named
-    /// last.
+    /// Creates a referral, and a watch on the addresses to dial: the `configured` addresses, and the leader's address
+    /// that a follower reported last.
     pub(crate) fn new(
         mut configured: watch::Receiver<BTreeSet<SocketAddr>>,
     ) -> (Self, watch::Receiver<BTreeSet<SocketAddr>>) {
@@ -58,7 +60,7 @@ impl Referral {
         self.questions = None;
     }
 
-    /// Returns the next action. Call it every [`ASK_PERIOD`] while no master is served.
+    /// Returns the next action. Call it every [`ASK_PERIOD`] while the worker has no master.
     pub(crate) fn tick(&mut self) -> FollowerAction {
         self.questions = self.questions.map(|questions| questions + 1);
         match self.questions.take_if(|questions| *questions > QUESTIONS_MAX) {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// The interval between warnings. A worker that can reach its master finds it before the first one.
+/// The interval between warnings. A worker that can reach its master connects before the first warning.
 const WARNING_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// Where a worker looks for masters.
@@ -17,7 +17,7 @@ pub(crate) enum SearchTarget {
     Links(Vec<String>),
 }
 
-/// Warns with exponential backoff while the worker has no master. Ends with the worker.
+/// Logs warnings with exponential backoff while the worker has no master. Returns when the worker stops.
 pub(crate) async fn warn_while_alone(target: SearchTarget, mut linked: watch::Receiver<bool>) {
     loop {
         let begun = Instant::now();
@@ -59,7 +59,7 @@ impl SearchTarget {
     }
 }
 
-/// Returns the reason that follows from the known members, or `None` if there are none.
+/// Explains from the known gossip members why the worker has no master. Returns `None` if no member is known.
 fn reason_from_members(members: &[Member]) -> Option<String> {
     let masters: Vec<String> = members
         .iter()

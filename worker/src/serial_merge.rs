@@ -14,7 +14,8 @@ use quipu_spec::stage::KeyRange;
 const ADVICE: &str = "give a smaller --limit, raise worker.memory_bytes_max, or leave out --direct";
 /// The overhead in bytes of sorting one entry.
 const ENTRY_BYTES: usize = 56;
-/// The groups that wait to be sorted may take a worker's memory divided by this. That memory is not charged.
+/// Groups that wait to be sorted may use `1 / SORTED_PART` of the worker's memory. That memory is not charged to the
+/// budget.
 const SORTED_PART: u64 = 4;
 
 fn output_too_large(over: OverBudget) -> AttemptFailure {
@@ -62,7 +63,7 @@ pub(crate) fn ordered_groups(
         let (mut estimates, mut count) = (ResultEstimates::default(), 0_u64);
         for range in ranges {
             let read = read_groups(reader, &mut parts.take(range.runs.len()));
-            // This error only stops the writer; the attempt's failure replaces it.
+            // This placeholder error only stops the writer. The caller receives `failure` instead.
             let (groups, _charge) = read.map_err(|cause| {
                 failure = Some(cause);
                 ReduceError::ResultTooLarge(bytes_max)

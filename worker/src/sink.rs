@@ -36,8 +36,8 @@ const DIGEST_DIGITS: usize = 12;
 /// The default and the minimum number of rows per file of a serial merge.
 const SERIAL_FILE_ROWS: u64 = 1 << 19;
 const SERIAL_FILE_ROWS_MIN: u64 = 1024;
-/// The number of files per position, since a file's name has four digits for its number. Further files take the next
-/// position.
+/// The number of files that can share one position in their names, which have four digits for the file number. Further
+/// files use the next position.
 const POSITION_FILES: u64 = 10_000;
 /// The maximum number of an attempt's files that wait for their sync. Each holds a file descriptor.
 const STAGED_FILES_MAX: usize = 4;
@@ -47,7 +47,8 @@ fn final_failure(code: Code, reason: String) -> AttemptFailure {
     AttemptFailure::new(reason, Some(code))
 }
 
-/// Runs a shard in parts of `file_rows` rows, and writes each part. The output has one line of files for each part.
+/// Runs a shard in parts of `file_rows` rows, and writes each part as files. The output has one JSON line for each
+/// part, which lists that part's files.
 pub(crate) fn write_shard(
     task: &ShardTask,
     sink: &JobSink,
@@ -77,8 +78,8 @@ pub(crate) fn write_shard(
     Ok(ProgramOutput { bytes: lines.into(), ..all })
 }
 
-/// Writes results, which are the concatenation of `header` and `rows`, as files. `position` orders them among the files
-/// of the job. Returns the line that lists them, with their `estimates`.
+/// Writes `header` followed by `rows` as files. `position` is their sort position among the job's files. Returns a JSON
+/// line that lists the files and includes `estimates`.
 pub(crate) fn write_rows(
     files: &mut ShardWriter<'_>,
     position: u64,
@@ -98,7 +99,7 @@ pub(crate) fn write_rows(
         fault: None,
         missing_files: None,
     })?;
-    // In any other job, the shard or the key range has the size of a file.
+    // Only a serial merge splits its rows here. In other jobs, each shard or key range is already sized for one file.
     let file_rows = if spec.merges_serially() {
         sink.file_rows.unwrap_or(SERIAL_FILE_ROWS).max(SERIAL_FILE_ROWS_MIN)
     } else {
@@ -130,7 +131,8 @@ pub(crate) fn write_rows(
         let suffix = format!("{position:016x}-{number:04}-{}", &blake3[..DIGEST_DIGITS]);
         let path = format!("{dirs}{}", file_name(&sink.run, &suffix, spec.format));
         if !only_compares {
-            // A client that commits the job itself looks for the final paths.
+            // Use a staging path only if a worker commits. A client that commits the job itself expects the final
+            // paths.
             let stored = if spec.worker_commits() { staged_path(&path) } else { path.clone() };
             failure = files.put(&stored, bytes).err();
         }
@@ -143,17 +145,17 @@ pub(crate) fn write_rows(
     Ok(line.into())
 }
 
-/// Returns the position in the name of a file that [`write_rows`] has written.
+/// Parses the sort position from the name of a file that [`write_rows`] has written.
 pub(crate) fn position_of(path: &str) -> Option<u64> {
     u64::from_str_radix(path.rsplit('/').next()?.split('-').nth(2)?, 16).ok()
 }
 
-/// Returns the path of a sorted run that no worker holds.
+/// Returns the path of a sorted run that is stored in the output's storage instead of on a worker.
 pub(crate) fn run_path(sink: &JobSink, run: &StageRun) -> String {
     private_path(&sink.dataset.run, &format!("{:016x}-{:016x}.groups", run.first_row, run.checksum))
 }
 
-/// Writes the files of one attempt. The disk stores a file while the next one is computed.
+/// Writes the files of one attempt. Each file is flushed to the disk while the next file is computed.
 pub(crate) struct ShardWriter<'a> {
     task: &'a ShardTask,
     sink: &'a JobSink,
@@ -179,7 +181,7 @@ impl<'a> ShardWriter<'a> {
         if self.staged.len() == STAGED_FILES_MAX {
             self.sync()?;
         }
-        // The previous file is usually on the disk by now, so this one can reuse its pages.
+        // Release the previous file's page cache for this file to reuse. That file is usually on the disk by now.
         self.staged.last().into_iter().for_each(StagedFile::release_pages);
         let temporary =
             format!("{}{}", sink.dataset.folder, private_path(&sink.dataset.run, &format!("{}.tmp", Uuid::new_v4())));
@@ -218,7 +220,8 @@ fn write_failure(sink: &JobSink, error: SharedFileError) -> AttemptFailure {
             format!("{} is not below a directory in cluster.output_paths of a worker", sink.dataset.folder),
         ),
         SharedFileError::Io { error, path } => {
-            // Another attempt may find free space, but will have the same permissions.
+            // Leave a full disk retryable, since another attempt may find free space. Permission and path errors are
+            // permanent.
             let code = match error.kind() {
                 io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Some(Code::UrlNotAllowed),
                 io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory => Some(Code::BadField),
@@ -261,8 +264,8 @@ impl ByteRanges for WrittenFile {
 fn put_object(stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
     stores.outputs.check(url, OUTPUT_URLS).map_err(|error| final_failure(Code::UrlNotAllowed, error.to_string()))?;
     stores.put(url, bytes).map_err(|error| {
-        // An unreachable store may recover by the next attempt. Jobs that cannot succeed must not count against
-        // workers.
+        // Retry only if the store is unreachable, since it may recover. Other errors get a code, so that a job that
+        // cannot succeed does not count against workers.
         let code = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(ObjectError::Unavailable(_)) => None,
             Some(ObjectError::BadUrl(_)) => Some(Code::BadField),

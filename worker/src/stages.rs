@@ -42,8 +42,8 @@ fn index_output(task: &ShardTask, indexes: Option<&[RangeIndex]>) -> Result<Prog
     Ok(output_without_rows(postcard::to_stdvec(&indexes).map_err(|error| RunError::Input(error.to_string()))?.into()))
 }
 
-/// Runs a step that charges memory. If other shards hold that memory, the step runs again alone. If the memory is too
-/// small even then, the error names the `subject` and gives `advice`.
+/// Runs `step`, which charges the memory budget. If it fails because other shards hold the memory, it runs again with
+/// the whole budget to itself. If even that is too little, the error names the `subject` and gives `advice`.
 pub(crate) fn within_memory<T>(
     RunReader { task, memory, .. }: RunReader<'_>,
     [subject, advice]: [&str; 2],
@@ -89,10 +89,11 @@ pub(crate) fn with_sorter<T>(
     })
 }
 
-/// Returns the row at which a shard must end if its `output` is too large to sort. Another shard gets the other rows.
+/// Returns the row at which a shard must end if its `output` is too large to sort. The remaining rows go to a new
+/// shard.
 pub(crate) fn earlier_end(RunReader { task, memory, .. }: RunReader<'_>, output: &ProgramOutput) -> Option<u64> {
     let spec = &task.job.spec;
-    // Attempts that replace or verify each other need the same rows.
+    // A shard that is recomputed or verified must not end early, because all its attempts must cover the same rows.
     let may_end = spec.selects_rows() && Stage::from_id(task.lease.job).is_none() && spec.queue.verify_permille == 0;
     let parts = RunSorter::estimated_bytes(output.bytes.len() as u64, output.rows).div_ceil(memory.budget().max());
     (may_end && parts > 1 && output.rows > BLOCK_ROWS)
@@ -108,8 +109,8 @@ pub(crate) fn write_run(
     let RunReader { task, exchange, storage, .. } = reader;
     let damaged = |error: ReduceError| AttemptFailure::new(error.to_string(), Some(error.code()));
     let run = if task.job.spec.selects_rows() {
-        // Release the charge, so that shards which wait for each other's memory hold none. The sort charges the
-        // output again.
+        // Release the output's memory charge, so that shards that wait for memory hold none and cannot deadlock. The
+        // sort charges the output again.
         output.charge = None;
         with_sorter(reader, "raise worker.memory_bytes_max", |sorter, reserve| {
             sorter.sort(&output.bytes, task.first_row, reserve)
@@ -127,7 +128,8 @@ pub(crate) fn write_run(
         run.finish(summary.file);
         io::Result::Ok(())
     };
-    // The output's storage outlives this worker, so a job ends even if it outlasts every worker.
+    // Write a recomputed run to the output's storage, which outlives this worker. A job then finishes even if it runs
+    // longer than any worker lives.
     let was_lost = Stage::from_id(task.lease.job) == Some(Stage::Rows);
     if was_lost || !exchange.is_reachable() || hold().is_err() {
         let mut files = ShardWriter::new(task, sink, storage);
@@ -139,15 +141,15 @@ pub(crate) fn write_run(
     Ok(ProgramOutput { bytes: summary.to_bytes().into(), charge: None, ..output })
 }
 
-/// Merges ranges of keys. The output has one line of files for each, or the error of the lowest range that fails. A job
-/// that merges serially has one line for all.
+/// Merges key ranges, and writes them as files. The output has one JSON line per range that lists its files, or the
+/// error of the lowest range that fails. A serial merge outputs a single line for all ranges.
 pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<ProgramOutput, AttemptFailure> {
     let RunReader { task, storage, memory, .. } = reader;
     let sink =
         task.job.sink.get().ok_or_else(|| RunError::Input("a key range came for a job without a sink".into()))?;
     let all = reader.runs_of(Stage::Rows);
     let source = |first_row: &u64| all.binary_search_by_key(first_row, |source| source.run.first_row).map(|at| all[at]);
-    // The runs of other workers arrive while the ranges that need none are merged.
+    // Merge the ranges whose runs are all local first, while the runs of other workers are being fetched.
     let mut order = Vec::from_iter(ranges.iter().enumerate());
     let is_serial = task.job.spec.merges_serially();
     if !is_serial {
@@ -189,10 +191,10 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
     Ok(output_without_rows(lines.concat().into()))
 }
 
-/// The entries that each run has in a range of keys.
+/// An iterator that yields, for each run, its entries within one key range.
 pub(crate) type RangeParts<'a> = &'a mut dyn Iterator<Item = Result<Bytes, AttemptFailure>>;
 
-/// The rows of groups with their estimates, or the error of a group.
+/// The encoded result rows of the merged groups with their estimates, or the error of a group that failed.
 pub(crate) type MergedGroups = Result<(Vec<u8>, ResultEstimates), ReduceError>;
 
 /// Returns the sorted rows of a range.
@@ -207,7 +209,7 @@ fn merge_rows(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<Vec<u8>, A
     with_sorter(reader, RANGE_ADVICE, |sorter, reserve| sorter.merge(&runs, reserve))
 }
 
-/// Reads the groups of a range. Returns them with the charge of their memory.
+/// Reads the groups of a key range. Returns them with their charge against the memory budget.
 pub(crate) fn read_groups(
     reader: RunReader<'_>,
     parts: RangeParts<'_>,

@@ -1,8 +1,8 @@
 //! Guards each attempt against storage that has changed since the master probed it, and distinguishes a fault of this
 //! worker's storage from a fault of the job.
 //!
-//! A directory is recognized by its mount, and a bucket by the worker's mark in it. Checking the mark takes a request,
-//! so ordinary shards skip it: the commit detects if their files went to another store.
+//! A directory is recognized by its mount, and a bucket by the worker's marker file in it. Checking the marker file
+//! takes a request, so ordinary shards skip it: the commit detects if their files went to another store.
 
 use crate::commit;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
@@ -22,13 +22,14 @@ pub(crate) fn probed(storage: &SharedStorage) -> ProbedStorage {
     ProbedStorage { inputs, outputs, stores: Arc::clone(&storage.stores), checks_urls: true }
 }
 
-/// Runs an attempt. Its result counts only if the output was on the lease's storage both before and after it.
+/// Runs an attempt. Its result is accepted only if the output directory is on the storage that the lease names, both
+/// before and after the attempt.
 pub(crate) fn guarded(
     task: &ShardTask,
     storage: &Arc<SharedStorage>,
     execute: impl FnOnce() -> Result<ProgramOutput, AttemptFailure>,
 ) -> Result<ProgramOutput, AttemptFailure> {
-    // An embedded worker has the storage of its master.
+    // An embedded worker needs no check, because it shares its master's storage.
     if storage.folders == SharedDirs::Any {
         return execute();
     }
@@ -43,8 +44,8 @@ pub(crate) fn guarded(
         }
         found => found.map(drop).map_err(output_fault),
     };
-    // Check the mark for a commit and an abort, which decide the job's state, and for lost shards, which are repeated
-    // only a few times.
+    // Check the bucket's marker file only for commits and aborts, which decide the job's outcome, and for recomputed
+    // shards, which have few retries.
     let needs_mark = matches!(stage, Some(Stage::Rows | Stage::Commit | Stage::Abort));
     let has_mark = || match (&dir, proof.and_then(|proof| proof.mark)) {
         (Some(dir), Some((probe, number))) if needs_mark => own.has_bucket_mark(dir, probe, number),
@@ -64,7 +65,8 @@ pub(crate) fn guarded(
     check_mount()?;
     if result.is_ok() {
         check_mark()?;
-        // The storage may have been exchanged and restored between the two checks.
+        // Confirm the commit, because the storage may have been swapped and swapped back between the checks before and
+        // after the attempt.
         if stage == Some(Stage::Commit) && dir.is_some() {
             commit::confirm(&task.job, storage)?;
         }
@@ -79,7 +81,8 @@ pub(crate) fn guarded(
         if let Some((input, problem)) = own.read(inputs_of(task, storage)) {
             return Err(AttemptFailure::storage(StorageFault::Input(input, problem)));
         }
-        // A full disk or an unreachable store is the same for all workers, and counts as a failed attempt.
+        // Only denied access is a fault of this worker. A full disk or an unreachable store affects all workers, and
+        // counts as an ordinary failed attempt.
         if let Some(Err(problem @ StorageProblem::Denied(_))) = dir.map(|dir| own.check_writable(&dir)) {
             return Err(output_fault(problem));
         }

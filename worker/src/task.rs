@@ -21,7 +21,8 @@ use std::sync::{Arc, OnceLock};
 #[derive(Debug)]
 pub struct JobSink {
     pub dataset: DatasetSink,
-    /// Set if the job verifies an earlier one, and so must not write: the dataset may have been replaced since.
+    /// Whether the job only verifies an earlier job. It must then not write, because the dataset may have been replaced
+    /// since.
     pub only_compares: bool,
     pub watch: quipu_dataset::RunWatch,
     pub enums: quipu_dataset::EnumColumns,
@@ -36,13 +37,14 @@ pub struct OpenJob {
     pub fingerprints: Fingerprints,
     pub limits: FormulaLimits,
     tier: TierChoice,
-    /// The initial state of shards in a pass after the first.
+    /// The partial that each shard starts from, in the second and later passes over the rows.
     start: OnceLock<Bytes>,
     /// The destination of the job's rows, if they do not go to the master. Set before its first shard.
     pub sink: OnceLock<JobSink>,
-    /// Whether the dataset in the sink was found to allow the job's commit.
+    /// Whether this worker has already checked that the output dataset allows the job's commit.
     pub sink_checked: Mutex<bool>,
-    /// The indexes of runs by their checksums, with their total size. Every shard needs them again.
+    /// A cache of run indexes, keyed by checksum, with their total size in bytes. Every shard of the job needs these
+    /// indexes.
     pub run_indexes: Mutex<(HashMap<u64, Arc<RunIndex>>, usize)>,
     program: OnceLock<Result<JobProgram, CompileError>>,
 }
@@ -70,7 +72,8 @@ impl OpenJob {
         }
     }
 
-    /// Makes this a further pass over the job's rows. Call it before the first shard.
+    /// Sets the partial that each shard starts from, for a second or later pass over the job's rows. Call this before
+    /// the first shard runs.
     pub fn begin_pass(&self, start: &Bytes) {
         self.start.get_or_init(|| start.clone());
     }
@@ -88,7 +91,7 @@ impl OpenJob {
     }
 
     /// Returns the compiled job; the first executor that needs it compiles it. The master has checked the spec, so an
-    /// error means different versions or limits.
+    /// error means that master and worker have different versions or limits.
     pub fn program(&self) -> Result<&JobProgram, CompileError> {
         self.program
             .get_or_init(|| {
@@ -99,7 +102,7 @@ impl OpenJob {
             .map_err(Clone::clone)
     }
 
-    /// Compiles the job without its rows from `end_row` on.
+    /// Compiles a variant of the job that processes only the rows before `end_row`.
     pub(crate) fn program_before(&self, end_row: u64) -> Result<JobProgram, CompileError> {
         let spec = JobSpec { end_row: Some(end_row), ..self.spec.shard_spec().into_owned() };
         JobProgram::compile(&spec, &self.limits, self.tier)
@@ -127,7 +130,7 @@ pub struct ShardTask {
     pub runs: RunSources,
     /// The job's lookup tables that have arrived. The task waits for the rest.
     pub lookups: Vec<Arc<LoadedLookup>>,
-    /// The span of the lease, if the attempt is traced.
+    /// The tracing span of the lease, if the attempt is traced.
     pub trace: Option<TraceParent>,
     /// The storage on which the attempt may write its job's output.
     pub proof: Option<Box<OutputProof>>,
@@ -135,7 +138,7 @@ pub struct ShardTask {
     pub run_bytes: Arc<RunByteCounter>,
 }
 
-/// Counts the bytes of runs for one attempt, whose threads share it.
+/// Counts the bytes of runs that one attempt reads and writes. The attempt's threads share the counter.
 #[derive(Debug, Default)]
 pub struct RunByteCounter(Mutex<RunBytes>);
 
@@ -168,13 +171,13 @@ pub(crate) fn output_without_rows(bytes: Bytes) -> ProgramOutput {
 pub struct AttemptFailure {
     /// A message for users and logs.
     pub reason: String,
-    /// Set if every attempt would fail in the same way.
+    /// The error code, if every attempt would fail in the same way.
     pub code: Option<Code>,
-    /// Set if this run must be computed again first.
+    /// A lost run that must be recomputed before this shard can succeed.
     pub lost: Option<Box<RunSource>>,
-    /// Set if this worker's shared storage is the cause.
+    /// The fault in this worker's shared storage, if that caused the failure.
     pub fault: Option<Box<StorageFault>>,
-    /// Set if the files at these positions must be written again before the commit.
+    /// The positions of missing files that must be written again before the commit.
     pub missing_files: Option<Vec<u64>>,
 }
 

@@ -29,10 +29,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long children may take to stop: long enough to finish a block of the slowest formula.
+/// How long child actors may take to stop. It is long enough to finish a block of the slowest formula.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Lookup files may take `worker.memory_bytes_max` divided by this, in addition to that limit. An embedded worker has
-/// no tenants, and allows the most that a job may have.
+/// Lookup files may use `worker.memory_bytes_max / LOOKUPS_PART` bytes, in addition to `worker.memory_bytes_max`. An
+/// embedded worker has no tenants, so it allows the largest lookups that a job may have.
 const LOOKUPS_PART: u64 = 4;
 
 pub struct WorkerTreeArgs {
@@ -46,7 +46,7 @@ pub struct WorkerTreeArgs {
     pub exchange: Arc<RunExchange>,
     /// The cache of shard outputs, if `worker.cache_dir` is set.
     pub cache: Option<Arc<ShardCache>>,
-    /// Called with each task before it runs; tests use it to panic.
+    /// A hook that is called with each task before it runs. Tests use it to inject a panic.
     pub before_task: Option<BeforeTask>,
 }
 
@@ -115,7 +115,7 @@ impl WorkerTree {
     }
 
     pub async fn failed(&self) {
-        // The wait ends when the supervisor does, for whatever reason.
+        // Ignore the result: the wait ends when the supervisor stops, for whatever reason.
         let _ = self.supervisor.wait(None).await;
     }
 
@@ -135,7 +135,8 @@ fn agent_child(
             let (agent, _) = Actor::spawn_linked(None, Agent, args, supervisor).await?;
             sender.send_replace(Some(agent.clone()));
             for executor in executors.lock().iter().flatten() {
-                // If the executor has stopped, its successor finds the new agent by itself.
+                // Ignore a failed send: if the executor has stopped, the restarted executor looks up the new agent
+                // itself.
                 let _ = executor.cast(ExecutorMessage::ServeAgent(agent.clone()));
             }
             Ok(agent.get_cell())

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Chunks are stored in batches of this size.
+/// Chunks are appended to a run in batches of this many bytes.
 const SEGMENT_BYTES: usize = 256 << 10;
 
 impl From<WindowError> for AttemptFailure {
@@ -51,15 +51,16 @@ pub(crate) fn lookups(reader: RunReader<'_>, rows: &Range<u64>) -> Result<Vec<Ar
         }
     }
     if let Stage::Window(level, _) = stage {
-        // Keep only this pass's lookups, because the keys of the others may depend on its values.
+        // Keep only the lookups that this window pass needs, because the keys of other lookups may depend on its
+        // results.
         let needed = &pass_of(task, level)?.arguments.spec().lookups;
         all.retain(|name, _| needed.contains_key(*name));
     }
     Ok(all.into_values().collect())
 }
 
-/// Keeps the `output` of a shard of arguments as a run. Its failed rows count only once the job's own shards repeat
-/// them.
+/// Stores the window function arguments that a shard has computed as a run. Failed rows are reported only later, when
+/// the job's regular shards reach them.
 pub(crate) fn keep_arguments(
     reader: RunReader<'_>,
     level: u8,
@@ -74,7 +75,8 @@ pub(crate) fn keep_arguments(
     Ok(ProgramOutput { bytes: run.finish()?, errors: Vec::new(), charge: None, ..output })
 }
 
-/// Computes the values of a partition, and keeps them as a run. If other shards hold the memory, it runs again alone.
+/// Computes the window function values of a partition, and stores them as a run. If other shards hold the needed
+/// memory, the scan runs again with the whole budget to itself.
 pub(crate) fn scan(reader: RunReader<'_>, level: u8) -> Result<ProgramOutput, AttemptFailure> {
     let advice = "use fewer groups or shorter windows, give a rank or an ordered call keys that divide its rows, or raise \
                   worker.memory_bytes_max";
@@ -166,7 +168,7 @@ impl<'a> ChunkWriter<'a> {
         appended.map_err(|error| AttemptFailure::new(error.to_string(), None))
     }
 
-    /// Returns the shard's output.
+    /// Finishes the run, and returns the shard's output, which identifies the run or is empty if the run has no data.
     fn finish(mut self) -> Result<Bytes, AttemptFailure> {
         let (index, run) = self.index.encode(self.task.first_row);
         if run.index_offset == 0 {

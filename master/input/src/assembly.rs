@@ -1,6 +1,8 @@
-//! Joins the indexes of byte ranges, which workers deliver in any order, into the start of each block of rows.
+//! Joins the indexes of byte ranges, which workers deliver in any order, into one index with the byte offset of each
+//! block of rows.
 //!
-//! The files of a table are laid end to end, and a worker is asked for a range of those bytes.
+//! The files of a table are treated as one concatenated byte sequence, and a worker is asked for a range of those
+//! bytes.
 
 use quipu_calc::table::BLOCK_BYTES_MAX;
 use quipu_calc::table::dataset::range_index::{BlockStart, RangeIndex, STRIDE};
@@ -17,17 +19,18 @@ const FILE_BYTES_MIN: u64 = 256 << 10;
 #[derive(Debug, PartialEq, Eq)]
 pub struct NeedsSequentialPass;
 
-/// The index of a table, up to the first range that has not arrived.
+/// The index of a table, assembled up to the first byte range whose index has not arrived from a worker.
 #[derive(Clone, Debug, Default)]
 pub struct IndexAssembly {
     /// The cache key of the complete index.
     pub(crate) identity: Option<blake3::Hash>,
     files: Vec<Range<u64>>,
-    /// Ranges that follow a missing one: the requested end and the output, by requested start.
+    /// Byte ranges that arrived before an earlier range. Maps the requested start offset to the requested end offset
+    /// and the worker's output.
     waiting: BTreeMap<u64, (u64, Option<Vec<RangeIndex>>)>,
-    /// The requested end of the joined ranges.
+    /// The requested end offset of the last byte range that was added to the index.
     asked_end: u64,
-    /// The offset and line at which the joined ranges really end, in the last file of `parts`.
+    /// The actual offset and line at which the indexed ranges end, in the last file of `parts`.
     end: (u64, u64),
     parts: Vec<JoinedPart>,
     blocks: Vec<BlockStart>,
@@ -61,7 +64,7 @@ impl IndexAssembly {
     /// Adds a worker's output for the bytes that it was asked to index.
     pub fn add(&mut self, asked: Range<u64>, output: &[u8]) -> Result<(), NeedsSequentialPass> {
         self.waiting.insert(asked.start, (asked.end, postcard::from_bytes(output).ok().flatten()));
-        // A range counts only after those before it, which prove that it starts between two records.
+        // Add ranges in order, because only the preceding ranges prove that a range starts at a record boundary.
         while let Some((asked_end, indexes)) = self.waiting.remove(&self.asked_end) {
             let ranges = self.ranges(self.asked_end..asked_end);
             let indexes = indexes.filter(|indexes| indexes.len() == ranges.len()).ok_or(NeedsSequentialPass)?;
@@ -94,7 +97,7 @@ impl IndexAssembly {
             return None;
         }
         let (first_block, end_row) = (part.rows.start.div_ceil(BLOCK_ROWS) as usize, part.rows.end + records);
-        // The exact size of a block is unknown, so the limit is applied with a margin.
+        // The exact size of a block is unknown, so allow only half of `BLOCK_BYTES_MAX`.
         let fits = |blocks: &[BlockStart], end: u64| {
             blocks[first_block..].last().is_none_or(|last| end - last.offset <= BLOCK_BYTES_MAX / 2)
         };
@@ -111,7 +114,7 @@ impl IndexAssembly {
         fits(&self.blocks, bytes.end).then_some(())
     }
 
-    /// Returns the files whose start has been joined.
+    /// Returns the files that are indexed so far. The last file may be only partly indexed.
     pub(crate) fn parts(&self) -> &[JoinedPart] {
         &self.parts
     }
@@ -121,7 +124,7 @@ impl IndexAssembly {
         &self.blocks
     }
 
-    /// Returns the number of rows, once all ranges are joined.
+    /// Returns the number of rows, once all byte ranges are indexed.
     pub(crate) fn rows(&self) -> Option<u64> {
         if self.asked_end >= self.bytes() { self.parts.last().map(|last| last.rows.end) } else { None }
     }

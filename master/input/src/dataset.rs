@@ -1,4 +1,4 @@
-//! The row index of a job's table, which is one file or a dataset, and the opening of a dataset's parts.
+//! The row index of a job's table, which is one file or a dataset. This module also opens the files of a dataset.
 
 use super::assembly::IndexAssembly;
 use super::index_cache::{INDEXES, ROW_COUNTS, dataset_identity};
@@ -13,9 +13,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The minimum size of a table that workers index. The master indexes a smaller one faster than a stage would.
+/// The minimum size of a table that workers index. The master indexes a smaller table faster than workers would.
 const WORKERS_BYTES_MIN: u64 = 4 << 20;
-/// Maximum number of objects checked while a client waits. Each takes one request.
+/// Maximum number of objects checked for changes while a client waits. Each check takes one request.
 const OBJECTS_CHECKED_MAX: usize = 100;
 
 /// The row index of a file or a dataset. [`TableIndex`] documents the methods of the same names.
@@ -87,8 +87,8 @@ impl RowIndex {
         parts.iter().map(bytes).collect()
     }
 
-    /// Returns an empty index if workers should build it: the table is shared text, long enough, and neither indexed
-    /// nor cached. Otherwise [`Self::build`] does the remaining work. Blocks.
+    /// Returns an empty index if workers should build it: the table consists of shared text files, is large enough, and
+    /// is neither indexed nor cached. Otherwise [`Self::build`] does the remaining work. This call blocks.
     pub fn assembly_for_workers(&self) -> Result<Option<IndexAssembly>, ServiceError> {
         let lengths = self.shared_text_bytes().unwrap_or_default();
         if self.is_built() || lengths.iter().copied().fold(0, u64::saturating_add) < WORKERS_BYTES_MIN {
@@ -112,7 +112,8 @@ impl RowIndex {
         }
     }
 
-    /// Adopts the blocks that workers have found so far, and caches the index once it is complete.
+    /// Copies the block offsets that workers have found so far into this index, and caches the index once it is
+    /// complete.
     pub fn adopt(&self, assembly: &IndexAssembly) -> IndexProgress {
         self.take_blocks(assembly);
         if let Some(identity) = assembly.identity
@@ -156,7 +157,7 @@ fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) ->
 }
 
 /// Returns the URL of an object that was replaced or removed, checking only a dataset's first objects. A job fails when
-/// it reads such an object, so this only finds the failure earlier. Blocks.
+/// it reads such an object, so this only finds the failure earlier. This call blocks.
 pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option<&'a str> {
     let objects = dataset.parts.iter().filter_map(|part| match &part.place {
         PartLocation::Object(object) => Some(object),
@@ -164,7 +165,7 @@ pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option
     });
     for object in objects.take(OBJECTS_CHECKED_MAX) {
         match stores.head(&object.url) {
-            // Some stores list tags without their quotes.
+            // Some object stores list ETags without their quotes.
             Ok(current) if current.etag.trim_matches('"') == object.etag.trim_matches('"') => {}
             Ok(_) | Err(ObjectError::NotFound) => return Some(&object.url),
             Err(_) => return None,

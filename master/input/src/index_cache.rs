@@ -1,5 +1,5 @@
-//! Keeps indexes of text and the row counts of columnar datasets, so that later jobs over the same files need no index
-//! stage, and the master reads no footers for them.
+//! Caches the indexes of text tables and the row counts of columnar datasets, so that later jobs over the same files
+//! need no index stage, and the master reads no footers for them.
 
 use crate::assembly::IndexAssembly;
 use quick_cache::Weighter;
@@ -16,11 +16,12 @@ use std::time::{Duration, SystemTime};
 const CACHE_BYTES_MAX: u64 = 32 << 20;
 /// The size of the cache of row counts: enough for 200,000 files.
 const COUNT_BYTES_MAX: u64 = 8 << 20;
-/// The minimum age of a cached file. File times are coarse, so a newer file could change and keep its identity.
+/// The minimum age of a file whose index is cached. File timestamps are coarse, so a newer file could change without
+/// changing its cache key.
 const AGE_MIN: Duration = Duration::from_secs(2);
 
-/// Identifies one version of a file, with the dialect in which it is read. Unlike the modification time, the change
-/// time cannot be set. Returns `None` if the file may not be cached yet.
+/// Returns a cache key for one version of a file and the dialect in which it is read. The key uses the change time,
+/// which unlike the modification time cannot be set by users. Returns `None` if the file is too new to be cached.
 pub(crate) fn file_identity(file: &TableFile, schema: &TableSchema) -> Option<blake3::Hash> {
     let facts = file.file().metadata().ok()?;
     let changed = Duration::new(facts.ctime().try_into().ok()?, facts.ctime_nsec().try_into().ok()?);
@@ -63,7 +64,8 @@ impl Weighter<blake3::Hash, Arc<[JoinedPart]>> for IndexWeight {
     }
 }
 
-/// A low estimate of the item count keeps the cache in one shard, whose capacity then fits a large index.
+/// The cache of text indexes. The estimated item count is low so that the cache has one shard, whose capacity then fits
+/// a large index.
 pub(crate) static INDEXES: LazyLock<Cache<blake3::Hash, Arc<IndexAssembly>, IndexWeight>> =
     LazyLock::new(|| Cache::with_weighter(32, CACHE_BYTES_MAX, IndexWeight));
 

@@ -1,5 +1,5 @@
 //! The byte offset of each block of a table's records. The index is built once, in the background, while shards already
-//! run: by a sequential pass here, or from the byte ranges that workers have indexed.
+//! run: by a sequential pass on the master, or from the byte ranges that workers have indexed.
 
 use super::assembly::IndexAssembly;
 use super::index_cache::file_identity;
@@ -40,12 +40,12 @@ pub struct TableLocation {
     pub path: PathBuf,
     /// The directory that the path must not escape through a symbolic link.
     pub dir: Option<PathBuf>,
-    /// The version that the job was submitted with, if other processes may write to the file.
+    /// The file's version when the job was submitted, if other processes may write to the file.
     pub version: Option<FileVersion>,
 }
 
 impl TableLocation {
-    /// Opens the file as it was when its job was submitted.
+    /// Opens the file, expecting the version that it had when its job was submitted.
     pub fn open(&self) -> Result<TableFile, ServiceError> {
         let name = name_of(&self.path);
         let file = match &self.dir {
@@ -56,7 +56,7 @@ impl TableLocation {
     }
 }
 
-/// Converts the error of a file that cannot be opened by its path.
+/// Converts a failure to open a shared file into a service error.
 pub fn shared_file_error(error: &SharedFileError) -> ServiceError {
     let code = if error.is_refusal() { Code::SharedPathsOff } else { Code::UnreadableTable };
     ServiceError::new(code, error.to_string())
@@ -76,7 +76,8 @@ pub struct PulledShard {
     first_row: u64,
     rows: u64,
     columns: Arc<ShardColumns>,
-    /// Cached across chunks, because computing the packing reads the whole footer.
+    /// The layout of the bytes that the worker pulls. It is cached across chunks, because computing it reads the whole
+    /// footer.
     packing: OnceLock<Packing>,
 }
 
@@ -182,8 +183,8 @@ impl TableIndex {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Reads the file and reports rows as their offsets become known. Blocks. Fails if the file can't be read or a
-    /// record exceeds the limit; the message names the file and the row. A fully indexed file is not read again.
+    /// Reads the file and reports rows as their offsets become known. This call blocks. Fails if the file can't be read
+    /// or a record exceeds the limit; the message names the file and the row. A fully indexed file is not read again.
     pub(crate) fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         if let Some(upload) = &self.arriving {
             return self.follow(upload, report);
@@ -208,7 +209,7 @@ impl TableIndex {
         if self.schema.format.is_columnar() { None } else { self.location.version.map(|version| version.bytes) }
     }
 
-    /// Checks the header, and returns the file's key in the cache of indexes. Blocks.
+    /// Checks the header, and returns the file's key in the cache of indexes. This call blocks.
     pub(crate) fn identity(&self) -> Result<Option<blake3::Hash>, ServiceError> {
         let table = self.location.open()?;
         table.check_columns(&self.schema).map_err(|error| table_error(table.path(), &error))?;
@@ -229,7 +230,7 @@ impl TableIndex {
             table.check_columns(&self.schema)?;
         }
         let read = |buffer: &mut [u8]| {
-            // Check before reading, because the file may grow and become complete after an empty read.
+            // Check for completeness before reading, because the file may grow and become complete after an empty read.
             let is_complete = table.is_complete()?;
             match table.file().read(buffer) {
                 Ok(0) if is_complete => table.check().map(|()| Some(0)),
@@ -261,7 +262,8 @@ impl TableIndex {
         built.map_err(|error| broken.unwrap_or_else(|| table_error(&name_of(&self.location.path), &error)))
     }
 
-    /// Indexes the bytes that `read` supplies. `read` returns their number: 0 at the end, or `None` to be called again.
+    /// Indexes the bytes that `read` supplies. `read` returns the number of bytes read: 0 at the end, or `None` if it
+    /// must be called again.
     fn read_rows(
         &self,
         mut read: impl FnMut(&mut [u8]) -> Result<Option<usize>, TableError>,
@@ -289,11 +291,12 @@ impl TableIndex {
             }
             indexer.push(&buffer[..len])?;
             let found = indexer.offsets();
-            // The bytes of a block are known when the next one begins.
+            // The byte range of a block is known only once the next block begins.
             let whole = (found.len() as u64).saturating_sub(1) * BLOCK_ROWS;
             if whole > known {
                 let mut blocks = self.blocks.write();
-                // Another pass may be further ahead: a new one starts after a hold, and with each new dispatcher.
+                // Another indexing pass may be further ahead. A new pass starts when a suspended job resumes, and with
+                // each new dispatcher.
                 if let Some(new) = found.get(blocks.starts.len()..) {
                     blocks.starts.extend(new.iter().map(exactly_at));
                 }
@@ -323,8 +326,8 @@ impl TableIndex {
         }
     }
 
-    /// Reads up to `len` bytes of the shard's input, starting at `offset`. Blocks. Fails if the file can't be read, or
-    /// the rows' offset is not known.
+    /// Reads up to `len` bytes of the shard's input, starting at `offset`. This call blocks. Fails if the file can't be
+    /// read, or the rows' offset is not known.
     pub(crate) fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         if let Some(file) = self.file.get() {
             return shard.packing(file).read(file.source(), offset, len);
@@ -341,11 +344,11 @@ impl TableIndex {
         Ok(out)
     }
 
-    /// Returns the start and end of these rows. Both must be multiples of [`BLOCK_ROWS`], unless the rows end with the
-    /// file. Returns the whole file for a columnar table.
+    /// Returns the byte positions at which these rows start and end. The first and the end row must be multiples of
+    /// [`BLOCK_ROWS`], unless the rows end with the file. Returns the whole file for a columnar table.
     pub fn range(&self, first_row: u64, rows: u64) -> Option<[BlockStart; 2]> {
         if self.schema.format.is_columnar() {
-            // The worker finds the rows in the file.
+            // Return the whole file, because the worker locates the rows of a columnar file itself.
             return self.file.get().map(|file| [exactly_at(&0), exactly_at(&file.bytes())]);
         }
         let blocks = self.blocks.read();

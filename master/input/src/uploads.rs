@@ -28,7 +28,7 @@ use tempfile::NamedTempFile;
 
 /// Interval between sweeps for unused uploads.
 pub const SWEEP_PERIOD: Duration = Duration::from_secs(600);
-/// Minimum lifetime of an upload without a job, because the job may be about to be submitted.
+/// Minimum lifetime of an upload that no job uses, because its job may be about to be submitted.
 pub const UPLOAD_KEPT_MIN: Duration = Duration::from_secs(3600);
 /// Maximum number of uploads that may be read as they arrive, in total and per namespace. Each occupies a thread.
 const ARRIVING_MAX: usize = 32;
@@ -48,7 +48,7 @@ pub struct Uploads {
 type ArrivingUploads = BTreeMap<(String, Namespace), Option<Arc<ArrivingUpload>>>;
 
 /// The bytes of an upload received so far. The digest and durability are confirmed only when the upload ends, so a job
-/// that reads it can't succeed earlier, and fails if the upload does.
+/// that reads it can't succeed earlier, and fails if the upload fails.
 #[derive(Debug)]
 struct ArrivingUpload {
     file: File,
@@ -121,8 +121,8 @@ impl Uploads {
         self.arriving.lock().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
     }
 
-    /// Takes an arriving upload for the one job that may read it. Blocks. Fails if the job was interrupted while
-    /// reading the upload earlier.
+    /// Takes an arriving upload for the one job that may read it. This call blocks. Fails if the job was interrupted
+    /// while reading the upload earlier.
     pub fn take_arriving(
         &self,
         digest: &str,
@@ -186,13 +186,14 @@ impl Uploads {
         self.bytes_max
     }
 
-    /// Whether a namespace has sent these bytes.
+    /// Returns whether `namespace` has uploaded the file with this digest.
     pub fn is_owned(&self, digest: &str, namespace: &Namespace) -> bool {
         self.owned.lock().contains_key(&(digest.to_owned(), namespace.clone()))
     }
 
-    /// Removes unused uploads older than `kept_min`, and the remains of interrupted ones. `is_used` returns whether
-    /// jobs of the given namespace, or of any for `None`, read a digest.
+    /// Removes unused uploads older than `kept_min`, and the temporary files of interrupted uploads. `is_used` returns
+    /// whether a job reads the upload with a given digest; it considers the jobs of the given namespace, or all jobs
+    /// for `None`.
     pub fn sweep(&self, kept_min: Duration, is_used: impl Fn(&str, Option<&Namespace>) -> bool) {
         let Ok(files) = std::fs::read_dir(&self.dir) else { return };
         let mut names: Vec<String> = files.flatten().filter_map(|file| file.file_name().into_string().ok()).collect();
@@ -203,7 +204,8 @@ impl Uploads {
             let age = std::fs::metadata(&path).and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
             let mut owned = self.owned.lock();
             let is_kept = parse_name(&name).is_some_and(|(digest, owner)| {
-                // The owners of a digest are adjacent in the map, so one of them, if any, is next to this key.
+                // The owners of a digest are adjacent in the map, so if the digest has any owner, a neighbour of this
+                // key is an owner.
                 let at = (digest.to_owned(), Namespace::default());
                 let has_owner = || {
                     let before = owned.range::<(String, Namespace), _>(..&at).next_back();

@@ -5,8 +5,8 @@
 //! record, and a larger one in a file that is synced before the record. Both stay readable until the job is removed.
 //! Disk space is reserved before an output is fetched ([`ResultLog::reserve`]).
 //!
-//! If the master sorts or limits a job's rows, the outputs are *hidden*: readers wait for the result that replaces
-//! them.
+//! If the master sorts or limits a job's rows, the shards' outputs are intermediate and *hidden* from readers, who wait
+//! for the final result that replaces them.
 
 mod reading;
 
@@ -34,10 +34,11 @@ use tokio::sync::watch;
 /// The maximum size of an output that is stored in its shard's record, which saves two syncs. Larger outputs go into
 /// the results' file.
 pub const RECORD_BYTES_MAX: usize = 4096;
-/// Like [`RECORD_BYTES_MAX`], for a list of files, whose record shares a commit with those of other shards.
+/// Like [`RECORD_BYTES_MAX`], but for an output that is a list of files. Its record is committed together with the
+/// records of other shards.
 const FILE_LIST_RECORD_BYTES_MAX: usize = 32 << 10;
-/// The maximum bytes of a job's rows that are stored in records. Beyond it, small outputs also go to the file, where
-/// they count against the namespace's quota.
+/// The maximum total bytes of a job's outputs that are stored in shard records. Beyond this limit, small outputs also
+/// go to the results file, where they count against the namespace's quota.
 const RECORDED_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Debug)]
@@ -67,11 +68,12 @@ struct ResultParts {
     /// The row count and location of each output, keyed by first row.
     segments: BTreeMap<u64, (u64, StoredRows)>,
     end: Option<ResultsEnd>,
-    /// The lowest row that fails the job. Readers stop before its shard, so that their rows have no gap.
+    /// The lowest row that fails the job. Readers stop before that row's shard, so that the rows they return have no
+    /// gap.
     failed_row: Option<u64>,
-    /// Whether the segments are hidden outputs.
+    /// Whether `segments` holds intermediate outputs, which readers must not see.
     is_hidden: bool,
-    /// The total rows in the counted hidden outputs, and the highest end row of their shards.
+    /// The total rows in the intermediate outputs counted so far, and the highest end row of their shards.
     counted: (u64, u64),
     /// Whether the single reader of in-memory results has been created.
     taken: bool,
@@ -86,7 +88,7 @@ struct ResultParts {
     blob_bytes: u64,
     /// The number of outputs that are being written to the disk.
     writing: usize,
-    /// Bytes that went into the shards' records since the master was started.
+    /// The bytes of output stored in shard records since the master started.
     recorded_bytes: u64,
     file: Option<Arc<File>>,
 }
@@ -113,7 +115,7 @@ pub struct ResultLog {
     inner: Mutex<ResultParts>,
     header: Bytes,
     storage: Storage,
-    /// Whether the log was created with hidden outputs.
+    /// Whether the log was created for intermediate outputs, which are hidden from readers.
     hides_outputs: bool,
     changed: watch::Sender<()>,
 }
@@ -131,7 +133,8 @@ impl ResultLog {
         Ok(log)
     }
 
-    /// Loads the recorded outputs, including those that a dispatcher died before learning of.
+    /// Loads the outputs recorded in the store, including any that the previous dispatcher did not learn of before it
+    /// crashed.
     pub fn find_recorded(&self) -> Result<(), StoreError> {
         let Storage::Disk(disk) = &self.storage else { return Ok(()) };
         let (mut segments, is_shared) = (BTreeMap::new(), disk.store.is_shared());
@@ -189,23 +192,26 @@ impl ResultLog {
         self.hides_outputs
     }
 
-    /// Notes that the recorded shard ending at `end_row` has `rows` rows in its hidden output.
+    /// Records that the intermediate output of the shard that ends at `end_row` has `rows` rows.
     pub fn count_rows(&self, end_row: u64, rows: u64) {
         let (all, end) = &mut self.inner.lock().counted;
         (*all, *end) = (all.saturating_add(rows), end_row.max(*end));
     }
 
-    /// Returns whether the shards before `row` are known to have at least `rows` rows in their hidden outputs.
+    /// Returns whether the intermediate outputs of the shards before `row` are known to have at least `rows` rows in
+    /// total.
     pub fn has_rows_before(&self, row: u64, rows: u64) -> bool {
         let (all, end) = self.inner.lock().counted;
         all >= rows && end <= row
     }
 
-    /// Removes the file of hidden outputs, once the result that replaces them is recorded. Blocks.
+    /// Removes the file of intermediate outputs, once the final result that replaces them is recorded. This call
+    /// blocks.
     pub fn remove_hidden_outputs(&self) {
         let Storage::Disk(disk) = &self.storage else { return };
         self.inner.lock().file = None;
-        // With a replicated log there is no such file, and each master removes the blobs that no record names.
+        // With a replicated job log, the results file does not exist. Instead, each master removes the blobs that no
+        // record refers to.
         match std::fs::remove_file(&disk.path) {
             Ok(()) => disk.ledger.results_cut(disk.job, blobs::stored_bytes(disk.dir(), disk.job)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -238,8 +244,8 @@ impl ResultLog {
         self.reserve_beyond(len, FILE_LIST_RECORD_BYTES_MAX)
     }
 
-    /// Reserves disk space for an output. One of up to `record_bytes` goes into its shard's record, and needs no
-    /// reservation.
+    /// Reserves disk space for an output of `len` bytes. An output of at most `record_bytes` is stored in its shard's
+    /// record, and needs no reservation.
     fn reserve_beyond(&self, len: u64, record_bytes: usize) -> Result<StorageReservation, ServiceError> {
         match &self.storage {
             Storage::Memory(_) => Ok(StorageReservation::default()),
@@ -252,7 +258,7 @@ impl ResultLog {
         }
     }
 
-    /// Charges the result of a job's reductions, which is about to be recorded, to its quota. Fails like
+    /// Charges the result of a job's reductions to the namespace's quota, before that result is recorded. Fails like
     /// [`Self::reserve`].
     pub fn charge_document(&self, len: u64) -> Result<(), ServiceError> {
         let Storage::Disk(disk) = &self.storage else { return Ok(()) };
@@ -290,7 +296,8 @@ impl ResultLog {
         }
         (inner.spooled_bytes, inner.blob_bytes) = (file_end, blob_bytes);
         match &self.storage {
-            // Another master may have led when the blobs were written, so the ledger may not know them.
+            // Another master may have been the leader when the blobs were written, so this master's ledger may not
+            // include them.
             Storage::Disk(disk) if blob_bytes > 0 => {
                 disk.ledger.results_found(disk.job, &disk.namespace, file_end + blob_bytes);
             }
@@ -371,7 +378,7 @@ impl ResultLog {
         let mut inner = self.inner.lock();
         inner.writing -= 1;
         let stored = written?;
-        // Once an error is noted here, the job's file and its charge are removed, so no new charge may be added.
+        // When a job fails, its file and its quota charge are removed, so no new charge may be added afterwards.
         if !matches!(inner.end, Some(ResultsEnd::Error(_)))
             && let Some(charge) = reservation.written()
         {
@@ -380,10 +387,10 @@ impl ResultLog {
         Ok((stored, OutputRecord::Filed { len, digest }))
     }
 
-    /// Stores the next chunk of a large document. Blocks, and fails like [`Self::reserve`] and [`Self::put`].
+    /// Stores the next chunk of a large document. This call blocks, and fails like [`Self::reserve`] and [`Self::put`].
     pub(crate) fn put_chunk(&self, bytes: Bytes) -> Result<ResultChunkRecord, ServiceError> {
         let reservation = self.reserve(bytes.len() as u64)?;
-        // Store the chunk as a blob if there are hidden outputs, because the job's file is removed with them.
+        // Store the chunk as a blob if the job's file holds intermediate outputs, because that file will be removed.
         self.put_as(bytes, reservation, self.hides_outputs)
             .map(|(stored, output)| ResultChunkRecord { output, spool: stored.location() })
     }
@@ -395,7 +402,7 @@ impl ResultLog {
         drop(inner);
         let is_rewound = self.rewind();
         if self.hides_outputs {
-            // The hidden outputs stay, so the file must not be truncated.
+            // Do not truncate the file, because it holds the shards' intermediate outputs, which are still needed.
             let inner = self.inner.lock();
             return bytes.saturating_sub(inner.spooled_bytes + inner.blob_bytes);
         }
@@ -405,7 +412,7 @@ impl ResultLog {
         bytes
     }
 
-    /// Notes a row that fails the job. Call it before the row's shard is committed or found.
+    /// Records a row that fails the job. Call this before the row's shard is committed or loaded from the store.
     pub fn end_before(&self, row: u64) {
         let mut inner = self.inner.lock();
         inner.failed_row = Some(inner.failed_row.map_or(row, |earlier| earlier.min(row)));
@@ -428,8 +435,8 @@ impl ResultLog {
         bytes / rows.max(1)
     }
 
-    /// Returns the row at which the window of in-memory results starts. The window follows the reader. Without a reader
-    /// it follows the job, because a caller may wait for the job's end before it reads.
+    /// Returns the row at which the backpressure window of in-memory results starts. This is the reader's position.
+    /// Without a reader it is the number of rows computed, because a caller may wait for the job's end before it reads.
     pub fn window_start(&self) -> u64 {
         let inner = self.inner.lock();
         if inner.is_being_read && !self.hides_outputs { inner.rows_taken } else { inner.measured.0 }
@@ -479,7 +486,7 @@ impl ResultLog {
         }
     }
 
-    /// Forgets the hidden outputs, so that the segments can be those of a result.
+    /// Removes the shards' intermediate outputs from `segments`, to make way for the chunks of the final result.
     fn drop_hidden(&self) {
         let mut inner = self.inner.lock();
         if std::mem::take(&mut inner.is_hidden) {
@@ -532,8 +539,8 @@ impl DiskResults {
         written.map_err(|error| self.write_error(&format!("write {} bytes of results", bytes.len()), &error))
     }
 
-    /// Stores an output durably on this master and on a quorum. A disk error does not fail the job: the job is held,
-    /// and another master may lead by the time it resumes.
+    /// Stores an output durably on this master and on a quorum. A disk error does not fail the job: the job is
+    /// suspended, and another master may be the leader by the time it resumes.
     fn replicate(&self, blob: OutputBlob, bytes: &[u8]) -> Result<(), ServiceError> {
         let too_few = |message| ServiceError::new(Code::TooFewCopies, message);
         blobs::write(self.dir(), &blob, bytes)

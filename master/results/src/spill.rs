@@ -16,7 +16,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-/// A merged run stays in memory while its size is at most its namespace's memory budget divided by this.
+/// A merged run stays in memory while its size is at most `1 / KEPT_PART` of its namespace's memory budget.
 const KEPT_PART: u64 = 3;
 
 impl RunStorage for DiskResults {

@@ -1,4 +1,4 @@
-//! Attempts from their lease to their worker's report, and counts of their outcomes.
+//! Tracks each attempt from its lease until its worker reports its end, and counts the outcomes of attempts.
 
 use super::context::{SchedulerContext, TimerKey};
 use super::groups::{AttemptCost, Groups};
@@ -14,7 +14,7 @@ pub(super) enum AttemptEnd {
     Completed,
     /// Another attempt of the same shard completed first.
     Superseded,
-    /// The attempt's job has ended, or a lower row has failed.
+    /// The attempt is no longer needed: its job has ended, or an earlier row has failed.
     Unwanted,
     /// The lease expired: the worker reported no progress for `lease_ttl_ms`.
     Expired,
@@ -25,7 +25,7 @@ pub(super) enum AttemptEnd {
     Lost,
 }
 
-/// An attempt that takes a credit of a worker.
+/// An attempt, which occupies one of its worker's credits.
 #[derive(Clone, Debug)]
 pub(super) struct Attempt {
     pub lease: Lease,
@@ -58,13 +58,15 @@ impl Attempt {
         self.running_since.map_or(0, |since| now.saturating_sub(since) * 1_000)
     }
 
-    /// Estimates the running time of an attempt whose worker reported none. It is at most the age of the lease.
+    /// Estimates the running time of an attempt whose worker did not report that time. The estimate is at most the age
+    /// of the lease.
     pub(crate) fn ran_us(&self, now: Millis) -> u64 {
         let expected_us = self.cost.charged_us / self.cost.slots;
         self.running_us(now).max(expected_us).min(now.saturating_sub(self.granted_at) * 1_000)
     }
 
-    /// Returns whether `end` counts as a death of the shard. A shard cannot have killed an attempt that never arrived.
+    /// Returns whether `end` counts towards the shard's limit of failed attempts. The expiry of a lease that the worker
+    /// never accepted does not count, because the shard cannot have caused it.
     pub(crate) fn counts_as_death(&self, end: AttemptEnd) -> bool {
         match end {
             AttemptEnd::Failed | AttemptEnd::Lost => true,
@@ -125,7 +127,7 @@ impl Attempts {
         self.table.get(&lease.attempt).filter(|attempt| attempt.lease == *lease)
     }
 
-    /// Renews an attempt on a message from its worker. Returns false if the worker has no such attempt.
+    /// Renews an attempt's lease after a message from its worker. Returns false if the worker has no such attempt.
     pub(crate) fn renew(&mut self, worker: WorkerId, lease: &Lease, progress: Option<u64>, now: Millis) -> bool {
         let found = self.table.get_mut(&lease.attempt);
         let Some(attempt) = found.filter(|attempt| attempt.lease == *lease && attempt.worker == worker) else {
@@ -150,14 +152,14 @@ impl Attempts {
         }
     }
 
-    /// Removes an attempt that its worker has reported, or whose worker is gone.
+    /// Removes an attempt whose worker has reported its end or has disconnected.
     pub(crate) fn remove(&mut self, id: AttemptId, context: &mut SchedulerContext) -> Option<Attempt> {
         let attempt = self.table.remove(&id)?;
         context.timers.remove(attempt.timer_at, TimerKey::Attempt(id));
         Some(attempt)
     }
 
-    /// Ends the lease of a live attempt and tells its worker, which has to answer.
+    /// Ends the lease of a live attempt, and sends its worker a cancellation, which the worker must answer.
     pub(crate) fn end(&mut self, id: AttemptId, end: AttemptEnd, context: &mut SchedulerContext) {
         let Some(attempt) = self.table.get_mut(&id) else { return };
         self.counts.end(attempt, end);
@@ -166,7 +168,7 @@ impl Attempts {
         self.ask_to_stop(id, context);
     }
 
-    /// Asks the worker of an ended attempt for its answer, now and again after each `lease_ttl_ms`.
+    /// Sends a cancellation to the worker of an ended attempt, and sets a timer to resend it after `lease_ttl_ms`.
     pub(crate) fn ask_to_stop(&mut self, id: AttemptId, context: &mut SchedulerContext) {
         let Some(attempt) = self.table.get_mut(&id) else { return };
         attempt.timer_at = context.now + context.config.settings.lease_ttl_ms;
@@ -195,13 +197,13 @@ impl Attempts {
 /// Counts of attempts since the scheduler's start. Each granted attempt is live or has one of the outcomes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AttemptCounts {
-    /// Leases, adopted and speculative ones included.
+    /// The number of leases granted, including adopted and speculative ones.
     pub granted: u64,
-    /// Attempts that workers had from before a restart of the master.
+    /// The number of attempts that workers began before a restart of the master.
     pub adopted: u64,
-    /// Attempts beyond their shard's first.
+    /// The number of attempts that were not the first of their shard.
     pub retried: u64,
-    /// Duplicates of stragglers.
+    /// The number of attempts that duplicate a straggler.
     pub speculative: u64,
     pub completed: u64,
     pub superseded: u64,

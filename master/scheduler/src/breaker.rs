@@ -8,15 +8,15 @@
 //! ```
 //!
 //! Three things count as a node's failure. A failed attempt counts once another node has completed the shard, because
-//! the job may be at fault. A connection lost with live leases, and a silence that lets a lease expire, count once
-//! each, however many leases there were. Any completion resets the count. A half-open node is judged only by its newer
-//! leases.
+//! the job may be at fault. A connection that is lost with live leases counts once, however many leases there were, and
+//! so does a period without messages in which leases expire. Any completion resets the count. A half-open breaker
+//! reopens only for the failure of an attempt that was leased after it half-opened.
 
 use super::types::{Millis, SchedulerConfig};
 use quipu_spec::ids::AttemptId;
 use quipu_spec::scheduling::BreakerState;
 
-/// Number of openings after which the open time stops doubling.
+/// The number of times that a breaker can open before its timeout stops doubling.
 const DOUBLINGS_MAX: u32 = 16;
 
 /// The state of a breaker.
@@ -103,8 +103,8 @@ impl Breaker {
         self.judge(now, config);
     }
 
-    /// Closes the breaker after a completion, unless it is open for a wrong result: completing an earlier lease does
-    /// not restore trust.
+    /// Closes the breaker after a completed attempt, unless it was opened for a wrong result. Completing an earlier
+    /// lease does not prove that the node's results are correct.
     pub(crate) fn complete(&mut self) {
         if !(self.is_open() && self.is_distrusted) {
             *self = Self::CLOSED;
@@ -118,7 +118,7 @@ impl Breaker {
         self.open(now, config);
     }
 
-    /// Opens a closed breaker that has reached the failure limit, which may have changed.
+    /// Opens the breaker if it is closed and has reached the failure limit, which a new configuration may have lowered.
     pub(crate) fn judge(&mut self, now: Millis, config: &SchedulerConfig) {
         if self.is_closed() && self.failures >= config.settings.breaker_failures {
             self.open(now, config);

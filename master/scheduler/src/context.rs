@@ -9,25 +9,26 @@ use std::collections::BTreeSet;
 /// Identifies what is due when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TimerKey {
-    /// The lease expires, or its cancellation is sent again.
+    /// The attempt's lease expires, or its cancellation is sent again.
     Attempt(AttemptId),
     /// The worker may be tried again after a rejection.
     Backoff(WorkerId),
     /// The node's open breaker half-opens.
     Breaker(NodeKey),
     Deadline(JobId),
-    /// The group may be leased rows again.
+    /// The group's rate limit allows new leases again.
     Group(GroupKey),
     /// The shard with this first row may be leased again after a failure.
     Pause(JobId, u64),
 }
 
-/// The timers of all parts; the shell keeps one timer for the first of them.
+/// All deadlines of the scheduler. The dispatcher keeps a single timer, which is armed for the earliest deadline.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
     due: BTreeSet<(Millis, TimerKey)>,
     armed_at: Option<Millis>,
-    /// Time at which the master last resumed after a pause of its process. Workers' silence counts from here.
+    /// Time at which the master's process last resumed after a pause. Timeouts of workers count from this time at the
+    /// earliest.
     pub awake_since: Millis,
 }
 
@@ -50,7 +51,7 @@ impl Timers {
         Some(key)
     }
 
-    /// Records that the shell's timer has fired.
+    /// Records that the dispatcher's timer has fired.
     pub(crate) fn disarm(&mut self) {
         self.armed_at = None;
     }
@@ -84,8 +85,8 @@ impl SchedulerContext {
         self.effects.push(effect);
     }
 
-    /// Arms the shell's timer for the first of the timers, or for `other_at` if that is earlier. An armed timer that is
-    /// early enough stays.
+    /// Arms the dispatcher's timer for the earliest deadline, or for `other_at` if that is earlier. Does nothing if the
+    /// timer is already armed to fire by then.
     pub(crate) fn arm_timer(&mut self, other_at: Option<Millis>) {
         let Some(at) = self.timers.first_at().into_iter().chain(other_at).min() else { return };
         if self.timers.armed_at.is_none_or(|armed_at| at < armed_at) {

@@ -1,9 +1,10 @@
 //! A fair queue of requests: the payer that has used the least time is served first.
 //!
-//! The queue is pure, with no clock or thread; its caller reports the cost of each slice. All payers share one virtual
-//! clock, which starts with the master. A payer that returns after a pause starts at most `CREDIT` behind the payer
-//! being served, and a new payer starts level with it. An occasional small request therefore waits only for work in
-//! progress, and two busy payers get equal shares however many requests each sends.
+//! The queue is pure, with no clock or thread; its caller reports the cost of each time slice. All payers share one
+//! virtual clock, which starts with the master. A payer that returns after a pause starts at most `CREDIT` behind the
+//! payer being served, and a new payer starts with the same usage as the payer being served. An occasional small
+//! request therefore waits only for work in progress, and two busy payers get equal shares however many requests each
+//! sends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,9 +18,9 @@ const ACCOUNTS_KEPT: usize = 10_000;
 pub struct FairQueue<K, T> {
     max: usize,
     count: usize,
-    /// Items that were taken and not given back.
+    /// The number of items that [`Self::take`] has returned and whose cost has not been reported yet.
     taken: usize,
-    /// The time used by the payer that was served last, when it was served; it never decreases.
+    /// The virtual clock: the usage that the last payer had when it was served. It never decreases.
     now: Duration,
     /// The highest usage of any payer.
     latest: Duration,
@@ -33,7 +34,7 @@ pub struct FairQueue<K, T> {
 struct Account<T> {
     used: Duration,
     waiting: VecDeque<T>,
-    /// Items that were taken and not given back.
+    /// The number of this payer's items that are being processed.
     taken: usize,
 }
 
@@ -106,11 +107,11 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
             self.order.insert((account.used, payer.clone()));
         }
         if self.count == 0 && self.taken == 0 {
-            // The queue is empty, so forgive every payer's lead in usage.
+            // The queue is empty, so advance the virtual clock: past usage no longer counts against any payer.
             self.now = self.latest;
         }
         if self.accounts.len() > self.sweep_at {
-            // A dropped account loses only its credit.
+            // The payer of a dropped account loses only the unused time that it had saved up.
             self.accounts.retain(|_, account| !account.is_idle() || account.used > self.now);
             self.sweep_at = self.accounts.len() * 2 + ACCOUNTS_KEPT;
         }

@@ -1,15 +1,16 @@
 //! Fair sharing and rate limits for groups of jobs.
 //!
 //! **Fair sharing.** Groups share executor time by weight, whatever their jobs (start-time fair queueing). A group's
-//! pass is the time of its attempts divided by its weight, and the group with the lowest pass is served next. An
-//! attempt is charged its expected time when it is leased, more if it overruns, and its actual time at the end. A group
-//! that was idle resumes at the pass of the others, so it cannot save up unused time. A group that is ahead is
-//! remembered, even without jobs, until the others catch up, so its debt outlives its jobs.
+//! virtual time (`pass`) is the time of its attempts divided by its weight, and the group with the lowest virtual time
+//! is served next. An attempt is charged its expected time when it is leased, more if it overruns, and its actual time
+//! at the end. A group that was idle resumes at the virtual time of the others, so it cannot save up unused time. A
+//! group that is ahead is remembered, even without jobs, until the others catch up, so its excess usage still counts
+//! against its next jobs.
 //!
-//! **Rate limits.** A group may have a token bucket, in thousandths of rows and on the core's clock. A lease takes its
-//! rows from the bucket, which may go into debt; then only that group's jobs wait. In any interval, a group therefore
-//! gets at most the rows that its rate allows, plus one bucket and one shard. Leases from before a restart of the
-//! master are not counted.
+//! **Rate limits.** A group may have a token bucket, in thousandths of rows and on the scheduler's clock. A lease takes
+//! its rows from the bucket, which may go into debt; then only that group's jobs wait. In any interval, a group
+//! therefore gets at most the rows that its rate allows, plus one bucket and one shard. Leases from before a restart of
+//! the master are not counted.
 
 use super::context::{SchedulerContext, TimerKey};
 use super::jobs::{Leasable, ReadyKey};
@@ -21,18 +22,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Size of a bucket, as a time: long enough for shards of a useful size, short enough to keep to the rate.
+/// The capacity of a token bucket, in milliseconds of its rate. It is large enough for shards of a useful size, and
+/// small enough to limit bursts.
 pub(super) const BUCKET_MS: u64 = 1_000;
-/// A group in debt resumes once its bucket holds its capacity divided by this. With less, its jobs would stop and start
-/// with every shard.
+/// A throttled group resumes once its token bucket is refilled to `capacity / RESUME_DIVISOR`. With a lower threshold,
+/// its jobs would stop and start with every shard.
 const RESUME_DIVISOR: i128 = 4;
-/// Bucket units per row.
+/// A token bucket counts thousandths of a row.
 const MILLIROWS: i128 = 1_000;
 
-/// Maximum lead in pass, in executor microseconds, at which a group may still reserve a worker for a quarantined shard.
-/// Emptying a worker takes time, during which every lease changes the order of the groups.
+/// How far a group's virtual time may be ahead, in executor microseconds, for it to reserve a worker for a quarantined
+/// shard. The reserved worker needs time to become idle, and meanwhile every lease changes the order of the groups.
 const QUARANTINE_LEAD_US: u64 = 1_000_000;
-/// Maximum number of unused groups dropped at a time: more than one call can add, and few enough to stay cheap.
+/// Maximum number of unused groups dropped at a time. It exceeds the number that one call can add, and is small enough
+/// to keep the call cheap.
 const FORGOTTEN_MAX: usize = 2;
 
 /// Identifies a group within this scheduler. Keys are never reused.
@@ -41,7 +44,7 @@ pub(super) type GroupKey = u32;
 #[derive(Clone, Debug)]
 struct Bucket {
     rows_per_s: u64,
-    /// Negative while the bucket is in debt.
+    /// The tokens in the bucket, in thousandths of a row. Negative if leases have taken more than the bucket held.
     millirows: i128,
     filled_at: Millis,
 }
@@ -53,20 +56,21 @@ impl Bucket {
         bucket
     }
 
-    /// Returns the capacity in millirows: at least one row, or the bucket would never leave its debt.
+    /// Returns the capacity in millirows. It is at least one row, because otherwise a throttled group would never
+    /// resume.
     fn capacity(&self) -> i128 {
         (i128::from(self.rows_per_s) * i128::from(BUCKET_MS)).max(MILLIROWS)
     }
 
     fn fill(&mut self, now: Millis) {
         let elapsed_ms = i128::from(now.saturating_sub(self.filled_at));
-        // Milliseconds times rows a second are thousandths of rows.
+        // Milliseconds multiplied by rows per second give thousandths of a row.
         let filled = self.millirows + elapsed_ms * i128::from(self.rows_per_s);
         self.millirows = filled.min(self.capacity());
         self.filled_at = self.filled_at.max(now);
     }
 
-    /// Returns the time at which a bucket in debt has refilled enough to resume.
+    /// Returns the time at which an exhausted bucket has refilled enough for its group to resume.
     fn resumes_at(&self) -> Millis {
         let missing = (self.capacity() / RESUME_DIVISOR - self.millirows).max(1);
         let rate = i128::from(self.rows_per_s.max(1));
@@ -78,11 +82,12 @@ impl Bucket {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AttemptCost {
     pub group: GroupKey,
-    /// Number of slots that the attempt occupies: all of its worker's if it runs alone.
+    /// Number of slots that the attempt occupies. An attempt that runs alone occupies all slots of its worker.
     pub slots: u64,
     /// Executor microseconds charged to the group so far.
     pub charged_us: u64,
-    /// The minimum charge, since the attempt blocks a credit for a round trip, or a whole worker if it runs alone.
+    /// The minimum charge in executor microseconds. Even a short attempt occupies a credit for a round trip, or a whole
+    /// worker if it runs alone.
     pub least_us: u64,
 }
 
@@ -91,31 +96,32 @@ pub(super) struct AttemptCost {
 struct Group {
     name: Arc<str>,
     weight: u32,
-    /// Executor microseconds used by the group's attempts, divided by its weight.
+    /// The group's virtual time: the executor microseconds used by its attempts, divided by its weight.
     pass: u64,
     bucket: Option<Bucket>,
     /// Time until which the rate limit suspends the group's jobs. A timer is set for it.
     waits_until: Option<Millis>,
-    /// Jobs that have not ended.
+    /// The number of the group's jobs that have not ended.
     jobs: usize,
-    /// Attempts that take a credit.
+    /// The number of the group's attempts that occupy a credit of a worker.
     attempts: usize,
-    /// Jobs with something to lease outside quarantine, in the order in which they are served.
+    /// Jobs that can lease a non-quarantined shard, in scheduling order.
     ready: BTreeSet<(ReadyKey, JobId)>,
-    /// Jobs with a shard in quarantine that may be leased, by priority.
+    /// Jobs that can lease a quarantined shard, ordered by priority.
     quarantines: BTreeSet<(Reverse<i8>, JobId)>,
-    /// Failed attempts of the group's open shards, by node. It is not yet known whether shard or node is at fault.
+    /// The number of failed attempts of the group's unfinished shards, by node. It is not yet known whether the shard
+    /// or the node is at fault.
     failures: BTreeMap<NodeKey, u32>,
 }
 
-/// The work that is served before a job.
+/// The jobs and groups that are scheduled before a given job.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
-    /// Jobs of the same group with a higher priority, in the order in which they are served.
+    /// Jobs of the same group with a higher priority, in scheduling order.
     pub jobs: Vec<(JobId, i8)>,
     /// Number of other jobs of equal priority, which take turns with the job.
     pub equals: usize,
-    /// Number of ready groups that are served first.
+    /// Number of ready groups that are scheduled before the job's group.
     pub groups: usize,
 }
 
@@ -146,7 +152,7 @@ impl Group {
 
     fn sets(&self) -> GroupSets {
         let served = self.ready.first().map(|&((priority, _), _)| priority);
-        // A quarantined shard must not empty a worker that a job of higher priority could use.
+        // A quarantined shard must not reserve a worker that a job of higher priority could use.
         let is_first = |&(priority, _): &(Reverse<i8>, JobId)| served.is_none_or(|served| priority <= served);
         let may_lease = self.waits_until.is_none();
         GroupSets {
@@ -164,21 +170,22 @@ impl Group {
     }
 }
 
-/// Every group that has a job, an attempt, non-default terms, or a pass ahead of the others.
+/// Every group that has a job, an attempt, a non-default weight or rate limit, or a virtual time ahead of the other
+/// groups.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Groups {
     keys: BTreeMap<Arc<str>, GroupKey>,
     groups: CountedTable<GroupKey, Group>,
     next_key: GroupKey,
-    /// Groups with something to lease outside quarantine, by pass.
+    /// Groups that can lease a non-quarantined shard, ordered by virtual time.
     ready: BTreeSet<(u64, GroupKey)>,
-    /// Ready groups without an attempt, by pass.
+    /// Ready groups that have no attempt, ordered by virtual time.
     unserved: BTreeSet<(u64, GroupKey)>,
-    /// Groups whose next shard is one in quarantine, by pass.
+    /// Groups whose next shard is quarantined, ordered by virtual time.
     quarantined: BTreeSet<(u64, GroupKey)>,
-    /// Groups that are kept only for their pass.
+    /// Groups without work, which are kept only to remember their virtual time.
     unused: BTreeSet<(u64, GroupKey)>,
-    /// The highest pass at which a group was served.
+    /// The highest virtual time at which any group was granted a lease.
     pass: u64,
 }
 
@@ -251,7 +258,7 @@ impl Groups {
         });
     }
 
-    /// Drops unused groups whose pass is not ahead of the others.
+    /// Drops unused groups whose virtual time is not ahead of the other groups.
     fn forget_unused(&mut self) {
         for _ in 0..FORGOTTEN_MAX {
             let Some(&(pass, key)) = self.unused.first().filter(|(pass, _)| *pass <= self.pass) else { return };
@@ -262,10 +269,10 @@ impl Groups {
         }
     }
 
-    // Scheduling order.
+    // The following methods determine the order in which groups and jobs are scheduled.
 
-    /// Returns the next job of each ready group, in the order in which groups are served. A job that `may_be_overtaken`
-    /// is followed by the next one of its group.
+    /// Returns the next job of each ready group, in scheduling order. If `may_be_overtaken` is true for a job, the
+    /// following job of its group is returned too.
     pub(crate) fn next_ready(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
         self.next_of(&self.ready, may_be_overtaken)
     }
@@ -289,7 +296,7 @@ impl Groups {
         })
     }
 
-    /// Returns the work that is served before a job of this priority that has something to lease.
+    /// Returns the jobs and groups that are scheduled before a ready job with this group and priority.
     pub(crate) fn ahead_of(&self, key: GroupKey, priority: i8) -> Ahead {
         let Some(group) = self.groups.get(&key) else { return Ahead::default() };
         let first_equal = ((Reverse(priority), 0), JobId(0));
@@ -301,17 +308,17 @@ impl Groups {
         }
     }
 
-    /// Returns the highest pass at which a group's shard may be leased ahead of the fair order.
+    /// Returns the highest virtual time at which a group may still lease a shard out of fair-share order.
     fn lead(&self) -> u64 {
         self.ready.first().map_or(u64::MAX, |&(pass, _)| pass.saturating_add(QUARANTINE_LEAD_US))
     }
 
-    /// Returns whether a shard of this group may be leased ahead of the fair order.
+    /// Returns whether this group may lease a shard out of fair-share order.
     pub(crate) fn may_lead(&self, key: GroupKey) -> bool {
         !self.waits(key) && self.pass(key) <= self.lead()
     }
 
-    /// Returns the job whose shard in quarantine is leased next.
+    /// Returns the job whose quarantined shard is leased next.
     pub(crate) fn next_quarantined(&self) -> Option<JobId> {
         let (_, key) = self.quarantined.first().filter(|(pass, _)| *pass <= self.lead())?;
         self.groups.get(key)?.quarantines.first().map(|&(_, job)| job)
@@ -319,8 +326,8 @@ impl Groups {
 
     /// Charges a new attempt to its group.
     pub(crate) fn begin_attempt(&mut self, cost: &AttemptCost) {
-        // Advance the pass at which new groups start. The served group is the first ready one, unless the shard is
-        // quarantined.
+        // Advance the virtual time at which new groups start. The lease goes to the first ready group, unless the shard
+        // is quarantined.
         let served = self.ready.first().map_or(u64::MAX, |&(pass, _)| pass).min(self.pass(cost.group));
         self.pass = self.pass.max(served);
         self.change(cost.group, |group| {
@@ -353,14 +360,14 @@ impl Groups {
         self.groups.get(&key).map_or(GroupTerms::default().weight, |group| group.weight)
     }
 
-    // Failures.
+    // The following methods count each group's failed attempts by node.
 
-    /// Counts a failed attempt of an open shard against `node`.
+    /// Counts a failed attempt of an unfinished shard against `node`.
     pub(crate) fn add_failure(&mut self, key: GroupKey, node: NodeKey) {
         self.change(key, |group| *group.failures.entry(node).or_default() += 1);
     }
 
-    /// Removes a failure counted by `add_failure`, once its shard is no longer open.
+    /// Removes a failure counted by `add_failure`, once its shard is finished or no longer needed.
     pub(crate) fn forget_failure(&mut self, key: GroupKey, node: NodeKey) {
         self.change(key, |group| {
             if let Some(count) = group.failures.get_mut(&node) {
@@ -370,13 +377,13 @@ impl Groups {
         });
     }
 
-    /// Returns the nodes with at least `failures_min` failed attempts of the group's open shards.
+    /// Returns the nodes with at least `failures_min` failed attempts of the group's unfinished shards.
     pub(crate) fn failed_on(&self, key: GroupKey, failures_min: u32) -> Vec<NodeKey> {
         let failures = self.groups.get(&key).into_iter().flat_map(|group| &group.failures);
         failures.filter(|(_, count)| **count >= failures_min).map(|(&node, _)| node).collect()
     }
 
-    // Rates.
+    // The following methods enforce the rate limits of groups.
 
     /// Returns whether the group's rate limit has suspended its jobs.
     pub(crate) fn waits(&self, key: GroupKey) -> bool {
@@ -407,7 +414,7 @@ impl Groups {
         }
     }
 
-    /// Suspends the group's jobs until its bucket is out of debt.
+    /// Suspends the group's jobs until its token bucket has refilled enough.
     fn suspend(&mut self, key: GroupKey, context: &mut SchedulerContext) {
         self.change(key, |group| {
             let Some(bucket) = &group.bucket else { return };
@@ -417,7 +424,7 @@ impl Groups {
         });
     }
 
-    /// Resumes a suspended group whose timer has fired, unless it is still in debt.
+    /// Resumes a suspended group whose timer has fired, unless its token bucket is still exhausted.
     pub(crate) fn resume(&mut self, key: GroupKey, context: &mut SchedulerContext) {
         let mut is_in_debt = false;
         self.change(key, |group| {
@@ -432,7 +439,8 @@ impl Groups {
         }
     }
 
-    /// Changes a group's terms. A debt carries over, and savings are capped at the new bucket's capacity.
+    /// Changes a group's weight and rate limit. The balance of its token bucket carries over, even if negative, and is
+    /// capped at the new capacity.
     pub(crate) fn change_terms(&mut self, name: &Arc<str>, terms: GroupTerms, context: &mut SchedulerContext) {
         let key = self.key(name);
         let mut is_in_debt = false;
@@ -465,7 +473,7 @@ impl Groups {
         self.keys.get(name).is_some_and(|&key| self.waits(key))
     }
 
-    /// Returns the ready jobs of each group, in the order in which they are served.
+    /// Returns the ready jobs of each group, in scheduling order.
     pub(crate) fn ready_jobs(&self) -> impl Iterator<Item = (&str, ReadyKey, JobId)> {
         self.groups.values().flat_map(|group| group.ready.iter().map(|&(key, job)| (&*group.name, key, job)))
     }
@@ -481,7 +489,7 @@ impl Groups {
         self.groups.values().map(|group| group.jobs + group.attempts).sum()
     }
 
-    /// Returns the number of pairs of a group and a node with failed attempts of open shards.
+    /// Returns the number of (group, node) pairs for which failed attempts are counted.
     pub(crate) fn failures(&self) -> usize {
         self.groups.values().map(|group| group.failures.len()).sum()
     }

@@ -1,4 +1,5 @@
-//! Jobs: which rows are cut into shards, which shards wait, run or are done, and which job is served next.
+//! The state of jobs: which rows are cut into shards, which shards wait, run or are done, and which job is scheduled
+//! next.
 
 use super::context::{SchedulerContext, TimerKey};
 use super::groups::{GroupKey, Groups};
@@ -10,7 +11,7 @@ use quipu_spec::ids::{AttemptId, JobId, ShardId, WorkerId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The state of a shard that is cut and not done.
+/// The state of an unfinished shard.
 ///
 /// ```text
 ///                 +-------------- all attempts ended, none failed last ------------+
@@ -25,23 +26,23 @@ use std::collections::{BTreeMap, BTreeSet};
 ///                 +- died too often -> Quarantined
 /// ```
 ///
-/// A shard is removed, in any state, by its completion, by a failing row below it, or by the end of its job. The death
-/// that poisons it removes it with its job. A verified shard is the exception: its first completion leaves it
-/// `Unconfirmed`, and it is leased again.
+/// A shard is removed, in any state, by its completion, by the failure of an earlier row, or by the end of its job. If
+/// it reaches the limit of failed attempts, its job ends too. A verified shard is the exception: its first completion
+/// leaves it `Unconfirmed`, and it is leased again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ShardState {
     /// The shard waits to be leased.
     Queued,
     /// The last attempt failed. The shard is not leased before `until`, since the cause may be transient.
     Paused { until: Millis },
-    /// The shard died so often that it is leased only to an empty worker.
+    /// The shard has failed so often that it must run alone on an idle worker.
     Quarantined,
     /// The shard has a result, and waits for another node to confirm it.
     Unconfirmed,
-    /// One live attempt. `straggler_at` is the shard's key in the set of stragglers, or `None` if the shard is
-    /// suspected of killing its workers.
+    /// The shard has one live attempt. `straggler_at` is its key in the set of stragglers, or `None` if the shard is
+    /// suspected of crashing its workers.
     Leased { attempt: AttemptId, straggler_at: Option<Millis> },
-    /// Two live attempts on different workers, of which the first completion wins.
+    /// The shard has two live attempts on different workers. The first to complete is accepted.
     Speculated { first: AttemptId, second: AttemptId },
 }
 
@@ -55,8 +56,8 @@ impl ShardState {
         first.into_iter().chain(second)
     }
 
-    /// Returns whether the diagram allows the transition to `next`. `Leased` may also repeat, with a new
-    /// `straggler_at`.
+    /// Returns whether the state diagram of [`ShardState`] allows the transition to `next`. `Leased` may also repeat,
+    /// with a new `straggler_at`.
     fn may_become(&self, next: &Self) -> bool {
         match self {
             Self::Queued => matches!(next, Self::Leased { .. } | Self::Unconfirmed),
@@ -68,7 +69,7 @@ impl ShardState {
     }
 }
 
-/// A shard that is cut and not done. It keeps its range over all attempts.
+/// An unfinished shard. Its row range is the same for all its attempts.
 #[derive(Clone, Debug)]
 pub(super) struct Shard {
     pub id: ShardId,
@@ -76,11 +77,12 @@ pub(super) struct Shard {
     pub rows: u64,
     pub state: ShardState,
     pub deaths: u32,
-    /// Every attempt of this epoch, with its node. The result of any of them is accepted from that node.
+    /// Every attempt of this shard in this epoch, with its node. The result of an attempt is accepted only from its
+    /// node.
     pub issued: Vec<(AttemptId, NodeKey)>,
     pub failed_on: Vec<NodeKey>,
-    /// Nodes that reported a failed attempt, with the time of its lease. They are at fault if another node completes
-    /// the shard.
+    /// Nodes that reported a failed attempt, each with the time of that attempt's lease. These nodes are at fault if
+    /// another node completes the shard.
     pub failures: Vec<(NodeKey, Millis)>,
     /// Results that are not confirmed yet.
     pub results: Vec<ShardResult>,
@@ -101,13 +103,13 @@ impl Shard {
     }
 }
 
-/// Number of queued shards searched for one that the node has not run before.
+/// Maximum number of queued shards to scan when looking for a shard that a node has not run before.
 const CUT_SEEN_MAX: usize = 256;
 
-/// The order in which jobs of a group are served: by priority, then those with the fewest live attempts.
+/// The sort key of jobs within a group: highest priority first, then fewest live attempts.
 pub(super) type ReadyKey = (Reverse<i8>, u64);
 
-/// A job's shards that can be leased now, as entered in its group.
+/// A job's keys in the queues of its group. They show which kinds of shard the job can lease now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Leasable {
     /// The job's key in the ready queue, if it can lease a non-quarantined shard.
@@ -118,7 +120,8 @@ pub(super) struct Leasable {
 
 /// A job that has not ended.
 ///
-/// Rows below `cursor` are done or in an open shard. Rows from `cursor` on are uncut, except for `taken_ahead`.
+/// Rows below `cursor` are done or in an unfinished shard. Rows from `cursor` on are in no shard yet, except for
+/// `taken_ahead`.
 #[derive(Clone, Debug)]
 pub(super) struct Job {
     pub plan: JobPlan,
@@ -128,10 +131,11 @@ pub(super) struct Job {
     /// The lowest row known to fail, if a failing row ends the job.
     pub failing: Option<u64>,
     pub cursor: u64,
-    /// Ranges from `cursor` on that are done (recovered) or in an open shard (adopted): first row to end, disjoint.
+    /// Disjoint row ranges from `cursor` on that are already done (after recovery) or in an adopted shard. Maps the
+    /// first row of each range to its end.
     taken_ahead: BTreeMap<u64, u64>,
     taken_ahead_rows: u64,
-    /// Open shards by first row.
+    /// The unfinished shards, keyed by first row.
     shards: BTreeMap<u64, Shard>,
     first_row_of: BTreeMap<ShardId, u64>,
     /// First rows of the queued shards. `quarantined` holds those of the quarantined shards.
@@ -139,22 +143,22 @@ pub(super) struct Job {
     quarantined: BTreeSet<u64>,
     next_shard: u64,
     pub leased: u64,
-    /// Shards with two live attempts.
+    /// The number of shards with two live attempts.
     speculated: u64,
     pub shards_done: u64,
     pub rows_done: u64,
     pub retried: u64,
     pub speculative: u64,
-    /// The rate over all workers.
+    /// The job's measured throughput, averaged over all workers.
     rate: Option<Rate>,
-    /// The rate of each worker that has completed a shard of this job.
+    /// The measured throughput of each worker that has completed a shard of this job.
     rates: BTreeMap<WorkerId, Rate>,
     /// The job's entries in its group's queues.
     leasable: Leasable,
     pub group: GroupKey,
-    /// Whether a shard has two different results. Nothing new is leased until a third arrives.
+    /// Whether a shard has two different results. The job gets no new leases until a third result arrives.
     pub is_disputed: bool,
-    /// Whether the caller fixed the job's shards, as [`CutShard`]s.
+    /// Whether the caller specified the row ranges of the job's shards, as [`CutShard`]s.
     is_cut: bool,
 }
 
@@ -216,12 +220,12 @@ impl Job {
         }
     }
 
-    /// Returns the number of known rows that are not cut, including those above a failed row.
+    /// Returns the number of known rows that are not in a shard yet, including those after a failed row.
     pub(crate) fn uncut_rows(&self) -> u64 {
         self.rows_known.saturating_sub(self.cursor).saturating_sub(self.taken_ahead_rows)
     }
 
-    /// Returns the exclusive upper bound of the rows that may be cut now.
+    /// Returns the exclusive upper bound of the rows that may be put into shards now.
     fn end_row(&self) -> u64 {
         self.rows_known.min(self.failing.unwrap_or(u64::MAX))
     }
@@ -237,28 +241,30 @@ impl Job {
         }
     }
 
-    /// Returns whether a queued shard may be leased: it ends within the window, or is the lowest and begins there.
+    /// Returns whether a queued shard may be leased: it ends within the backpressure window, or it is the lowest shard
+    /// and begins within that window.
     fn is_open(&self, first_row: u64) -> bool {
         let Some(shard) = self.shards.get(&first_row) else { return false };
-        // An adopted shard ahead of the cursor is not the lowest, because uncut rows may precede it.
+        // An adopted shard ahead of the cursor is not the lowest shard, because rows before it may not be in a shard
+        // yet.
         let is_lowest =
             || first_row < self.cursor && self.shards.first_key_value().is_some_and(|(&lowest, _)| lowest == first_row);
         shard.end_row() <= self.window || (first_row < self.window && is_lowest())
     }
 
-    /// Returns the maximum row count of a shard that is cut now.
+    /// Returns the maximum row count that a new shard can have now.
     fn cuttable_rows(&self) -> u64 {
         let gap_end = self.taken_ahead.keys().next().map_or(self.end_row(), |&next| next.min(self.end_row()));
         let granule = self.plan.granule;
         let mut rows = gap_end.saturating_sub(self.cursor);
         if gap_end == self.rows_known && !self.rows_final {
-            // Leave a trailing partial granule uncut, since more rows may arrive.
+            // Exclude a trailing partial granule from the shard, since more rows may arrive.
             rows -= rows % granule;
         }
         let window_rows = self.window.saturating_sub(self.cursor);
         if rows > window_rows {
             let whole = window_rows - window_rows % granule;
-            // A window that is smaller than a granule must not stall the job.
+            // A backpressure window that is smaller than a granule must not stall the job.
             let is_lowest = || self.shards.first_key_value().is_none_or(|(&lowest, _)| lowest > self.cursor);
             rows = if whole == 0 && window_rows > 0 && is_lowest() { rows.min(granule) } else { whole };
         }
@@ -267,7 +273,7 @@ impl Job {
 
     /// Returns whether the job can lease a shard that is not quarantined.
     pub(crate) fn is_ready(&self) -> bool {
-        // Ranges are disjoint, so if the lowest queued shard ends beyond the window, all do.
+        // Shards are disjoint, so if the lowest queued shard ends beyond the backpressure window, all queued shards do.
         !self.is_disputed
             && !self.plan.is_paused
             && (self.queued.first().is_some_and(|&row| self.is_open(row)) || self.cuttable_rows() > 0)
@@ -278,8 +284,8 @@ impl Job {
         self.queued.first().filter(|&&row| self.is_open(row)).and_then(|row| self.shards.get(row))
     }
 
-    /// Returns the first row of the shard to lease to `node`, if the caller fixed the job's shards. Prefers a shard
-    /// that the node has not run before.
+    /// Returns the first row of the shard to lease to `node`, if the caller specified the row ranges of the job's
+    /// shards. Prefers a shard that the node has not run before.
     pub(crate) fn next_cut(&self, node: NodeKey) -> Option<u64> {
         if !self.is_cut {
             return None;
@@ -296,7 +302,7 @@ impl Job {
         self.quarantined.first().filter(may_lease).and_then(|row| self.shards.get(row))
     }
 
-    /// Returns the first row of the shard to lease next. Cuts one for `worker` if none is queued.
+    /// Returns the first row of the shard to lease next. Creates a shard for `worker` if no shard is queued.
     pub(crate) fn next_shard(
         &mut self,
         config: &SchedulerConfig,
@@ -346,16 +352,16 @@ impl Job {
         self.queued.insert(first_row);
     }
 
-    /// Opens a new shard for the rows that the result of a shard does not cover. Shards that are cut later are no
-    /// larger than the covered part.
+    /// Creates a shard for the rows of `shard` that its result does not cover. Later shards are limited to the
+    /// `covered` number of rows.
     pub(crate) fn open_rest(&mut self, shard: &Shard, covered: u64) {
         self.open(shard.first_row + covered, shard.rows - covered);
         let granule = self.plan.granule;
         self.plan.shard_rows_max = (covered / granule * granule).max(granule).min(self.plan.shard_rows_max);
     }
 
-    /// Opens a shard for the rows of an attempt from an older epoch. Returns false if the rows are not whole granules,
-    /// or are already taken.
+    /// Creates a shard for the rows of an attempt from an older epoch. Returns false if the rows are not whole
+    /// granules, or are already done or in another shard.
     pub(crate) fn adopt(&mut self, first_row: u64, rows: u64) -> bool {
         if rows == 0 {
             return false;
@@ -403,13 +409,13 @@ impl Job {
         self.quarantined.len()
     }
 
-    /// Returns the numbers of open shards with and without a live attempt.
+    /// Returns the numbers of unfinished shards with and without a live attempt.
     pub(crate) fn leased_and_waiting(&self) -> (u64, u64) {
         let leased = self.leased - self.speculated;
         (leased, self.shards.len() as u64 - leased)
     }
 
-    /// Records a failed row. Returns the first rows of the open shards above it, which are no longer needed.
+    /// Records a failed row. Returns the first rows of the unfinished shards after it, which are no longer needed.
     fn fail_row(&mut self, row: u64) -> Vec<u64> {
         if self.failing.is_some_and(|lowest| lowest <= row) {
             return Vec::new();
@@ -432,7 +438,8 @@ impl Job {
         self.rate.is_some()
     }
 
-    /// Adds the measurement of a completed shard. `worker` is `None` if the worker has disconnected.
+    /// Updates the job's progress and throughput with a completed shard. `worker` is `None` if the worker has
+    /// disconnected.
     pub(crate) fn measure(&mut self, worker: Option<WorkerId>, rows: u64, busy_us: u64) {
         self.shards_done += 1;
         self.rows_done += rows;
@@ -460,7 +467,7 @@ impl Job {
     }
 
     /// Returns the time at which a shard leased to `worker` now becomes a straggler. Returns `None` for a shard that is
-    /// suspected of killing its workers, which is never duplicated.
+    /// suspected of crashing its workers, because such a shard is never duplicated.
     fn straggler_at(&self, shard: &Shard, worker: WorkerId, context: &SchedulerContext) -> Option<Millis> {
         let config = &context.config;
         if shard.deaths >= config.quarantine_deaths {
@@ -477,10 +484,10 @@ fn straggler_timeout_ms(config: &SchedulerConfig, plan: &JobPlan, rate: Option<&
     expected_ms.saturating_mul(config.straggler_factor).max(config.straggler_min_ms).max(plan.straggler_min_ms).max(1)
 }
 
-/// Number of the longest-overdue stragglers among which the next one is chosen.
+/// Maximum number of stragglers, most overdue first, that are compared to choose the next shard to duplicate.
 const STRAGGLERS_COMPARED_MAX: usize = 16;
 
-/// When a shard becomes a straggler, its job and its first row.
+/// The time at which a shard becomes a straggler, with the shard's job and first row.
 pub(super) type Straggler = (Millis, JobId, u64);
 
 #[derive(Clone, Debug, Default)]
@@ -543,7 +550,7 @@ impl Jobs {
         }
     }
 
-    /// Removes a job from every index. Its live attempts are left to the caller.
+    /// Removes a job from every index. The caller must end the job's live attempts.
     pub(crate) fn remove(&mut self, id: JobId, groups: &mut Groups, context: &mut SchedulerContext) -> Option<Job> {
         let job = self.table.remove(&id)?;
         for shard in job.shards.values() {
@@ -556,7 +563,7 @@ impl Jobs {
         Some(job)
     }
 
-    /// Removes an open shard, done or no longer needed. Its live attempts are left to the caller.
+    /// Removes a shard that is done or no longer needed. The caller must end the shard's live attempts.
     pub(crate) fn remove_shard(&mut self, id: JobId, first_row: u64, context: &mut SchedulerContext) -> Option<Shard> {
         let job = self.table.get_mut(&id)?;
         let shard = job.shards.remove(&first_row)?;
@@ -569,12 +576,12 @@ impl Jobs {
         Some(shard)
     }
 
-    /// Notes a failed row and removes the open shards above it.
+    /// Records a failed row, and removes the unfinished shards after it.
     pub(crate) fn fail_row(&mut self, id: JobId, row: u64, context: &mut SchedulerContext) -> Vec<Shard> {
         let above = self.table.get_mut(&id).map(|job| job.fail_row(row)).unwrap_or_default();
         let removed = above.into_iter().filter_map(|first_row| self.remove_shard(id, first_row, context)).collect();
         if let Some(job) = self.table.get_mut(&id) {
-            // A dispute about a shard that is no longer needed is over.
+            // Conflicting results no longer block the job if their shard was removed.
             job.is_disputed = job.shards.values().any(|shard| shard.results.len() > 1);
         }
         removed
@@ -627,7 +634,7 @@ impl Jobs {
         }
     }
 
-    /// Adds a live attempt to a shard, its first or its second.
+    /// Adds a live attempt to a shard, which may already have one other live attempt.
     pub(crate) fn lease_shard(
         &mut self,
         id: JobId,
@@ -662,8 +669,8 @@ impl Jobs {
         self.set_state(id, first_row, next, context);
     }
 
-    /// Applies a job's first measured rate to the shards that were leased without one, and so with the shortest
-    /// timeout.
+    /// Recomputes the straggler timeouts of a job's leased shards once its throughput is first measured. Until then
+    /// they have the minimum timeout.
     pub(crate) fn postpone_stragglers(&mut self, id: JobId, context: &mut SchedulerContext) {
         let Some(job) = self.table.get(&id) else { return };
         let postponed = Vec::from_iter(job.shards.values().filter_map(|shard| {
@@ -677,7 +684,7 @@ impl Jobs {
         }
     }
 
-    /// Pauses a shard without a live attempt after a failure.
+    /// Starts the retry backoff of a failed shard that has no live attempt.
     pub(crate) fn pause_shard(&mut self, id: JobId, first_row: u64, context: &mut SchedulerContext) {
         let Some(shard) = self.table.get(&id).and_then(|job| job.shards.get(&first_row)) else { return };
         let until = context.now + retry_pause_ms(&context.config, id, shard);
@@ -721,7 +728,7 @@ impl Jobs {
         self.unconfirmed.iter().copied()
     }
 
-    /// Updates the queues of a job's group with what the job can lease now.
+    /// Updates a job's entries in the queues of its group, according to the shards that it can lease now.
     pub(crate) fn refresh(&mut self, id: JobId, groups: &mut Groups) {
         let Some(job) = self.table.get_mut(&id) else { return };
         let priority = Reverse(job.plan.priority);
@@ -740,7 +747,8 @@ impl Jobs {
         self.stragglers.first().map(|&(at, ..)| at)
     }
 
-    /// Removes and returns a due straggler. Prefers the group with the lowest pass, then the highest priority.
+    /// Removes and returns a straggler whose timeout has expired. Prefers the group with the lowest virtual time, then
+    /// the highest priority.
     pub(crate) fn pop_straggler(&mut self, now: Millis, groups: &Groups) -> Option<(JobId, u64)> {
         let due = self.stragglers.iter().take_while(|(at, ..)| *at <= now).take(STRAGGLERS_COMPARED_MAX);
         let order = |&(at, id, first_row): &Straggler| {
@@ -772,8 +780,8 @@ impl Jobs {
     }
 }
 
-/// Returns a failed shard's backoff. It doubles with each death and has a jitter of 50 % in either direction, so that
-/// shards that failed together are not retried together.
+/// Returns a failed shard's backoff. It doubles with each failed attempt and has a jitter of 50 % in either direction,
+/// so that shards that failed together are not retried together.
 fn retry_pause_ms(config: &SchedulerConfig, job: JobId, shard: &Shard) -> Millis {
     let doublings = shard.deaths.saturating_sub(1).min(16);
     let pause_ms = (config.retry_backoff_ms << doublings).min(config.retry_backoff_max_ms);
@@ -781,7 +789,8 @@ fn retry_pause_ms(config: &SchedulerConfig, job: JobId, shard: &Shard) -> Millis
     pause_ms / 2 + seed % (pause_ms + 1)
 }
 
-/// Applies the finaliser of SplitMix64. It replaces a random source, so that equal histories give equal results.
+/// Applies the finaliser of SplitMix64. The scheduler uses it instead of a random source, so that the same events
+/// always give the same effects.
 pub(super) fn mix(seed: u64) -> u64 {
     let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -10,7 +10,7 @@ use quipu_spec::scheduling::Lease;
 use std::collections::BTreeSet;
 
 impl Scheduler {
-    /// Leases as many shards as possible, each from the first job of the group with the lowest pass.
+    /// Leases as many shards as possible, each from the first job of the group with the lowest virtual time.
     pub(super) fn dispatch(&mut self) {
         self.lease_unconfirmed();
         self.lease_quarantined();
@@ -19,8 +19,8 @@ impl Scheduler {
             while self.lease_ready() {
                 let next = self.groups.next_quarantined();
                 if next != waiting {
-                    // A lower priority or another group is served next. If no quarantined shard is waiting now, this
-                    // releases the reserved worker.
+                    // The lease changed which quarantined shard is next. If no quarantined shard is waiting now, this
+                    // call releases the reserved worker.
                     self.lease_quarantined();
                     waiting = self.groups.next_quarantined();
                 }
@@ -53,7 +53,7 @@ impl Scheduler {
     }
 
     /// Returns the workers that may run a job, except those on nodes where its group has too many failed attempts.
-    /// Other nodes must first show whether the job or the node is at fault.
+    /// Those nodes are avoided until attempts on other nodes show whether the job or the node is at fault.
     fn pool_for_new_work(&self, job: JobId, state: &Job) -> WorkerPool<'_> {
         self.pool(job).avoiding(&self.groups.failed_on(state.group, self.context.config.settings.breaker_failures))
     }
@@ -64,7 +64,7 @@ impl Scheduler {
         self.pool_for_new_work(job, state).retrying(&Vec::from_iter(failures.iter().map(|(node, _)| *node)))
     }
 
-    /// Returns the job that is served next, and the worker that gets its shard.
+    /// Returns the job that is scheduled next, and the worker that gets its shard.
     fn next_placement(&self) -> Option<(JobId, WorkerId)> {
         if !self.workers.has_free_worker() {
             return None;
@@ -75,18 +75,20 @@ impl Scheduler {
             let state = self.jobs.get(job)?;
             let pool = self.pool_for_next_shard(job, state);
             let worker = placement::place(policy, state, &self.workers, &self.attempts, &pool)?;
-            // With several jobs, all of them prefetch. Otherwise the prefetching jobs would take every slot.
+            // If there are several jobs, all of them prefetch shards. Otherwise the jobs that prefetch would take every
+            // slot.
             let waits_for_slot = self.jobs.len() == 1 && !state.plan.prefetches;
             (!waits_for_slot || pool.free().any(|(_, worker)| worker.has_idle_slot())).then_some((job, worker))
         })
     }
 
-    /// Leases a non-quarantined shard to a worker with a free credit. Returns false if there is no such pair.
+    /// Leases a non-quarantined shard to a worker with a free credit. Returns false if there is no such shard or
+    /// worker.
     fn lease_ready(&mut self) -> bool {
         self.next_placement().is_some_and(|(job, worker)| self.lease_next(job, worker))
     }
 
-    /// Grants one lease beyond the credits to each group that has nothing running, if no worker is free. The group
+    /// If no worker has a free credit, grants one extra lease to each group that has nothing running. Such a group
     /// would otherwise wait until the shards of other groups end.
     fn lease_spare(&mut self) {
         while let Some((job, worker)) = self.next_spare()
@@ -94,7 +96,7 @@ impl Scheduler {
         {}
     }
 
-    /// Returns the job of a group that has nothing running, and the worker that gets its shard beyond its credits.
+    /// Returns a job of a group that has nothing running, and a worker with a spare credit for that job's next shard.
     fn next_spare(&self) -> Option<(JobId, WorkerId)> {
         if !self.workers.is_only_spare_left() {
             return None;
@@ -105,7 +107,7 @@ impl Scheduler {
         })
     }
 
-    /// Leases the job's next shard to `worker`. Returns false if the job has none.
+    /// Leases the job's next shard to `worker`. Returns false if the job has no shard to lease.
     fn lease_next(&mut self, job: JobId, worker: WorkerId) -> bool {
         let Some(state) = self.jobs.get_mut(job) else { return false };
         let config = &self.context.config;
@@ -118,7 +120,7 @@ impl Scheduler {
         true
     }
 
-    /// Leases quarantined shards. Each runs alone on its worker, which is reserved until it is empty.
+    /// Leases quarantined shards. Each runs alone on a worker, which is reserved until its other attempts have ended.
     fn lease_quarantined(&mut self) {
         while let Some(job) = self.groups.next_quarantined()
             && let Some(state) = self.jobs.get(job)
@@ -146,9 +148,10 @@ impl Scheduler {
         self.workers.release_reserved();
     }
 
-    /// Gives stragglers of jobs with nothing left to lease a second attempt on idle slots.
+    /// Starts speculative attempts of stragglers on idle slots, for jobs that have no other shard to lease.
     fn speculate(&mut self) {
-        // Ready shards were offered to all workers with a free credit, so an idle slot means that none is ready.
+        // Ready shards were already offered to all workers with a free credit, so a slot is idle only if no shard is
+        // ready.
         while self.workers.has_idle_slot()
             && let Some((job, first_row)) = self.jobs.pop_straggler(self.context.now, &self.groups)
         {
@@ -168,13 +171,13 @@ impl Scheduler {
                 Some(worker) => {
                     self.grant(worker, job, first_row, None);
                 }
-                // Check the shard again later; without a later time this loop would not end.
+                // Restart the shard's straggler timeout. Otherwise this loop would pop the same shard forever.
                 None => self.jobs.watch_shard(job, first_row, attempt, running_on, &mut self.context),
             }
         }
     }
 
-    /// Leases an open shard, or adopts the attempt that the worker holds under the older lease `held`.
+    /// Leases an unfinished shard, or adopts the attempt that the worker holds under the older lease `held`.
     pub(super) fn grant(&mut self, worker: WorkerId, job: JobId, first_row: u64, held: Option<Lease>) -> AttemptId {
         let id = self.attempts.next_id();
         let Some(state) = self.jobs.get_mut(job) else { return id };

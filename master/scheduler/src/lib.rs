@@ -12,15 +12,15 @@
 //! ```text
 //!   leased --> completed                    the first completion of a shard wins, whatever became of the attempt
 //!      |-----> rejected, handed back        the shard waits again
-//!      |-----> failed                       the shard backs off and then waits again; one more death is counted
-//!      |-----> worker lost                  the shard waits again; one more death is counted
+//!      |-----> failed                       the shard backs off and then waits again; one more failure is counted
+//!      |-----> worker lost                  the shard waits again; one more failure is counted
 //!      +-----> ended (expired, or another attempt won, or the job ended)
 //!                 the worker is notified, and the credit stays taken until it reports: a paused worker is not
 //!                 oversubscribed. It is asked again each lease time, and one that never answers is closed.
 //! ```
 //!
 //! Recovery is `Scheduler::new(epoch + 1)` and [`SchedulerEvent::JobRecovered`]. Attempts that workers still hold from
-//! an earlier epoch are adopted as they join, so no work is lost. The shell must follow these rules:
+//! an earlier epoch are adopted as they join, so no work is lost. The dispatcher must follow these rules:
 //! - Execute effects in order. A record may be committed later, but then every [`Effect::AcknowledgeShard`] waits until
 //!   all that was proposed before it is committed.
 //! - Feed [`SchedulerEvent::JobSubmitted`] once the job is committed: after a crash its id may otherwise be given to
@@ -97,7 +97,8 @@ impl Scheduler {
         }
     }
 
-    /// Applies `event` at time `now`, and appends the resulting effects in order. This is the only entry point.
+    /// Applies `event` at time `now`, and appends the resulting effects in order. No other public method changes the
+    /// scheduler's state.
     pub fn step(&mut self, now: Millis, event: SchedulerEvent, effects: &mut Vec<Effect>) {
         std::mem::swap(&mut self.context.effects, effects);
         self.context.now = self.context.now.max(now);
@@ -198,7 +199,7 @@ impl Scheduler {
         }
     }
 
-    // Jobs.
+    // The following methods add and end jobs.
 
     fn add_job(&mut self, job: JobId, plan: JobPlan, done: &Done) {
         if self.jobs.contains(job) {
@@ -212,7 +213,7 @@ impl Scheduler {
         }
     }
 
-    /// Ends the job if it is done, and updates the sets that contain it.
+    /// Ends the job if it is done, and otherwise updates its entries in the queues of its group.
     fn settle(&mut self, job: JobId) {
         match self.jobs.get(job).and_then(Job::outcome) {
             Some(outcome) => self.end_job(job, outcome),
@@ -245,7 +246,7 @@ impl Scheduler {
         }
     }
 
-    // Attempts.
+    // The following methods handle workers' reports about attempts.
 
     fn complete(
         &mut self,
@@ -258,7 +259,8 @@ impl Scheduler {
     ) {
         self.workers.hear(worker, self.context.now);
         if lease.epoch > self.epoch {
-            // A newer master leads and wants this output; acknowledging would destroy it.
+            // The lease is from a newer leader, which needs this output. An acknowledgement would make the worker drop
+            // it.
             return;
         }
         if self.belongs_to_other_node(worker, &lease) {
@@ -267,7 +269,7 @@ impl Scheduler {
             return;
         }
         let wanted = self.wants(&lease);
-        // If the worker has reconnected, the credit belongs to its old connection.
+        // Look up the attempt by its lease: if the worker has reconnected, the credit belongs to its old connection.
         if self.attempts.find(&lease).is_some()
             && let Some(released) = self.release(lease.attempt, Some(busy_us))
         {
@@ -337,7 +339,8 @@ impl Scheduler {
         Some(attempt)
     }
 
-    /// Detaches an attempt that ended without a result from its shard, which is then requeued or poisons its job.
+    /// Detaches an attempt that ended without a result from its shard. The shard is then requeued, or fails its job if
+    /// it has reached the limit of failed attempts.
     fn detach(&mut self, attempt: &Attempt, end: AttemptEnd) {
         self.attempts.counts.end(attempt, end);
         let (id, job, first_row) = (attempt.lease.attempt, attempt.lease.job, attempt.first_row);
@@ -370,7 +373,7 @@ impl Scheduler {
         self.jobs.refresh(job, &mut self.groups);
     }
 
-    // Workers.
+    // The following methods handle workers that leave or join.
 
     fn lose_worker(&mut self, id: WorkerId) {
         let Some(mut worker) = self.workers.remove(id, &mut self.context) else { return };
@@ -399,20 +402,21 @@ impl Scheduler {
             if is_adopted {
                 self.grant(worker, lease.job, first_row, Some(lease));
             } else {
-                // The attempt may be finished or running: the acknowledgement drops an output, and the cancellation
-                // stops a run.
+                // The attempt may be finished or still running. The acknowledgement drops a finished output, and the
+                // cancellation stops a running attempt.
                 self.context.emit(Effect::AcknowledgeShard { worker, lease });
                 self.context.emit(Effect::CancelAttempt { worker, lease });
             }
         }
     }
 
-    // Timers.
+    // The following methods handle expired timers.
 
     fn run_timers(&mut self) {
         let SchedulerContext { now, config, timers, .. } = &mut self.context;
         if timers.first_at().is_some_and(|at| at + config.settings.lease_ttl_ms / 2 <= *now) {
-            // The master itself was paused: messages of its workers may wait in its mailbox.
+            // The timer is far overdue, so the master's process was paused. Messages from workers may still be in its
+            // mailbox.
             timers.awake_since = *now;
         }
         while let Some(key) = self.context.timers.pop_due(self.context.now) {
@@ -430,7 +434,7 @@ impl Scheduler {
         }
     }
 
-    /// Checks whether an attempt's lease has expired, or its worker owes an answer.
+    /// Checks whether an attempt's lease has expired, or whether its worker has yet to answer a cancellation.
     fn check_attempt(&mut self, id: AttemptId) {
         let Some(attempt) = self.attempts.get(id) else { return };
         let (now, awake_since) = (self.context.now, self.context.timers.awake_since);

@@ -3,19 +3,20 @@
 //!
 //! A job whose runs exceed its namespace's memory limit is *behind*: none of its shards is leased until the runs are
 //! compacted, and only then is it known whether the job fits. The partials of shards that are still running count
-//! against a surplus that all jobs share.
+//! against an allowance for excess memory (the *surplus*) that all jobs share.
 
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Limit on the surplus of all jobs. Beyond it the dispatcher compacts runs itself, and takes no partials meanwhile.
+/// Limit on the total bytes by which all jobs may exceed their memory limits. Beyond it, the dispatcher compacts runs
+/// synchronously, and accepts no partials meanwhile.
 pub(crate) const SURPLUS_BYTES_MAX: u64 = 64 << 20;
 
 /// The present state of a job's runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunStatus {
     pub exceeds_memory: bool,
-    /// Whether there are several runs.
+    /// Whether the job has several runs, so that they can be merged.
     pub can_compact: bool,
     pub is_compaction_due: bool,
     /// Whether some runs are in memory, and the master has a disk.
@@ -26,7 +27,7 @@ pub struct RunStatus {
 }
 
 impl RunStatus {
-    /// Returns the merge that frees memory, for a caller that cannot wait for a compaction.
+    /// Returns which merge frees memory, for a caller that cannot wait for a background compaction.
     pub fn urgent_goal(self) -> Option<MergeGoal> {
         if self.can_spill {
             Some(MergeGoal::Spill)
@@ -36,12 +37,12 @@ impl RunStatus {
     }
 }
 
-/// The space that the disk and the namespace's quota leave to a job.
+/// How much disk space a job can still use, given the free space and its namespace's quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum DiskSpace {
     #[default]
     Ample,
-    /// Less free space than the job's stored partials take.
+    /// The free space is smaller than the job's stored partials.
     Low,
     /// Like `Low`, and there is also too little space for a file of all the job's runs.
     Exhausted,
@@ -61,13 +62,13 @@ pub enum MergeGoal {
 pub struct MergeState {
     compacting: BTreeSet<JobId>,
     checkpointing: BTreeSet<JobId>,
-    /// The jobs that are behind, with each one's bytes of the surplus.
+    /// The jobs that exceed their memory limit and wait for a compaction, each with the bytes that it has added since.
     behind: BTreeMap<JobId, u64>,
 }
 
 impl MergeState {
-    /// Notes that the runs have changed, and grown by `new_bytes`. Returns false if the caller must shrink them
-    /// synchronously.
+    /// Records that a job's runs have changed, and grown by `new_bytes`. Returns false if the caller must shrink the
+    /// runs synchronously.
     pub fn admit(&mut self, job: JobId, runs: RunStatus, new_bytes: u64) -> bool {
         let may_shrink = runs.can_compact || runs.can_spill;
         if runs.exceeds_memory && may_shrink && new_bytes <= SURPLUS_BYTES_MAX - self.behind.values().sum::<u64>() {
@@ -81,7 +82,7 @@ impl MergeState {
     /// Returns the compaction that the caller must start, if any.
     pub fn begin_compaction(&mut self, job: JobId, runs: RunStatus) -> Option<MergeGoal> {
         let is_low = runs.disk != DiskSpace::Ample;
-        // A checkpoint may free disk space, but a file that is not needed must not take the rest.
+        // A checkpoint may free disk space, but an optional merge must not use up the remaining space for its file.
         let can_merge = runs.can_compact && !(runs.has_files && runs.disk == DiskSpace::Exhausted);
         let is_due = runs.is_compaction_due || (is_low && can_merge && !self.checkpointing.contains(&job));
         let is_wanted = self.is_behind(job) || is_due || (runs.is_spill_due && !is_low);

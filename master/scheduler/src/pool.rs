@@ -1,7 +1,7 @@
 //! The workers among which a job's next shard is placed.
 //!
-//! A worker under host pressure is normally spared while any healthy worker exists. Within a pool, only the pool's own
-//! workers count: a healthy worker that lacks the job's storage, or has just failed the shard, spares no other.
+//! A worker on an overloaded host normally gets no shards while any healthy worker exists. Only the pool's own workers
+//! count for this rule, so it ignores a healthy worker that lacks the job's storage or has just failed the shard.
 
 use super::workers::{NodeKey, Worker, Workers};
 use quipu_spec::ids::WorkerId;
@@ -13,7 +13,7 @@ pub(super) struct WorkerPool<'a> {
     /// The workers that may run the job, or `None` for all.
     admitted: Option<&'a BTreeSet<WorkerId>>,
     excluded: Vec<NodeKey>,
-    /// Whether workers under host pressure are used, because the pool has no others.
+    /// Whether workers on overloaded hosts are used, because the pool has no other workers.
     ignores_strain: bool,
 }
 
@@ -42,7 +42,7 @@ impl<'a> WorkerPool<'a> {
         if smaller.members().any(will_take) { smaller } else { self }
     }
 
-    /// Admits workers under host pressure too, if the shard has failed on all others.
+    /// Adds the workers on overloaded hosts to the pool, if the shard has failed on all other workers.
     pub(crate) fn preferring_other_than(mut self, failed_on: &[NodeKey]) -> Self {
         if !self.without(failed_on).has_eligible() {
             self.ignores_strain |= Self { ignores_strain: true, ..self.without(failed_on) }.has_eligible();
@@ -73,12 +73,12 @@ impl<'a> WorkerPool<'a> {
         self.members().any(|(id, worker)| is_wanted(worker.node) && self.is_eligible(id, worker))
     }
 
-    /// Returns whether a worker will get work of this pool sooner or later.
+    /// Returns whether a worker is in this pool and can eventually get a shard.
     pub(crate) fn is_eligible(&self, id: WorkerId, worker: &Worker) -> bool {
         self.contains(id, worker) && self.workers.is_available(worker) && self.tolerates(worker)
     }
 
-    /// Returns whether a member may get work now, regardless of its load.
+    /// Returns whether a worker of this pool may get a shard now, regardless of its load.
     pub(crate) fn is_willing(&self, worker: &Worker) -> bool {
         self.workers.takes_leases(worker) && self.tolerates(worker)
     }
@@ -104,10 +104,10 @@ impl<'a> WorkerPool<'a> {
         free.filter(|&(id, worker)| self.contains(id, worker)).chain(spared)
     }
 
-    /// Chooses the worker for a quarantined shard that has failed on the nodes `failed_on`; it gets the shard once it
-    /// is idle. Order of preference: a node where the shard has not failed, a worker without recent failures, an idle
-    /// or already reserved worker. Other open shards have failed on the `suspects`. Returns `None` if the best choice
-    /// must not be given work now.
+    /// Chooses the worker for a quarantined shard that has failed on the nodes `failed_on`. The worker gets the shard
+    /// once it is idle. Order of preference: a node where the shard has not failed, a worker without recent failures,
+    /// an idle or already reserved worker. `suspects` are the nodes on which other unfinished shards have failed.
+    /// Returns `None` if the preferred worker cannot get work now.
     pub(crate) fn for_quarantined(&self, failed_on: &[NodeKey], suspects: &[NodeKey]) -> Option<WorkerId> {
         let breaker = |worker: &Worker| self.workers.breaker(worker);
         let failures = |worker: &Worker| failed_on.iter().filter(|node| **node == worker.node).count();

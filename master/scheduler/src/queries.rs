@@ -1,4 +1,4 @@
-//! Read-only queries for the shell.
+//! Read-only queries of the scheduler's state, for the dispatcher.
 
 use super::attempts::{Attempt, AttemptCounts};
 use super::jobs::{Job, ShardState};
@@ -15,7 +15,7 @@ const ATTEMPTS_EXPLAINED_MAX: usize = 5;
 /// Maximum number of jobs that [`name_jobs`] lists.
 pub const JOBS_NAMED_MAX: usize = 5;
 
-/// Lists the first of `count` jobs with their priorities, and counts the rest.
+/// Formats the jobs in `first` with their priorities, followed by how many of the `count` jobs are not listed.
 pub fn name_jobs(first: &[(JobId, i8)], count: usize) -> String {
     let first = &first[..first.len().min(JOBS_NAMED_MAX)];
     let names: Vec<String> =
@@ -168,7 +168,7 @@ impl Scheduler {
         lines
     }
 
-    /// Describes what is served before a ready job. Reveals nothing about other groups but their number.
+    /// Describes the jobs and groups that are scheduled before a ready job. Reveals only the number of other groups.
     fn explain_order(&self, state: &Job) -> Vec<String> {
         let ahead = self.groups.ahead_of(state.group, state.plan.priority);
         let mut lines = Vec::new();

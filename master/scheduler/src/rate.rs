@@ -1,15 +1,16 @@
-//! Measures how fast rows are computed, and sizes shards by that.
+//! Measures throughput in rows per microsecond, and derives the size of shards from it.
 
 use super::types::{JobPlan, SchedulerConfig};
 
-/// Weight of the newest measurement: follows a change within a few shards, and one bad shard costs 30 %.
+/// Weight of the newest measurement in the moving average. The average follows a change within a few shards, and one
+/// slow shard lowers it by at most 30 %.
 const RATE_WEIGHT: f64 = 0.3;
-/// Before a rate is known, a shard at the end of a job has at least `initial_rows` divided by this.
+/// Until throughput is measured, the last shards of a job have at least `initial_rows / INITIAL_ROWS_DIVISOR_MAX` rows.
 const INITIAL_ROWS_DIVISOR_MAX: u64 = 8;
-/// The last shards of a short job shrink to a slot's rows divided by this, so that its slots finish together.
+/// The last shards of a short job shrink to `rows per slot / SLOT_SHARDS_MIN` rows, so that all slots finish together.
 const SLOT_SHARDS_MIN: u64 = 8;
 
-/// A moving average over completed shards.
+/// The throughput of completed shards, as a moving average.
 #[derive(Clone, Debug)]
 pub(super) struct Rate {
     pub rows_per_us: f64,
@@ -56,8 +57,8 @@ pub(super) fn shard_rows(
     uncut_rows: u64,
     slots: u64,
 ) -> u64 {
-    // Guided self-scheduling: the last rows are spread over every slot, so that all end at about the same time.
-    // Without prefetching a slot holds one shard, which can then be longer.
+    // Guided self-scheduling: the last rows are spread over all slots, so that the slots finish at about the same time.
+    // Without prefetching, a slot holds only one shard, so that shard can be longer.
     let guided = uncut_rows / (slots + if plan.prefetches { slots } else { slots / 2 }).max(2);
     let (wanted, floor) = match rate {
         None => (plan.initial_rows, plan.initial_rows / INITIAL_ROWS_DIVISOR_MAX),
@@ -77,8 +78,9 @@ pub(super) fn shard_rows(
     (rows / plan.granule * plan.granule).max(plan.granule)
 }
 
-/// Returns the row count of a worker's first shard of a job without prefetching. Each such shard ends with a synced
-/// file, which costs more than an uneven finish, so a short job is divided evenly among the idle slots.
+/// Returns the row count of a worker's first shard of a job without prefetching. Each such shard ends by syncing a
+/// file, which costs more than slots that finish at different times. A short job is therefore divided evenly among the
+/// idle slots.
 pub(super) fn even_rows(plan: &JobPlan, uncut_rows: u64, idle_slots: u64) -> u64 {
     let share = uncut_rows.div_ceil(idle_slots.max(1)).next_multiple_of(plan.granule);
     let rows = share.clamp(plan.initial_rows / INITIAL_ROWS_DIVISOR_MAX, plan.initial_rows);

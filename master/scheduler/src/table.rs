@@ -13,7 +13,7 @@ pub fn visits() -> u64 {
     VISITS.get()
 }
 
-/// Counts one entry of a table, or of an index that is walked.
+/// Counts a visit to one entry of a table or of an index.
 #[inline]
 pub(crate) fn visit() {
     VISITS.set(VISITS.get() + 1);

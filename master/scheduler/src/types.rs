@@ -1,4 +1,4 @@
-//! The events and effects of the core, and its limits.
+//! The scheduler's events, effects and limits.
 
 use super::jobs::mix;
 use quipu_spec::ids::{JobId, NodeId, ShardId, WorkerId};
@@ -15,35 +15,37 @@ pub type Millis = u64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchedulerConfig {
     pub settings: SchedulerSettings,
-    /// How long a worker may leave the cancellation of an attempt unanswered before its connection is closed. This is
-    /// the last resort against a credit that never comes back, and far longer than every interruption that ends by
-    /// itself.
+    /// How long a worker may leave the cancellation of an attempt unanswered before its connection is closed. Without
+    /// this timeout, the attempt would occupy the worker's credit forever. It is far longer than any transient outage.
     pub answer_ttl_ms: u64,
-    /// Minimum execution time of a shard at the end of a job. Below it, the round trip dominates.
+    /// Minimum execution time of a shard at the end of a job. For shorter shards, the network round trip dominates.
     pub shard_min_ms: u64,
-    /// Replaces `shard_min_ms` for a job of only a few such shards per slot, unless the job has a time factor.
+    /// The minimum shard time that replaces `shard_min_ms` if a job has only a few shards per slot and no time factor.
     pub short_job_shard_min_ms: u64,
-    /// Upper bound of the next shard, as a multiple of the largest measured one: one early measurement can be far off.
+    /// Maximum size of the next shard, as a multiple of the largest measured shard. One early measurement can be
+    /// inaccurate.
     pub shard_growth_max: u64,
-    /// Number of deaths after which a shard runs alone on a worker, so that the cause of the next death is certain and
-    /// no other shard dies with it. Has an effect only up to `attempts_max - 1`.
+    /// Number of failed attempts after which a shard runs alone on a worker, so that the cause of the next failure is
+    /// certain and no other shard fails with it. Has an effect only up to `attempts_max - 1`.
     pub quarantine_deaths: u32,
-    /// Multiple of its expected time after which a shard is a straggler.
+    /// A shard is a straggler once it has run for this multiple of its expected time.
     pub straggler_factor: u64,
-    /// Minimum running time of a straggler: short shards vary a lot, and a duplicate costs a slot.
+    /// Minimum running time before a shard is a straggler. The times of short shards vary a lot, and a duplicate
+    /// attempt costs a slot.
     pub straggler_min_ms: u64,
     /// Initial backoff of a worker that rejected a shard. Doubles with each further rejection.
     pub reject_backoff_ms: u64,
     /// Upper bound of the backoff after a rejection.
     pub reject_backoff_max_ms: u64,
     /// Initial backoff of a shard whose attempt failed, since the cause (a file, memory) may be transient. Doubles with
-    /// each death.
+    /// each failed attempt.
     pub retry_backoff_ms: u64,
     /// Upper bound of the backoff after a failure, before a jitter of 50 % in either direction.
     pub retry_backoff_max_ms: u64,
-    /// Leases a worker may hold for each of its slots: one runs and one waits. More would only wait in its queue.
+    /// Maximum leases that a worker may hold per slot: one running and one queued. More leases would only wait in its
+    /// queue.
     pub credits_per_slot_max: u32,
-    /// Leases beyond a worker's credits, each for a group that has no other.
+    /// The number of extra leases allowed beyond a worker's credits, each for a group that has no other lease.
     pub spare_credits: u32,
 }
 
@@ -88,31 +90,33 @@ impl From<SchedulerSettings> for SchedulerConfig {
 pub struct JobPlan {
     /// Shard boundaries are multiples of this many rows (the last one excepted): 4,096, or 1 for `eval`.
     pub granule: u64,
-    /// Rows that exist so far.
+    /// The number of rows known so far.
     pub rows_known: u64,
     /// Whether `rows_known` is the final row count.
     pub rows_final: bool,
-    /// Rows of a worker's first shards of this job, before its rate is measured.
+    /// The row count of a worker's first shards of this job, before its throughput is measured.
     pub initial_rows: u64,
-    /// Rows of the largest shard, a multiple of the granule. Bounds a shard's input and output.
+    /// The maximum row count of a shard, a multiple of the granule. Bounds a shard's input and output.
     pub shard_rows_max: u64,
     /// Multiplier of the target shard time, for jobs whose shards have a high fixed cost.
     pub time_factor: u64,
-    /// Whether shards are leased before a slot is idle. That hides transfers, but a shard may wait behind a slow one.
+    /// Whether shards are leased before a slot is idle. That overlaps transfers with computation, but a shard may be
+    /// queued behind a slow shard.
     pub prefetches: bool,
-    /// Raises [`SchedulerConfig::straggler_min_ms`] for shards that a duplicate would only slow down.
+    /// A minimum straggler timeout above [`SchedulerConfig::straggler_min_ms`], for jobs whose shards a duplicate
+    /// attempt would only slow down.
     pub straggler_min_ms: u64,
     /// Whether the lowest failing row ends the job (`--on-error fail`).
     pub fail_fast: bool,
     pub deadline_at: Option<Millis>,
-    /// The first window, as in [`SchedulerEvent::WindowMoved`].
+    /// The initial end row of the backpressure window; see [`SchedulerEvent::WindowMoved`].
     pub up_to_row: u64,
     /// Within a group, jobs of a higher priority are leased first, and jobs of equal priority get equal shares.
     pub priority: i8,
     /// Whether the job gets no new leases until it is resumed. Running attempts continue.
     pub is_paused: bool,
-    /// Equal for jobs whose workers can share compiled code or caches: `PlacementPolicy::ConsistentHash` chooses a
-    /// worker by it.
+    /// A key that is equal for jobs that can share compiled code or caches on a worker.
+    /// `PlacementPolicy::ConsistentHash` chooses a worker by this key.
     pub affinity: u64,
     /// The zone of the job's input. Among workers with capacity, the nearest are preferred.
     pub data_zone: Option<Arc<str>>,
@@ -141,7 +145,7 @@ impl Verification {
     }
 }
 
-/// The common limits of a group's jobs.
+/// The weight and the rate limit that the jobs of a group share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupTerms {
     /// The group's share of executor time, relative to the other groups that have work. At least 1.
@@ -213,13 +217,13 @@ pub enum SchedulerEvent {
     /// A streamed input has grown.
     RowsKnown {
         job: JobId,
-        /// Rows that exist now.
+        /// The number of rows known now.
         rows: u64,
         /// Whether `rows` is the final row count.
         last: bool,
     },
-    /// Back-pressure: no shard that ends beyond this row may be leased, except the lowest unfinished one if it
-    /// begins before it.
+    /// The backpressure window has moved. No shard that ends beyond `up_to_row` may be leased, except the lowest
+    /// unfinished shard if it begins before that row.
     WindowMoved {
         job: JobId,
         /// The end row of the window, or `u64::MAX` for no limit.
@@ -240,7 +244,7 @@ pub enum SchedulerEvent {
     JobRestricted {
         job: JobId,
     },
-    /// The workers of a restricted job have changed. Running attempts continue.
+    /// The set of workers that may run a restricted job has changed. Running attempts continue.
     WorkersAdmitted {
         job: JobId,
         added: Vec<WorkerId>,
@@ -269,7 +273,8 @@ pub enum SchedulerEvent {
         worker: WorkerId,
         lease: Lease,
     },
-    /// The worker does not have the attempt: no credit, draining, unknown, or stopped on request.
+    /// The worker does not run the attempt: it had no free credit, is draining, does not know the attempt, or stopped
+    /// it on request.
     ShardRejected {
         worker: WorkerId,
         lease: Lease,
@@ -280,21 +285,21 @@ pub enum SchedulerEvent {
         lease: Lease,
         rows_done: u64,
     },
-    /// The attempt has a result, and the shell has its bytes (or [`super::Scheduler::wants`] said that it is not
-    /// needed).
+    /// The attempt has a result. The dispatcher has fetched it, unless [`super::Scheduler::wants`] returned false.
     ShardCompleted {
         worker: WorkerId,
         lease: Lease,
-        /// Execution time, for the rate.
+        /// The attempt's execution time, from which throughput is measured.
         busy_us: u64,
         /// The shard's lowest failed row, if any.
         failed_row: Option<u64>,
         /// Digest of the result; ignored if the shard is not verified.
         digest: ResultDigest,
-        /// Rows at the end of the shard that the result does not cover, because it would have become too long.
+        /// The number of rows at the end of the shard that the result does not cover, because the result would have
+        /// become too large.
         rows_left: u64,
     },
-    /// The attempt died: its executor panicked, or its input was lost.
+    /// The attempt failed: its executor panicked, or its input was lost.
     ShardFailed {
         worker: WorkerId,
         lease: Lease,
@@ -308,7 +313,7 @@ pub enum SchedulerEvent {
         group: Arc<str>,
         terms: GroupTerms,
     },
-    /// The tunables have changed; existing leases stay.
+    /// The configuration has changed. Existing leases remain valid.
     ConfigChanged {
         config: Box<SchedulerConfig>,
     },
@@ -345,7 +350,7 @@ impl SchedulerEvent {
     }
 }
 
-/// Commands for the shell, which must execute them in order.
+/// Commands that the dispatcher must execute, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Record the completion durably. Precedes the acknowledgement; no later effect may run unless it succeeds.
@@ -357,15 +362,15 @@ pub enum Effect {
         lease: Lease,
         first_row: u64,
         rows: u64,
-        /// Whether another attempt still runs.
+        /// Whether another attempt of the same shard is still running.
         speculative: bool,
     },
-    /// Tell the worker that an attempt of an older lease continues under a new one. Comes before any other effect for
+    /// Tell the worker that its attempt from an older epoch continues under a new lease. Precedes any other effect for
     /// that lease.
     AdoptShard { worker: WorkerId, held: Lease, lease: Lease, first_row: u64, rows: u64 },
-    /// Tell the worker to stop an attempt. It answers with [`SchedulerEvent::ShardCompleted`] if it has (had) the
-    /// output, else with [`SchedulerEvent::ShardRejected`], also for an attempt that it never got: the answer frees the
-    /// credit.
+    /// Tell the worker to stop an attempt. The worker answers with [`SchedulerEvent::ShardCompleted`] if the attempt
+    /// has produced an output. Otherwise it answers with [`SchedulerEvent::ShardRejected`], even if it never received
+    /// the attempt. Either answer frees the credit.
     CancelAttempt { worker: WorkerId, lease: Lease },
     /// Close the connection of a worker that does not answer; the scheduler counts it as lost already.
     CloseWorker { worker: WorkerId },
@@ -379,23 +384,23 @@ pub enum Effect {
     /// Report that two attempts of a shard had the same result.
     ShowVerified {
         job: JobId,
-        /// Whether both attempts ran on one node, because there was no other.
+        /// Whether both attempts ran on the same node, because no other node was available.
         is_alone: bool,
     },
     /// The job has ended. This is the job's last effect.
     EndJob { job: JobId, outcome: JobOutcome },
-    /// Send [`SchedulerEvent::TimerFired`] at this time; replaces the earlier one.
+    /// Send [`SchedulerEvent::TimerFired`] at this time. Replaces any timer that was armed earlier.
     ArmTimer(Millis),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobOutcome {
     Succeeded,
-    /// A row failed, and every row below it is done: always the lowest failing row.
+    /// A row failed, and all earlier rows are done, so `row` is always the lowest failing row.
     FailedRow {
         row: u64,
     },
-    /// A shard died too often.
+    /// A shard has reached the limit of failed attempts.
     Poisoned {
         shard: ShardId,
         first_row: u64,
@@ -408,7 +413,7 @@ pub enum JobOutcome {
         rows: u64,
         /// The workers of the first two results.
         workers: (WorkerId, WorkerId),
-        /// The worker with the wrong result, if a third worker agreed with the other one.
+        /// The worker with the wrong result, if a third worker confirmed the other result.
         wrong: Option<WorkerId>,
     },
     DeadlinePassed,

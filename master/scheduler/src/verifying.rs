@@ -17,12 +17,13 @@ use quipu_spec::scheduling::Lease;
 
 /// Maximum number of unconfirmed shards leased in one step. The rest wait for later steps.
 const UNCONFIRMED_TRIED_MAX: usize = 4;
-/// Number of unconfirmed shards scanned in one step, so that those of a waiting namespace do not block the others.
+/// Number of unconfirmed shards scanned in one step, so that the shards of a namespace that must wait do not block
+/// those of other namespaces.
 const UNCONFIRMED_SEEN_MAX: usize = 64;
 
 impl Scheduler {
-    /// Returns whether a result may be recorded. A result that needs confirmation is kept as its digest, and one that
-    /// settles a dispute ends its job.
+    /// Returns whether a result may be recorded. If the result still needs confirmation, stores its digest. If it is
+    /// the third result after two conflicting results, ends the job.
     pub(super) fn is_confirmed(
         &mut self,
         worker: WorkerId,
@@ -65,7 +66,7 @@ impl Scheduler {
             }
             [first, second, ..] => {
                 let wrong = if [first.node, second.node].contains(&node) {
-                    // A node cannot decide a dispute about its own result.
+                    // A node that produced one of the conflicting results cannot break the tie.
                     None
                 } else if is_same(&first) {
                     Some(second.worker)
@@ -94,7 +95,7 @@ impl Scheduler {
         self.jobs.refresh(job, &mut self.groups);
     }
 
-    /// Leases shards that need another result, to nodes that have not produced one yet.
+    /// Leases shards that need a confirming result, to nodes that have not produced a result for them yet.
     pub(super) fn lease_unconfirmed(&mut self) {
         let may_lead =
             |&(job, _): &(JobId, u64)| self.jobs.get(job).is_some_and(|state| self.groups.may_lead(state.group));

@@ -17,9 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of disconnected nodes whose breakers are kept.
 const NODES_GONE_MAX: usize = 4_096;
-/// Load at which every slot is busy.
+/// The load, in thousandths, at which every slot of a worker is busy.
 const LOAD_FULL_PERMILLE: u64 = 1_000;
-/// Virtual time of one lease at weight 1. It is large enough to divide precisely by the largest weight.
+/// The virtual time by which one lease advances a worker of weight 1. It is large enough that dividing it by the
+/// largest weight loses little precision.
 const STRIDE: u64 = 1 << 20;
 
 /// Returns the virtual time by which one lease advances a worker of this weight.
@@ -37,11 +38,12 @@ pub(super) fn node_key(node: &NodeId) -> NodeKey {
 }
 
 /// A node's breaker and connections. A disconnected node is kept while its breaker has failures. Otherwise a node that
-/// crashes with each attempt would always look new.
+/// crashes with each attempt would reconnect with no recorded failures.
 #[derive(Clone, Debug, Default)]
 struct Node {
     breaker: Breaker,
-    /// The node's connections. There are several if it reconnects before the loss of the old one is noticed.
+    /// The node's connections. There are several if the node reconnects before the loss of its old connection is
+    /// detected.
     connections: BTreeSet<WorkerId>,
 }
 
@@ -51,29 +53,29 @@ pub(super) struct Worker {
     pub node: NodeKey,
     /// The credits that the worker announced, capped per slot.
     pub credits: u32,
-    /// Leases allowed beyond `credits`, each for a group that has no other lease.
+    /// The number of extra leases allowed beyond `credits`, each for a group that has no other lease.
     spare_credits: u32,
     /// Attempts that hold a credit: live ones, and ended ones that the worker has not reported yet.
     pub held: BTreeSet<AttemptId>,
     pub draining: bool,
     /// Whether a lease expired and the worker has sent no message since.
     pub suspect: bool,
-    /// The attempt of a quarantined shard, during which the worker gets no other.
+    /// The running attempt of a quarantined shard, if any. The worker gets no other lease until it ends.
     pub exclusive: Option<AttemptId>,
     /// End of the worker's backoff after a rejection. A timer is set for it.
     pub backoff_until: Option<Millis>,
     /// Rejections since the worker last accepted a lease.
     rejections: u32,
     pub heard_at: Millis,
-    /// The rate over all jobs, for display.
+    /// The worker's throughput over all jobs, for display only.
     rate: Option<Rate>,
-    /// Jobs that store a rate for this worker.
+    /// The jobs that store a throughput measurement for this worker.
     measured: BTreeSet<JobId>,
     shards_done: u64,
     host: HostLoad,
     /// Whether the worker's host exceeds a pressure limit.
     pub strained: bool,
-    /// The latest attempt, for round-robin placement.
+    /// The attempt that was last leased to this worker, for round-robin placement.
     pub last_granted: AttemptId,
     /// Virtual time, for weighted placement.
     pub pass: u64,
@@ -115,7 +117,7 @@ impl Worker {
         }
     }
 
-    /// Returns whether the worker will get work, now or later.
+    /// Returns whether the worker is neither draining nor unresponsive, and so can get work now or later.
     pub(crate) fn is_present(&self) -> bool {
         !self.draining && !self.suspect
     }
@@ -142,15 +144,15 @@ impl Worker {
 /// Counts of workers by condition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Census {
-    /// Workers that are neither draining nor silent.
+    /// The number of present workers: those that are neither draining nor unresponsive.
     pub present: u64,
-    /// Present workers with a closed breaker and no host pressure.
+    /// The number of present workers that have a closed breaker and whose host is not overloaded.
     pub fit: u64,
-    /// Present workers with an open breaker.
+    /// The number of present workers with an open breaker.
     pub open: u64,
     /// Slots of all workers that are not draining.
     pub slots: u64,
-    /// Slots of the present workers. `present_held` counts their leases.
+    /// The total slots of workers that are neither draining nor unresponsive. `present_held` counts their leases.
     pub present_slots: u64,
     pub present_held: u64,
 }
@@ -195,10 +197,10 @@ pub(super) struct Workers {
     nodes_gone: BTreeSet<NodeKey>,
     /// Workers that may get work, least loaded first, followed by those with only spare credits.
     free: BTreeSet<(FreeKey, WorkerId)>,
-    /// The worker that is being emptied for a shard in quarantine.
+    /// The worker that gets no new leases, so that it becomes idle and can run a quarantined shard.
     reserved: Option<WorkerId>,
     pub census: Census,
-    /// Whether workers under pressure get work anyway, because no other worker can.
+    /// Whether workers on overloaded hosts get work anyway, because no healthy worker exists.
     strain_ignored: bool,
     /// Virtual time, for the weighted placement.
     pass: u64,
@@ -241,7 +243,7 @@ impl Workers {
         self.free.first().is_some_and(|((is_full, _), _)| !is_full)
     }
 
-    /// Returns whether no worker has a free credit, but some worker has a spare one.
+    /// Returns whether all regular credits are in use, but some worker still has a spare credit.
     pub(crate) fn is_only_spare_left(&self) -> bool {
         self.free.first().is_some_and(|((is_full, _), _)| *is_full)
     }
@@ -286,7 +288,7 @@ impl Workers {
         worker.is_present() && !self.breaker(worker).is_open()
     }
 
-    /// Returns whether a worker gets no work that a healthy one can do, because its host is under pressure.
+    /// Returns whether a worker is skipped in favour of healthy workers, because its host is overloaded.
     pub(crate) fn is_spared(&self, worker: &Worker) -> bool {
         worker.strained && !self.strain_ignored
     }
@@ -295,7 +297,7 @@ impl Workers {
         self.strain_ignored
     }
 
-    // Joining and leaving.
+    // The following methods add and remove workers.
 
     pub(crate) fn join(&mut self, id: WorkerId, facts: WorkerFacts, context: &mut SchedulerContext) {
         let worker = Worker::new(context.now, facts, &context.config);
@@ -306,7 +308,8 @@ impl Workers {
         node.connections.insert(id);
         node.breaker.judge(context.now, &context.config);
         if let Circuit::HalfOpen { probe, .. } = &mut node.breaker.circuit {
-            // The probe was leased on another connection, which may be long dead.
+            // Allow a new probe attempt: the previous probe was leased on another connection, which may have failed
+            // long ago.
             *probe = None;
         }
         if !node.breaker.is_closed() {
@@ -316,7 +319,8 @@ impl Workers {
         self.refresh_node(key);
     }
 
-    /// Removes a worker from every index. Its attempts, and the jobs that know its rate, are left to the caller.
+    /// Removes a worker from every index. The caller must end its attempts, and remove its throughput from the jobs
+    /// that store it.
     pub(crate) fn remove(&mut self, id: WorkerId, context: &mut SchedulerContext) -> Option<Worker> {
         let worker = self.table.remove(&id)?;
         self.census.subtract(worker.part);
@@ -334,8 +338,8 @@ impl Workers {
         Some(worker)
     }
 
-    /// Drops a disconnected node, unless its breaker has failures. Beyond `NODES_GONE_MAX` kept nodes, evicts an
-    /// arbitrary one.
+    /// Drops a disconnected node, unless its breaker has failures. If more than `NODES_GONE_MAX` such nodes are kept,
+    /// evicts an arbitrary node.
     fn forget_node(&mut self, key: NodeKey, context: &mut SchedulerContext) {
         let Some(node) = self.nodes.get(&key).filter(|node| node.connections.is_empty()) else { return };
         if node.breaker.is_plain() {
@@ -357,7 +361,7 @@ impl Workers {
         self.change(id, |worker| worker.draining = true);
     }
 
-    // Reports from workers.
+    // The following methods handle reports from workers.
 
     /// Records a message from the worker about one of its attempts.
     pub(crate) fn hear(&mut self, id: WorkerId, now: Millis) {
@@ -431,14 +435,14 @@ impl Workers {
         true
     }
 
-    /// Removes an ended job from those that store a rate for this worker.
+    /// Removes an ended job from the set of jobs that store a throughput measurement for this worker.
     pub(crate) fn forget_job(&mut self, id: WorkerId, job: JobId) {
         if let Some(worker) = self.table.get_mut(&id) {
             worker.measured.remove(&job);
         }
     }
 
-    // Credits.
+    // The following methods track the credits and reservations of workers.
 
     pub(crate) fn take_credit(&mut self, id: WorkerId, attempt: AttemptId) {
         let Some(worker) = self.table.get_mut(&id) else { return };
@@ -476,7 +480,7 @@ impl Workers {
         self.change(id, |worker| worker.exclusive = Some(attempt));
     }
 
-    /// Keeps a worker free of new shards until it is empty.
+    /// Reserves a worker, so that it gets no new shards and becomes idle.
     pub(crate) fn reserve(&mut self, id: WorkerId) {
         let before = self.reserved.replace(id);
         for worker in before.into_iter().chain([id]) {
@@ -494,7 +498,7 @@ impl Workers {
         self.reserved
     }
 
-    // Breakers.
+    // The following methods update the circuit breakers of nodes.
 
     /// Counts a failure against a node. `leased_at` is the time of the failed attempt's lease, or the current time if
     /// the node itself failed.
@@ -545,7 +549,7 @@ impl Workers {
         self.refresh_node(key);
     }
 
-    // Rules that span all workers.
+    // The following methods apply rules that involve all workers.
 
     pub(crate) fn reconfigure(&mut self, context: &mut SchedulerContext) {
         for worker in self.table.values_mut() {
@@ -559,7 +563,8 @@ impl Workers {
         }
     }
 
-    /// Ensures that at least one present worker may get work. Called after each event, before anything is leased.
+    /// Ensures that breakers and host pressure never exclude all workers. Called after each event, before any shard is
+    /// leased.
     pub(crate) fn keep_live(&mut self, context: &mut SchedulerContext) {
         if self.census.present > 0 && self.census.open == self.census.present {
             let opened_at = |worker: &Worker| match self.breaker(worker).circuit {
@@ -594,7 +599,7 @@ impl Workers {
         }
     }
 
-    /// Updates a worker's entry in `free`, and its part of the census.
+    /// Updates a worker's entry in `free`, and its contribution to the counts in `census`.
     fn refresh(&mut self, id: WorkerId) {
         let Some(worker) = self.table.get(&id) else { return };
         let part = Census::new(worker, self.breaker(worker));
@@ -611,7 +616,7 @@ impl Workers {
         }
     }
 
-    // Queries for display.
+    // The following methods return the state of workers for display.
 
     pub(crate) fn load(&self, id: WorkerId) -> Option<WorkerLoad> {
         self.table.get(&id).map(|worker| WorkerLoad {
@@ -665,7 +670,7 @@ impl Workers {
         pauses.chain(breakers)
     }
 
-    /// Returns whether the sets and counts agree with the workers.
+    /// Returns whether `free` and `census` agree with the state of each worker.
     pub(crate) fn indices_hold(&self) -> bool {
         let may_be_given = |id, worker: &Worker| self.is_willing(worker) && self.reserved != Some(id);
         let free = self.iter().filter(|(id, worker)| may_be_given(*id, worker));
@@ -676,7 +681,8 @@ impl Workers {
         free.iter().eq(&self.free) && census == self.census
     }
 
-    /// Returns whether each node lists exactly its workers, and every disconnected node has a breaker worth keeping.
+    /// Returns whether each node lists exactly its workers, and every disconnected node has a breaker that is not in
+    /// its initial state.
     pub(crate) fn nodes_hold(&self) -> bool {
         let by_worker: BTreeSet<_> = self.iter().map(|(id, worker)| (worker.node, id)).collect();
         let by_node = self.nodes.iter().flat_map(|(&key, node)| node.connections.iter().map(move |&id| (key, id)));

@@ -1,7 +1,7 @@
 //! Measures the stages of one job, and derives its progress and its remaining work.
 //!
-//! The figures serve clients and the autoscaler. No result depends on them, and they are not recorded. Time is an
-//! argument.
+//! These statistics are for clients and the autoscaler. No result depends on them, and they are not recorded. Callers
+//! pass in the current time.
 
 use quipu_api::stages::{ShardTimes, SlowWorker, StageState, StageView, StagedProgress};
 use quipu_net::wire::RunBytes;
@@ -11,15 +11,17 @@ use quipu_spec::stage::{Stage, WindowStep};
 use std::collections::BTreeMap;
 
 const PERMILLE: u64 = 1000;
-/// The weight of totals in a job's progress. It is fixed, because the later stages are unknown while they run.
+/// The share of a job's progress that its totals account for. It is fixed, because the later stages are unknown while
+/// the totals are computed.
 const TOTALS_PERMILLE: u64 = 333;
 /// The maximum number of sampled shard times. At this limit, every second sample is dropped.
 const SAMPLES_MAX: usize = 256;
-/// A partition is skewed if it reads at least `SKEW_FACTOR` times the mean, and at least `SKEW_BYTES_MIN`.
+/// A partition is skewed if it reads at least `SKEW_FACTOR` times the mean bytes per partition, and at least
+/// `SKEW_BYTES_MIN`.
 const SKEW_FACTOR: u64 = 4;
 const SKEW_BYTES_MIN: u64 = 512 << 10;
-/// A worker is slow if its time per unit is at least `SLOW_PERCENT` of the other workers'. It is judged only after
-/// `SLOW_SHARDS_MIN` shards and `SLOW_BUSY_US_MIN` of work.
+/// A worker is slow if its time per unit of work is at least `SLOW_PERCENT` percent of the other workers' time. It is
+/// compared only after `SLOW_SHARDS_MIN` shards and `SLOW_BUSY_US_MIN` of work.
 const SLOW_PERCENT: u32 = 200;
 const SLOW_SHARDS_MIN: u64 = 3;
 const SLOW_BUSY_US_MIN: u64 = 500_000;
@@ -29,7 +31,7 @@ const SLOW_BUSY_US_MIN: u64 = 500_000;
 pub enum StageKey {
     /// All stages of the jobs that compute this job's totals.
     Totals,
-    /// [`Stage::Rows`] also stands for the job's own shards.
+    /// A stage of the job itself. The job's regular shards are counted under [`Stage::Rows`].
     Own(Stage),
 }
 
@@ -57,13 +59,13 @@ impl StageKey {
         matches!(self, Self::Own(stage) if stage.reads_rows())
     }
 
-    /// Returns whether the stage handles all rows of the job. Such stages have equal weights, and serve as estimates
-    /// for each other.
+    /// Returns whether the stage processes all rows of the job. Such stages have equal weights in the job's progress,
+    /// and the measured time of one estimates the time of the others.
     fn is_full_pass(self) -> bool {
         matches!(self, Self::Own(Stage::Window(..) | Stage::Rows | Stage::Merge))
     }
 
-    /// Returns whether the stage's units cost about the same, so that the speeds of workers can be compared.
+    /// Returns whether the stage's units of work take about equal time, so that the speeds of workers can be compared.
     fn has_equal_units(self) -> bool {
         self.reads_rows() || matches!(self, Self::Own(Stage::Index | Stage::Merge))
     }
@@ -117,16 +119,17 @@ struct StageFigures {
     span_ms: Option<(u64, u64)>,
     units_total: Option<u64>,
     units_done: u64,
-    /// The row count of a stage whose units are not rows.
+    /// The number of rows, for a stage that does not measure its work in rows.
     rows: Option<u64>,
     measured: MeasuredWork,
     bytes: RunBytes,
     read_bytes_max: u64,
     busy_us_range: Option<(u64, u64)>,
-    /// The time of every shard whose number is a multiple of `1 << halvings`.
+    /// The execution time of every shard whose number is a multiple of `1 << halvings`.
     samples_us: Vec<u64>,
     halvings: u32,
-    /// Replaced by `slow_worker` when the stage ends, because the figures outlive their job.
+    /// The work measured on each worker. It is reduced to `slow_worker` when the stage ends, because the statistics are
+    /// kept after the job ends.
     by_worker: BTreeMap<NodeId, MeasuredWork>,
     slow_worker: Option<SlowWorker>,
 }
@@ -178,8 +181,8 @@ impl StageFigures {
         })
     }
 
-    /// Returns the largest partition's share of the bytes read, if it is skewed. That partition tends to end last, so
-    /// only a finished stage is judged.
+    /// Returns the largest partition's share of the bytes read, if the stage is skewed. That partition tends to finish
+    /// last, so this returns `None` until the stage has finished.
     fn skew_percent(&self) -> Option<u32> {
         if !self.is_finished() {
             return None;
@@ -210,17 +213,17 @@ fn permille_of(part: u64, whole: u64) -> u64 {
     (u128::from(part.min(whole)) * u128::from(PERMILLE) / u128::from(whole.max(1))) as u64
 }
 
-/// The figures of all stages of a job. Events of a stage that was neither planned nor begun are ignored.
+/// The statistics of all stages of a job. Events of a stage that was neither planned nor begun are ignored.
 #[derive(Debug, Default)]
 pub struct JobFigures {
     stages: BTreeMap<StageKey, StageFigures>,
-    /// The highest progress so far. Further passes and restarted stages do not lower it.
+    /// The highest progress so far, in thousandths. Later passes and restarted stages do not lower it.
     permille: u64,
 }
 
-/// Events.
+/// Methods that update the statistics when an event occurs.
 impl JobFigures {
-    /// Notes that the job waits for a pass of its totals.
+    /// Records that the job waits for a pass that computes its totals.
     pub fn plan_totals(&mut self) {
         self.begin(StageKey::Totals, Some(PERMILLE));
         self.stages.entry(ROWS).or_default();
@@ -237,7 +240,7 @@ impl JobFigures {
         self.begin(ROWS, None);
     }
 
-    /// Starts a stage from its first unit. A stage that reads rows gets its size from [`Self::set_rows`].
+    /// Starts or restarts a stage with no work done. A stage that reads rows gets its size from [`Self::set_rows`].
     pub fn begin(&mut self, key: StageKey, units: Option<u64>) {
         let stage = self.stages.entry(key).or_default();
         (stage.state, stage.units_done) = (StageState::Pending, 0);
@@ -254,7 +257,7 @@ impl JobFigures {
     }
 
     pub fn completed(&mut self, key: StageKey, shard: &MeasuredShard<'_>, now_ms: u64) {
-        // An adopted attempt was not leased by this leader.
+        // Mark the stage as running, in case the attempt was adopted and so never leased by this leader.
         self.leased(key, now_ms);
         let Some(stage) = self.stages.get_mut(&key) else { return };
         stage.sample(shard.busy_us);
@@ -274,7 +277,8 @@ impl JobFigures {
         }
     }
 
-    /// Sets the rows of the job's own shards, which include those that earlier leaders have recorded.
+    /// Sets the completed and total rows of the job's regular shards. `done` includes the rows that earlier leaders
+    /// recorded.
     pub fn set_rows(&mut self, done: u64, total: Option<u64>) {
         for (key, stage) in self.stages.iter_mut().filter(|(key, _)| key.reads_rows()) {
             stage.units_total = total;
@@ -302,7 +306,7 @@ impl JobFigures {
         }
     }
 
-    /// Marks the running stages as stopped, when the job is no longer served.
+    /// Marks the running stages as stopped, when this leader no longer schedules the job.
     pub fn stop(&mut self, now_ms: u64) {
         for stage in self.stages.values_mut().filter(|stage| stage.state == StageState::Running) {
             stage.span_ms = stage.span_ms.map(|(first, _)| (first, now_ms));
@@ -311,14 +315,14 @@ impl JobFigures {
     }
 }
 
-/// Queries.
+/// Read-only queries of the statistics, and the progress derived from them.
 impl JobFigures {
-    /// Returns the stages that the scheduler may know under ids of their own.
+    /// Returns the stages that may be in the scheduler, each under a job id of its own.
     pub fn own_stages(&self) -> Vec<Stage> {
         self.stages.keys().filter_map(|key| if let StageKey::Own(stage) = key { Some(*stage) } else { None }).collect()
     }
 
-    /// Returns the progress over all stages, or `None` if the job's rows alone measure it.
+    /// Returns the progress over all stages, or `None` if the job has a single pass, whose row count is its progress.
     pub fn progress(&mut self) -> Option<StagedProgress> {
         let passes = self.stages.iter().filter(|(key, _)| key.is_full_pass());
         let (count, sum) = passes.fold((0_u64, 0_u64), |(count, sum), (_, stage)| (count + 1, sum + stage.permille()));
@@ -329,7 +333,7 @@ impl JobFigures {
             None => return None,
         };
         self.permille = self.permille.max(permille).min(PERMILLE - 1);
-        // The index runs beside the stage that follows it.
+        // Skip the index stage, because it runs concurrently with the stage that follows it.
         let current =
             self.stages.iter().position(|(key, stage)| !stage.is_finished() && *key != StageKey::Own(Stage::Index));
         let position = current.unwrap_or(self.stages.len() - 1);
@@ -341,8 +345,8 @@ impl JobFigures {
         })
     }
 
-    /// Estimates the remaining work: for each stage from its own shards, or else as the mean of the measured full
-    /// passes.
+    /// Estimates the remaining work. A stage is estimated from its own completed shards, or else as the mean time of
+    /// the measured passes over all rows.
     pub fn backlog(&self) -> StageBacklog {
         let passes = self.stages.iter().filter(|(key, _)| key.is_full_pass());
         let measured = passes.filter_map(|(_, stage)| Some(stage.measured.unit_us()? * stage.units_total? as f64));

@@ -5,11 +5,11 @@
 //!  (large shared text)      (for each level of windows)                       (groups, sorted rows)
 //! ```
 //! The job's shards are durable. A stage is not: its outputs depend only on the input or on those shards, so a new
-//! leader runs it again and gets the same ones. The commit is idempotent; [`crate::outputs`] says when it may begin.
+//! leader runs it again and gets the same outputs. The commit is idempotent; [`crate::outputs`] says when it may begin.
 //!
 //! A lost run is detected when a shard reads it. The stage that made the run then repeats the lost shards, and all
-//! later stages wait. Those shards may find further losses. Files that the commit does not find are written again in
-//! the same way.
+//! later stages wait. Those shards may detect further lost runs. Files that the commit does not find are written again
+//! in the same way.
 
 use crate::merge::{MergeStage, PlannedMerge};
 use crate::runs::{HeldRun, HeldRuns};
@@ -30,11 +30,13 @@ use std::ops::Range;
 
 pub use crate::runs::RUNS_MAX;
 
-/// The bytes in one unit of the index stage.
+/// The number of input bytes in one unit of work of the index stage.
 const UNIT_BYTES: u64 = 1 << 20;
-/// The size of the index stage's first shards. They are short, so that the job's own shards can begin early.
+/// The size, in units of `UNIT_BYTES`, of the index stage's first shards. They are short, so that the job's regular
+/// shards can begin early.
 const INITIAL_UNITS: u64 = 32;
-/// The maximum units in an index shard. Bounds the shard's output to 2 MB, for records of two bytes.
+/// The maximum size of an index shard, in units of `UNIT_BYTES`. It bounds the shard's output to 2 MB, even if each
+/// record has only two bytes.
 const UNITS_MAX: u64 = 256;
 /// The maximum number of times that one run is recomputed before its job fails.
 pub(crate) const LOSSES_MAX: u32 = 8;
@@ -56,7 +58,8 @@ pub struct WindowPlan {
 /// The stage that follows a job's shards.
 pub enum FinalStage {
     Merge(Box<PlannedMerge>),
-    /// The commit, with the list of files and, if the job's shards wrote those files, the shards in row order.
+    /// The commit stage, with the list of files to commit. If the job's regular shards wrote those files, it also has
+    /// those shards in row order.
     Commit(Bytes, Vec<RowRange>),
 }
 
@@ -94,17 +97,17 @@ pub struct StageGraph {
     runs: BTreeMap<Stage, HeldRuns>,
     pub index: Option<IndexAssembly>,
     merge: Option<MergeStage>,
-    /// The files to commit; after the commit, the files as the manifest lists them.
+    /// The list of files to commit. After the commit, it lists the files as the manifest does.
     file_list: Bytes,
     /// The shards that wrote the files in `file_list`. Empty if the merge stage wrote them.
     writers: Vec<RowRange>,
     rewrites: u32,
-    /// For each stage, the error of its lowest failing unit.
+    /// For each stage, the error with the lowest row, partition or key range number.
     errors: BTreeMap<Stage, RowError>,
 }
 
-/// Transitions. After each, the caller starts the stages from [`Self::take_starts`], and pauses those for which
-/// [`Self::is_waiting`] holds.
+/// State transitions. After each transition, the caller must start the stages from [`Self::take_starts`], and pause the
+/// stages for which [`Self::is_waiting`] returns true.
 impl StageGraph {
     pub fn new(plan: JobPlan, windows: Vec<WindowPlan>, worker_commits: bool) -> Self {
         let (progress, starts, runs, index, merge, file_list, writers, rewrites, errors) = Default::default();
@@ -163,7 +166,8 @@ impl StageGraph {
         match stage {
             FinalStage::Merge(planned) => {
                 let PlannedMerge(merge, runs) = *planned;
-                // Units are not in key order, so the scheduler cannot tell which error comes first.
+                // Disable `fail_fast`: key ranges are not leased in key order, so the scheduler cannot tell which error
+                // comes first.
                 self.start(
                     Stage::Merge,
                     JobPlan { fail_fast: false, ..self.units(merge.units(), merge.shard_ranges()) },
@@ -174,7 +178,7 @@ impl StageGraph {
             }
             FinalStage::Commit(file_list, writers) => {
                 self.writers = writers;
-                // The newline keeps the input non-empty, which an input that a worker pulls must be.
+                // Append a newline, because an input that a worker pulls must not be empty.
                 self.file_list = [&file_list[..], b"\n"].concat().into();
                 self.start(Stage::Commit, self.units(1, 1));
             }
@@ -196,7 +200,7 @@ impl StageGraph {
             (_, None | Some(StageProgress::Finished)) => {}
             // Rewritten files keep their names, so the file list stays valid.
             (Stage::Rows, _) if !self.writers.is_empty() => {}
-            // A recomputed sorted run is written to the output's storage, so it has no holder.
+            // A recomputed sorted run is written to the output's storage, so no worker holds it.
             (_, Some(StageProgress::Recovering)) => {
                 let holder = if stage == Stage::Rows { None } else { made_by };
                 runs.replace(units, &bytes, holder)?;
@@ -208,8 +212,8 @@ impl StageGraph {
         Ok(())
     }
 
-    /// Handles the scheduler's outcome of any stage but the index. Returns the job's list of files if that was its last
-    /// stage. `reason` is why the last attempt failed.
+    /// Handles the scheduler's outcome of any stage but the index stage. Returns the job's list of files if this was
+    /// the job's last stage. `reason` is why the last attempt failed.
     pub fn end(&mut self, stage: Stage, outcome: JobOutcome, reason: &str) -> Result<Option<Bytes>, ServiceError> {
         self.progress.insert(stage, StageProgress::Finished);
         if let Some(error) = self.errors.remove(&stage) {
@@ -242,7 +246,7 @@ impl StageGraph {
         Ok(None)
     }
 
-    /// Interrupts a stage. Returns false if the scheduler does not have it.
+    /// Interrupts a stage. Returns false if the stage is not in the scheduler.
     pub fn stop(&mut self, stage: Stage) -> bool {
         match self.progress.get(&stage) {
             Some(StageProgress::Running) => self.progress.remove(&stage),
@@ -256,8 +260,8 @@ impl StageGraph {
         true
     }
 
-    /// Repeats the shards of a run that a worker could not read, of its holder's other runs, and of the runs of workers
-    /// that are gone. Returns their number, which is 0 for a late report. An error ends the job.
+    /// Recomputes a run that a worker could not read, all other runs on the same worker, and the runs of disconnected
+    /// workers. Returns the number of shards that run again, which is 0 for an outdated report. An error ends the job.
     pub fn lose(&mut self, source: &RunSource, is_gone: impl Fn(&NodeId) -> bool) -> Result<usize, ServiceError> {
         let stage = source.stage;
         if !self.has_runs(stage) || self.is_active(stage) {
@@ -289,8 +293,8 @@ impl StageGraph {
         Ok(lost.len())
     }
 
-    /// Repeats the shards that wrote the files at `positions`, and then the commit, which must have been stopped. If
-    /// the merge stage wrote the files, the caller must restart that stage. An error ends the job.
+    /// Reruns the shards that wrote the files at `positions`, and then the commit stage, which the caller must have
+    /// stopped. If the merge stage wrote the files, the caller must restart that stage. An error ends the job.
     pub fn lose_files(&mut self, positions: &[u64], reason: String) -> Result<(), ServiceError> {
         let writer = |row: &u64| self.writers.partition_point(|shard| shard.first_row <= *row).checked_sub(1);
         let numbers = BTreeSet::from_iter(positions.iter().filter_map(writer));
@@ -305,7 +309,7 @@ impl StageGraph {
         Ok(())
     }
 
-    /// Runs these shards of a finished stage again. They are in ascending order.
+    /// Reruns the given shards of a finished stage. `shards` must be in ascending order.
     fn repeat(&mut self, stage: Stage, shards: &[RowRange], made_by: Option<&NodeId>) {
         let (mut done, mut end) = (Done::default(), 0);
         for rows in shards {
@@ -315,11 +319,11 @@ impl StageGraph {
         }
         self.progress.insert(stage, StageProgress::Recovering);
         self.starts.push(StageStart { stage, plan: JobPlan { fail_fast: false, ..self.units(end, u64::MAX) }, done });
-        // A new leader that found the job's shards done has not run the window stages.
+        // Start any missing window stages. A new leader skips them if the job's regular shards were already done.
         self.begin_windows();
     }
 
-    /// Returns the key ranges that a shard merges on `worker`. Those after a range that has failed are left out.
+    /// Returns the key ranges that a shard merges on `worker`. Omits the ranges after a range that has failed.
     pub fn key_ranges(&mut self, units: RowRange, worker: &NodeId) -> Option<Vec<KeyRange>> {
         let mut ranges = self.merge.as_mut()?.assign(units, worker)?;
         ranges.retain(|range| self.errors.get(&Stage::Merge).is_none_or(|error| range.number < error.row));
@@ -332,7 +336,7 @@ impl StageGraph {
         self.starts.push(StageStart { stage, plan, done: Done::default() });
     }
 
-    /// Returns the plan of a stage with `count` units. It keeps the job's placement and share.
+    /// Returns the plan of a stage with `count` units of work. It inherits the job's placement and fair-share settings.
     fn units(&self, count: u64, shard_units: u64) -> JobPlan {
         let (initial_rows, shard_rows_max) = (shard_units, shard_units);
         JobPlan {
@@ -347,7 +351,7 @@ impl StageGraph {
     }
 }
 
-/// Queries. [`Stage::Rows`] also stands for the job's own shards.
+/// Read-only queries of the stages. In these methods, [`Stage::Rows`] also refers to the job's regular shards.
 impl StageGraph {
     /// Returns the stages that are in the scheduler.
     pub fn active(&self) -> Vec<Stage> {
@@ -362,7 +366,8 @@ impl StageGraph {
         self.progress.get(&stage).is_some_and(|progress| *progress != StageProgress::Running)
     }
 
-    /// Returns whether a stage must not be leased, because an earlier one is active. No stage waits for the index.
+    /// Returns whether a stage must not be leased, because an earlier stage is active. No stage waits for the index
+    /// stage.
     pub fn is_waiting(&self, stage: Stage) -> bool {
         self.progress.range(..stage).any(|(earlier, _)| *earlier != Stage::Index && self.is_active(*earlier))
     }
@@ -376,7 +381,8 @@ impl StageGraph {
         &self.file_list
     }
 
-    /// Returns the runs that a shard reads, without tickets. `None` if a stage before it has not finished.
+    /// Returns the runs that a shard reads, without access tickets. Returns `None` if an earlier stage has not
+    /// finished.
     pub fn sources(&self, stage: Stage, units: RowRange, ranges: &[KeyRange]) -> Option<RunSources> {
         let (mut sources, mut numbers) = (RunSources::default(), BTreeMap::new());
         let mut add = |stage: Stage, is_read: &dyn Fn(&HeldRun) -> bool| {
@@ -442,8 +448,8 @@ pub fn failed_row_message(error: &RowError) -> String {
     format!("{error}; use --on-error null or skip to continue past such rows")
 }
 
-/// Fails a job with a strict commit for what would otherwise be warnings: its failed rows, and results that are
-/// estimates.
+/// Returns an error if a job with a strict commit has anything that would otherwise be a warning: failed rows, or
+/// results that are estimates.
 pub fn check_strict(progress: &Progress, estimates: &ResultEstimates) -> Result<(), ServiceError> {
     let mut warnings = estimate_warnings(estimates);
     if let Some(first) = progress.errors.first() {

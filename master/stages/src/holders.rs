@@ -1,4 +1,5 @@
-//! The linked workers as holders of runs: issues their tickets, and relays chunks between those that cannot connect.
+//! Tracks the connected workers that hold runs. Issues tickets for reading those runs, and relays chunks between
+//! workers that cannot connect to each other.
 
 use bytes::Bytes;
 use quipu_net::ticket::TicketKey;
@@ -23,7 +24,7 @@ struct LinkedHolder {
 
 struct PendingChunk {
     reader: WorkerId,
-    /// The reader's id for this request.
+    /// The id that the requesting worker gave this request.
     request: u64,
     len: u64,
 }
@@ -32,7 +33,7 @@ struct PendingChunk {
 pub struct RunHolders {
     workers: BTreeMap<WorkerId, LinkedHolder>,
     by_node: BTreeMap<NodeId, WorkerId>,
-    /// The relayed requests, keyed by holder and serial number.
+    /// The relayed requests that await an answer, keyed by the worker that holds the run and by serial number.
     pending: BTreeMap<(WorkerId, u64), PendingChunk>,
     serial: u64,
 }
@@ -48,7 +49,7 @@ impl RunHolders {
         self.workers.entry(worker).and_modify(|holder| holder.port = Some((address, key)));
     }
 
-    /// Removes a worker, and returns the answers for the readers that were waiting for it.
+    /// Removes a worker, and returns a "missing" answer for each relayed request that it has not answered.
     pub fn leave(&mut self, worker: WorkerId) -> Vec<Addressed> {
         if let Some(holder) = self.workers.remove(&worker) {
             self.by_node.remove(&holder.node);
@@ -61,7 +62,7 @@ impl RunHolders {
         self.by_node.contains_key(node)
     }
 
-    /// Gives `reader` a ticket for each other holder that listens.
+    /// Gives `reader` an access ticket for each other worker in `sources` that has an open exchange port.
     pub fn issue_tickets(&mut self, sources: &mut RunSources, reader: WorkerId, namespace: &Namespace, job: JobId) {
         self.serial += 1;
         let access = |node: &NodeId| {
@@ -73,8 +74,8 @@ impl RunHolders {
         sources.holders.iter_mut().for_each(|holder| holder.access = access(&holder.node));
     }
 
-    /// Forwards a request for a chunk, or returns its answer. The caller has checked that `reader` has a lease of this
-    /// job.
+    /// Forwards a request for a chunk to the worker that holds the run, or returns the answer directly if the request
+    /// cannot be forwarded. The caller must have checked that `reader` has a lease of this job.
     pub fn relay(
         &mut self,
         (reader, request): (WorkerId, u64),
@@ -87,7 +88,8 @@ impl RunHolders {
         }
         let own = self.workers.get(&reader).ok_or(RunAnswer::Refused)?;
         let holder = *self.by_node.get(holder).ok_or(RunAnswer::Missing)?;
-        // Requests are counted per holder, so that an unresponsive holder does not delay reads from the others.
+        // Limit pending requests per target worker, so that one unresponsive worker does not delay reads from other
+        // workers.
         if self.owed_by(holder).filter(|(_, chunk)| chunk.reader == reader).count() >= own.relays_max {
             return Err(RunAnswer::Unreachable);
         }
@@ -96,7 +98,8 @@ impl RunHolders {
         Ok((holder, ExchangeCommand::ReadRun { request: self.serial, namespace, job, part }))
     }
 
-    /// Forwards a holder's answer, if it was asked for one.
+    /// Forwards the answer of the worker that holds a run to the requesting worker. Returns `None` if there is no such
+    /// request.
     pub fn deliver(&mut self, holder: WorkerId, serial: u64, bytes: Option<Bytes>) -> Option<Addressed> {
         let PendingChunk { reader, request, len } = self.pending.remove(&(holder, serial))?;
         let answer = bytes.filter(|bytes| bytes.len() as u64 == len).map_or(RunAnswer::Missing, RunAnswer::Found);

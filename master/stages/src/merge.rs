@@ -1,4 +1,4 @@
-//! The merge stage: which worker merges which range of keys, and the files that they have written.
+//! The merge stage: which worker merges which range of keys, and which files the workers have written.
 
 use crate::partials::job_error;
 use crate::runs::HeldRuns;
@@ -11,13 +11,13 @@ use quipu_spec::ids::NodeId;
 use quipu_spec::stage::KeyRange;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The maximum key ranges in one shard, and the maximum runs that those ranges may list together.
+/// The maximum number of key ranges in one shard. `LEASE_RUNS_MAX` limits the total runs that those ranges read.
 const SHARD_RANGES_MAX: u64 = 16;
 const LEASE_RUNS_MAX: u64 = 2048;
 /// The maximum size of a job's list of files, which is one record of the job log.
 const FILE_LIST_BYTES_MAX: usize = 32 << 20;
-/// The groups per range when the output is an object store and all runs together fit into any worker's memory. With
-/// smaller objects, the requests take longer than the merge.
+/// The number of groups per key range if the output is in object storage and all runs together fit into any worker's
+/// memory. With smaller objects, the requests would take longer than the merge.
 const OBJECT_RANGE_GROUPS: u64 = 1 << 18;
 const SMALL_RUNS_BYTES_MAX: u64 = 32 << 20;
 
@@ -47,12 +47,13 @@ impl MergeInput {
         }
     }
 
-    /// Sets whether the stage has only one unit, which stands for all ranges and lists their files in one line.
+    /// Sets whether a single shard merges all key ranges, and lists all their files in one line of output.
     pub fn serial(self, is_serial: bool) -> Self {
         Self { is_serial, ..self }
     }
 
-    /// Sets whether small runs are cut into larger ranges by default. That suits groups in an object store.
+    /// Sets whether small runs are by default cut into larger key ranges. That gives fewer files, which suits grouped
+    /// results in object storage.
     pub fn few_files(self, prefers_few_files: bool) -> Self {
         Self { prefers_few_files, ..self }
     }
@@ -85,11 +86,11 @@ pub struct PlannedMerge(pub(crate) MergeStage, pub(crate) HeldRuns);
 
 pub(crate) struct MergeStage {
     pub ranges: KeyRanges,
-    /// The ranges not yet assigned to a unit, keyed by the worker that holds most of each.
+    /// The key ranges that no shard has been assigned yet, keyed by the worker that holds most of each range's data.
     unassigned: BTreeMap<Option<NodeId>, VecDeque<u64>>,
-    /// The range of each unit that has been leased.
+    /// The number of the key range that is assigned to each leased unit of work.
     assigned: BTreeMap<u64, u64>,
-    /// The line that lists the files of each finished range.
+    /// For each finished key range, the line of output that lists its files.
     lines: BTreeMap<u64, Bytes>,
     line_bytes: usize,
     /// The total rows in the files written so far.
@@ -108,8 +109,8 @@ impl MergeStage {
         (LEASE_RUNS_MAX / self.ranges.file_count().max(1)).clamp(1, SHARD_RANGES_MAX)
     }
 
-    /// Returns the ranges of a shard. Its first lease chooses them: those that `worker` holds, then those of the worker
-    /// with the most unassigned ranges.
+    /// Returns the key ranges of a shard. They are chosen at its first lease: first ranges whose data `worker` holds,
+    /// then ranges of the worker with the most unassigned ranges.
     pub(crate) fn assign(&mut self, units: RowRange, worker: &NodeId) -> Option<Vec<KeyRange>> {
         if self.is_serial {
             self.assigned.insert(0, 0);
@@ -125,8 +126,8 @@ impl MergeStage {
         (units.first_row..units.first_row + units.rows).map(range_of).collect()
     }
 
-    /// Adds a shard's output, which has a line for each range. Fails if it is invalid, or the job has too many groups
-    /// or files.
+    /// Adds a shard's output, which has one line for each key range. Fails if the output is invalid, or the job has too
+    /// many groups or files.
     pub(crate) fn add(&mut self, units: RowRange, mut output: Bytes) -> Result<(), ServiceError> {
         for unit in units.first_row..units.first_row + units.rows {
             let line = output.split_to(output.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1));

@@ -1,5 +1,5 @@
-//! The uncommitted files of jobs that workers commit: when a commit may begin, and when a job that has not succeeded
-//! may end.
+//! Tracks the uncommitted files of jobs whose output workers commit. Decides when a commit may begin, and when a job
+//! that has not succeeded may end.
 //!
 //! ```text
 //!  (none) --first lease--> Staged --begin_commit--> CommitRecording --> CommitAllowed --lease--> CommitLeased --> (none)
@@ -25,8 +25,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the end of a job that cannot have committed waits for the removal of its files. An interrupted client waits
-/// 3 s for that end.
+/// How long a job that cannot have committed waits for the removal of its files before it ends. An interrupted client
+/// waits 3 s for the job to end.
 pub const ABORT_WAIT_MS: Millis = 2_000;
 const ABORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
@@ -39,28 +39,29 @@ pub enum OutputEffect {
     AllowCommit(JobId),
     /// Run [`Stage::Abort`], then call [`DirectOutputs::abort_ended`].
     StartAbort(JobId),
-    /// Record the end that [`DirectOutputs::abort`] has held back.
+    /// Record the end of the job, which [`DirectOutputs::abort`] had deferred.
     End(JobId, HeldEnd),
 }
 
-/// The outcome of a job whose end was held back.
+/// The outcome of a job whose end was deferred until its abort.
 #[derive(Debug, PartialEq)]
 pub enum HeldEnd {
     Unchanged,
-    /// The commit came first, so the job succeeds with this list of files.
+    /// The commit took effect before the abort, so the job succeeds with this list of files.
     Committed(Bytes),
-    /// No worker can tell whether the run is committed, for this reason.
+    /// No worker can tell whether the job's files were committed. The string gives the reason.
     InDoubt(String),
 }
 
 /// How an abort stage has ended.
 #[derive(Debug)]
 pub enum AbortOutcome {
-    /// The output of the abort's shard: the run's files if the run is committed, and otherwise empty.
+    /// The abort's shard completed. Its output lists the job's files if they were already committed, and is otherwise
+    /// empty.
     Answered(Bytes),
     /// The abort failed, and a retry may succeed.
     Failed,
-    /// The abort cannot succeed, for this reason.
+    /// The abort cannot succeed. The string gives the reason.
     Refused(String),
 }
 
@@ -74,7 +75,7 @@ enum OutputPhase {
 
 struct PendingAbort {
     step: AbortStep,
-    /// How long the job's end is held back; `None` once the job has ended.
+    /// How long the end of the job is deferred; `None` once the job has ended.
     hold: Option<EndHold>,
     failures: u32,
 }
@@ -86,14 +87,15 @@ enum AbortStep {
     Running,
 }
 
-/// How long a job's end is held back.
+/// How long the end of a job is deferred while its abort runs.
 #[derive(Clone, Copy, PartialEq)]
 enum EndHold {
     Until(Millis),
     UntilAnswered,
 }
 
-/// The jobs that may have uncommitted files. After each transition, the caller executes [`Self::next_effect`].
+/// The jobs that may have uncommitted files. After each transition, the caller must execute the effects from
+/// [`Self::next_effect`].
 #[derive(Default)]
 pub struct DirectOutputs {
     jobs: BTreeMap<JobId, OutputPhase>,
@@ -109,8 +111,8 @@ impl DirectOutputs {
         matches!(self.jobs.get(&job), Some(OutputPhase::CommitAllowed | OutputPhase::CommitLeased))
     }
 
-    /// Restores the state that an earlier leader has recorded. Returns the error of a job whose end is held back. That
-    /// job's abort starts with the next [`Self::tick`].
+    /// Restores the state that an earlier leader has recorded. If the job was being aborted and has not ended, returns
+    /// its error. The abort then restarts with the next [`Self::tick`].
     pub fn recover(&mut self, job: JobId, state: OutputState, has_ended: bool) -> Option<ErrorRecord> {
         let aborting = |hold| OutputPhase::Aborting(PendingAbort { step: AbortStep::Due(0), hold, failures: 0 });
         let (phase, error) = match state {
@@ -126,15 +128,15 @@ impl DirectOutputs {
         error
     }
 
-    /// Resumes a job that has recorded shards. If it has no state, an older master has served it and may have leased
-    /// its commit.
+    /// Resumes a job that has recorded shards. If the job has no output state, an older master ran it and may have
+    /// leased its commit.
     pub fn resume(&mut self, job: JobId) {
         if !self.jobs.contains_key(&job) {
             self.enter(job, OutputPhase::CommitLeased, OutputState::Committing);
         }
     }
 
-    /// Notes that a worker has a shard of a job, or of one of its stages.
+    /// Records that a shard of a job, or of one of its stages, was leased to a worker.
     pub fn leased(&mut self, id: JobId) {
         match self.jobs.get_mut(&id.owner()) {
             None => self.enter(id.owner(), OutputPhase::Staged, OutputState::Staged),
@@ -156,8 +158,9 @@ impl DirectOutputs {
         self.jobs.remove(&job);
     }
 
-    /// Begins the abort of a job that ends with `error`, and holds back that end until [`OutputEffect::End`]. If the
-    /// commit was not leased, that effect comes by `ends_at`. Returns false, and does nothing, if the job has no files.
+    /// Begins the abort of a job that fails with `error`, and defers the job's end until [`OutputEffect::End`]. If the
+    /// commit was not leased, that effect is emitted by `ends_at` at the latest. Returns false, and does nothing, if
+    /// the job has no files.
     pub fn abort(&mut self, job: JobId, error: ErrorRecord, ends_at: Millis) -> bool {
         let hold = match self.jobs.get(&job) {
             None | Some(OutputPhase::Aborting(_)) => return false,
@@ -184,7 +187,7 @@ impl DirectOutputs {
         }
     }
 
-    /// Starts the aborts that are due, and releases the ends that have waited long enough.
+    /// Starts the aborts that are due, and ends the jobs that have waited long enough for their abort.
     pub fn tick(&mut self, now: Millis) {
         for (job, phase) in &mut self.jobs {
             if let OutputPhase::Aborting(abort) = phase {
@@ -206,12 +209,13 @@ impl DirectOutputs {
             AbortOutcome::Answered(_) | AbortOutcome::Refused(_) => HeldEnd::Unchanged,
         };
         self.effects.extend(abort.hold.map(|_| OutputEffect::End(job, end)));
-        // Clear the state only after the end: a leader that finds the job unfinished must also find its abort.
+        // Record the job's end before clearing its output state, so that a new leader that finds the job unfinished
+        // also finds that it is being aborted.
         self.effects.push_back(OutputEffect::Record(job, None));
         self.jobs.remove(&job);
     }
 
-    /// Returns the reason why a job's end is held back, if it is.
+    /// Returns why the end of a job is deferred, or `None` if it is not deferred.
     pub fn explain(&self, job: JobId) -> Option<&'static str> {
         let OutputPhase::Aborting(abort) = self.jobs.get(&job)? else { return None };
         Some(match abort.hold? {
@@ -241,7 +245,7 @@ impl PendingAbort {
     }
 }
 
-/// A running [`Stage::Abort`]. It needs nothing of its job's input, which may be gone.
+/// A running [`Stage::Abort`]. It does not read its job's input, which may no longer exist.
 #[derive(Clone)]
 pub struct AbortStage {
     /// The subset of the job's spec that a worker needs for the abort.

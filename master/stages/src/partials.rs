@@ -1,7 +1,7 @@
 //! The partials that the master merges itself.
 //!
-//! Every partial enters through [`Recorded::append`], whether it is new or read from the job log. Runs of groups become
-//! fewer only through [`merge_runs`], as [`quipu_scheduler::merging`] decides.
+//! Every partial enters through [`Recorded::append`], whether it is new or read from the job log. Runs of groups are
+//! merged only by [`merge_runs`], as [`quipu_scheduler::merging`] decides.
 
 use bytes::Bytes;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
@@ -19,7 +19,7 @@ pub struct Recorded {
     pub progress: Progress,
     /// The merged partials, if the job has reductions.
     pub reducers: Option<JobReducers>,
-    /// In a pass after the first, the partial that each shard begins with.
+    /// The partial that each shard starts from, in the second and later passes over the rows.
     pub start: Option<Bytes>,
     /// Bytes of the partials that the store keeps without merging them.
     pub run_bytes: u64,
@@ -53,7 +53,7 @@ impl Recorded {
             can_compact: groups.can_compact(),
             is_compaction_due: groups.is_compaction_due(),
             can_spill: space.is_some() && groups.unspilled_bytes() > 0,
-            // The next partials may not fit into memory beside the unspilled runs.
+            // Spill early, because the next partials may not fit into memory together with the unspilled runs.
             is_spill_due: space.is_some_and(|space| groups.unspilled_bytes() / 2 > space.memory_bytes_max()),
             has_files: groups.files() > 0,
             ..RunStatus::default()
@@ -91,7 +91,7 @@ impl Recorded {
     }
 }
 
-/// Merges runs into one. `groups` may be a clone, so that this runs on another thread.
+/// Merges several runs into one run. `groups` may be a clone, so that the merge can happen on another thread.
 pub fn merge_runs(
     groups: &GroupReducers,
     goal: MergeGoal,

@@ -1,4 +1,4 @@
-//! The runs that the shards of one stage have left on workers.
+//! The runs that the shards of one stage have produced, and the workers that hold them.
 
 use quipu_api::service::{Code, ServiceError};
 use quipu_scheduler::RowRange;
@@ -11,14 +11,14 @@ pub const RUNS_MAX: usize = 200_000;
 
 pub(crate) struct HeldRun {
     pub run: StageRun,
-    /// The units of the shard that made the run.
+    /// The range of work (rows or partitions) of the shard that produced the run.
     pub units: RowRange,
     pub holder: Option<NodeId>,
     pub has_failed_rows: bool,
     pub losses: u32,
 }
 
-/// The runs of a stage, keyed by the first unit of their shard.
+/// The runs of a stage, keyed by the start of their shard's range.
 #[derive(Default)]
 pub(crate) struct HeldRuns(pub BTreeMap<u64, HeldRun>);
 
@@ -47,7 +47,7 @@ impl HeldRuns {
     }
 
     /// Replaces a run with its recomputed copy. Later stages were planned with the run's rows, so the copy must cover
-    /// exactly those.
+    /// exactly the same rows.
     pub(crate) fn replace(
         &mut self,
         units: RowRange,

@@ -2,7 +2,7 @@
 //! jobs of the same namespace.
 //!
 //! The cache has a byte limit. A shard reserves capacity for all its tables at once, in queue order, which prevents
-//! deadlock. Indexes are charged to the memory budget of runs.
+//! deadlock. The tables' indexes are charged to the memory budget of runs.
 
 use crate::task::ShardTask;
 use bytes::{Bytes, BytesMut};
@@ -86,7 +86,8 @@ impl LookupCache {
         if bytes <= max { Ok(()) } else { Err(LookupsTooLarge { bytes, max }) }
     }
 
-    /// Gives queued tasks their tables, in order, while their files fit. Returns the requests for missing tables.
+    /// Gives queued tasks their lookup tables, in queue order, as long as the tables fit into the cache. Returns the
+    /// requests for missing tables.
     pub(super) fn supply_all<'t>(&mut self, queue: impl Iterator<Item = &'t mut ShardTask>) -> Vec<WorkerEvent> {
         let mut waiting = queue.filter(|task| !task.has_lookups()).peekable();
         if waiting.peek().is_none() {
@@ -115,8 +116,8 @@ impl LookupCache {
         self.fetches.retain(|fetch| is_queued(fetch.lease));
     }
 
-    /// Gives a task its cached tables. Returns the request for the first missing one, unless that is already being
-    /// fetched.
+    /// Gives a task its cached lookup tables. Returns the request for the first missing table, unless that table is
+    /// already being fetched.
     fn supply(&mut self, task: &mut ShardTask) -> Option<WorkerEvent> {
         let spec = Arc::clone(&task.job.spec);
         let namespace = &spec.queue.namespace;
@@ -128,8 +129,8 @@ impl LookupCache {
             if self.fetches.iter().any(|fetch| fetch.namespace == *namespace && fetch.lookup.table == lookup.table) {
                 return None;
             }
-            // A lease has one fetch at a time. An earlier one is obsolete, because its table has arrived for another
-            // job.
+            // A lease has one fetch at a time. Any earlier fetch of this lease is obsolete, because its table has
+            // arrived for another job.
             self.fetches.retain(|fetch| fetch.lease != task.lease);
             self.fetches.push(LookupFetch {
                 lease: task.lease,
@@ -144,8 +145,8 @@ impl LookupCache {
         None
     }
 
-    /// Returns a cached lookup, with its index if another shard has built it. Otherwise reuses the bytes fetched for
-    /// another join.
+    /// Returns a cached lookup table, with its index if another shard has built it. Otherwise reuses the bytes of the
+    /// same file, if they were fetched for another join.
     fn find(&mut self, namespace: &Namespace, lookup: &JobLookup) -> Option<Arc<LoadedLookup>> {
         let same = self.kept.iter().position(|(owner, kept)| owner == namespace && kept.lookup() == lookup);
         let loaded = match same {
@@ -182,7 +183,8 @@ impl LookupCache {
         }
     }
 
-    /// Adds a chunk to a fetch. Returns the next request, or the failure of the shard.
+    /// Appends a chunk to a lookup table that is being fetched. Returns the request for the next chunk, or the failure
+    /// of the shard.
     pub(super) fn take(&mut self, lease: Lease, offset: u64, chunk: &[u8]) -> Option<WorkerEvent> {
         let index = self.fetches.iter().position(|fetch| fetch.lease == lease && fetch.offset() == offset)?;
         let fetch = &mut self.fetches[index];

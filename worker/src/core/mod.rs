@@ -6,7 +6,7 @@
 //!
 //! A restarted master has another epoch and, if nothing is lost, the same store. Running and finished attempts are then
 //! announced in `Hello` and wait for its answer: they continue under a new lease, or are dropped. With another store
-//! they are dropped at once, because equal ids mean other jobs there.
+//! they are dropped at once, because the same ids refer to different jobs in that store.
 
 mod lookups;
 mod outputs;
@@ -34,7 +34,7 @@ use uuid::Uuid;
 /// The maximum bytes of a shard's input that a worker loads into memory.
 pub(crate) const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// The number of progress periods after which an unacknowledged output is offered again.
+/// The number of progress periods after which an unacknowledged completion is sent again.
 const PERIODS_UNANSWERED_MAX: u32 = 5;
 /// The maximum bytes allocated for a pulled input before its data arrives.
 const INPUT_RESERVED_BYTES_MAX: u64 = 64 << 20;
@@ -45,14 +45,14 @@ const LONG_SHARD: Duration = Duration::from_millis(250);
 /// How long a drained worker waits for the master to confirm the drain.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The index of an executor. Indexes from the worker's slot count on are spare; see [`SPARE_SLOTS`].
+/// The index of an executor. Indexes at or above the worker's slot count belong to spare slots; see [`SPARE_SLOTS`].
 pub type Slot = usize;
 
 #[derive(Clone, Debug)]
 pub struct WorkerIdentity {
     pub node_id: NodeId,
     pub generation: Generation,
-    /// Identifies this process's start.
+    /// A unique id for this start of the process.
     pub boot_id: Uuid,
     pub slots: u32,
     pub credits: u32,
@@ -82,14 +82,14 @@ pub enum CoreEvent {
         slot: Slot,
         lease: Lease,
         busy_us: u64,
-        /// The output, or why there is none.
+        /// The attempt's output, or the reason why it failed.
         result: Result<ProgramOutput, AttemptFailure>,
     },
     ProgressDue,
-    /// A job may still need runs that this worker holds, so it is not idle.
+    /// A job may still need runs that this worker holds, so the worker does not count as idle.
     RunsNeeded,
     HostMeasured(HostLoad),
-    /// Finish running attempts, hand back the others, leave.
+    /// The worker must finish its running attempts, return its queued leases, and leave the cluster.
     DrainRequested,
 }
 
@@ -100,7 +100,7 @@ pub(crate) enum CoreEffect {
         slot: Slot,
         task: ShardTask,
     },
-    /// All work is done after a drain: leave.
+    /// The drain is complete, so the worker must leave the cluster.
     Leave,
 }
 
@@ -116,7 +116,7 @@ struct Transfer {
     len: u64,
     asked: u64,
     bytes: BytesMut,
-    /// Chunks that came out of order: the master reads concurrent ones in parallel.
+    /// Chunks that arrived out of order, because the master reads concurrently requested chunks in parallel.
     early: BTreeMap<u64, Bytes>,
 }
 
@@ -134,7 +134,7 @@ enum SlotState {
 
 #[derive(Debug)]
 struct RunningAttempt {
-    /// The current lease, which the master uses. It changes on adoption.
+    /// The attempt's current lease, as the master knows it. It changes when a new leader adopts the attempt.
     lease: Lease,
     /// The lease under which the attempt began, which the executor uses.
     task_lease: Lease,
@@ -154,7 +154,7 @@ pub(crate) struct WorkerCore {
     epoch: Option<Epoch>,
     store: Option<Uuid>,
     connected: bool,
-    /// Whether the master of this connection has sent its welcome.
+    /// Whether the master has sent `Welcome` on this connection.
     welcomed: bool,
     /// Whether the last master that answered refused this worker, and so will accept none of its outputs.
     is_refused: bool,
@@ -205,7 +205,8 @@ impl WorkerCore {
         }
     }
 
-    /// Handles an event. This is the only entry point: state, time and event determine the effects.
+    /// Handles an event. No other method changes the worker's state, and the effects depend only on that state, `now`
+    /// and `event`.
     pub(crate) fn step(&mut self, now: Instant, event: CoreEvent, effects: &mut Vec<CoreEffect>) {
         match event {
             CoreEvent::Connected => {
@@ -214,7 +215,8 @@ impl WorkerCore {
             }
             CoreEvent::Disconnected => {
                 (self.connected, self.welcomed) = (false, false);
-                // The master leases the queued shards to other workers, but running attempts may still complete first.
+                // Drop the queued shards, which the master leases to other workers. Running attempts continue, because
+                // they may still complete first.
                 self.queue.clear();
             }
             CoreEvent::Commanded(command) => self.handle_command(now, command, effects),
@@ -271,8 +273,8 @@ impl WorkerCore {
         self.slots.iter().filter(is_busy).count()
     }
 
-    /// Returns the attempts to announce in `Hello`. Finished ones come first, because the master adopts at most one per
-    /// credit and they need no more work.
+    /// Returns the attempts to announce in `Hello`. Finished attempts come first, because they need no more work and
+    /// the master adopts at most one attempt per credit.
     fn held(&self) -> Vec<HeldShard> {
         let running = self.running().filter(|running| !running.control.is_cancelled());
         let held = |running: &RunningAttempt| HeldShard {
@@ -329,8 +331,8 @@ impl WorkerCore {
             WorkerCommand::LeaseShard { lease, input: ShardInput::Pulled { len }, .. }
                 if len > SHARD_INPUT_BYTES_MAX =>
             {
-                // The input is too large for every worker. A failure counts as one of the shard's attempts, while a
-                // rejection would be retried forever.
+                // The input is too large for every worker. Report a failure, which counts towards the shard's attempt
+                // limit; a rejection would be retried forever.
                 let reason = format!(
                     "the shard's input of {len} bytes is over the limit of {SHARD_INPUT_BYTES_MAX}; give the \
                      table by --shared, or write it with smaller row groups"
@@ -371,7 +373,7 @@ impl WorkerCore {
             WorkerCommand::DeliverLookup { lease, offset, bytes } => self.take_lookup(lease, offset, &bytes, effects),
             WorkerCommand::DrainWorker if self.draining => self.drain_is_known = true,
             WorkerCommand::DrainWorker => self.drain(effects),
-            // The node and the agent handle these.
+            // These commands are handled by the node and the agent, before they reach the state machine.
             WorkerCommand::DialLeader { .. } | WorkerCommand::Exchange(_) | WorkerCommand::ProbeStorage { .. } => {}
         }
     }
@@ -387,8 +389,8 @@ impl WorkerCore {
             self.drain_is_known = false;
             self.send(WorkerEvent::DrainStarted { returned: Vec::new() }, effects);
         }
-        // Attempts of an older epoch wait for their adoption: under the old lease they would be acknowledged and
-        // dropped.
+        // Resend only the completions of this epoch. Older attempts must be adopted first, or the master would
+        // acknowledge and discard their outputs.
         for (lease, finished) in self.outputs.iter_mut() {
             finished.periods_unanswered = 0;
             if lease.epoch == epoch {
@@ -397,7 +399,8 @@ impl WorkerCore {
         }
     }
 
-    /// Silently drops all jobs and attempts after a switch to another store, where the same ids may mean other jobs.
+    /// Silently drops all jobs and attempts after a switch to another store, where the same ids may refer to different
+    /// jobs.
     fn abandon_all(&mut self) {
         for slot in &mut self.slots {
             if let SlotState::Running(RunningAttempt { task_lease, control, .. }) = slot {
@@ -436,7 +439,7 @@ impl WorkerCore {
         self.send(answer, effects);
     }
 
-    /// Accepts a lease, or returns why not.
+    /// Accepts a lease, or returns the reason for rejecting it.
     fn accept(
         &self,
         lease: Lease,
@@ -475,7 +478,8 @@ impl WorkerCore {
                 (TaskInput::Here(ProgramInput::Records(Bytes::new())), Some(transfer))
             }
         };
-        // Keep all errors of window arguments, because the job's own shards report them later.
+        // Keep all row errors when computing the arguments of window functions, because the job's regular shards report
+        // them later.
         let keeps_errors = matches!(Stage::from_id(lease.job), Some(Stage::Window(..))) && !job.spec.fails_with(1);
         let control = RunControl::new(deadline).with_namespace(job.spec.queue.namespace.clone());
         let (control, runs) = (Arc::new(control.with_all_errors(keeps_errors)), RunSources::default());
@@ -560,7 +564,8 @@ impl WorkerCore {
         }
         self.queue.retain(|queued| queued.task.lease != lease);
         match self.outputs.get(&lease) {
-            // The completion was already sent as the answer, and waits for its acknowledgement.
+            // The completion that was already sent answers the cancellation, and the output is kept until it is
+            // acknowledged.
             Some(_) if self.epoch == Some(lease.epoch) => {}
             Some(finished) => self.send(finished.completed(lease), effects),
             None => self.send(WorkerEvent::ShardRejected { lease, reason: "cancelled".into() }, effects),
@@ -606,8 +611,8 @@ impl WorkerCore {
         match result {
             Ok(raw) => {
                 let finished = Finished::new(first_row, rows, busy_us, raw, run_bytes.total(), self.inline_bytes_max);
-                // A finished attempt of an older epoch is offered once it is adopted; if it was cancelled, this is the
-                // answer.
+                // The completion of an attempt from an older epoch is sent only after its adoption, unless it answers a
+                // cancellation.
                 if self.welcomed && (self.epoch == Some(lease.epoch) || cancelled) {
                     self.send(finished.completed(lease), effects);
                 }
@@ -632,7 +637,7 @@ impl WorkerCore {
         }
     }
 
-    /// Renews every lease of this worker (running and waiting ones), and offers outputs again whose acknowledgement is
+    /// Renews all running and queued leases of this worker, and resends the completions whose acknowledgement is
     /// overdue.
     fn report_progress(&mut self, effects: &mut Vec<CoreEffect>) {
         for RunningAttempt { lease, control, .. } in self.running() {
@@ -642,7 +647,8 @@ impl WorkerCore {
             self.send(WorkerEvent::ShardProgressed { lease: queued.task.lease, rows_done: 0 }, effects);
         }
         let welcomed = self.welcomed;
-        // This includes outputs of an older epoch: by now their adoption was lost, and the master's answer frees them.
+        // Also resend completions from an older epoch. Their adoption must have been lost by now, and the master's
+        // acknowledgement frees their outputs.
         for (lease, finished) in self.outputs.iter_mut() {
             finished.periods_unanswered += 1;
             if welcomed && finished.periods_unanswered.is_multiple_of(PERIODS_UNANSWERED_MAX) {
@@ -677,7 +683,7 @@ impl WorkerCore {
         self.drain(effects);
     }
 
-    /// Returns whether all slots but the spare ones run long shards.
+    /// Returns whether every regular slot is occupied by a long-running shard.
     fn is_held_up(&self, now: Instant) -> bool {
         self.slots[..self.identity.slots as usize].iter().all(|slot| match slot {
             SlotState::Down | SlotState::Idle => false,

@@ -6,8 +6,9 @@ use quipu_calc::program::ProgramOutput;
 use quipu_net::wire::{HeldShard, Lease, Payload, RunBytes, ShardOutput, WorkerEvent};
 use std::collections::BTreeMap;
 
-/// Bytes of unacknowledged outputs above which no lease is accepted: a master that leases and never acknowledges
-/// (because of a stuck disk, for example) must not fill this machine's memory. Far more than normal operation needs.
+/// The total bytes of unacknowledged outputs above which no lease is accepted. A master that leases and never
+/// acknowledges (because of a stuck disk, for example) must not fill this machine's memory. Normal operation needs far
+/// less.
 pub(super) const UNACKNOWLEDGED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// A generous estimate of an output's overhead in bytes, so that many empty outputs count too.
 const OUTPUT_OVERHEAD_BYTES: u64 = 1024;
@@ -18,11 +19,11 @@ pub(super) struct Finished {
     pub rows: u64,
     pub busy_us: u64,
     pub output: ShardOutput,
-    /// The payload, if it is not part of the completion.
+    /// The output's bytes, if they are not sent inline with the completion message.
     pub bytes: Bytes,
-    /// The number of progress periods since the output was offered.
+    /// The number of progress periods since the completion was sent.
     pub periods_unanswered: u32,
-    /// The charge of the payload, if the master still has to fetch it.
+    /// The memory charge for the output's bytes, if the master still has to fetch them.
     _charge: Option<Charge>,
 }
 
@@ -61,7 +62,7 @@ impl Finished {
     }
 }
 
-/// The outputs, and their size in memory.
+/// The unacknowledged outputs, and their total size in memory.
 #[derive(Debug, Default)]
 pub(super) struct Outputs {
     by_lease: BTreeMap<Lease, Finished>,

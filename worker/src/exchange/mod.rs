@@ -1,4 +1,4 @@
-//! A worker's side of the exchange: it holds runs, serves them to other workers, and fetches theirs.
+//! A worker's side of the exchange: it stores runs, serves them to other workers, and fetches runs from other workers.
 
 mod reader;
 mod store;
@@ -29,7 +29,8 @@ const UNREACHABLE_FOR: Duration = Duration::from_secs(600);
 
 pub struct RunExchange {
     pub(crate) store: Arc<RunStore>,
-    /// `None` in an embedded cluster, whose only worker holds all runs.
+    /// The client for fetching runs from other workers. `None` in an embedded cluster, whose only worker holds all
+    /// runs.
     client: Option<(ExchangeClient, Handle)>,
     /// The server for other workers, with its advertised address.
     server: Option<(ExchangeServer, SocketAddr)>,
@@ -38,7 +39,7 @@ pub struct RunExchange {
 
 #[derive(Default)]
 struct MasterSide {
-    /// The sender to the master; set from the welcome until the link ends.
+    /// Sends events to the master. It is set from the master's `Welcome` until the link closes.
     send: Option<SendToMaster>,
     store: Option<Uuid>,
     requests: BTreeMap<u64, Sender<RunAnswer>>,
@@ -80,7 +81,7 @@ impl RunExchange {
     pub(crate) fn welcomed(&self, store: Uuid, send: Option<SendToMaster>) {
         let mut master = self.master.lock();
         if master.store.replace(store) != Some(store) {
-            // Equal ids name other jobs in another store.
+            // Drop all runs, because the master has a different store, in which the same ids refer to different jobs.
             drop(self.store.take_jobs(&self.store.jobs()));
         }
         master.send = send;

@@ -1,5 +1,5 @@
-//! Reads the runs of a shard from the first source that has them: this worker, their holder, the output's storage, or
-//! their holder through the master.
+//! Reads each run that a shard needs from the first source that has it: this worker, the worker that holds the run, the
+//! output's storage, or a relay through the master.
 
 use super::RunExchange;
 use crate::sink;
@@ -26,7 +26,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(50);
 /// A run is lost if the master cannot get a chunk of it in this time.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads the wanted bytes of the run with this position in a list.
+/// A function that reads the needed bytes of a run. Its first argument is the run's position in the list of sources.
 type SelectBytes<'a> = &'a (dyn Fn(usize, &RunIndex, &dyn ByteRanges) -> Result<Bytes, ReduceError> + Sync);
 
 /// What an attempt needs to read and write runs.
@@ -49,8 +49,8 @@ impl<'a> RunReader<'a> {
         self.exchange.store.has(&self.task.job.spec.queue.namespace, self.task.lease.job.owner(), &source.run)
     }
 
-    /// Passes the selected bytes of each source to `consume`, in order. Other threads fetch the next remote ones
-    /// meanwhile.
+    /// Passes the selected bytes of each source to `consume`, in order. Meanwhile, other threads prefetch the next
+    /// remote sources.
     pub(crate) fn read_all<T>(
         &self,
         sources: &[RunSource],
@@ -69,7 +69,7 @@ impl<'a> RunReader<'a> {
                 fetched
             };
             let fetchers = Vec::from_iter((0..remote.len().min(FETCHES_PER_SLOT)).map(start_fetcher));
-            // A fetcher that ends early has panicked, and then so does the scope.
+            // A fetcher thread ends early only if it panics, and the scope then propagates that panic.
             consume(&mut (0..sources.len()).map(|position| match remote.binary_search(&position) {
                 Ok(number) => {
                     fetchers[number % FETCHES_PER_SLOT].recv().unwrap_or_else(|_| Err(RunError::Cancelled.into()))
@@ -109,7 +109,7 @@ struct OpenRun<'a> {
     source: &'a RunSource,
     /// The run's copy in the output's storage, opened on first use.
     stored: OnceLock<Option<Arc<dyn ByteRanges>>>,
-    /// Why a read failed. Any other error means that the run is damaged.
+    /// The reason why fetching the run's bytes failed. An error without such a reason means that the run is damaged.
     failure: OnceLock<AttemptFailure>,
 }
 

@@ -18,9 +18,9 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// In-memory runs may take `worker.memory_bytes_max` divided by this, in addition to that limit.
+/// In-memory runs may use `worker.memory_bytes_max / MEMORY_PART` bytes, in addition to `worker.memory_bytes_max`.
 const MEMORY_PART: u64 = 8;
-/// Spilling leaves this much of a disk free, or a tenth of a smaller one.
+/// Spilling leaves this many bytes of the disk free, or a tenth of the disk if that is less.
 const DISK_RESERVE_BYTES: u64 = 1 << 30;
 
 /// No file can be created in `worker.spill_dir`.
@@ -58,7 +58,7 @@ struct JobRuns {
     namespace: Namespace,
     /// The disk budget, shared by the jobs of this namespace.
     disk: Arc<ByteBudget>,
-    /// The spill file, with a charge that equals its length.
+    /// The spill file, with its charge against the disk budget. The charge equals the file's length.
     spill: Mutex<Option<(Arc<File>, Charge)>>,
     runs: Mutex<BTreeMap<StageRun, Arc<[RunSegment]>>>,
 }
@@ -76,8 +76,8 @@ enum SegmentBytes {
 }
 
 impl RunStore {
-    /// Creates an empty store. `memory_bytes_max` is the memory of all slots. A worker with tenants gives each at most
-    /// half of its spill space.
+    /// Creates an empty store. `memory_bytes_max` is the memory limit of all slots together. With `has_tenants`, each
+    /// namespace may use at most half of the spill space.
     pub fn new(config: &WorkerConfig, memory_bytes_max: u64, has_tenants: bool) -> Self {
         let (directory, disk) = match config.spill_dir.clone().or_else(temporary_directory_on_disk) {
             Some(directory) => (directory, ByteBudget::new("worker.spill_bytes_max", config.spill_bytes_max)),
@@ -130,7 +130,8 @@ impl RunStore {
         self.find(namespace, job, run).is_some()
     }
 
-    /// Returns `None` unless this job of this namespace has the bytes, and they are readable. May block.
+    /// Reads part of a run. Returns `None` if this job of this namespace has no such bytes, or they are unreadable. May
+    /// block.
     pub(super) fn read(&self, namespace: &Namespace, job: JobId, part: RunPart) -> Option<Vec<u8>> {
         let segments = self.find(namespace, job, &part.run)?;
         let end = part.offset.checked_add(part.len).filter(|end| *end <= part.run.bytes)?;
@@ -172,7 +173,7 @@ pub(crate) struct NewRun<'a> {
 }
 
 impl NewRun<'_> {
-    /// Fails if the bytes fit neither into memory nor on the disk.
+    /// Appends bytes to the run. Fails if they fit neither into memory nor on the disk.
     pub(crate) fn append(&mut self, bytes: Bytes) -> io::Result<()> {
         let (start, len) = (self.segments.last().map_or(0, |last| last.end), bytes.len() as u64);
         let bytes = match self.store.memory.charge(len) {

@@ -1,7 +1,7 @@
 //! Executors: one for each slot, each on an OS thread of its own.
 //!
-//! Owned by the worker's supervisor, which restarts an executor when it panics; the new one reports to the agent, which
-//! then hands the shard back to the master. CPU work stays on these threads, so the runtime never stalls.
+//! The worker's supervisor restarts an executor when it panics. The new executor reports to the agent, which then hands
+//! the shard back to the master. CPU work stays on these threads, so the runtime never stalls.
 
 use crate::cache::ShardCache;
 use crate::commit;
@@ -30,7 +30,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Called with each task before it runs; tests use it to panic.
+/// A hook that is called with each task before it runs. Tests use it to inject a panic.
 pub(crate) type BeforeTask = Arc<dyn Fn(&ShardTask) + Send + Sync>;
 
 #[derive(Clone)]
@@ -103,9 +103,9 @@ impl ThreadLocalActor for Executor {
         );
         let busy_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         let finished = CoreEvent::AttemptFinished { slot: state.slot, lease: task.lease, busy_us, result };
-        // Drop the task first, so that the agent sees its lookups as released.
+        // Drop the task before notifying the agent, so that the agent sees the task's lookup tables as unused.
         drop(task);
-        // If the agent has stopped, its successor sends `ServeAgent`.
+        // Ignore a failed send: if the agent has stopped, the restarted agent is announced with `ServeAgent`.
         let _ = state.agent.cast(AgentMessage::Core(finished));
         Ok(())
     }
@@ -170,7 +170,8 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     stages::write_run(reader, sink, output)
 }
 
-/// Runs rows through the program of the task's stage, or through an `other` one, whose outputs are not cached.
+/// Evaluates rows with the program of the task's stage, or with `other` if it is given. Outputs of `other` are not
+/// cached.
 fn run(
     task: &ShardTask,
     other: Option<&JobProgram>,
@@ -218,7 +219,7 @@ fn open(range: &FileRange, storage: &SharedStorage) -> Result<TableFile, RunErro
     TableFile::new(path.clone(), file, *version).map_err(|error| RunError::from_file_error(path, error))
 }
 
-/// Opens a shard's file, and finds the exact ends of its records.
+/// Opens a shard's file, and finds the exact byte offsets at which the shard's records start and end.
 fn locate(task: &ShardTask, range: &FileRange, storage: &SharedStorage) -> Result<ProgramInput, RunError> {
     let (file, schema) = (Arc::new(open(range, storage)?), task.job.schema()?);
     let bytes = PartBytes::File(Arc::clone(&file));

@@ -52,8 +52,8 @@ impl ResultLog {
         .boxed())
     }
 
-    /// Passes the hidden output that begins at `first_row` to `take`, and returns the row at which its shard ends.
-    /// Blocks. An error of the log has a [`ServiceError`] as its cause.
+    /// Passes the intermediate output that begins at `first_row` to `take`, and returns the row at which its shard
+    /// ends. This call blocks. If reading fails, the I/O error has a [`ServiceError`] as its cause.
     pub fn read_output(&self, first_row: u64, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<u64> {
         let unreadable = |what| io::Error::other(self.unreadable(first_row, what));
         let segment = self.inner.lock().segments.get(&first_row).cloned();
@@ -66,7 +66,7 @@ impl ResultLog {
         Ok(first_row + rows)
     }
 
-    /// Reads all results of an ended job, and returns their digest and length. Blocks.
+    /// Reads all results of an ended job, and returns their digest and length. This call blocks.
     pub fn digest(&self) -> Result<(blake3::Hash, u64), ServiceError> {
         let (segments, end) = {
             let inner = self.inner.lock();
@@ -93,8 +93,8 @@ impl ResultLog {
         Ok((hasher.finalize(), len))
     }
 
-    /// Returns the first chunk of a shard's output and the location of the rest, after checking the whole against its
-    /// digest.
+    /// Returns the first chunk of a shard's output and the location of the rest, after checking the whole output
+    /// against its digest.
     async fn begin_output(
         self: &Arc<Self>,
         first_row: u64,
@@ -177,7 +177,8 @@ impl ResultLog {
         }
     }
 
-    /// Returns the first chunk of a range and the rest of the range, or `None` if the whole does not match `digest`.
+    /// Returns the first chunk of a range and the rest of the range, or `None` if the whole range does not match
+    /// `digest`.
     fn read_checked(&self, mut unread: BlobRange, digest: [u8; 32]) -> Result<Option<(Bytes, BlobRange)>, String> {
         let first = self.read_chunk(&mut unread)?;
         let rest = unread.clone();
@@ -301,14 +302,14 @@ impl Reader {
                         beyond => Some(Err(beyond_end(beyond))),
                     };
                 }
-                // The sender belongs to the log, which outlives its readers.
+                // Waiting cannot fail, because the channel's sender belongs to the log, which outlives its readers.
                 Next::Wait => self.changed.changed().await.ok()?,
             }
         }
     }
 
     /// Returns the real cause of a failed read. The outputs of a failed or cancelled job are deleted before its readers
-    /// learn of its end, so an `UnknownJob` error waits for that end.
+    /// learn that it has ended, so on an `UnknownJob` error this method waits for the job's own error.
     async fn reason_of(&mut self, error: ServiceError) -> ServiceError {
         while error.known_code() == Some(Code::UnknownJob) {
             self.changed.borrow_and_update();

@@ -1,6 +1,6 @@
-//! Places the same formula on the same workers, so that their compiled code and caches are reused: rendezvous hashing
-//! with bounded loads. Every pair of formula and node has a score, and the highest wins, so a node that joins or leaves
-//! moves only its own formulas.
+//! Places the same formula on the same workers, so that their compiled code and caches are reused. Uses rendezvous
+//! hashing with bounded loads. Every pair of formula and node has a score, and the highest wins, so a node that joins
+//! or leaves moves only its own formulas.
 //!
 //! The preferred worker gets no more leases than it has slots while others are idle, and after that at most 125 % of
 //! its share of the load. No worker is idle while work waits.
@@ -20,7 +20,8 @@ pub(crate) fn score(affinity: u64, node: NodeKey) -> u64 {
     mix(mix(affinity) ^ node as u64)
 }
 
-/// Chooses a worker. `held` and `slots` are totals over all present workers, including those without a free credit.
+/// Chooses a worker. `held` and `slots` are the total leases and slots of all workers that are neither draining nor
+/// unresponsive, including those without a free credit.
 pub(super) fn choose<'a>(
     candidates: impl Iterator<Item = Candidate<'a>>,
     affinity: u64,

@@ -1,5 +1,5 @@
-//! Chooses the worker with the fewest leases for its slots; among equals, the one that is fastest at this job. Shards
-//! are cut for a worker's measured rate, so that equal load is equal time.
+//! Chooses the worker with the fewest leases per slot, and breaks ties by the worker's speed at this job. Shards are
+//! sized by each worker's measured throughput, so equal load means equal time.
 
 use super::Candidate;
 use quipu_spec::ids::WorkerId;
@@ -16,7 +16,8 @@ pub(super) fn choose<'a>(mut candidates: impl Iterator<Item = Candidate<'a>>) ->
     Some(best.worker)
 }
 
-/// Returns whether `other` beats `best`. A worker without a measured rate wins, so that each is measured early.
+/// Returns whether `other` is faster than `best`. A worker without a measured rate counts as faster, so that every
+/// worker is measured early.
 fn is_faster(other: &Candidate<'_>, best: &Candidate<'_>) -> bool {
     match (other.rate, best.rate) {
         (Some(other), Some(best)) => other.total_cmp(&best) == Ordering::Greater,

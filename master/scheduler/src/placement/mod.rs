@@ -1,8 +1,8 @@
 //! Chooses the worker for a shard. Each policy is a pure function of the candidates, in a file of its own.
 //!
-//! The candidates are the workers of the shard's [`WorkerPool`] with free capacity, least loaded first; if the job's
-//! data has a zone, the nearest of these. Every policy chooses one of them, so a shard never waits while a candidate
-//! exists.
+//! The candidates are the workers of the shard's [`WorkerPool`] with free capacity, least loaded first. If the job's
+//! data has a zone, only the nearest of these workers are candidates. Every policy chooses one of them, so a shard
+//! never waits while a candidate exists.
 
 mod consistent_hash;
 mod least_loaded;
@@ -67,7 +67,7 @@ pub(super) fn place(
     if failed_on.is_empty() {
         return among_all();
     }
-    // A shard that failed on a node goes to another one, which shows whether the node or the shard is at fault.
+    // A shard that failed on a node is retried on another node, to find out whether the node or the shard is at fault.
     choose(policy, job, workers, attempts, pool, |node| !failed_on.contains(&node)).or_else(among_all)
 }
 

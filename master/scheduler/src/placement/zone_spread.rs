@@ -1,5 +1,5 @@
-//! Spreads a job's shards evenly over the regions and then over their zones, so that the loss of one costs as little of
-//! the job as possible. Within a zone, it chooses the least loaded worker.
+//! Spreads a job's shards evenly over the regions and then over their zones, so that the loss of a region or zone costs
+//! as little of the job as possible. Within a zone, it chooses the least loaded worker.
 
 use super::Candidate;
 use crate::zones::region;

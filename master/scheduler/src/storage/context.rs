@@ -7,9 +7,9 @@ use quipu_spec::ids::{JobId, NodeId, WorkerId};
 use quipu_spec::storage::{Mount, ProbeId, ProbeRequest, StorageProblem, UsedMount};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a node may take to answer a probe that another has answered.
+/// How long a node may take to answer a probe after another node has answered it.
 pub(super) const ANSWER_TIMEOUT_MS: Millis = 2_000;
-/// The delay before a failed check is repeated. It doubles up to the limit.
+/// The initial delay before a failed check is repeated. It doubles up to `RETRY_MAX_MS`.
 const RETRY_MS: Millis = 500;
 const RETRY_MAX_MS: Millis = 4_000;
 /// The bits of a [`ProbeId`] that count the rounds of its check.
@@ -19,11 +19,11 @@ const ROUND_BITS: u32 = 24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbedNode {
     Worker(WorkerId),
-    /// The leading master. It only reads, and need not mount an output.
+    /// The leading master. It only reads, and need not have the output directory mounted.
     Master,
 }
 
-/// Commands for the shell.
+/// Commands that the dispatcher must execute for the storage checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StorageEffect {
     Probe {
@@ -39,9 +39,9 @@ pub enum StorageEffect {
         code: Code,
         message: String,
     },
-    /// Store this list durably, in place of the previous one.
+    /// Durably store this list of mounts, replacing the previous list.
     RecordMounts(Vec<UsedMount>),
-    /// [`super::StorageChecks::faults`] may have changed.
+    /// Refresh the reported storage faults, because [`super::StorageChecks::faults`] may have changed.
     ShowFaults,
 }
 
@@ -98,7 +98,7 @@ impl ProbeContext {
         self.workers.remove(&worker).is_some()
     }
 
-    /// Notes an answer. Returns false if it is from a worker that is not connected.
+    /// Records that a node has answered. Returns false if the node is a worker that is not connected.
     pub(super) fn hear(&mut self, from: ProbedNode) -> bool {
         let ProbedNode::Worker(worker) = from else { return true };
         self.silent.remove(&worker);
@@ -126,7 +126,7 @@ impl ProbeContext {
         self.effects.push(StorageEffect::Schedule(event));
     }
 
-    /// Names a node in a message.
+    /// Returns a node's name for use in error messages.
     pub(super) fn name(&self, node: ProbedNode) -> String {
         let ProbedNode::Worker(worker) = node else { return "the master".to_owned() };
         self.workers.get(&worker).map_or_else(|| "a lost worker".to_owned(), |worker| format!("worker {}", worker.node))
@@ -154,10 +154,10 @@ impl CheckFailure {
     }
 }
 
-/// The results of a check. A worker that is in neither map has not been judged yet.
+/// The results of a check. A worker that is in neither `passed` nor `faults` has no result yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Verdicts {
-    /// The workers that passed, each with its mount of the output.
+    /// The workers that passed the check, each with the mount on which it sees the output directory.
     pub passed: BTreeMap<WorkerId, Option<Mount>>,
     pub faults: BTreeMap<WorkerId, CheckFailure>,
     /// When the check is repeated.
@@ -195,7 +195,7 @@ impl Verdicts {
         self.retry_at.get_or_insert(context.now + (RETRY_MS << self.retries.min(16)).min(RETRY_MAX_MS));
     }
 
-    /// Returns true, once, when it is time to repeat the check.
+    /// Returns whether it is time to repeat the check, and if so clears the retry time.
     pub(super) fn take_retry(&mut self, context: &ProbeContext) -> bool {
         let is_due = self.retry_at.take_if(|at| *at <= context.now).is_some();
         self.retries += u32::from(is_due);

@@ -8,10 +8,11 @@ const USED_MAX: usize = 64;
 /// Maximum number of mounts recorded for one dataset. Nodes may mount the same storage in different ways.
 const MOUNTS_PER_DATASET_MAX: usize = 4;
 
-/// How a mount compares with those that earlier jobs wrote to, from worst to best.
+/// How a mount compares with the mounts that earlier jobs wrote to. Variants are ordered from least to most trusted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Standing {
-    /// The recorded mounts were at this mount point, which is now a plain directory of the parent file system.
+    /// Earlier jobs wrote to a file system at this mount point, which is now a plain directory of the parent file
+    /// system.
     Unmounted(String),
     /// A different file system has replaced the recorded mounts.
     Replaced,
@@ -24,7 +25,8 @@ pub(super) enum Standing {
 #[derive(Clone, Debug)]
 pub(super) struct MountHistory(Vec<UsedMount>);
 
-/// Returns whether a record and a mount cover the same path: each of the two mounts would hold both datasets.
+/// Returns whether a recorded mount and `mount` cover the same path: each mount point contains both the recorded
+/// dataset and `dir`.
 fn overlaps(used: &UsedMount, dir: &str, mount: &Mount) -> bool {
     dir.starts_with(&used.mount.point) && used.dir.starts_with(&mount.point)
 }
@@ -39,7 +41,8 @@ impl MountHistory {
         let Some(deepest) = overlapping().map(|used| &used.mount.point).max_by_key(|point| point.len()) else {
             return Standing::Unknown;
         };
-        // Only datasets on the deepest mount are evidence about that mount.
+        // Compare only the records of datasets below the deepest mount point. Other records say nothing about that
+        // mount.
         let mounts = || overlapping().filter(|used| used.dir.starts_with(deepest)).map(|used| &used.mount);
         if mounts().any(|used| used == mount) {
             Standing::Known
@@ -50,7 +53,8 @@ impl MountHistory {
         }
     }
 
-    /// Notes that a dataset is written on these mounts of one storage. Returns the list if it has changed.
+    /// Records that a dataset is written through these mounts of the same storage. Returns all records if they have
+    /// changed.
     pub(super) fn record(&mut self, dir: &str, mounts: Vec<&Mount>) -> Option<Vec<UsedMount>> {
         let before = self.0.clone();
         if !mounts.iter().any(|mount| self.standing(dir, mount) == Standing::Known) {

@@ -10,7 +10,7 @@ use quipu_spec::ids::WorkerId;
 use quipu_spec::storage::{PinnedInput, ProbeRequest, StorageProblem};
 use std::collections::BTreeMap;
 
-/// Maximum number of inputs that are checked in addition to the sample, because a shard could not read them.
+/// Maximum number of inputs that are checked because a shard could not read them, in addition to the sampled inputs.
 const SUSPECTS_MAX: usize = 16;
 
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ pub(super) struct InputCheck {
     sample: Vec<PinnedInput>,
     /// The inputs that some worker could not read, latest first.
     suspects: Vec<PinnedInput>,
-    /// The nodes that owe an answer, and when they were asked.
+    /// The nodes that have not answered their probe yet, and when it was sent.
     asked: BTreeMap<ProbedNode, Millis>,
     /// The job's error, once the master has found that the input itself has changed.
     error: Option<(Code, String)>,
@@ -69,8 +69,8 @@ impl InputCheck {
         self.verdicts.forget(worker, context);
     }
 
-    /// Handles a probe's answer, or an attempt's fault. A late answer is harmless, because each shard checks what it
-    /// reads.
+    /// Handles the answer to a probe, or an input fault that an attempt reported. A late answer is harmless, because
+    /// each shard checks the version of the input that it reads.
     pub(super) fn answered(
         &mut self,
         from: ProbedNode,
@@ -104,7 +104,8 @@ impl InputCheck {
         self.error = match (&input, problem) {
             (_, StorageProblem::OtherVersion) => Some((Code::TableChanged, changed("the file was written to"))),
             (PinnedInput::Object(_), _) => Some((Code::TableChanged, changed("the object was deleted"))),
-            // The master may have lost its own mount.
+            // Do not fail the job yet: the master may have lost its own mount, and some worker may still find the
+            // input.
             _ if self.verdicts.faults.len() < context.workers.len() => None,
             _ => self.verdicts.faults.keys().next().map(|worker| {
                 let worker = context.name(ProbedNode::Worker(*worker));

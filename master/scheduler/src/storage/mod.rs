@@ -4,9 +4,9 @@
 //!   job starts --+--> input check:  each worker opens the pinned files --------+--> a worker that passes both is
 //!                '--> output check: workers mark and look; one view is chosen -'    admitted to the job's shards
 //! ```
-//! A check is repeated while a worker fails it, and when a worker joins or a shard meets a fault. A job fails once no
-//! worker has been admitted for [`WAIT_MS`]. A check with faults outlives its job, so that the cluster's status shows
-//! them until they are repaired.
+//! A check is repeated while a worker fails it, and when a worker joins or a shard reports a storage fault. A job fails
+//! once no worker has been admitted for [`WAIT_MS`]. A check with faults outlives its job, so that the cluster's status
+//! shows them until they are repaired.
 
 mod context;
 mod history;
@@ -30,14 +30,15 @@ use quipu_spec::storage::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often the shell sends [`StorageEvent::Tick`], unless the checks are idle.
+/// How often the dispatcher sends [`StorageEvent::Tick`], unless the checks are idle.
 pub const TICK_MS: Millis = 250;
 /// How long a job waits while every worker has a fault. A healthy worker may be restarting or reconnecting.
 const WAIT_MS: Millis = 10_000;
 /// How long a check with faults outlives its job. At most `WATCHES_MAX` such checks are kept.
 const WATCH_MS: Millis = 3_600_000;
 const WATCHES_MAX: usize = 16;
-/// Delay between a worker's joining and the survey of the output directories, which also covers later arrivals.
+/// Delay after a worker joins before the configured output directories are probed. Workers that join during the delay
+/// are covered by the same probe.
 const SURVEY_DELAY_MS: Millis = 1_000;
 /// Maximum number of workers named in an error, and of paths shown per worker.
 const NAMED_MAX: usize = 3;
@@ -53,21 +54,21 @@ pub enum StorageEvent {
     WorkerLost {
         worker: WorkerId,
     },
-    /// Must be sent before the scheduler gets the job.
+    /// A job has started. Must be sent before the job is submitted to the scheduler.
     JobStarted {
         job: JobId,
         needs: StorageNeeds,
     },
-    /// A paused job does not fail for lack of workers.
+    /// A job was paused or resumed. A paused job does not fail for lack of workers.
     JobPaused {
         job: JobId,
         is_paused: bool,
     },
-    /// The job's rows are done. Its later stages read no input, which their commit may remove.
+    /// All rows of the job are computed. Its later stages do not read the input, which the commit may remove.
     InputsRead {
         job: JobId,
     },
-    /// Must be sent before the scheduler gets the job's commit stage.
+    /// The job is about to commit. Must be sent before its commit stage is submitted to the scheduler.
     CommitDue {
         job: JobId,
     },
@@ -75,7 +76,7 @@ pub enum StorageEvent {
     FilesLost {
         job: JobId,
     },
-    /// Must be sent after the scheduler has ended the job.
+    /// A job has ended. Must be sent after the scheduler has ended the job.
     JobEnded {
         job: JobId,
     },
@@ -135,7 +136,7 @@ struct CheckedJob {
     input: Option<CheckId>,
     output: Option<CheckId>,
     admitted: BTreeSet<WorkerId>,
-    /// Time since which no worker is admitted and at least one has reported a fault.
+    /// Time since which the job has had no admitted worker, while at least one worker has reported a fault.
     blocked_since: Option<Millis>,
     is_paused: bool,
 }
@@ -146,7 +147,7 @@ impl CheckedJob {
     }
 }
 
-/// The checks of all jobs.
+/// The storage checks of all jobs.
 #[derive(Clone, Debug)]
 pub struct StorageChecks {
     context: ProbeContext,
@@ -158,14 +159,14 @@ pub struct StorageChecks {
 }
 
 impl StorageChecks {
-    /// Creates the checks. `seed` is a random number, from which the names of marks are derived. `used` is the list of
-    /// the last [`StorageEffect::RecordMounts`].
+    /// Creates the storage checks. `seed` is a random number, from which the names of marker files are derived. `used`
+    /// is the list from the last [`StorageEffect::RecordMounts`].
     pub fn new(seed: u64, used: Vec<UsedMount>, roots: Vec<String>) -> Self {
         let (checks, jobs) = Default::default();
         Self { context: ProbeContext::new(seed, used), checks, jobs, roots, survey_at: None }
     }
 
-    /// Applies `event` at time `now`, and returns the resulting effects. This is the only entry point.
+    /// Applies `event` at time `now`, and returns the resulting effects. No other public method changes the checks.
     pub fn step(&mut self, now: Millis, event: StorageEvent) -> Vec<StorageEffect> {
         self.context.now = now;
         match event {
@@ -256,8 +257,8 @@ impl StorageChecks {
         true
     }
 
-    /// Detaches a check from its job, and keeps it while it has faults or open probes. It replaces an older check of
-    /// the same path.
+    /// Detaches a check from its job, and keeps it while it has faults or unanswered probes. The check replaces any
+    /// older detached check of the same path.
     fn watch(&mut self, id: CheckId) {
         let Some((owner, check)) = self.checks.get_mut(&id) else { return };
         *owner = CheckOwner::Watch { until: self.context.now + WATCH_MS };
@@ -300,7 +301,7 @@ impl StorageChecks {
         let id = match (&fault, state.input) {
             (StorageFault::Output(_), _) => state.output,
             (StorageFault::Input(..), Some(input)) => Some(input),
-            // A later stage repeats shards whose runs were lost.
+            // The job has no input check any more, but a later stage reads the input again to recompute lost runs.
             (StorageFault::Input(input, _), None) => {
                 let start = |id, context: &mut _| Check::Input(InputCheck::start(id, vec![input.clone()], context));
                 let id = self.add(CheckOwner::Job(job), start);
@@ -339,7 +340,7 @@ impl StorageChecks {
         }
     }
 
-    /// Changes a check, and applies the consequences for its job.
+    /// Applies `change` to a check, then updates the admitted workers of its job or fails the job.
     fn change(&mut self, id: CheckId, change: impl FnOnce(&mut Check, &mut ProbeContext)) {
         let Some((owner, check)) = self.checks.get_mut(&id) else { return };
         change(check, &mut self.context);
@@ -360,7 +361,7 @@ impl StorageChecks {
         }
     }
 
-    /// Updates the scheduler's admitted workers after a change of verdicts.
+    /// Tells the scheduler which workers may run a job, after the results of its checks have changed.
     fn admit(&mut self, job: JobId) {
         let changed = std::mem::take(&mut self.context.changed);
         let Some(state) = self.jobs.get_mut(&job) else { return };
@@ -389,15 +390,16 @@ impl StorageChecks {
         faults
     }
 
-    /// Returns the error of a job that has waited long enough for a worker.
+    /// Returns the error that fails a job, if faults have left it without a usable worker for too long.
     fn blocked_error(&mut self, job: JobId) -> Option<(Code, String)> {
         let (state, now) = (self.jobs.get(&job)?, self.context.now);
         let faults = if state.admitted.is_empty() { self.faults_of(state) } else { BTreeMap::new() };
-        // A job waits for a stopped worker as it waits for an absent one.
+        // An unresponsive worker does not start the timeout: the job waits as it would if no worker were connected.
         let is_blocked = !state.is_paused && faults.values().any(|finding| !finding.is_silent);
         let since = is_blocked.then(|| state.blocked_since.unwrap_or(now));
         let (code, is_final) = self.code_of(state, &faults);
-        // A stage with checks of its own cleans up after its job, and waits for as long as that may succeed.
+        // A stage has its own storage checks only if it cleans up after its job. It does not fail for unavailable
+        // storage, because the storage may come back.
         let may_fail = Stage::from_id(job).is_none() || code != Code::StorageUnavailable;
         let is_due = may_fail && since.is_some_and(|since| is_final || since + WAIT_MS <= now);
         let error = is_due.then(|| (code, self.error_message(job, &faults)));
@@ -405,7 +407,7 @@ impl StorageChecks {
         error
     }
 
-    /// Returns the code of a job that no worker can run, and whether its output path is invalid for any worker.
+    /// Returns the error code for a job that no worker can run, and whether its output path is invalid on every worker.
     fn code_of(&self, state: &CheckedJob, faults: &BTreeMap<WorkerId, &CheckFailure>) -> (Code, bool) {
         let output = state.output.and_then(|id| self.checks.get(&id)).map(|(_, check)| check.path());
         let all = |is: fn(&StorageProblem) -> bool| {
@@ -449,7 +451,7 @@ impl StorageChecks {
     }
 }
 
-/// Queries. `id` is that of a job or of a stage.
+/// Read-only queries of the storage checks. `id` is the id of a job or of a stage.
 impl StorageChecks {
     /// Returns whether no [`StorageEvent::Tick`] is needed.
     pub fn is_idle(&self) -> bool {
@@ -469,7 +471,7 @@ impl StorageChecks {
         self.checks.get(&self.job(id)?.output?)?.1.verdicts().passed.get(&worker)?.as_ref()
     }
 
-    /// Returns the round and the number of the mark that a worker must see in the bucket of a job's output.
+    /// Returns the probe round and the number of the marker file that a worker must find in a job's output bucket.
     pub fn mark_of(&self, id: JobId, worker: WorkerId) -> Option<(ProbeId, u64)> {
         let (_, Check::Output(check)) = self.checks.get(&self.job(id)?.output?)? else { return None };
         Some((check.proof_of(worker)?, worker.0))
@@ -485,7 +487,7 @@ impl StorageChecks {
         lines
     }
 
-    /// Returns the paths that workers cannot use: the latest few of each worker.
+    /// Returns the paths that workers cannot use, up to `NAMED_MAX` of the most recent for each worker.
     pub fn faults(&self) -> Vec<(&NodeId, &str, &StorageProblem)> {
         let mut found = BTreeMap::<&NodeId, BTreeMap<&str, &StorageProblem>>::new();
         for (worker, finding) in self.checks.values().rev().flat_map(|(_, check)| &check.verdicts().faults) {

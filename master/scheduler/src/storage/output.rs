@@ -4,10 +4,11 @@
 //!   Mark: each worker creates a file --> Look: each looks for these --> Witness: so does the master --> Clean
 //!                                                    '------- all agree, on a recorded mount -----------^
 //! ```
-//! The names are new in each round, so neither a copy of the directory nor a cache of failed lookups can mislead it.
+//! The marker files have new names in each round, so neither a copy of the directory nor a cache of failed lookups can
+//! mislead the check.
 //!
-//! Two object stores may have one endpoint name. So in a bucket, the mark with which a worker has passed stays until
-//! the job ends, and the worker's leases name it.
+//! Two object stores may have one endpoint name. So in a bucket, the marker file with which a worker passed the check
+//! is kept until the job ends, and the worker's leases name that file.
 
 use super::context::{ANSWER_TIMEOUT_MS, CheckFailure, CheckId, ProbeContext, ProbedNode, StorageEffect, Verdicts};
 use super::views::{SharedView, ViewChoice, Views, is_bucket};
@@ -16,16 +17,17 @@ use quipu_spec::ids::WorkerId;
 use quipu_spec::storage::{Mount, ProbeAnswer, ProbeFindings, ProbeId, ProbeMark, ProbeRequest, StorageProblem};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum duration of a phase, even if no node has answered.
+/// Maximum duration of one phase of a probe round, even if no node has answered.
 const PHASE_MAX_MS: Millis = 4 * ANSWER_TIMEOUT_MS;
 /// How long the master is not probed for buckets after a timeout, so that it does not delay other jobs.
 const BUCKETS_UNREACHABLE_MS: Millis = 60_000;
-/// The age of a round after which a bucket is probed again before the commit. A copy of the bucket that was made after
-/// the round would contain its marks.
+/// If the last probe round is at least this old, a bucket is probed again before the commit. A copy of the bucket that
+/// was made after that round would contain the same marker files.
 const BUCKET_PROOF_MS: Millis = 1_000;
-/// A survey of a configured directory probes this dataset in it, which does not exist.
+/// The name of the nonexistent dataset that is probed when a configured directory is checked without a job.
 const SURVEY_DATASET: &str = "_quipu-survey/";
-/// Maximum size of a mount's description. A longer one comes from a faulty worker, and must not reach the job log.
+/// Maximum size of a mount's description. A longer description comes from a faulty worker, and must not reach the job
+/// log.
 const MOUNT_BYTES_MAX: usize = 8_192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +43,13 @@ struct Round {
     phase: RoundPhase,
     /// The workers that were connected when the round started.
     workers: Vec<WorkerId>,
-    /// The nodes that owe an answer in this phase.
+    /// The nodes that have not answered yet in this phase.
     pending: BTreeSet<ProbedNode>,
-    /// Whether a node has succeeded in this phase.
+    /// Whether any node has answered without an error in this phase.
     has_success: bool,
     deadline: Millis,
     marks: BTreeMap<WorkerId, ProbeMark>,
-    /// The mount of each mark.
+    /// The mount on which each node created its marker file.
     mounts: BTreeMap<ProbedNode, Mount>,
     reports: BTreeMap<ProbedNode, ProbeFindings>,
     faults: BTreeMap<WorkerId, CheckFailure>,
@@ -55,7 +57,8 @@ struct Round {
 
 impl Round {
     fn begin(&mut self, phase: RoundPhase, nodes: Vec<ProbedNode>, dir: &str, context: &mut ProbeContext) {
-        // Sort the deepest marks first: a node that lacks a mount may still share the directories above it.
+        // Sort the marker files in the deepest directories first: a node that lacks a mount may still share the
+        // directories above the mount point.
         let mut marks = Vec::from_iter(self.marks.values().copied());
         marks.sort();
         for &node in &nodes {
@@ -107,7 +110,7 @@ pub(super) struct OutputCheck {
     id: CheckId,
     /// The dataset that is probed.
     dir: String,
-    /// The path that messages name: the dataset, or the directory of a survey.
+    /// The path shown in error messages: the dataset, or the configured directory if that is what is checked.
     pub path: String,
     has_job: bool,
     rounds: u64,
@@ -115,11 +118,14 @@ pub(super) struct OutputCheck {
     round: Option<Round>,
     /// Whether a worker has joined during the round.
     is_outdated: bool,
-    /// The round whose mark each worker that has passed must still see. Only a job in a bucket has any.
+    /// For each worker that passed, the round whose marker file it must still find. Empty unless a job writes to a
+    /// bucket.
     proofs: BTreeMap<WorkerId, ProbeId>,
-    /// The concluded rounds whose marks remain, and whether each has used the operator's acceptance.
+    /// The finished rounds whose marker files are not deleted yet. The flag is true if the round relied on the file
+    /// with which an operator accepts new storage.
     uncleaned: Vec<(Round, bool)>,
-    /// Whether files of the job have gone to another store, so that a lone worker's store may be either.
+    /// Whether some of the job's files went to a different object store. A second node must then confirm that a worker
+    /// sees the right store.
     needs_second_node: bool,
     pub verdicts: Verdicts,
 }
@@ -159,7 +165,7 @@ impl OutputCheck {
         self.round.is_none() && self.verdicts.retry_at.is_none()
     }
 
-    /// Starts a round now, or after the current one.
+    /// Starts a probe round now, or after the current round ends.
     pub(super) fn repeat(&mut self, context: &mut ProbeContext) {
         self.is_outdated = self.round.is_some();
         if self.is_outdated || context.workers.is_empty() {
@@ -176,7 +182,7 @@ impl OutputCheck {
         self.round.insert(round).begin(phase, nodes, &self.dir, context);
     }
 
-    /// Returns the round in which a worker has made the mark that identifies its bucket.
+    /// Returns the round in which a worker created the marker file that identifies its bucket.
     pub(super) fn proof_of(&self, worker: WorkerId) -> Option<ProbeId> {
         self.proofs.get(&worker).copied()
     }
@@ -198,7 +204,7 @@ impl OutputCheck {
         self.remove_unused_marks(context);
     }
 
-    /// Admits no worker before it has passed a new round.
+    /// Discards the results of all workers that passed, so that each must pass a new round before it is admitted.
     fn renew(&mut self, context: &mut ProbeContext) {
         for worker in Vec::from_iter(self.verdicts.passed.keys().copied()) {
             self.verdicts.forget(worker, context);
@@ -224,7 +230,7 @@ impl OutputCheck {
 
     pub(super) fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
         self.verdicts.forget(worker, context);
-        // Grouping the other workers into one view may depend on this worker's report, so restart the round.
+        // This worker's report may be needed to tell which other workers share storage, so restart the round.
         if self.round.as_ref().is_some_and(|round| round.workers.contains(&worker)) {
             self.abandon_round(context);
             self.repeat(context);
@@ -314,7 +320,7 @@ impl OutputCheck {
     }
 
     fn conclude(&mut self, round: Round, views: &Views, context: &mut ProbeContext) {
-        // A worker that has failed since the last round needs a new mark.
+        // Forget the marker file of any worker that has failed since the last round, so that it gets a new marker file.
         self.remove_unused_marks(context);
         let is_unconfirmed = self.needs_second_node && round.reports.len() == 1;
         let choice = match views.choose(context) {
@@ -337,7 +343,7 @@ impl OutputCheck {
                 None if chosen.is_some() => {
                     self.verdicts.pass(worker, round.reports.get(&node).map(|found| found.mount.clone()), context);
                     if self.has_job && is_bucket(&self.dir) {
-                        // A running attempt may be about to look for an earlier mark.
+                        // Keep the worker's earlier marker file, because a running attempt may be about to look for it.
                         self.proofs.entry(worker).or_insert(round.probe);
                     }
                 }
@@ -352,7 +358,8 @@ impl OutputCheck {
         }
         let used = chosen.filter(|view| view.has_writer && (self.has_job || view.is_certain()));
         if let Some(view) = used {
-            // No node has seen a mark of a worker that cannot write, so its mount is not proven.
+            // Do not record the mount of a worker that cannot write: it created no marker file, so no other node has
+            // confirmed its mount.
             let proven =
                 view.nodes.iter().filter(|node| **node == ProbedNode::Master || round.mounts.contains_key(node));
             let mounts = proven.filter_map(|node| round.reports.get(node)).map(|found| &found.mount);

@@ -1,7 +1,7 @@
 //! Groups nodes into views, which share one storage, and chooses the view that may write a dataset.
 //!
 //! Each kind of evidence can be wrong: the recorded mount may have been retired, and two workers on one host lose their
-//! mount together. So the best evidence decides only if no larger group of nodes contradicts it.
+//! mount together. So the strongest evidence decides only if no larger group of nodes contradicts it.
 
 use super::context::{ProbeContext, ProbedNode};
 use super::history::{MountHistory, Standing};
@@ -16,11 +16,11 @@ const SETTLE_MS: Millis = 3_000;
 /// Maximum number of nodes named in a message.
 const NAMED_MAX: usize = 3;
 
-/// Nodes that see the same storage, and the best evidence that any of them has.
+/// A set of nodes that see the same storage, with the strongest evidence from any of them that it is the right storage.
 #[derive(Clone, Debug)]
 pub(super) struct SharedView {
     pub nodes: Vec<ProbedNode>,
-    /// Whether any of the nodes could create its mark.
+    /// Whether any of the nodes could create its marker file.
     pub has_writer: bool,
     pub is_accepted: bool,
     is_network: bool,
@@ -44,7 +44,8 @@ impl SharedView {
         self.content = self.content.max(other.content);
     }
 
-    /// Returns the evidence that this is the shared storage, strongest first.
+    /// Returns the evidence that these nodes see the intended shared storage, as a sort key with the strongest evidence
+    /// first.
     fn rank(&self) -> (bool, bool, bool, StorageContent) {
         (self.is_accepted, self.is_network, self.is_known(), self.content)
     }
@@ -53,12 +54,13 @@ impl SharedView {
         self.standing == Standing::Known
     }
 
-    /// Returns whether the view has evidence of shared storage: several nodes, or more than an empty directory.
+    /// Returns whether there is any sign that this storage is shared: several nodes see it, or it is more than an empty
+    /// directory.
     pub(super) fn has_evidence(&self) -> bool {
         self.nodes.len() > 1 || self.rank() > Default::default()
     }
 
-    /// Returns whether the view cannot be the empty mount point of one host.
+    /// Returns whether this storage is certainly shared, and not just an empty mount point on one host.
     pub(super) fn is_certain(&self) -> bool {
         self.nodes.len() > 1 && self.rank() > Default::default()
     }
@@ -92,7 +94,8 @@ impl Views {
         for (&node, found) in reports {
             let own = if let ProbedNode::Worker(worker) = node { marks.get(&worker) } else { None };
             let first = found.seen.first().map(|mark| ProbedNode::Worker(WorkerId(mark.number)));
-            // Visibility must be mutual: a worker on an overlay sees the others' files, but they do not see its own.
+            // Visibility must be mutual: a worker on an overlay file system sees the other workers' files, but they do
+            // not see its files.
             let is_seen_by = |first: &ProbedNode| {
                 own.is_none_or(|own| reports.get(first).is_some_and(|report| report.seen.binary_search(own).is_ok()))
             };
@@ -104,7 +107,8 @@ impl Views {
             }
         }
         let mut views = Vec::from_iter(by_first.into_values());
-        // A node that cannot write need not have the mount, and may have old files under its path.
+        // Ignore read-only nodes without other evidence: they need not have the mount, and may have old local files
+        // under its path.
         let is_shared = views.iter().any(|view| view.nodes.len() > 1);
         views.retain(|view| {
             let has_datasets = view.content > StorageContent::Nothing;
@@ -113,9 +117,9 @@ impl Views {
         Self { views, unknown, is_bucket: is_bucket(dir) }
     }
 
-    /// Returns whether to probe the master too. That is unnecessary if several workers agree on a recorded mount, or on
-    /// a bucket, for which the master may have no credentials. A lone worker is never trusted, because two stores may
-    /// share an endpoint name.
+    /// Returns whether the master must be probed too. That is unnecessary if several workers agree on a recorded mount,
+    /// or on a bucket, for which the master may have no credentials. A single worker is never trusted, because two
+    /// object stores may share an endpoint name.
     pub(super) fn need_witness(&self, context: &ProbeContext) -> bool {
         let is_settled =
             matches!(&self.views[..], [only] if only.nodes.len() > 1 && (only.is_known() || self.is_bucket));
@@ -153,7 +157,7 @@ impl Views {
         }
     }
 
-    /// Returns why a node that has answered may not write.
+    /// Returns why a node that has answered the probe may not write the dataset.
     pub(super) fn problem(
         &self,
         node: ProbedNode,
