@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_masters_of_another_store_conflict() {
+    fn only_masters_with_a_different_store_are_conflicts() {
         let (own, other) = (Uuid::new_v4(), Uuid::new_v4());
         let me = master("me", 1, Some(own));
         let members = [

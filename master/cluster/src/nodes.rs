@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn only_current_leader_is_marked() {
+    fn node_list_marks_only_the_current_leader() {
         let table = NodeTable::default();
         let [one, other] = ["a", "b"].map(|id| seen(&table, id, Role::Master));
         let (lead, leads) = tokio::sync::watch::channel(Lead::Here { term: 1 });

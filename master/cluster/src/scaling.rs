@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn wanted_workers_follow_backlog() {
+    fn wanted_worker_count_follows_the_backlog() {
         let (free, bounded) = (ScaleBounds::default(), ScaleBounds { min: Some(2), max: Some(8) });
         let one_block = JobBacklog { shards: 1, ..job(1_000_000) };
         for (jobs, bounds, expected) in [
@@ -147,14 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_keeps_workers_for_cooldown() {
+    fn new_leader_does_not_scale_down_before_the_cooldown() {
         let mut policy = ScalePolicy::new(0, 5);
         let mut wanted = |now_ms| policy.step(now_ms, &ClusterLoad::default(), &CONFIG, ScaleBounds::default()).wanted;
         assert_eq!([wanted(0), wanted(59_999), wanted(60_000)], [5, 5, 0]);
     }
 
     #[test]
-    fn workers_stay_while_they_hold_runs() {
+    fn no_scale_down_while_workers_hold_intermediate_data() {
         let mut policy = ScalePolicy::new(0, 0);
         let mut wanted = |now_s: u64, slot_s, holds_runs, workers| {
             let jobs = vec![JobBacklog { holds_runs, ..job(slot_s) }];

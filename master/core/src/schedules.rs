@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn run_is_submitted_when_due() {
+    fn scheduled_run_is_submitted_when_due() {
         assert_eq!(decide_at(0.5, MissedRuns::Skip), ScheduleDecision::Wait(Some(MINUTE)));
         assert_eq!(decide_at(1.0, MissedRuns::Skip), run(1, EarlierRuns::Continue));
         assert_eq!(decide_at(1.05, MissedRuns::Run), run(1, EarlierRuns::Continue));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn overlap_policy_handles_unfinished_run() {
+    fn overlap_policy_applies_when_the_previous_run_is_unfinished() {
         let meet = |minutes, missed, overlap| decide_by(minutes, &rules(missed, overlap), true);
         let skipped = ScheduleDecision::Skip { runs: 1, up_to_ms: MINUTE, reason: SkipReason::Overlap };
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Skip), skipped);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn long_downtime_is_scanned_in_batches() {
+    fn runs_missed_in_a_long_downtime_are_skipped_in_batches() {
         let pattern = CronPattern::parse("* * * * * *", "UTC").expect("a pattern");
         let now_ms = 365 * 24 * 60 * MINUTE;
         match decide(&pattern, 0, &rules(MissedRuns::Run, Overlap::Skip), false, now_ms) {
@@ -296,7 +296,7 @@ mod tests {
     proptest! {
         /// Simulates a master with periods of downtime, and runs of varying duration.
         #[test]
-        fn each_run_is_decided_exactly_once(
+        fn each_due_run_is_submitted_or_skipped_exactly_once(
             transition in prop::sample::select(&CHANGES[..]),
             pattern in prop::sample::select(&PATTERNS[..]),
             rules in any_rules(),
@@ -360,7 +360,7 @@ mod tests {
         }
 
         #[test]
-        fn daily_time_runs_once_per_day_across_dst(
+        fn daily_schedule_runs_once_per_day_across_dst_changes(
             transition in prop::sample::select(&CHANGES[..]),
             (hour, minute) in (0..24, 0..60),
         ) {

@@ -222,7 +222,7 @@ mod tests {
 
     /// Five masters that expect three, with every possible set of links between them.
     #[test]
-    fn no_partition_has_two_founders() {
+    fn no_network_partition_lets_two_masters_bootstrap_a_log() {
         let pairs: Vec<(u64, u64)> = (0..5).flat_map(|a| (0..a).map(move |b| (a, b))).collect();
         for links in 0..1_u32 << pairs.len() {
             let is_linked = |a: u64, b: u64| {
@@ -242,19 +242,19 @@ mod tests {
     }
 
     #[test]
-    fn too_few_masters_do_not_found() {
+    fn log_is_not_bootstrapped_with_too_few_masters() {
         assert!(waits(&decide(1, Some(3), false, &[empty(2, &[1, 2])])));
     }
 
     #[test]
-    fn mismatched_expect_prevents_founding() {
+    fn log_is_not_bootstrapped_if_masters_expect_different_cluster_sizes() {
         let other = with(empty(2, &[1, 2]), |own| own.expects = Some(5));
         let reason = "m2 was not started with --expect 2, as this master was";
         assert_eq!(decide(1, Some(2), false, &[other]), BootstrapStep::Wait(reason.into()));
     }
 
     #[test]
-    fn any_existing_store_prevents_founding() {
+    fn log_is_not_bootstrapped_if_another_master_already_has_one() {
         let all = [1, 2, 3];
         let member = with(empty(4, &all), |own| own.members = [4, 5, 6].into());
         let silent = SeenMaster { has_store: true, report: None, ..empty(4, &all) };
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn only_master_with_data_founds() {
+    fn only_the_master_that_has_data_bootstraps_the_log() {
         let all = [1, 2, 3];
         let with_data = |member| with(empty(member, &all), |own| own.has_commands = true);
         assert_eq!(decide(3, Some(3), true, &[empty(1, &all), empty(2, &all)]), BootstrapStep::Found);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn log_with_data_is_preferred() {
+    fn new_master_prefers_to_join_a_log_that_has_data() {
         assert_eq!(decide(1, None, false, &[leader(2, 9, false), leader(3, 1, true)]), BootstrapStep::Join(3));
         assert_eq!(decide(1, Some(3), true, &[leader(3, 1, true)]), BootstrapStep::Refuse);
     }

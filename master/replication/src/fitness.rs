@@ -203,14 +203,14 @@ mod tests {
     }
 
     #[test]
-    fn no_vote_before_quorum_has_reported() {
+    fn starting_master_waits_for_a_quorum_or_a_timeout_before_voting() {
         assert!(!after(&[with(vec![])]).may_vote(Duration::ZERO));
         assert!(after(&[with(vec![])]).may_vote(2 * SILENCE_MAX));
         assert!(after(&[with(vec![witness(&[10])])]).may_vote(Duration::ZERO));
     }
 
     #[test]
-    fn old_copy_votes_only_after_catching_up() {
+    fn master_restored_from_an_old_copy_votes_only_after_catching_up() {
         for promises in [&[11][..], &[11, 10]] {
             let seen = with(vec![witness(promises), leader(9, &[1, 2, 3])]);
             assert!(!after(&[seen.clone(), with(vec![])]).may_vote(Duration::MAX));
@@ -219,12 +219,12 @@ mod tests {
     }
 
     #[test]
-    fn own_later_promises_are_not_rollback() {
+    fn writes_by_the_current_process_are_not_mistaken_for_a_rollback() {
         assert_eq!(after(&[with(vec![witness(&[10, 50])])]).problem(), None);
     }
 
     #[test]
-    fn leading_needs_quorum_of_clocks() {
+    fn master_may_lead_only_if_a_quorum_agrees_with_its_clock() {
         assert!(!after(&[with(vec![])]).may_lead());
         assert!(!after(&[with(vec![follower(2, NOW_MS + HOUR_MS)])]).may_lead());
         assert!(after(&[with(vec![follower(2, NOW_MS + HOUR_MS), follower(3, NOW_MS + 900)])]).may_lead());
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_is_trusted_until_jump_or_outvote() {
+    fn clock_is_trusted_until_it_jumps_or_a_quorum_disagrees() {
         let verified = with(vec![follower(2, NOW_MS)]);
         let may_lead = |next: Observation| after(&[verified.clone(), next]).may_lead();
         assert!(may_lead(with(vec![follower(2, NOW_MS + HOUR_MS)])));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn master_unlisted_by_leader_is_removed() {
+    fn master_counts_as_removed_when_the_leader_no_longer_lists_it() {
         let removed = [with(vec![leader(5, &[2, 3])]), with(vec![])];
         assert_eq!(after(&removed).state(), ReplicaState::Removed);
         assert_eq!(after(&[Observation { is_member: false, ..removed[0].clone() }]).state(), ReplicaState::Joining);

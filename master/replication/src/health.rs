@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_of_older_version_decodes() {
+    fn health_report_of_an_older_version_is_decoded() {
         let old = postcard::to_stdvec(&("0.1.0", 4_u32, 5_u64, 0_u64, None::<String>)).unwrap();
         let health: MasterHealth = postcard::from_bytes(&old).unwrap();
         assert_eq!((health.now_ms, health.replica.is_none()), (5, true));

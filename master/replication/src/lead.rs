@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_names_leader_gossip_locates_it() {
+    fn leader_id_comes_from_raft_and_its_address_from_gossip() {
         let directory = Directory::default();
         let view = LogView { me: 1, term: 7, leader: Some(1), has_lease: true, votes: true };
         assert_eq!(view.lead(&directory), Lead::Here { term: 7 });

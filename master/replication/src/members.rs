@@ -444,12 +444,12 @@ mod tests {
     }
 
     #[test]
-    fn promotion_removes_replaced_master() {
+    fn promoting_a_learner_removes_the_master_that_it_replaces() {
         assert_eq!(promoted(&[[1, 2, 3]], 4, Some(3)), only(&[1, 2, 4]));
     }
 
     #[test]
-    fn promotion_completes_interrupted_replacement() {
+    fn promoting_a_learner_completes_an_interrupted_membership_change() {
         assert_eq!(promoted(&[[1, 2, 3], [1, 2, 4]], 5, None), only(&[1, 2, 4, 5]));
     }
 }

@@ -139,7 +139,7 @@ async fn membership_changes_keep_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn used_store_founds_log_but_cannot_join() {
+async fn master_with_existing_data_can_bootstrap_a_log_but_not_join_one() {
     let dir = tmpfs_dir();
     lead(&open(dir.path()));
     let refused = start(dir.path(), "master-1", true).await.err().expect("refused").to_string();
@@ -155,7 +155,7 @@ async fn used_store_founds_log_but_cannot_join() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deposed_leader_is_refused() {
+async fn writes_of_a_deposed_leader_are_refused() {
     let dirs: [TempDir; 2] = std::array::from_fn(|_| tmpfs_dir());
     let first = start(dirs[0].path(), "master-1", false).await.expect("starts");
     let second = start(dirs[1].path(), "master-2", true).await.expect("starts");
@@ -176,7 +176,7 @@ async fn deposed_leader_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_above_agreed_level_is_refused() {
+async fn command_above_the_agreed_feature_level_is_refused() {
     let dir = tmpfs_dir();
     let master = start(dir.path(), "master-1", false).await.expect("starts");
     let newer = Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() };

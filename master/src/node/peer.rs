@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn hello_must_match_certificate() {
+    fn hello_message_must_match_the_worker_certificate() {
         let boot_id = Uuid::new_v4();
         for is_joined in [true, false] {
             let certified = certified("guest", boot_id, is_joined);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_worker_cannot_choose_zone_or_share() {
+    fn worker_with_a_join_token_cannot_choose_its_zone_or_exceed_limits() {
         let boot_id = Uuid::new_v4();
         let vetted = certified("guest", boot_id, true).check_hello(hello("guest", boot_id)).unwrap();
         assert_eq!((vetted.zone.as_str(), vetted.slots, vetted.weight), ("rack-2", SLOTS_MAX, WEIGHT_MAX));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_worker_is_rate_limited() {
+    fn worker_with_a_join_token_is_rate_limited() {
         let load = || WorkerEvent::HostReported(HostLoad::default());
         let guest = certified("guest", Uuid::new_v4(), true);
         let heard = (0..100_000).take_while(|_| guest.admit(load()).is_ok()).count();

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn close_job_is_sent_only_where_announced() {
+    fn close_job_is_sent_only_to_workers_that_know_the_job() {
         let (mut peers, links) = (Peers::default(), (0..100).map(|_| Arc::new(Sent::default())).collect::<Vec<_>>());
         for (worker, link) in links.iter().enumerate() {
             peers.connect(WorkerId(worker as u64), Arc::clone(link) as Arc<dyn WorkerConnection>);

@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pull_keeps_two_chunks_in_flight() {
+    async fn output_transfer_keeps_two_chunks_in_flight() {
         let bytes = vec![7; CHUNK_BYTES * 3 + 1];
         let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
         let (done, renewed) = pull(&transfers, &from, &bytes);
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pull_waiting_for_memory_renews_lease() {
+    async fn lease_is_renewed_while_an_output_transfer_waits_for_memory() {
         let memory = Arc::new(MemoryLedger::new([0, CHUNK, 0]));
         let transfers = Arc::new(Transfers::default());
         let ((first, mut first_sent), (second, mut second_sent)) = (peer(1), peer(2));
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn corrupt_output_breaks_pull() {
+    async fn output_transfer_fails_on_corrupt_data() {
         for wrong in [&b"abd"[..], b"", b"abcd"] {
             let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
             let (done, _) = pull(&transfers, &from, b"abc");
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unrequested_chunks_break_pull() {
+    async fn output_transfer_fails_on_unrequested_chunks() {
         let bytes = vec![7; CHUNK_BYTES * 9];
         let (transfers, (from, _sent)) = (Arc::new(Transfers::default()), peer(1));
         let (done, _) = pull(&transfers, &from, &bytes);
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pull_ends_with_job_worker_or_dispatcher() {
+    async fn output_transfer_stops_when_its_job_worker_or_dispatcher_ends() {
         for end in 0..3 {
             let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
             let (other, mut others) = peer(2);
@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn blocked_input_does_not_delay_others() {
+    async fn blocked_input_read_does_not_delay_other_transfers() {
         let gate = Arc::new((Mutex::new(false), Condvar::new()));
         let (transfers, (slow, mut to_slow), (quick, mut to_quick)) = (Transfers::default(), peer(1), peer(2));
         let theirs = Arc::clone(&gate);

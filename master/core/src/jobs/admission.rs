@@ -359,7 +359,7 @@ mod tests {
     use quipu_spec::job::Dependency;
 
     #[test]
-    fn function_limit_applies_only_to_new_jobs() {
+    fn restriction_on_functions_applies_only_to_new_jobs() {
         let quota = NamespaceQuota { functions: Some(FunctionSet::None), ..NamespaceQuota::default() };
         let admission = Admission::new(
             &LimitsConfig::default(),
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn called_cluster_functions_are_added() {
+    fn cluster_functions_that_a_job_calls_are_added_to_its_spec() {
         let admission = |functions: &[&str]| Admission {
             library: Arc::new(LibraryTable::new(functions.iter().map(ToString::to_string).collect(), Vec::new())),
             ..Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedDirs::Any)
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn fixed_variables_are_bounded() {
+    fn variable_bindings_are_limited_in_number_and_size() {
         let admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedDirs::Below(Vec::new()));
         let admit = |bindings: Vec<(String, Scalar)>| {
             let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");

@@ -611,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn phase_transitions_match_diagram() {
+    fn attempt_phase_transitions_match_the_diagram() {
         let phases = [
             AttemptPhase::Offered { since: Instant::now() },
             AttemptPhase::Running,
@@ -629,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn late_events_do_not_revive_attempt() {
+    fn late_events_do_not_move_an_attempt_back_to_an_earlier_phase() {
         let attempts = AttemptTable::default();
         let lease = lease(0, 1);
         begin(&attempts, lease, 1);
@@ -653,7 +653,7 @@ mod tests {
     }
 
     #[test]
-    fn stop_job_ends_only_its_attempts() {
+    fn stopping_a_job_does_not_end_the_attempts_of_other_jobs() {
         let attempts = AttemptTable::default();
         for job in 0..1_000 {
             for shard in 0..4 {
@@ -666,7 +666,7 @@ mod tests {
     }
 
     #[test]
-    fn event_cost_ignores_other_attempts() {
+    fn cost_of_an_event_does_not_grow_with_the_number_of_attempts() {
         let cost = |shards: u64| {
             let attempts = AttemptTable::default();
             for shard in 0..shards {
@@ -701,7 +701,7 @@ mod tests {
     }
 
     #[test]
-    fn slower_attempt_is_superseded() {
+    fn slower_of_two_attempts_of_a_shard_is_marked_superseded() {
         let attempts = AttemptTable::default();
         begin(&attempts, lease(0, 1), 1);
         begin(&attempts, lease(0, 2), 2);
@@ -726,7 +726,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_all_clears_pending_records() {
+    fn losing_all_attempts_clears_their_pending_records() {
         let attempts = AttemptTable::default();
         begin(&attempts, lease(0, 1), 1);
         begin(&attempts, lease(1, 2), 1);
@@ -738,7 +738,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_stage_moves_attempts_to_job() {
+    fn attempts_of_a_closed_stage_stay_listed_under_its_job() {
         let (attempts, totals, merge) = (AttemptTable::default(), JobId(8), Stage::Merge.id(JOB));
         let stages =
             || Vec::from_iter(attempts.for_job(JOB, 0).stage_attempts.into_iter().filter_map(|view| view.stage));

@@ -106,7 +106,7 @@ mod tests {
     use quipu_spec::ids::TokenId;
 
     #[test]
-    fn arriving_jobs_count_as_pending() {
+    fn jobs_being_submitted_count_against_the_limit_on_pending_jobs() {
         let name: Namespace = "a".parse().expect("a name");
         let quota = NamespaceQuota { jobs_pending_max: Some(3), ..NamespaceQuota::default() };
         let limits = LimitsConfig { jobs_pending_max: 4, ..LimitsConfig::default() };

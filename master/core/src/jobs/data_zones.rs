@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn longest_prefix_determines_zone() {
+    fn longest_matching_path_prefix_determines_the_data_zone() {
         let prefixes = ["s3://lake=eu", "s3://lake/site=us/=us/a", "/mnt/=ap"].map(String::from).into();
         let zones = DataZones { prefixes, uploads: String::new() };
         let found = ["s3://lake/t.csv", "s3://lake/site=us/t.csv", "s3://lake2/t.csv", "/mnt/t.csv"];

@@ -193,7 +193,7 @@ mod tests {
     use super::permille;
 
     #[test]
-    fn verified_share_shrinks_for_large_jobs() {
+    fn fraction_of_verified_shards_shrinks_for_large_jobs() {
         assert_eq!(
             [1, 1_000, 2_000, 100_000, 50_000_000].map(|shards| permille(None, shards)),
             [1_000, 1_000, 500, 10, 1]

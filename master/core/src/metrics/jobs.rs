@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn excess_namespaces_are_summed() {
+    fn metrics_of_namespaces_beyond_the_limit_are_summed() {
         let name = |number: usize| -> Namespace { format!("ns-{number}").parse().expect("a name") };
         let mut queued = JobCounts { submitted: 3, ..JobCounts::default() };
         queued.states[JobState::Queued as usize] = 3;

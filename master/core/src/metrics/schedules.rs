@@ -84,7 +84,7 @@ mod tests {
     use quipu_spec::ids::ScheduleId;
 
     #[test]
-    fn excess_schedules_are_aggregated() {
+    fn metrics_of_schedules_beyond_the_limit_are_aggregated() {
         let figures = |number: usize| ScheduleFigures {
             schedule: ScheduleId(number as u64),
             namespace: Namespace::default(),

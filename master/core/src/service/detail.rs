@@ -187,7 +187,7 @@ mod tests {
     use quipu_spec::job::JobSpec;
 
     #[test]
-    fn running_jobs_are_capped_per_namespace() {
+    fn list_of_running_jobs_is_capped_per_namespace() {
         let mut spec: JobSpec = serde_json::from_str("{\"kind\":{\"eval\":{\"formulas\":[]}}}").unwrap();
         let mut job = |id, namespace: &str| {
             spec.queue.namespace = namespace.parse().unwrap();
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn description_lists_compiled_instructions() {
+    fn formula_description_lists_the_compiled_instructions() {
         let axes = r#"[{"name":"unused","values":{"list":[{"int":1}]}},
             {"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]"#;
         let description = describe(&format!(r#"{{"sweep":{{"formula":"x * 2","name":"r","axes":{axes}}}}}"#)).unwrap();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn uncompiled_formula_reports_reason() {
+    fn formula_description_says_why_a_formula_is_not_compiled() {
         let description = describe(r#"{"eval":{"formulas":["len((1, 2))"]}}"#).unwrap();
         assert_eq!(description.value_type.as_deref(), Some("int"));
         assert!(description.lines.is_empty() && description.because.is_some());

@@ -74,34 +74,34 @@ fn true_in(call: impl Fn(&mut JobPhases) -> bool) -> Vec<&'static str> {
 }
 
 #[test]
-fn opening_transitions_match_diagram() {
+fn opening_phase_transitions_match_the_diagram() {
     assert_edges(|phases| phases.begin_opening(JOB), &[("none", "opening"), ("concluding", "concluding+opening")]);
     assert_edges(|phases| phases.end_opening(JOB), &[("opening", "none"), ("concluding+opening", "concluding")]);
 }
 
 #[test]
-fn serving_transitions_match_diagram() {
+fn serve_and_forget_transitions_match_the_diagram() {
     assert_edges(|phases| phases.serve(JOB), &[("none", "running")]);
     let served = ["running", "awaiting", "reducing", "held"];
     assert_edges(|phases| phases.forget(JOB), &served.map(|from| (from, "none")));
 }
 
 #[test]
-fn awaiting_transitions_match_diagram() {
+fn awaiting_records_phase_transitions_match_the_diagram() {
     assert_edges(|phases| phases.await_records(JOB, JobOutcome::Succeeded), &[("running", "awaiting")]);
     assert_edges(|phases| phases.end_awaiting_records(JOB), &[("awaiting", "running")]);
     assert_eq!(true_in(|phases| phases.end_awaiting_records(JOB) == Some(JobOutcome::DeadlinePassed)), ["awaiting"]);
 }
 
 #[test]
-fn reducing_transitions_match_diagram() {
+fn reducing_phase_transitions_match_the_diagram() {
     assert_edges(|phases| phases.begin_reducing(JOB), &[("running", "reducing")]);
     assert_edges(|phases| phases.end_reducing(JOB), &[("reducing", "running")]);
     assert_eq!(true_in(|phases| phases.end_reducing(JOB)), ["reducing"]);
 }
 
 #[test]
-fn holding_transitions_match_diagram() {
+fn held_phase_transitions_match_the_diagram() {
     let hold = |phases: &mut JobPhases| phases.hold(JOB, 1, disk_full(), Instant::now());
     let sources = ["running", "awaiting", "reducing"];
     assert_edges(hold, &sources.map(|from| (from, "held")));
@@ -110,20 +110,20 @@ fn holding_transitions_match_diagram() {
 }
 
 #[test]
-fn concluding_transitions_match_diagram() {
+fn concluding_phase_transitions_match_the_diagram() {
     let edges = STATES.map(|from| (from, if from.ends_with("opening") { "concluding+opening" } else { "concluding" }));
     assert_edges(conclude, &edges);
     assert_edges(|phases| phases.end_concluding(JOB), &[("concluding", "none"), ("concluding+opening", "opening")]);
 }
 
 #[test]
-fn phases_awaiting_store_defer_cancellation() {
+fn cancellation_is_deferred_while_a_job_waits_for_the_store() {
     let deferring = ["opening", "awaiting", "concluding", "concluding+opening"];
     assert_eq!(true_in(|phases| phases.defer_cancellation(JOB)), deferring);
 }
 
 #[test]
-fn awaited_cancellation_survives_hold() {
+fn job_with_a_deferred_cancellation_does_not_wait_for_disk_space() {
     let mut phases = in_state("awaiting");
     phases.defer_cancellation(JOB);
     assert!(!phases.hold(JOB, 1, disk_full(), Instant::now()));
@@ -131,7 +131,7 @@ fn awaited_cancellation_survives_hold() {
 }
 
 #[test]
-fn awaited_cancellation_survives_retry() {
+fn deferred_cancellation_is_kept_when_the_job_concludes() {
     let mut phases = in_state("awaiting");
     phases.defer_cancellation(JOB);
     conclude(&mut phases);
@@ -139,7 +139,7 @@ fn awaited_cancellation_survives_retry() {
 }
 
 #[test]
-fn opening_reports_cancellation() {
+fn end_opening_reports_whether_the_job_was_cancelled() {
     assert!(!in_state("opening").end_opening(JOB));
     let mut phases = in_state("opening");
     phases.defer_cancellation(JOB);
@@ -147,7 +147,7 @@ fn opening_reports_cancellation() {
 }
 
 #[test]
-fn conclusion_reports_cancellation() {
+fn end_concluding_reports_whether_the_job_was_cancelled() {
     assert!(!in_state("concluding").end_concluding(JOB).expect("a conclusion").is_cancelled);
     let mut phases = in_state("concluding");
     phases.defer_cancellation(JOB);
@@ -155,7 +155,7 @@ fn conclusion_reports_cancellation() {
 }
 
 #[test]
-fn cancelled_opening_outlasts_conclusion() {
+fn cancellation_during_opening_is_kept_after_the_job_concludes() {
     let mut phases = in_state("concluding+opening");
     phases.defer_cancellation(JOB);
     assert!(!phases.end_concluding(JOB).expect("a conclusion").is_cancelled);
@@ -163,7 +163,7 @@ fn cancelled_opening_outlasts_conclusion() {
 }
 
 #[test]
-fn disk_wait_continues_without_progress() {
+fn disk_wait_timer_is_not_reset_by_resuming_without_progress() {
     let start = Instant::now();
     let mut phases = in_state("running");
     phases.hold(JOB, 10, disk_full(), start);
@@ -176,7 +176,7 @@ fn disk_wait_continues_without_progress() {
 }
 
 #[test]
-fn progress_restarts_wait_of_held_job() {
+fn recording_a_shard_resets_the_disk_wait_timer_of_a_held_job() {
     let start = Instant::now();
     let mut phases = in_state("running");
     phases.hold(JOB, 10, disk_full(), start);
@@ -185,7 +185,7 @@ fn progress_restarts_wait_of_held_job() {
 }
 
 #[test]
-fn progress_ends_wait_of_resumed_job() {
+fn recording_a_shard_clears_the_disk_wait_of_a_resumed_job() {
     let mut phases = in_state("held");
     phases.resume(JOB);
     phases.shard_recorded(JOB, Instant::now());
@@ -193,7 +193,7 @@ fn progress_ends_wait_of_resumed_job() {
 }
 
 #[test]
-fn conclusion_clears_tracked_state() {
+fn concluding_a_job_clears_its_tracked_state() {
     let mut phases = in_state("running");
     phases.set_reindexing(JOB, true);
     phases.attempt_failed(JOB, "killed".to_owned());
@@ -208,7 +208,7 @@ fn conclusion_clears_tracked_state() {
 }
 
 #[test]
-fn conclusion_holds_its_permit() {
+fn job_keeps_its_permit_until_it_has_concluded() {
     let permits = NamespacePermits::default();
     let mut phases = in_state("concluding");
     phases.keep_permit(JOB, permits.take(None).now_or_never().expect("a free permit"));

@@ -10,7 +10,7 @@ use quipu_spec::job::{JobSpec, OnError, Reduction};
 use std::sync::Arc;
 
 #[tokio::test]
-async fn final_view_counts_last_shard() {
+async fn final_view_of_a_job_counts_its_last_shard_as_done() {
     let bench = Bench::start(10, |kv| kv).await;
     let job = bench.submit(sweep(1)).await;
     let mut worker = bench.join(1, 1).await;
@@ -22,7 +22,7 @@ async fn final_view_counts_last_shard() {
 }
 
 #[tokio::test]
-async fn next_pass_ignores_stale_partial() {
+async fn second_pass_ignores_a_partial_result_of_the_first_pass() {
     use quipu_calc::program::{JobProgram, ProgramInput};
     let spec = JobSpec { reductions: vec![Reduction::AutoHistogram { bins: 2 }], ..sweep(7) };
     let compile = || JobProgram::compile(&spec, &Default::default(), Default::default()).expect("a job");
@@ -55,7 +55,7 @@ async fn next_pass_ignores_stale_partial() {
 }
 
 #[tokio::test]
-async fn progress_in_memory_matches_store() {
+async fn job_progress_in_memory_matches_the_store() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut spec = sweep(100_000_000);
     spec.reductions = vec![Reduction::Count, Reduction::Sum];

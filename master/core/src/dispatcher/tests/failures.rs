@@ -9,7 +9,7 @@ use quipu_spec::block::RowError;
 use quipu_spec::job::{Dependency, JobKind, JobSpec, OnError};
 
 #[tokio::test]
-async fn poisoned_job_is_retried_if_allowed() {
+async fn job_with_a_poison_shard_is_retried_only_if_it_has_retries() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     for (retries, state) in [(0, JobState::Failed), (1, JobState::Scheduled)] {
@@ -63,7 +63,7 @@ async fn job_with_failed_formulas_keeps_results() {
 }
 
 #[tokio::test]
-async fn shard_failure_with_code_ends_job() {
+async fn shard_failure_with_an_error_code_fails_the_job() {
     let bench = Bench::start(2, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     let job = bench.submit(sweep(10)).await;

@@ -35,7 +35,7 @@ async fn end_of(bench: &Bench, job: JobId) -> Option<Code> {
 }
 
 #[tokio::test]
-async fn groups_compact_or_spill_to_fit_memory() {
+async fn groups_are_compacted_or_spilled_to_fit_the_memory_limit() {
     // The groups take 25,000 bytes, and the index of their spill file takes 2,000.
     for (bytes_max, error) in [(400_000, None), (40_000, None), (2_000, Some(Code::JobMemory))] {
         let bench = Bench::start(10, |kv| kv).await;
@@ -52,7 +52,7 @@ async fn groups_compact_or_spill_to_fit_memory() {
 }
 
 #[tokio::test]
-async fn checkpoints_count_each_partial_once() {
+async fn checkpoints_include_each_partial_result_exactly_once() {
     let bench = Bench::start(10, |kv| kv).await;
     bench.opener.ledger.memory().set_max(HeldKind::Jobs, 4_000_000);
     let spec = with_large_partials(60);
@@ -105,7 +105,7 @@ async fn large_group_result_is_stored_in_chunks() {
 }
 
 #[tokio::test]
-async fn new_leader_counts_only_live_partials() {
+async fn new_leader_counts_stored_partials_only_of_unfinished_jobs() {
     use quipu_master_store::testing::{complete, conclude, new_job, submit};
     let bench = Bench::start(1, |kv| kv).await;
     let (store, ledger, held) = (&bench.opener.store, &bench.opener.ledger, bench.hold());
@@ -123,7 +123,7 @@ async fn new_leader_counts_only_live_partials() {
 }
 
 #[tokio::test]
-async fn group_results_count_against_limits() {
+async fn grouped_results_count_against_storage_and_memory_limits() {
     let bench = Bench::start(10, |kv| kv).await;
     let (ledger, _worker) = (&bench.opener.ledger, work_on(&bench, &grouped(1)).await);
     let limits = LimitsConfig { namespace_result_bytes_max: 150_000, ..LimitsConfig::default() };

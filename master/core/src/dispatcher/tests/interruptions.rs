@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 /// The queue advances while its jobs are cancelled, so some jobs are opened while their ends are being written.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn job_cancelled_while_opening_is_not_served() {
+async fn job_that_is_cancelled_while_opening_is_never_scheduled() {
     let bench = Bench::start(3, |kv| kv).await;
     for round in 0..40 {
         let requests = (0..40).map(|_| {
@@ -82,7 +82,7 @@ async fn assert_ends_with(bench: &Bench, job: JobId, code: Code) {
 }
 
 #[tokio::test]
-async fn cancel_during_last_record_stops_next_pass() {
+async fn cancelling_a_job_as_its_first_pass_ends_prevents_the_second_pass() {
     let (bench, mut late) = delaying_completions().await;
     let _worker = work_on(&bench, &two_passes()).await;
     let job = bench.submit(two_passes()).await;
@@ -94,7 +94,7 @@ async fn cancel_during_last_record_stops_next_pass() {
 }
 
 #[test]
-fn deadline_ends_reducing_job() {
+fn deadline_ends_a_job_that_is_merging_its_partial_results() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
     runtime.expect("a runtime").block_on(async {
         let (bench, mut late) = delaying_completions().await;

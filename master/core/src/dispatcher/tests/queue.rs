@@ -55,7 +55,7 @@ fn selection(jobs: &str) -> JobSelection {
 }
 
 #[tokio::test]
-async fn bulk_changes_take_few_commits() {
+async fn changing_many_jobs_at_once_needs_few_store_commits() {
     let commits = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&commits);
     let bench = Bench::start(4, |kv| Arc::new(Counted { kv, commits: counted })).await;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[tokio::test]
-async fn recorded_output_survives_restart() {
+async fn recorded_output_survives_a_dispatcher_restart() {
     let bench = Bench::start(1, |kv| kv).await;
     let (total, job) = (10_000, bench.submit(sweep(10_000)).await);
     let mut worker = bench.join(1, 1).await;
@@ -67,7 +67,7 @@ async fn recorded_output_survives_restart() {
 
 /// A restarted dispatcher must report the failed row's own error, not the generic `row_failed`.
 #[tokio::test]
-async fn recorded_row_error_survives_restart() {
+async fn recorded_row_error_survives_a_dispatcher_restart() {
     let bench = Bench::start(1, |kv| kv).await;
     let job = bench.submit(sweep(10_000)).await;
     let (lease, first_row, rows, _) = bench.join(1, 1).await.leased().await;
@@ -85,7 +85,7 @@ async fn recorded_row_error_survives_restart() {
 }
 
 #[tokio::test]
-async fn unrecorded_rows_wait_for_reindex() {
+async fn resumed_job_is_not_leased_until_its_table_is_indexed_again() {
     let bench = Bench::start(1, |kv| kv).await;
     let first = bench.submit(sweep(1)).await;
     let mut worker = bench.join(1, 1).await;
@@ -143,7 +143,7 @@ async fn next_leader_removes_orphaned_results() {
 
 /// A master that leads for a second time must not list workers as up, since they may have died in between.
 #[tokio::test]
-async fn worker_is_not_up_until_relinked() {
+async fn worker_is_not_listed_as_up_until_it_reconnects_after_a_restart() {
     let bench = Bench::start(1, |kv| kv).await;
     let state = || bench.master.nodes.all().remove(0).state;
     let worker = bench.join(1, 1).await;

@@ -75,7 +75,7 @@ async fn watched() -> (Bench, Arc<Reads>) {
 }
 
 #[tokio::test]
-async fn submit_succeeds_if_record_is_unreadable() {
+async fn submit_succeeds_even_if_the_job_cannot_be_read_back() {
     let (bench, reads) = watched().await;
     let served = bench.submit(sweep(10)).await;
     while bench.master.jobs.get(served).is_none() {
@@ -145,7 +145,7 @@ impl Sequencer for RefusesOnce {
 
 /// A dispatcher that kept waiting for the refused command would never release or forget another job.
 #[tokio::test]
-async fn housekeeping_survives_refused_command() {
+async fn housekeeping_continues_after_the_store_refuses_a_command() {
     let has_refused = Arc::new(AtomicBool::new(false));
     let refusing = |sequencer| -> Box<dyn Sequencer> {
         Box::new(RefusesOnce { sequencer, has_refused: Arc::clone(&has_refused) })

@@ -59,7 +59,7 @@ async fn retried_jobs_keep_dependencies() {
 }
 
 #[tokio::test]
-async fn namespace_functions_are_charged() {
+async fn namespace_functions_of_a_job_count_against_the_memory_limit() {
     let bench = Bench::start(10, |kv| kv).await;
     let (namespace, name, definition) =
         (Namespace::default(), "f".to_owned(), format!("f() = \"{}\"", "x".repeat(5_000)));

@@ -11,7 +11,7 @@ use quipu_net::wire::{
 use std::path::PathBuf;
 
 #[tokio::test]
-async fn relay_serves_only_leased_job() {
+async fn master_relays_data_only_for_a_job_that_the_worker_has_leased() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut workers = Vec::new();
     for (id, namespace) in [(1, "a"), (2, "b")] {
@@ -37,7 +37,7 @@ async fn relay_serves_only_leased_job() {
 }
 
 #[tokio::test]
-async fn transfers_bypass_busy_dispatcher() {
+async fn data_transfers_continue_while_the_dispatcher_is_busy() {
     let bench = Bench::start(10, |kv| kv).await;
     let (job, _) = bench.submit_table(b"x\n1\n2\n3\n").await;
     let mut worker = bench.join(1, 1).await;
@@ -96,7 +96,7 @@ impl Drop for Gate {
 }
 
 #[tokio::test]
-async fn blocked_table_does_not_delay_other_jobs() {
+async fn blocked_table_read_does_not_delay_other_jobs() {
     let bench = Bench::start(10, |kv| kv).await;
     let (_, table) = bench.submit_table(b"x\n1\n2\n3\n").await;
     let mut worker = bench.join(1, 2).await;

@@ -10,7 +10,7 @@ use quipu_net::wire::Payload;
 use std::sync::Arc;
 
 #[tokio::test]
-async fn later_verification_names_faulty_worker() {
+async fn verifying_a_finished_job_identifies_the_faulty_worker() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut spec = sweep(10);
     spec.queue.notify = Some("https://a.example/".into());
@@ -48,7 +48,7 @@ async fn later_verification_names_faulty_worker() {
 }
 
 #[tokio::test]
-async fn disputed_job_names_wrong_worker() {
+async fn error_for_differing_results_identifies_the_outvoted_worker() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut spec = sweep(10);
     spec.queue.verify_permille = 1_000;

@@ -9,7 +9,7 @@ use quipu_spec::evaluation::EvalTier;
 use quipu_spec::ids::NodeId;
 
 #[tokio::test]
-async fn forged_lease_disconnects_worker() {
+async fn worker_that_forges_a_lease_is_disconnected() {
     let forged = |lease: Lease| {
         let payload = Payload::Inline(Bytes::from_static(b"666\n"));
         let output = ShardOutput {
@@ -52,7 +52,7 @@ async fn forged_lease_disconnects_worker() {
 }
 
 #[tokio::test]
-async fn claimed_busy_time_is_capped() {
+async fn job_succeeds_when_a_worker_reports_an_impossible_busy_time() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     for _ in 0..3 {
@@ -76,7 +76,7 @@ async fn claimed_busy_time_is_capped() {
 }
 
 #[tokio::test]
-async fn duplicate_node_id_waits_for_disconnect() {
+async fn worker_with_a_duplicate_node_id_waits_until_the_first_disconnects() {
     let bench = Bench::start(10, |kv| kv).await;
     let node = NodeId::try_from("w".to_owned()).expect("a node id");
     let mut first = bench.connect(1, 1, node.clone());
@@ -103,7 +103,7 @@ async fn duplicate_node_id_waits_for_disconnect() {
 }
 
 #[tokio::test]
-async fn reconnects_do_not_poison_shard() {
+async fn worker_reconnects_do_not_count_as_shard_failures() {
     let bench = Bench::start(10, |kv| kv).await;
     let job = bench.submit(sweep(10)).await;
     let node = NodeId::try_from("w".to_owned()).expect("a node id");
@@ -123,7 +123,7 @@ async fn reconnects_do_not_poison_shard() {
 }
 
 #[tokio::test]
-async fn unaccepted_lease_does_not_fail_drain() {
+async fn draining_worker_counts_as_lost_only_if_it_accepted_a_lease() {
     let bench = Bench::start(10, |kv| kv).await;
     bench.submit(sweep(10)).await;
     let state =
@@ -145,7 +145,7 @@ async fn unaccepted_lease_does_not_fail_drain() {
 }
 
 #[tokio::test]
-async fn cancel_clears_worker_load() {
+async fn cancelling_a_job_clears_the_reported_load_of_its_worker() {
     let bench = Bench::start(10, |kv| kv).await;
     // The job has more shards than the worker has credits.
     let job = bench.submit(sweep(1_000_000)).await;

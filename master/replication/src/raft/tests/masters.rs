@@ -112,7 +112,7 @@ fn dirs<const N: usize>() -> [TempDir; N] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_survive_loss_of_founding_master() {
+async fn jobs_survive_the_loss_of_the_master_that_bootstrapped_the_log() {
     let [one, two, three] = dirs();
     {
         // Start from a standalone store, with a job that has an output in a file.
@@ -163,7 +163,7 @@ async fn jobs_survive_loss_of_founding_master() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_settles_dependent_jobs() {
+async fn leader_fails_all_dependents_of_a_failed_job() {
     let [dir] = dirs();
     let masters = Masters::new();
     let master = masters.start(dir.path()).expect("starts");
@@ -183,7 +183,7 @@ async fn leader_settles_dependent_jobs() {
 
 /// A failed log must give a retryable error, or clients would give up although the other masters continue.
 #[tokio::test(flavor = "multi_thread")]
-async fn ended_log_gives_retryable_error() {
+async fn proposal_after_raft_shutdown_gets_a_retryable_error() {
     let [dir] = dirs();
     let master = Masters::new().start(dir.path()).expect("starts");
     master.member.found("alone").await.expect("it leads");
@@ -194,7 +194,7 @@ async fn ended_log_gives_retryable_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn master_with_lost_promises_must_be_replaced() {
+async fn master_that_lost_acknowledged_writes_must_be_replaced() {
     let [one, two, lost, new] = dirs();
     let masters = Masters::new();
     let [first, second, third] = [&one, &two, &lost].map(|dir| masters.start(dir.path()).expect("starts"));
@@ -224,7 +224,7 @@ async fn master_with_lost_promises_must_be_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recovered_follower_keeps_received_state() {
+async fn follower_recovered_as_standalone_keeps_the_replicated_state() {
     let [one, two] = dirs();
     let masters = Masters::new();
     let [first, second] = [&one, &two].map(|dir| masters.start(dir.path()).expect("starts"));
@@ -250,7 +250,7 @@ async fn recovered_follower_keeps_received_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unapplied_removal_allows_running_alone() {
+async fn last_master_can_run_standalone_before_a_member_removal_is_applied() {
     use crate::raft::machine::APPLIED_KEY;
     let [one, two] = dirs();
     let masters = Masters::new();
@@ -269,7 +269,7 @@ async fn unapplied_removal_allows_running_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_with_purged_log_adds_master() {
+async fn leader_can_add_a_master_after_purging_its_log() {
     let [one, two] = dirs();
     let masters = Masters::new();
     let [first, second] = [&one, &two].map(|dir| masters.start(dir.path()).expect("starts"));

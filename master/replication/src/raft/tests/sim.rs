@@ -386,7 +386,7 @@ async fn accepted(world: &World, number: u64) -> Result<MemberId, String> {
 }
 
 #[test]
-fn sim_broken_disk_stops_only_its_master() {
+fn sim_broken_disk_stops_only_the_master_that_owns_it() {
     for (seed, broken) in [(1, Broken::State), (2, Broken::All)] {
         let ran = simulate(seed, async {
             let world = World::new(seed, None);

@@ -41,7 +41,7 @@ async fn storage_passes_openraft_suite() {
 
 /// Entries are purged after a snapshot, so a master that is receiving a large state would lack those that follow it.
 #[tokio::test]
-async fn no_snapshot_is_built_during_transfer() {
+async fn no_snapshot_is_built_while_another_is_being_sent() {
     let (_dir, _log, mut machine) = TempStores.build().await.expect("built");
     let entries = stream::iter([Ok((blank_ent::<Types>(1, 1, 0), None))]);
     RaftStateMachine::<Types>::apply(&mut machine, entries).await.expect("applied");

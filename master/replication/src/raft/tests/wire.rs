@@ -92,7 +92,7 @@ fn campaign(leadership_transfer_from: Option<Vote>) -> VoteMessage {
 }
 
 #[test]
-fn bytes_match_older_releases() {
+fn wire_format_matches_older_releases() {
     assert_eq!(lines(), include_str!("golden.txt").lines().collect::<Vec<_>>());
 }
 
@@ -106,12 +106,12 @@ fn append_results_round_trip() {
 }
 
 #[test]
-fn conflict_without_previous_entry_fails() {
+fn conflict_reply_to_an_append_without_a_previous_entry_is_an_error() {
     assert!(AppendReply::Conflict.into_result(&append(None, entries())).is_err());
 }
 
 #[test]
-fn transfer_overrides_only_lease_of_its_term() {
+fn leadership_transfer_does_not_override_the_lease_of_a_later_term() {
     let overridden = |message: VoteMessage, own| message.into_request::<Types>(own).leadership_transfer_from;
     assert_eq!(overridden(campaign(Some(vote())), vote()), Some(vote()));
     assert_eq!(overridden(campaign(Some(vote())), Vote::new_committed(301, 1)), None);

@@ -170,7 +170,7 @@ fn outcome(seed: u64, obeys_fitness: bool) -> Result<u64, String> {
 }
 
 #[test]
-fn sim_volume_faults_lose_nothing() {
+fn sim_volume_faults_lose_no_acknowledged_commands() {
     let seeds = from_env("QUIPU_SIM_SEEDS").map_or(SEEDS_DEFAULT, |seeds| (seeds / super::SEEDS_FOR_ONE).max(1));
     for seed in 1..=seeds {
         assert!(outcome(seed, true).unwrap_or_else(|problem| panic!("seed {seed}: {problem}")) > 0);
@@ -178,6 +178,6 @@ fn sim_volume_faults_lose_nothing() {
 }
 
 #[test]
-fn sim_old_snapshot_loses_data_if_it_votes() {
+fn sim_data_is_lost_if_a_master_restored_from_an_old_snapshot_votes() {
     assert!((1..=SEEDS_DEFAULT).any(|seed| outcome(seed, false).is_err()));
 }
