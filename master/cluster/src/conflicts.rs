@@ -70,7 +70,7 @@ impl ConflictWatcher {
         among(&self.gossip.members(), &self.gossip.me(), self.store.id())
     }
 
-    /// Returns a live conflicting master, if the seeds know one.
+    /// Returns a live conflicting master, if gossip finds one through the seeds.
     pub async fn first(&self) -> Option<ConflictingMaster> {
         let mut events = self.gossip.events();
         if self.gossip.members().is_empty() {
@@ -90,7 +90,7 @@ impl ConflictWatcher {
     pub async fn watch(self, nodes: Arc<NodeTable>, leadership: Leadership) {
         let (mut before, mut reported) = (BTreeSet::new(), BTreeSet::new());
         loop {
-            // A follower may not have adopted the other masters' store id yet.
+            // Only a leader checks for conflicts: a follower may not have adopted the other masters' store id yet.
             let now = if leadership.is_here() { self.conflicts() } else { BTreeSet::new() };
             let sure: BTreeSet<ConflictingMaster> = now.intersection(&before).cloned().collect();
             for conflict in sure.difference(&reported) {

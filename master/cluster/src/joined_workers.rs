@@ -144,8 +144,8 @@ impl WorkerRegistry for JoinedWorkers {
         if !known.as_ref().is_some_and(is_right) {
             return Err(JoinRefusal::BadToken);
         }
-        // A worker that has lost its key keeps its membership: with the former request id, the store sees a repeated
-        // request.
+        // A worker that has lost its key keeps its membership: reusing its former request id makes the store treat this
+        // join as a repeated request.
         let is_valid = known.is_some_and(|record| record.uses_left > 0 && record.expires_at_ms > unix_ms());
         let former = self.store.joined_worker(node_id).map_err(store_failure)?;
         let former = former.filter(|former| is_valid && former.token == token && !self.nodes.is_connected(node_id));

@@ -19,7 +19,7 @@ pub struct Leader {
 /// The state of this master's copy of a replicated job log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// The master has no vote yet.
+    /// The master is not a voter yet.
     Joining,
     /// The master has not caught up with a leader since its start, so it may lack the revocation of a token.
     CatchingUp,
@@ -49,7 +49,7 @@ impl Lead {
     }
 }
 
-/// A watch on the current leader.
+/// A receiver that tracks the current leader.
 #[derive(Clone, Debug)]
 pub struct Leadership(watch::Receiver<Lead>);
 

@@ -14,7 +14,8 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
-/// The maximum number of workers with their own metrics, at ten lines each. The others appear only in the totals.
+/// The maximum number of workers that get per-worker metrics (ten lines each). Further workers appear only in the
+/// totals.
 const NODES_EXPORTED_MAX: usize = 1_000;
 
 #[derive(Debug)]

@@ -99,10 +99,10 @@ impl NodeTable {
         nodes.retain(|_, node| !node.state.is_gone() || now_ms.saturating_sub(node.since_ms) < self.gone_ms);
         let faults = self.storage_faults();
         let shown = |node: &NodeView| {
-            // Every token may list nodes, so the note does not name the path.
+            // Any client may list nodes, so the note about a node's storage fault does not reveal the faulty path.
             let has_fault = faults.iter().any(|fault| fault.node_id == node.id);
             let note = node.note.clone().or_else(|| has_fault.then(|| STORAGE_NOTE.to_owned()));
-            // An idle worker is shown with no rate.
+            // An idle worker is shown with a rate of zero.
             let rows_per_s = if node.leased > 0 { node.rows_per_s } else { 0.0 };
             NodeView { rows_per_s, note, leader: leader.as_ref() == Some(&node.id), ..node.clone() }
         };
@@ -200,7 +200,8 @@ impl NodeTable {
         change(node);
     }
 
-    /// Records that gossip has found a node. A master is then up; a worker is up only once it is linked.
+    /// Records a node that gossip has discovered. A master then counts as up; a worker is up only once it has
+    /// connected.
     pub fn gossiped(&self, seen: &GossipNode) {
         self.change(&seen.id, |node| {
             node.role = seen.role;
@@ -295,8 +296,8 @@ impl NodeTable {
         });
     }
 
-    /// Marks all workers as unlinked, because their links ended with the dispatcher. Live workers reconnect to the next
-    /// dispatcher, possibly on another master; the other workers must not be listed as up when this master leads again.
+    /// Marks all workers as disconnected, because their links ended with the dispatcher. Live workers reconnect to the
+    /// next dispatcher, possibly on another master; dead workers must not be listed as up when this master leads again.
     pub fn unlink_all(&self) {
         self.set_storage_faults(Vec::new());
         let is_linked =

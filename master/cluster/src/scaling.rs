@@ -8,7 +8,7 @@ use quipu_api::scale::{ScaleBounds, ScaleReason, ScaleView};
 use quipu_node::config::ScaleConfig;
 use std::collections::VecDeque;
 
-/// The remaining time assumed for a late job, in milliseconds. New workers would not start any sooner.
+/// The remaining time assumed for an overdue job, in milliseconds. New workers need at least this long to start.
 const TIME_LEFT_MIN_MS: u64 = 5_000;
 
 /// An active job that is not paused.
@@ -18,7 +18,7 @@ pub struct JobBacklog {
     pub work_ms: Option<f64>,
     /// The maximum number of shards that the job can run concurrently.
     pub shards: u64,
-    /// Whether stopping a worker would lose runs that the job needs.
+    /// Whether stopping a worker would lose intermediate data (runs) that the job needs.
     pub holds_runs: bool,
     pub age_ms: u64,
     pub deadline_ms: Option<u64>,
@@ -27,9 +27,9 @@ pub struct JobBacklog {
 #[derive(Clone, Debug, Default)]
 pub struct ClusterLoad {
     pub jobs: Vec<JobBacklog>,
-    /// Jobs that wait for their turn to become active.
+    /// The number of queued jobs that are not active yet.
     pub jobs_waiting: u64,
-    /// The slot time of a recent shard, which is the estimate for a job without a measurement.
+    /// The slot time of a recent shard. It is used as the work estimate of a job that has not been measured.
     pub shard_us: u64,
     pub workers: u32,
     /// The mean number of slots per worker; `None` if no worker has connected.
@@ -44,8 +44,8 @@ pub struct ScalePolicy {
     slots_per_worker: f64,
     /// The last wanted worker count, before the bounds were applied.
     held: u32,
-    /// The highest worker count since jobs began to hold runs. Following a dip in the count would stop more workers
-    /// that hold runs.
+    /// The highest worker count since jobs began to keep intermediate data on workers. If the wanted count followed a
+    /// temporary drop, the autoscaler would stop more workers that hold such data.
     holders: u32,
 }
 
@@ -90,7 +90,7 @@ impl ScalePolicy {
     }
 }
 
-/// Returns the slots that the jobs need, their remaining slot time in milliseconds, and the reason.
+/// Returns the number of slots that the jobs need, their remaining slot time in milliseconds, and the scaling reason.
 fn demand(load: &ClusterLoad, finish_within_ms: u64) -> (f64, f64, ScaleReason) {
     let shard_ms = load.shard_us as f64 / 1e3;
     let mut work_ms = load.jobs_waiting as f64 * shard_ms;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// The parts of a [`LocalMaster`].
+/// The arguments for starting a [`LocalMaster`].
 pub struct LocalMasterArgs {
     /// The job log. It must be empty.
     pub store: Opened,
@@ -32,7 +32,7 @@ pub struct LocalMasterArgs {
 }
 
 impl LocalMasterArgs {
-    /// Returns the parts of a master that writes no file and takes no uploads.
+    /// Returns the arguments for a master that writes no files and accepts no uploads.
     pub fn in_memory(admission: Admission) -> Self {
         let eval = EvalEngine::new(EvalConfig { limits: admission.limits.clone(), threads: 0 });
         Self {
@@ -124,7 +124,7 @@ impl LocalMaster {
         self.tree.dispatcher()
     }
 
-    /// Resolves when the supervisor has given up.
+    /// Resolves when the supervisor has stopped restarting the dispatcher.
     pub async fn failed(&self) {
         self.tree.failed().await;
     }
@@ -134,10 +134,10 @@ impl LocalMaster {
         self.tree.stop().await;
     }
 
-    /// Stops the dispatcher and fails every unfinished job with `error`. While it is polled, it also fails each new
-    /// job.
+    /// Stops the dispatcher and fails every unfinished job with `error`. While the returned future is polled, it also
+    /// fails each new job.
     pub async fn fail_jobs(&self, error: ServiceError) -> Infallible {
-        // A stopping dispatcher cancels the jobs that it serves, so fail them with `error` first.
+        // A stopping dispatcher cancels its active jobs, so fail them with `error` first.
         self.fail_served(&error);
         self.stop().await;
         loop {
@@ -158,7 +158,8 @@ impl LocalMaster {
 
     async fn record_failures(&self, error: &ServiceError) -> Result<(), StoreError> {
         let unfinished: Vec<JobId> = self.jobs.index(|index| {
-            // Newest first, so that a job has ended before the failure of its dependency gives it another error.
+            // Fail the newest jobs first, so that a dependent job gets `error` and not the error for a failed
+            // dependency.
             let jobs = index.after(None, true, None).filter(|(_, state)| !state.is_final());
             jobs.map(|(job, _)| job).take(index.pending_count()).collect()
         });

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// Steps the scaling policy on each request.
+/// Computes the wanted worker count by advancing the scaling policy on each request.
 pub struct Autoscaler {
     config: ScaleConfig,
     jobs: Arc<JobTable>,
@@ -33,7 +33,7 @@ impl Autoscaler {
         Arc::new(Self { config, jobs, nodes, started: Instant::now(), policy: Mutex::default() })
     }
 
-    /// Steps the policy and returns its answer, or `None` unless this master leads.
+    /// Advances the scaling policy and returns its recommendation, or `None` if this master is not the leader.
     pub(crate) fn view(&self, bounds: ScaleBounds) -> Option<ScaleView> {
         let (term, load) = (self.nodes.term()?, self.load());
         let mut policy = self.policy.lock();
@@ -65,7 +65,8 @@ impl Autoscaler {
     fn backlog_of(&self, entry: &JobEntry) -> JobBacklog {
         let stages = self.jobs.attempts.figures(entry.id, |figures| figures.backlog());
         let stages = stages.unwrap_or(StageBacklog { shards: 1, ..StageBacklog::default() });
-        // A job that waits for these totals is not active, and reads the same rows afterwards.
+        // If this job computes totals, add the work of the job that waits for them: that job is not active yet, and
+        // will read the same rows.
         let owner_us = if entry.totals_for.is_some() { stages.pass_us.unwrap_or(0.0) } else { 0.0 };
         JobBacklog {
             work_ms: stages.work_us.map(|own_us| (own_us + owner_us) / 1e3),

@@ -63,7 +63,7 @@ pub(crate) enum EarlierRuns {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SkipReason {
-    /// No master ran, or the schedule was paused.
+    /// The run was due while no master was running, or while the schedule was paused.
     Missed,
     /// An earlier run has not ended.
     Overlap,
@@ -85,7 +85,7 @@ impl RunRules {
             Overlap::Allow => run(EarlierRuns::Continue),
             Overlap::Queue => run(EarlierRuns::FinishFirst),
             Overlap::Replace => run(EarlierRuns::Cancel),
-            // Catch-up runs are all due at once, so they are queued; skipping overlaps would run only the first.
+            // Catch-up runs are all due at once, so queue them; skipping on overlap would run only the first of them.
             Overlap::Skip if is_older(due_ms, LATE_MS, now_ms) => run(EarlierRuns::FinishFirst),
             Overlap::Skip => ScheduleDecision::Skip { runs: 1, up_to_ms: due_ms, reason: SkipReason::Overlap },
         }
@@ -160,7 +160,7 @@ impl ScheduledUploads {
         self.0
     }
 
-    /// Returns whether a schedule reads this upload: a schedule of `namespace`, or any if that is `None`.
+    /// Returns whether any schedule of `namespace` reads this upload. `None` means any namespace.
     pub fn reads(&self, digest: &str, namespace: Option<&Namespace>) -> bool {
         match namespace {
             Some(namespace) => self.0.contains(&(digest.to_owned(), namespace.clone())),

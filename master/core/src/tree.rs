@@ -24,11 +24,11 @@ use tokio_util::sync::CancellationToken;
 /// How long the dispatcher may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The delay before restarting a tree that failed to start or gave up. A new leader may still wait to hear from the
-/// other masters, and a deposed one may not know yet.
+/// The delay before restarting a supervision tree that has failed. A new leader may still be waiting to hear from the
+/// other masters, and a deposed leader may not know yet that it was deposed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The maximum number of consecutive failures with confirmed leadership. Beyond it, the fault is this master's own, and
-/// it gives up.
+/// The maximum number of consecutive failures while this master is confirmed as the leader. More failures indicate a
+/// local fault, and the master stops retrying.
 const FAILURES_MAX: u32 = 50;
 
 /// Reloads the state that a new leader needs before it begins.
@@ -65,11 +65,11 @@ struct TreeKeeper {
     stop: CancellationToken,
 }
 
-/// The tree keeps failing although this master leads.
+/// The error returned when the supervision tree keeps failing although this master is the leader.
 struct GaveUp;
 
 impl TreeKeeper {
-    /// Runs a tree until the term ends or the master stops. Returns true if the tree failed first.
+    /// Runs a supervision tree until the term ends or the master stops. Returns true if the tree failed before that.
     async fn lead(&self, term: u64) -> bool {
         let start = async {
             (self.before)().map_err(|error| SpawnErr::StartupFailed(error.into()))?;
@@ -105,7 +105,7 @@ impl TreeKeeper {
             };
             let has_failed = self.lead(term).await;
             self.args.nodes.unlink_all();
-            // The next leader serves these jobs. If that is this master again, it reloads them from the store.
+            // The next leader continues these jobs. If that is this master again, it reloads them from the store.
             for job in self.args.jobs.active() {
                 self.args.jobs.stop_serving(job.id, false);
             }
@@ -125,7 +125,7 @@ impl TreeKeeper {
     }
 }
 
-/// The tree of a master, whether it shares its log or not.
+/// The supervision tree of a master, with or without a replicated log.
 pub enum NodeTree {
     Alone(MasterTree),
     Shared(LeadersTree),
@@ -195,9 +195,9 @@ impl MasterTree {
         self.dispatcher.clone()
     }
 
-    /// Resolves when the supervisor has given up.
+    /// Resolves when the supervisor has stopped restarting the dispatcher.
     pub async fn failed(&self) {
-        // The wait ends when the supervisor does, for whatever reason.
+        // Ignore the result: the wait ends whenever the supervisor stops, for any reason.
         let _ = self.supervisor.wait(None).await;
     }
 

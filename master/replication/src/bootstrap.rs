@@ -1,7 +1,8 @@
-//! How a master without a log founds one or joins one, and when it abandons an unused log for another.
+//! Decides whether a new master bootstraps a replicated log or joins an existing one, and when it abandons an unused
+//! log.
 //!
-//! With `--expect N`, a log is founded only when N masters without one all report that they see the same masters. The
-//! founder accepts no job before N masters vote ([`crate::lead`]).
+//! With `--expect N`, a log is bootstrapped only when N masters without a log all report that they see the same
+//! masters. The bootstrapping master accepts no job before N masters are voters ([`crate::lead`]).
 
 use crate::LogEnd;
 use crate::directory::entry;
@@ -18,7 +19,7 @@ use tokio::time::sleep;
 
 /// The interval between attempts to join.
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
-/// Masters that start together wait for each other. Only a longer wait is logged as a warning.
+/// How long a master waits for the others before it logs a warning. Short waits are normal when masters start together.
 const QUIET_WAIT: Duration = Duration::from_secs(10);
 
 /// Another master that is alive according to gossip.
@@ -54,12 +55,12 @@ enum BootstrapStep {
     Wait(String),
 }
 
-/// Returns the masters that would found a log together.
+/// Returns the masters that would bootstrap a log together.
 fn candidates(me: MemberId, seen: &[SeenMaster]) -> BTreeSet<MemberId> {
     seen.iter().filter(|master| master.report.is_some()).filter_map(|master| master.member).chain([me]).collect()
 }
 
-/// Decides the next step of a master that has no vote. `expects` is `None` if it may not found a log.
+/// Decides the next step of a master that is not a voter yet. `expects` is `None` if it may not bootstrap a log.
 fn decide(me: MemberId, expects: Option<u16>, has_own_store: bool, seen: &[SeenMaster]) -> BootstrapStep {
     if let Some(member) = seen.iter().find(|master| master.has_log()) {
         // If several logs exist, prefer one that has data.
@@ -132,13 +133,14 @@ pub(crate) async fn ask_to_join(members: &Members, leader: MemberId, me: &Candid
     members.repair.replicas.network.ask(leader, LogCall::Join, me, JOIN_TIMEOUT).await
 }
 
-/// Joins or founds a log, and returns once this master is a member.
+/// Joins or bootstraps a log, and returns once this master is a member.
 pub(crate) async fn enter(members: &Members, gossip: &GossipHandle, me: &Candidate) -> Result<(), LogEnd> {
     let (log, store) = (members.log(), &members.repair.replicas.local.store);
     let (begun, mut logged) = (Instant::now(), (String::new(), false));
     while !me.is_taken_in(log) {
         let seen = probe_masters(members, gossip).await;
-        // Read this before `belongs`, because a snapshot installed in between also has commands.
+        // Read this before calling `belongs`: a snapshot installed between the two reads would otherwise look like this
+        // master's own data.
         let has_commands = store.has_jobs().map_err(|error| LogEnd::Failed(error.to_string()))?;
         let is_outside = !members.belongs() && log.term() == 0;
         let expects = if is_outside { me.expects } else { None };
@@ -168,8 +170,8 @@ pub(crate) async fn enter(members: &Members, gossip: &GossipHandle, me: &Candida
     Ok(())
 }
 
-/// Returns when this master must stop: it is the clone of a running master, or the only member of an unused log while a
-/// better one exists.
+/// Returns when this master must stop: either it is a clone of a running master, or it is the only member of an unused
+/// log while another log has data or several members.
 pub(crate) async fn displaced(members: &Members, gossip: &GossipHandle) -> LogEnd {
     let store = &members.repair.replicas.local.store;
     let is_disposable = || members.log().others().is_empty() && store.is_used().is_ok_and(|is_used| !is_used);
@@ -184,7 +186,7 @@ pub(crate) async fn displaced(members: &Members, gossip: &GossipHandle) -> LogEn
         }
         if is_disposable()
             && let Some(better) = probe_masters(members, gossip).await.into_iter().find(is_better)
-            // Check again: another master may have joined this log meanwhile, and then looks better.
+            // Check again: the other master may have joined this master's log meanwhile, and so report several members.
             && is_disposable()
         {
             return LogEnd::GaveWay(better.name);

@@ -48,7 +48,8 @@ impl Directory {
                     .values_mut()
                     .filter(|known| known.node_id == *member.id())
                     .for_each(|known| known.leads = None);
-                // If this was a refused clone, restore the entry of the original that it displaced.
+                // If the departed node was a refused clone of another master, restore that master's entry, which the
+                // clone had overwritten.
                 let id_of = |master: &Member| master.identity.log.map(|log| log.member);
                 gossip.members().iter().filter(|live| id_of(live) == id_of(&member)).for_each(|live| self.add(live));
             }
@@ -88,8 +89,8 @@ impl Directory {
 /// The separator between a master's name and its address in the log.
 const AT: &str = " at ";
 
-/// Returns a master's entry in the Raft membership. It serves display, and as a fallback until gossip knows the
-/// address.
+/// Returns a master's entry in the Raft membership. The entry is shown to users, and supplies the master's address
+/// until gossip knows it.
 pub(crate) fn entry(node_id: &NodeId, address: SocketAddr) -> BasicNode {
     BasicNode::new(format!("{node_id}{AT}{address}"))
 }

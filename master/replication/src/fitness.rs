@@ -1,6 +1,8 @@
-//! Decides whether this master may vote, lead and serve. Pure: times and the reports of the others are arguments.
+//! Decides whether this master may vote, lead and serve clients. Pure: times and the other masters' reports are
+//! arguments.
 //!
-//! Raft assumes that a member never forgets a write, and knows nothing of wall clocks. These rules cover both.
+//! Raft assumes that a member never forgets a write, and knows nothing of wall clocks. The rules here detect lost
+//! writes and wrong clocks.
 
 use crate::health::{PeerHealth, SILENCE_MAX};
 use crate::raft::vitals::{SKEW_MAX_MS, has_jumped};
@@ -10,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// A follower lags if it has not applied what the leader had this long ago.
+/// A follower counts as lagging if it still lacks an entry that the leader had applied this long ago.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// What a master observes at one moment.
@@ -34,7 +36,8 @@ pub(crate) struct Observation {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fitness {
-    /// Whether a quorum has had the chance to report a rollback.
+    /// Whether a quorum has been reachable, and so could have reported that this master's data directory was rolled
+    /// back.
     has_met_quorum: bool,
     /// Whether another master has seen writes that this data directory lacks.
     is_rolled_back: bool,
@@ -42,10 +45,11 @@ pub(crate) struct Fitness {
     is_member: bool,
     was_member: bool,
     is_removed: bool,
-    /// An entry that the leader has applied, and the uptime since which this master has lacked it.
+    /// An entry that the leader has applied and this master has not, with the uptime at which this master first noticed
+    /// that.
     target: Option<(Option<u64>, Duration)>,
     is_lagging: bool,
-    /// Unix time of the process's start, by the clock that a quorum last agreed with.
+    /// The Unix time at which this process started, according to the last clock reading that a quorum agreed with.
     verified_start_ms: Option<u64>,
     is_clock_trusted: bool,
     is_clock_disputed: bool,
@@ -105,14 +109,14 @@ impl Fitness {
         if is_quorum(&now.voters, &agreeing) {
             self.verified_start_ms = Some(now.now_ms.saturating_sub(now.uptime.as_millis() as u64));
         }
-        // A verified clock stays trusted while one peer is down and the clock of another jumps.
+        // Once verified, this master's clock stays trusted even if one peer is down and another peer's clock jumps.
         let is_steady = self.verified_start_ms.is_some_and(|start_ms| !has_jumped(start_ms, now.uptime, now.now_ms));
         self.is_clock_trusted = is_steady && !is_quorum(&now.voters, &disagreeing);
         self.is_clock_disputed = !self.is_clock_trusted && !disagreeing.is_empty();
     }
 
     /// Returns whether this master may grant votes and stand for election. The wait for a quorum is bounded, because
-    /// its list of members may be out of date.
+    /// this master's list of members may be out of date.
     pub(crate) fn may_vote(&self, uptime: Duration) -> bool {
         (self.has_met_quorum || uptime > SILENCE_MAX) && !self.is_rolled_back
     }

@@ -14,7 +14,7 @@ pub(crate) const PERIOD: Duration = Duration::from_millis(500);
 /// A master that has not answered for this long is unreachable.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// A master's report on itself. Later versions append fields, which earlier ones ignore.
+/// A master's report on its own health. Later versions append fields, which earlier versions ignore.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct MasterHealth {
     pub version: String,
@@ -37,7 +37,8 @@ pub(crate) struct ReplicaReport {
     /// Identifies this start of the process.
     pub boot: Uuid,
     pub uptime_ms: u64,
-    /// The master's [`Vitals::promises`](crate::raft::vitals::Vitals::promises).
+    /// The master's count of durable votes and appends; see
+    /// [`Vitals::promises`](crate::raft::vitals::Vitals::promises).
     pub promises: u64,
     /// Whether the master has caught up with a leader since its start.
     pub is_current: bool,
@@ -46,11 +47,11 @@ pub(crate) struct ReplicaReport {
     pub leads: Option<u64>,
     /// The members of the master's log. Empty if it belongs to none.
     pub members: BTreeSet<MemberId>,
-    /// Whether the master's store has applied a command, so that another state cannot replace it.
+    /// Whether the master's store has applied any command. If so, another log's state must not replace it.
     pub has_commands: bool,
     /// Whether the master's store has ever held a job, schedule, token or function.
     pub is_used: bool,
-    /// The masters that this one sees while it waits to found a log, including itself.
+    /// The masters that the reporting master sees while it waits to bootstrap a log, including itself.
     pub candidates: BTreeSet<MemberId>,
     /// The master's `--expect`.
     pub expects: Option<u16>,
@@ -61,9 +62,9 @@ pub(crate) struct ReplicaReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Witnessed {
     boot: Uuid,
-    /// The promises last reported by the process `boot`.
+    /// The count of durable writes last reported by the process identified by `boot`.
     latest: u64,
-    /// The highest count reported by earlier processes. Reset once `boot` has caught up.
+    /// The highest count reported by the master's earlier processes. It is reset once the process `boot` has caught up.
     earlier: u64,
 }
 
@@ -73,7 +74,7 @@ impl Witnessed {
         Self { boot: report.boot, latest: report.promises, earlier }
     }
 
-    /// Returns the promises that the master had made before the process `boot` started.
+    /// Returns the count of durable writes that the master had reported before its process `boot` started.
     pub(crate) fn before(self, boot: Uuid) -> u64 {
         if self.boot == boot { self.earlier } else { self.earlier.max(self.latest) }
     }

@@ -21,7 +21,8 @@ pub(crate) const PERIOD: Duration = Duration::from_millis(100);
 /// Polling interval while there is no leader.
 const ELECTION_PERIOD: Duration = Duration::from_millis(10);
 
-/// How long a leader outside the preferred zone keeps its term, so that an unstable zone causes few elections.
+/// How long a leader outside the preferred zone waits before it transfers leadership, so that an unstable zone causes
+/// few elections.
 const TERM_MIN: Duration = Duration::from_secs(10);
 
 /// The leadership as the log reports it.
@@ -35,10 +36,11 @@ struct LogView {
     votes: bool,
 }
 
-/// Holds back a new log until the expected number of masters vote, so that no job is acknowledged with one copy.
+/// Keeps a new log from accepting jobs until it has the expected number of voters, so that no job is acknowledged with
+/// only one copy.
 pub(crate) struct Forming {
     pub expected: u16,
-    /// Whether the log is founded with an existing store by this process.
+    /// Whether this process bootstraps the log from an existing store.
     pub has_own_store: bool,
 }
 
@@ -142,12 +144,14 @@ pub(crate) async fn follow(
     }
 }
 
-/// Returns the vote, role, leader and members, without the time of the last heartbeat.
+/// Returns Raft's vote, role, leader and members, with the time of the last heartbeat cleared so that values can be
+/// compared.
 fn role_of(now: &RaftServerMetrics<Types>) -> RaftServerMetrics<Types> {
     RaftServerMetrics { last_leader_contact: None, ..now.clone() }
 }
 
-/// Waits until the role differs from `role`, and updates it. A follower's metrics also change with every entry.
+/// Waits until the Raft state differs from `role`, and updates `role`. Other changes are ignored, because a follower's
+/// metrics change with every entry.
 async fn role_changed(
     roles: &mut WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     role: &mut RaftServerMetrics<Types>,
@@ -157,7 +161,8 @@ async fn role_changed(
     Ok(())
 }
 
-/// Transfers leadership to a healthy voter in the preferred zone whenever this master, which is outside it, leads.
+/// Whenever this master, which is outside the preferred zone, becomes the leader, transfers leadership to a healthy
+/// voter inside that zone.
 pub(crate) async fn yield_to_zone(members: Arc<Members>, leadership: Leadership, gossip: GossipHandle, zone: String) {
     loop {
         let term = leadership.won().await;

@@ -10,7 +10,7 @@
 //!
 //! openraft decides leadership and membership; [`members`] asks it for changes. Everything that only a leader does
 //! follows [`Leadership`], which [`lead`] keeps up to date. Outputs and uploads are not in the log: [`replicas`] copies
-//! them, and [`repair`] ensures that every master has them. [`bootstrap`] founds or joins a log. [`monitor`] exchanges
+//! them, and [`repair`] ensures that every master has them. [`bootstrap`] creates or joins a log. [`monitor`] exchanges
 //! [`health`] reports, from which [`fitness`] decides whether this master may vote and lead.
 //!
 //! The meaning of commands belongs in `quipu-master-store`, not here.
@@ -62,11 +62,11 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// What a master does if its data directory belongs to no log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// Founds a log with the master's existing jobs.
+    /// Bootstraps a new log from the master's existing jobs.
     Found,
     /// Joins an existing log.
     Join,
-    /// Joins an existing log, or founds one when this many masters have none.
+    /// Joins an existing log, or bootstraps a new log once this many masters are without one.
     Expect(u16),
 }
 
@@ -136,7 +136,7 @@ impl LogPeers {
         Ok(Self { config, listener, address, channel, directory, network, vitals })
     }
 
-    /// Starts serving the other masters, and founds a log if there is none to resume or to join.
+    /// Starts serving the other masters, and bootstraps a log if there is none to resume or to join.
     pub async fn take_part(
         self,
         member: LogMember,
@@ -158,7 +158,7 @@ impl LogPeers {
             replaces: config.replace.clone(),
             expects,
         };
-        // Raft's metrics list the members only after it has answered a request.
+        // Make one request first: Raft's metrics list the members only after Raft has answered a request.
         member.raft.is_initialized().await.map_err(|error| StoreError::Stopped(error.to_string()))?;
         let members = Arc::new(Members::new(Arc::new(Repair::new(replicas, jobs, notes)), directory, me.clone()));
         let state = members.assess(None).state();
@@ -172,7 +172,7 @@ impl LogPeers {
             Bootstrap::Found => true,
             Bootstrap::Join if has_own_store => return Err(LogEnd::HasStore.into()),
             Bootstrap::Join => false,
-            // Resume an interrupted founding.
+            // Resume an interrupted bootstrap.
             Bootstrap::Expect(_) => members.belongs(),
         };
         if founds && members.is_founding() {
@@ -200,7 +200,7 @@ pub struct SharedLog {
     member: LogMember,
     pub members: Arc<Members>,
     me: Candidate,
-    /// Whether this master still has to found a log or join one.
+    /// Whether this master still has to bootstrap or join a log.
     joins: bool,
     /// Whether this master started with a store that belongs to no log.
     has_own_store: bool,
@@ -274,7 +274,8 @@ impl SharedLog {
         tasks::spawn(async move { drop(end.send_replace(Some(reason.await))) })
     }
 
-    /// Waits until this master is a member and knows the leader. A founder without `--expect` does not wait.
+    /// Waits until this master is a member and knows the leader. A master that bootstraps the log without `--expect`
+    /// does not wait.
     pub async fn joined(&self) {
         if self.config.bootstrap == Bootstrap::Found {
             return;
@@ -288,7 +289,8 @@ impl SharedLog {
         }
     }
 
-    /// Transfers leadership if this master leads and another one can. That is faster than an election.
+    /// Transfers leadership if this master is the leader and another master can take over. A transfer is faster than an
+    /// election.
     pub async fn hand_over(&self) {
         let lead = self.leadership.now();
         if lead.term().is_some() && self.members.hand_over().await.is_ok() {

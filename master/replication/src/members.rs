@@ -39,12 +39,13 @@ pub struct Candidate {
     pub standby: bool,
     /// The master that this one replaces.
     pub replaces: Option<NodeId>,
-    /// The master's `--expect`. If set, the master replaces its own former member.
+    /// The master's `--expect`. If it is set, the joining master replaces its own earlier membership, such as one whose
+    /// disk was lost.
     #[serde(deserialize_with = "default_at_end")]
     pub expects: Option<u16>,
 }
 
-/// Why a change was not made.
+/// Why a membership change was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     #[error("{MASTERS_MAX} masters share the log, which is the limit; remove one first (`quipu master remove`)")]
@@ -178,7 +179,8 @@ impl Members {
         self.raft().metrics().borrow_watched().membership_config.nodes().next().is_some()
     }
 
-    /// Returns whether there is no log yet, or its only master has not finished its first snapshot.
+    /// Returns whether bootstrapping is incomplete: there is no log yet, or its only master has not finished its first
+    /// snapshot.
     pub(crate) fn is_founding(&self) -> bool {
         let metrics = self.raft().metrics();
         let now = metrics.borrow_watched();
@@ -196,8 +198,8 @@ impl Members {
             (None, Some(expected)) => self.former_self(&new, expected, &others).await?,
             (None, None) => None,
         };
-        // The master's disk was replaced. Adding it beside its dead former member would enlarge the quorum without
-        // adding a live voter.
+        // A voter with this name exists, so the master's disk was replaced. Adding the master while its dead former
+        // member remains would enlarge the quorum without adding a live voter.
         if replaced.is_none() && others.iter().any(|old| old.votes && old.name == new.node_id.as_str()) {
             return Err(ChangeError::NameTaken(new.node_id.to_string()));
         }
@@ -212,8 +214,8 @@ impl Members {
         if new.standby { Ok(()) } else { self.promote(new.member, new.node_id.as_str(), replaced).await }
     }
 
-    /// Returns the voter that a master with an empty directory replaces: the one with its name or, if the log has all
-    /// expected voters, the one that had its address. Removes learners left by earlier attempts.
+    /// Returns the voter that a master with an empty data directory replaces: the voter with the same name or, if the
+    /// log has all expected voters, the voter with the same address. Removes learners left by earlier attempts to join.
     async fn former_self(
         &self,
         new: &Candidate,
@@ -251,7 +253,7 @@ impl Members {
     }
 
     async fn promote(&self, new: MemberId, name: &str, replaced: Option<MemberId>) -> Result<(), ChangeError> {
-        // The first wait may be long. The second covers what arrived meanwhile.
+        // Wait twice: the first catch-up may take long, and the second covers the data that arrived meanwhile.
         for _ in 0..2 {
             self.wait_for(new, name).await?;
         }
@@ -403,8 +405,8 @@ impl Members {
     }
 }
 
-/// Returns the change that makes a learner a voter. Adding a learner keeps a joint membership left by an earlier
-/// leader, so the change applies to its newer voters: those that it was removing stay removed.
+/// Returns the membership change that makes a learner a voter. If an earlier leader left a joint membership, the change
+/// applies to its newer set of voters, so voters that were being removed stay removed.
 fn promotion(new: MemberId, replaced: Option<MemberId>) -> MemberChange {
     let replaced = replaced.into_iter().collect();
     ChangeMembers::Batch(vec![ChangeMembers::AddVoterIds(BTreeSet::from([new])), ChangeMembers::RemoveVoters(replaced)])
@@ -412,7 +414,7 @@ fn promotion(new: MemberId, replaced: Option<MemberId>) -> MemberChange {
 
 fn find<'a>(masters: &'a [ListedMaster], name: &str) -> Result<&'a ListedMaster, ChangeError> {
     let is_meant = |master: &&ListedMaster| master.name == name || format!("{:016x}", master.member) == name;
-    // A master that rejoined under its old name is listed twice. The name means the member that is further behind.
+    // A master that rejoined under its old name is listed twice. Choose the member that is further behind.
     masters.iter().filter(is_meant).min_by_key(|master| master.has).ok_or_else(|| ChangeError::Unknown(name.to_owned()))
 }
 

@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 /// How long another master may take to report.
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Polling interval until this master has caught up, which its readiness depends on.
+/// The health polling interval until this master has caught up. It is short because readiness depends on it.
 const STARTUP_PERIOD: Duration = Duration::from_millis(100);
 /// Polling interval while this master is healthy and all others answer. It is shorter than the interval of idle pings.
 const HEALTHY_PERIOD: Duration = Duration::from_millis(900);
@@ -37,7 +37,7 @@ pub(crate) struct Monitor {
 struct OwnState {
     fitness: Fitness,
     leads: Option<u64>,
-    /// Whether Raft's elections were last enabled. Cached, because setting it wakes Raft's task.
+    /// The value last passed to Raft to enable or disable elections. It is cached because setting it wakes Raft's task.
     elects: Option<bool>,
     candidates: BTreeSet<MemberId>,
     /// The reason why this master has not joined yet.
@@ -57,7 +57,7 @@ impl Monitor {
         self.own.lock().obstacle = obstacle;
     }
 
-    /// Publishes the masters with which this one would found a log.
+    /// Publishes the masters with which this master would bootstrap a log.
     pub(crate) fn set_candidates(&self, candidates: BTreeSet<MemberId>) {
         self.own.lock().candidates = candidates;
     }
@@ -68,8 +68,8 @@ impl Members {
         self.monitor.own.lock().fitness
     }
 
-    /// Updates this master's fitness, and enables its elections accordingly. `leads` is the term in which it is the
-    /// Raft leader and a quorum answers it.
+    /// Updates whether this master may vote and lead, and enables or disables its elections accordingly. `leads` is the
+    /// current term if this master is the Raft leader and a quorum answers it.
     pub(crate) fn assess(&self, leads: Option<u64>) -> Fitness {
         let (log, monitor) = (self.log(), &self.monitor);
         let (applied, raft_leader) = {
@@ -156,8 +156,8 @@ impl Members {
             || self.report_of(member).await.map(|health| self.monitor.health.heard(member, health)).is_some()
     }
 
-    /// Returns the name of an older process that runs with this master's identity, at the address that gossip or the
-    /// log has for it. A master cannot connect to itself.
+    /// Detects whether this master is a clone. Returns the name of an older process that has the same member id and
+    /// answers at the address known from gossip or the log. A master cannot connect to itself.
     pub(crate) async fn original(&self) -> Option<NodeId> {
         let other = self.report_of(self.me()).await?.replica?;
         let is_older = u128::from(other.uptime_ms) > self.log().vitals.uptime().as_millis();
@@ -186,7 +186,7 @@ impl Members {
                 {
                     tracing::warn!(trouble = problem, "this master has transferred leadership");
                 }
-                // A change that is not decided in time is tried again.
+                // Ignore the outcome: a membership update that times out is retried in the next iteration.
                 let _ = timeout(health::PERIOD, self.update_members(&me)).await;
             }
             let period = if problem.is_some() || answers.contains(&false) { health::PERIOD } else { HEALTHY_PERIOD };

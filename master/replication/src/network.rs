@@ -36,13 +36,15 @@ use tokio::time::timeout;
 /// The protocol between the masters of a log (ALPN).
 pub const PROTOCOL: &[u8] = b"quipu-log/1";
 
-/// Maximum size of a message. An entry may hold one large command, but anything that a client may send is smaller.
+/// Maximum size of a message between masters. An entry may hold one large command, but any client request is smaller
+/// than this.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// HTTP/2 flow-control window of a stream, and of a connection.
 pub const WINDOW_BYTES: u32 = 4 << 20;
 /// Timeout for appending entries, which includes the follower's disk sync.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the log keeps the entries after a snapshot, for the master that has installed it.
+/// How long the log keeps the entries that follow a snapshot, so that the master that installed the snapshot can catch
+/// up.
 const CATCH_UP: Duration = Duration::from_secs(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Ping timeout, after which a connection is closed and dialled again.
@@ -84,7 +86,7 @@ quipu_spec::named!(LogCall {
 /// The traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// Heartbeats. Only Raft dials this connection, so its task runs on Raft's runtime and waits for no other work.
+    /// Heartbeats. Only Raft opens this connection, so its task runs on Raft's runtime and waits for no other work.
     Heartbeats,
     /// Entries, votes and other small requests.
     Entries,
@@ -92,7 +94,7 @@ enum Purpose {
     Blobs,
 }
 
-/// An open connection, if any. The task that dials holds the lock.
+/// The open connection to a master, if any. A task that is connecting holds the lock.
 type Slot = Arc<tokio::sync::Mutex<Option<SendRequest<Body>>>>;
 
 /// The client for connections to the other masters.
@@ -117,11 +119,12 @@ impl LogNetwork {
         LogPeer { channel, directory, vitals, member, fallback, slot, purpose }
     }
 
-    /// Returns a member of this log, on the connection that suits `call`, which must not be a Raft message.
+    /// Returns a client for a member of this log, on the connection that suits `call`, which must not be a Raft
+    /// message.
     pub fn member(&self, log: &LogMember, member: MemberId, call: LogCall) -> LogPeer {
         let purpose = match call {
             LogCall::PutBlob | LogCall::GetBlob => Purpose::Blobs,
-            // Health reports keep the connection for votes open until an election begins.
+            // Health reports share the connection for votes, so that it is already open when an election begins.
             _ => Purpose::Entries,
         };
         self.peer(member, log.members().membership().get_node(&member), purpose)
@@ -156,7 +159,7 @@ impl RaftNetworkFactory<Types> for LogNetwork {
     }
 }
 
-/// Another master, over one connection.
+/// A client for another master, over one connection.
 #[derive(Clone)]
 pub struct LogPeer {
     channel: PeerChannel,
@@ -170,8 +173,8 @@ pub struct LogPeer {
 }
 
 impl LogPeer {
-    /// Returns the open connection, or dials a new one. Dialling continues if the caller gives up: a heartbeat may time
-    /// out first, and the next one then finds the connection open.
+    /// Returns the open connection, or opens a new one. Connecting continues even if the caller times out, so that the
+    /// next heartbeat finds the connection open.
     async fn connection(&self) -> io::Result<SendRequest<Body>> {
         let mut slot = Arc::clone(&self.slot).lock_owned().await;
         if let Some(open) = slot.as_ref().filter(|open| !open.is_closed()) {
@@ -203,7 +206,8 @@ impl LogPeer {
         let (status, answer) = (response.status(), Body::new(response.into_body()));
         let kind = match status {
             StatusCode::OK => return Ok(answer),
-            // Another master has this address now. The next request dials the member's current one.
+            // Another master has this address now. Drop the connection, so that the next request uses the member's
+            // current address.
             StatusCode::MISDIRECTED_REQUEST => {
                 *self.slot.lock().await = None;
                 io::ErrorKind::Other
@@ -268,7 +272,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
-        // Without heartbeats, the other masters elect a leader whose disk works.
+        // Send no heartbeats while this master's disk hangs, so that the other masters elect a leader whose disk works.
         if self.vitals.is_disk_hung() {
             return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("this master's disk hangs"))));
         }
@@ -316,7 +320,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         let body = headed_body(&(vote, snapshot.meta), Outgoing::new(Arc::clone(&view))).map_err(failed)?;
         let sent = async {
             let answer = self.request(LogCall::Snapshot, body).await?;
-            // While the view is held, the log keeps the entries that follow it.
+            // Hold the snapshot's view a while longer, so that the log keeps the entries that the receiver needs next.
             tasks::spawn(async move {
                 tokio::time::sleep(CATCH_UP).await;
                 drop(view);

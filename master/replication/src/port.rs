@@ -34,12 +34,13 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of connections that are not yet authenticated as another master's.
+/// Maximum number of connections whose peer has not yet authenticated as a master.
 const HANDSHAKES_MAX: usize = 32;
-/// Interval of the server's pings. It is longer than that of the client's pings, which make these unnecessary.
+/// Interval of the server's pings. It is longer than the client's ping interval, because the client's pings make the
+/// server's unnecessary.
 const PING_PERIOD: Duration = Duration::from_secs(6);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause after a failed accept: the process has no free descriptors.
+/// Pause after a failed accept, which means that the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of received chunks that wait to be written.
 const CHUNKS_MAX: usize = 4;
@@ -86,7 +87,7 @@ impl LogPort {
                     () = accept(listener, channel, members) => {}
                 }
             });
-            // Do not wait for a snapshot that is being written: it ends with its stream.
+            // Do not wait for a snapshot that is being received: its task ends when its stream closes.
             runtime.shutdown_background();
         })?;
         Ok(Self { stop, thread: Some(thread) })
@@ -147,7 +148,7 @@ async fn serve(stream: impl Stream, members: Arc<Members>) {
     });
     let served = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        // A transfer from a dead master must not hold its thread and its disk reservation.
+        // Pings detect a dead master, so that its transfer does not keep a thread and a disk reservation.
         .keep_alive_interval(PING_PERIOD)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
@@ -162,7 +163,7 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, R
     let (member, call) = called(request.uri().path())
         .ok_or_else(|| Refused(StatusCode::NOT_FOUND, format!("there is no {}", request.uri().path())))?;
     if member != members.me() {
-        // This address belonged to another master before.
+        // The request is meant for another master that had this address before.
         let why = format!("this is master {:016x}, not {member:016x}", members.me());
         return Err(Refused(StatusCode::MISDIRECTED_REQUEST, why));
     }
@@ -243,7 +244,7 @@ fn reply<T: Serialize>(answer: Result<T, impl Display>) -> Result<Body, Refused>
 
 type ReceivedState = Snapshot<LeaderId, MemberConfig, crate::raft::snapshot::SnapshotData>;
 
-/// Writes a snapshot from another master beside this master's state, as it arrives.
+/// Writes a snapshot from another master to separate tables as it arrives, leaving this master's state unchanged.
 async fn receive(members: &Members, body: Body) -> Result<(Vote, ReceivedState), Refused> {
     let ((vote, meta), state) =
         read_head::<(Vote, SnapshotMeta<LeaderId, MemberConfig>)>(body).await.map_err(malformed)?;

@@ -26,16 +26,16 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 const PERIOD: Duration = Duration::from_millis(500);
-/// Pause after a pass that left blobs missing.
+/// Pause after a repair pass that left blobs missing.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
-/// Maximum number of changes noted between two passes. Beyond it, the next pass checks everything.
+/// Maximum number of changes noted between two repair passes. With more changes, the next pass checks all blobs.
 const NOTED_MAX: usize = 100_000;
 
-/// What has changed since the last pass.
+/// The log's changes since the last repair pass.
 #[derive(Default)]
 struct Noted {
     outputs: Vec<OutputBlob>,
-    /// Jobs whose files may be superfluous.
+    /// Jobs whose files may no longer be needed.
     jobs: BTreeSet<JobId>,
     uploads: bool,
     everything: bool,
@@ -86,14 +86,14 @@ impl Repair {
         self.missing_count.load(Ordering::Relaxed)
     }
 
-    /// Notes a received blob for collection, since it may have arrived after the tombstone of its job.
+    /// Marks a received blob for garbage collection, since it may have arrived after its job was deleted.
     pub fn received(&self, blob: &Blob) {
         if let Blob::Output(output) = blob {
             self.notes.0.lock().jobs.insert(output.job);
         }
     }
 
-    /// Repairs until the task is aborted.
+    /// Runs repair passes until the task is aborted.
     pub async fn run(self: Arc<Self>, leadership: Leadership) {
         let (mut swept_at, mut has_failed) = (Instant::now(), false);
         loop {
@@ -103,7 +103,8 @@ impl Repair {
                 tracing::warn!(%error, missing = self.missing(), "results and uploads are not repaired yet");
             }
             has_failed = passed.is_err();
-            // The leader's dispatcher sweeps its uploads, and a master without a leader may not know every job.
+            // Only a follower removes unused uploads here: the leader's dispatcher does so itself, and a master without
+            // a leader may not know every job.
             if swept_at.elapsed() > SWEEP_PERIOD && matches!(leadership.now(), Lead::Elsewhere(_)) {
                 swept_at = Instant::now();
                 if let Err(error) = self.blocking(Self::sweep_uploads).await {
@@ -123,12 +124,12 @@ impl Repair {
                 blobs::all_outputs(&repair.replicas.local.store, &mut |output| named.push(Blob::Output(output)))?;
                 Ok(named)
             });
-            // Ignore an error of the store: the next pass meets it too, and reports it.
+            // Ignore a store error: the next repair pass gets the same error, and reports it.
             for blob in named.await.unwrap_or_default() {
                 let (local, read) = (self.replicas.local.clone(), blob.clone());
                 let is_damaged = move || local.locate(&read).is_some() && !matches!(local.verified(&read), Ok(Some(_)));
                 if spawn_blocking(is_damaged).await.unwrap_or(false) {
-                    // The next pass reports a blob that cannot be fetched now as missing.
+                    // Ignore a failed fetch: the next repair pass reports the blob as missing.
                     let _ = self.replicas.fetch(blob).await;
                 }
             }
@@ -136,10 +137,10 @@ impl Repair {
         }
     }
 
-    /// Fetches every blob that the applied entries refer to and another master has. Fails if any of those did not
-    /// arrive.
+    /// Runs one repair pass: fetches every missing blob that the applied entries refer to and that another master has.
+    /// Fails if any such blob did not arrive.
     pub async fn pass(self: &Arc<Self>) -> io::Result<()> {
-        // Run in a separate task, because dropping a pass would lose the notes that it has taken.
+        // Run in a separate task, because cancelling a pass would lose the list of changes that it has taken.
         let repair = Arc::clone(self);
         tasks::spawn(async move { repair.compare_and_fetch().await }).await?
     }
@@ -214,10 +215,12 @@ impl Repair {
         Ok(missing)
     }
 
-    /// Removes the files of a job that no record will ever refer to, and charges the others to its namespace.
+    /// Removes those of a job's files that no record will ever refer to, and charges its remaining files to its
+    /// namespace.
     fn collect(&self, job: JobId) -> Result<(), StoreError> {
         let local = &self.replicas.local;
-        // Read the head before the record. Otherwise a job applied in between would look like a removed one.
+        // Read the store's metadata before the job's record. Otherwise a job added between the two reads would look
+        // like a removed job.
         let is_known = local.store.meta()?.is_some_and(|meta| job.0 <= meta.last_job);
         let record = local.store.job(job)?;
         if !is_known || record.as_ref().is_some_and(|record| !record.state.is_final()) {

@@ -26,7 +26,8 @@ use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a failed transfer of a blob is retried. This is well within the lease of its shard.
+/// How long a failed transfer of a blob is retried. This is much shorter than the lease of the shard that produced the
+/// blob.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(2);
 const RESEND_PAUSE: Duration = Duration::from_millis(200);
 /// How long the slower masters may take once a quorum has a blob. After that they fetch it themselves.
@@ -109,7 +110,7 @@ pub(super) struct BlobHead {
     pub blob: Blob,
 }
 
-/// The masters that hold a list of blobs.
+/// The result of asking the other masters which of a list of blobs they hold.
 pub struct Holders {
     /// One holder per blob, if any was found, in the order of the blobs.
     pub by_blob: Vec<Option<MemberId>>,

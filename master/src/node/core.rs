@@ -1,4 +1,4 @@
-//! Second stage of the start: joins the replicated log, starts the dispatcher, and builds the job service.
+//! Second stage of startup: joins the replicated log, starts the dispatcher, and builds the job service.
 
 use super::config::MasterNodeConfig;
 use super::error::MasterNodeError;
@@ -47,7 +47,7 @@ pub(super) struct CoreStage {
     /// How a follower relays requests to the leader. Set if the job log is replicated.
     pub(super) relay: Option<MasterPeers>,
     pub(super) joined: Arc<JoinedWorkers>,
-    /// The sender of webhooks, if any host is allowed. The next stage runs it.
+    /// The sender of webhooks, if any host is allowed. The next stage of startup runs it.
     pub(super) notifier: Option<Notifier>,
     pub(super) audit: AuditLog,
     pub(super) expulsions: mpsc::UnboundedReceiver<NodeId>,

@@ -22,8 +22,8 @@ pub enum MasterNodeError {
     /// Two masters with separate stores would compete for the same workers.
     #[error("master {0} already runs in this cluster, with a separate store")]
     Conflict(ConflictingMaster),
-    /// A conflict with another store. `contents` describes this master's store, or is `None` if that was unused and has
-    /// been removed.
+    /// The cluster already has a different store. `contents` describes this master's store, or is `None` if that store
+    /// was unused and has been removed.
     #[error("{cause}. {}", advice(.contents.as_deref()))]
     OtherStore { cause: Box<Self>, contents: Option<String> },
     #[error(transparent)]

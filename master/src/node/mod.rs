@@ -38,7 +38,8 @@ pub struct MasterNode {
     directory: DataDirectory,
 }
 
-/// The store and the initial directory listing, for cleaning up after a conflict with another store.
+/// The store, and the data directory's listing at startup. Both are needed to clean up after a conflict with another
+/// store.
 struct DataDirectory {
     before: DirectoryBefore,
     store: Arc<Store>,
@@ -68,7 +69,7 @@ impl MasterNode {
     /// Fails if the data directory is unusable, an address cannot be bound, or the cluster has a master with another
     /// store.
     pub async fn start(mut config: MasterNodeConfig) -> Result<Self, MasterNodeError> {
-        // This path is redacted from errors. A relative one could match any word in them.
+        // Make the path absolute: it is redacted from error messages, and a relative path could match any word in them.
         if let Ok(absolute) = std::path::absolute(&config.data_dir) {
             config.data_dir = absolute;
         }
@@ -84,7 +85,7 @@ impl MasterNode {
         self.running.tuner.clone()
     }
 
-    /// Returns a check of whether this master has caught up and knows a leader.
+    /// Returns a function that checks whether this master has caught up and knows a leader.
     pub fn readiness(&self) -> impl Fn() -> bool + Send + Sync + use<> {
         let followed = self.running.log.as_ref().map(|log| (log.leadership.clone(), log.replica()));
         move || {

@@ -1,4 +1,4 @@
-//! Last stage of the start: listens for workers and clients, and then announces the master through gossip.
+//! Last stage of startup: listens for workers and clients, and then announces the master through gossip.
 
 use super::config::MasterNodeConfig;
 use super::core::CoreStage;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// A master that serves, with everything that is needed to stop it.
+/// A running master, with everything that is needed to stop it.
 pub(super) struct NetworkStage {
     pub(super) tuner: MasterTuner,
     pub(super) gossip: GossipHandle,
@@ -71,7 +71,7 @@ impl NetworkStage {
         metrics.add(GossipCollector { gossip: gossip.clone() });
 
         if let Some(conflict) = conflict {
-            // The store may be discarded, so nothing may write to it afterwards.
+            // Stop the master before returning: its store may be discarded, so nothing may write to it afterwards.
             let tasks = Vec::new();
             Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks }.stop().await;
             return Err(MasterNodeError::Conflict(conflict));
@@ -117,7 +117,8 @@ impl NetworkStage {
     }
 }
 
-/// Adds the registry of joined workers, and the status that a worker receives when it connects.
+/// Completes the link configuration with the registry of joined workers, and the status that a worker receives when it
+/// connects.
 fn link_config(core: &CoreStage, mut config: LinkConfig) -> LinkConfig {
     let store = Arc::clone(&core.service.opener.store);
     let leadership = core.leadership.clone();
@@ -128,8 +129,8 @@ fn link_config(core: &CoreStage, mut config: LinkConfig) -> LinkConfig {
     config
 }
 
-/// Starts gossip. Also returns a live master with a different store, if this one must not start beside it. A member of
-/// a replicated log with peers always starts, because the quorum may need it.
+/// Starts gossip. Also returns a live master with a different store, if that conflict must prevent this master from
+/// starting. A member of a replicated log with peers always starts, because the quorum may need it.
 async fn start_gossip(
     mut config: GossipConfig,
     store: Arc<Store>,

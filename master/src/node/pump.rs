@@ -67,7 +67,7 @@ pub(super) async fn pump(
             Some(expelled) = expulsions.recv() => {
                 let dispatcher = dispatchers.borrow().clone();
                 if let Some(dispatcher) = dispatcher {
-                    // Notify before the link closes, so that the worker's unread messages are ignored.
+                    // Notify the dispatcher before the link closes, so that the worker's unread messages are ignored.
                     for (peer, _) in peers.iter().filter(|(_, certified)| certified.has_joined_as(&expelled)) {
                         dispatcher.worker_expelled(WorkerId(peer.0));
                     }

@@ -1,4 +1,4 @@
-//! First stage of the start: opens the data directory and loads the tables that mirror the job log.
+//! First stage of startup: opens the data directory and loads the tables that mirror the job log.
 
 use super::config::MasterNodeConfig;
 use super::error::MasterNodeError;
@@ -30,7 +30,8 @@ pub(super) struct StorageStage {
     pub(super) ledger: Arc<ByteLedger>,
     pub(super) uploads: Arc<Uploads>,
     pub(super) audit: AuditLog,
-    /// Workers whose membership was revoked. Unbounded, because each is an operator's request.
+    /// Receives the workers whose membership was revoked. The channel is unbounded, because only an operator's request
+    /// adds to it.
     pub(super) expulsions: mpsc::UnboundedReceiver<NodeId>,
     /// Set if the job log is replicated.
     pub(super) replica: Option<OpenReplica>,
@@ -124,7 +125,7 @@ impl MirroredTables {
                 notes.apply(changes);
             }
             for node in &changes.expelled {
-                // Without a receiver the master is stopping, which closes every link.
+                // The send fails only if the master is stopping, which closes every link anyway.
                 let _ = expelled.send(node.clone());
             }
         })

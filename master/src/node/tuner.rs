@@ -28,7 +28,7 @@ impl MasterTuner {
         namespaces: &BTreeMap<Namespace, NamespaceQuota>,
     ) {
         self.http_limits.set(limits.clone());
-        // Admitted jobs are parsed again when they are served, so the limits on their formulas must not change.
+        // Keep the old formula limits: admitted jobs are parsed again when they become active, and must still pass.
         let Admission {
             limits: LimitsConfig { formula, .. },
             tokens,

@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 pub(super) struct SchedulerStep {
     /// The effects, in execution order.
     pub effects: Vec<Effect>,
-    /// The output of the completion that these effects record.
+    /// The output of the completed shard, if this step's effects record one.
     pub output: Option<CompletedOutput>,
     /// The outcome of attempts that this step cancels.
     pub cancelled_as: AttemptOutcome,
@@ -35,7 +35,7 @@ pub(super) struct Core {
     counted: AttemptCounts,
     timer: Option<AbortHandle>,
     events: VecDeque<(SchedulerEvent, Option<CompletedOutput>)>,
-    /// Whether effects are being executed.
+    /// Whether a caller is currently executing the scheduler's effects.
     is_stepping: bool,
 }
 
@@ -56,8 +56,8 @@ impl Core {
         u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Queues an event. Returns true if the caller must run the steps now, and false if a caller further up the stack
-    /// is already running them.
+    /// Queues a scheduler event. Returns true if the caller must now process the queue, and false if a caller further
+    /// up the stack is already processing it.
     pub(super) fn enqueue(&mut self, event: SchedulerEvent, output: Option<CompletedOutput>) -> bool {
         self.events.push_back((event, output));
         !std::mem::replace(&mut self.is_stepping, true)
@@ -110,7 +110,7 @@ impl Core {
         events
     }
 
-    /// Returns the minimum share of a namespace's shards that are verified, in thousandths.
+    /// Returns the minimum fraction of a namespace's shards that are verified, in thousandths.
     pub(super) fn verified_permille(&self, namespace: &str) -> u32 {
         self.tunables.verified_permille.get(namespace).copied().unwrap_or_default()
     }
@@ -134,7 +134,7 @@ impl Core {
         self.scheduler.busy_us_max(lease, self.now())
     }
 
-    /// Returns whether `lease` was given to a node other than that of `worker`.
+    /// Returns whether `lease` was granted to a different node than the one that `worker` is connected as.
     pub(super) fn belongs_to_other_node(&self, worker: WorkerId, lease: &Lease) -> bool {
         self.scheduler.belongs_to_other_node(worker, lease)
     }

@@ -1,4 +1,4 @@
-//! The dispatcher's handle for the rest of the master.
+//! The handle through which the rest of the master talks to the dispatcher.
 
 use super::transfers::{Transfers, WorkerConnection};
 use super::{Dispatcher, DispatcherArgs, DispatcherMessage};

@@ -70,14 +70,14 @@ pub(crate) struct DueRead {
     runs: DueRuns,
 }
 
-/// The reservations of a scheduled run: its share of the job limits, and the memory of the functions that it calls.
+/// What a scheduled run has reserved: capacity under the job limits, and memory for the functions that it calls.
 type RunReservation = (ArrivingJobs, Option<Charge>);
 
 /// The commands of schedules that are due, at most one for each schedule.
 #[derive(Default)]
 struct DueRuns {
     commands: Vec<Command>,
-    /// For each command, the earlier runs that its job replaces.
+    /// For each command, the earlier runs to cancel when the command's job is accepted.
     replaced: Vec<Vec<JobId>>,
     /// The reservations of the commands that submit a job.
     arriving: Vec<RunReservation>,
@@ -92,8 +92,8 @@ fn deadline_ms(store: &Store, job: JobId) -> u64 {
 impl DueRuns {
     fn find(schedules: &[Recurring], args: &DispatcherArgs, now_ms: u64) -> Self {
         let mut due = Self::default();
-        // The schedules whose latest run may change with this batch. Their dependents have higher ids, so they are
-        // visited later.
+        // The schedules whose latest run may change with this batch. Schedules that depend on them have higher ids, so
+        // the loop visits those later.
         let mut changing = BTreeSet::new();
         for schedule in schedules.iter().filter(|schedule| !schedule.record.paused) {
             let unfinished = args.jobs.index(|index| index.unfinished_runs(schedule.id));
@@ -226,10 +226,11 @@ impl Housekeeping {
         ctx.store().propose(
             commands,
             Box::new(move |decided| {
-                // The index counts the submitted jobs now, so release their reservations.
+                // The job index now counts the submitted jobs, so release their reservations.
                 drop(arriving);
                 if decided.as_ref().is_err_and(StoreError::is_leadership_change) {
-                    // Stop, or this dispatcher would wait forever for the outcome. Its successor finds the due work.
+                    // Stop the dispatcher, which would otherwise wait forever for the outcome. Its successor finds the
+                    // due work.
                     dispatcher.kill();
                 }
                 if let Ok(outcomes) = decided {
@@ -253,7 +254,8 @@ impl Housekeeping {
         );
     }
 
-    /// Removes uploads that no job reads, once in [`SWEEP_PERIOD`]. A new upload may still wait for its job.
+    /// Removes uploads that no job reads, at most once per [`SWEEP_PERIOD`]. Recent uploads are kept, because their
+    /// jobs may not have been submitted yet.
     fn sweep_uploads(&mut self, ctx: &Context) {
         if self.swept_at.is_some_and(|at| at.elapsed() < SWEEP_PERIOD) {
             return;
@@ -312,7 +314,8 @@ fn recurring((id, record): (ScheduleId, ScheduleRecord)) -> Option<Recurring> {
     }
 }
 
-/// Builds the submission of a run, under its namespace's current rules and quotas. The run waits for `after` to end.
+/// Builds the command that submits a scheduled run, under its namespace's current rules and quotas. The run waits for
+/// the job `after` to end.
 fn run(
     args: &DispatcherArgs,
     schedule: &Recurring,

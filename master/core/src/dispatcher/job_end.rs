@@ -1,4 +1,5 @@
-//! The end of a job: builds its result or error and the command that records it, and publishes it once it is durable.
+//! Ends a job: builds its result or error and the command that records it, and publishes the outcome once it is
+//! durable.
 
 use super::Context;
 use super::spans::JobSpans;
@@ -21,10 +22,10 @@ use std::time::Duration;
 /// The delay before a job is retried after a failure that it did not cause.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
-/// A job's result, and the list of its values that are estimates.
+/// A job's result, and the list of result values that are only estimates.
 pub(crate) type JobResult = (ResultHead, ResultEstimates);
 
-/// The outcome of a job, or of a try that is followed by a retry.
+/// The outcome of a job, or of a failed execution that will be retried.
 #[derive(Clone)]
 pub(super) struct JobEnd {
     /// A final state, or [`JobState::Scheduled`] for a job that is retried.
@@ -175,7 +176,8 @@ impl JobEnd {
         }))
     }
 
-    /// Returns the outcome of a failed try, and the command that schedules the retry. Completed shards stay completed.
+    /// Returns the outcome of a failed execution, and the command that schedules the retry. Completed shards stay
+    /// completed.
     pub(super) fn postponed(ctx: &Context, entry: &JobEntry, error: ServiceError) -> (Self, Command) {
         let job = entry.id;
         let pause = RETRY_BACKOFF.jittered(entry.retries, Jitter::Centred, rand::random());

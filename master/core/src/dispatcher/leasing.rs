@@ -26,7 +26,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The parts of the dispatcher that a lease changes.
+/// The parts of the dispatcher's state that granting a lease needs.
 pub(super) struct Leasing<'a> {
     pub ctx: &'a Context,
     pub stages: &'a mut BTreeMap<JobId, StageGraph>,
@@ -38,7 +38,7 @@ pub(super) struct Leasing<'a> {
 }
 
 impl Leasing<'_> {
-    /// Sends a shard's lease to a worker. An error concerns the job, not the worker.
+    /// Sends a shard's lease to a worker. A returned error is a failure of the job, not of the worker.
     pub(super) fn lease(
         &mut self,
         entry: &JobEntry,
@@ -69,7 +69,7 @@ impl Leasing<'_> {
             self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
             if let Some(mut sink) = entry.admitted.spec.sink.clone() {
                 if !entry.admitted.workers_merge() {
-                    // Workers split files at this row count, which the plan has rounded.
+                    // Workers start a new file after this many rows: the requested count, as rounded by the job's plan.
                     sink.file_rows = Some(entry.admitted.plan.granule);
                 }
                 let (sink, only_compares) = (Box::new(sink), entry.recheck.is_some());
@@ -103,7 +103,7 @@ impl Leasing<'_> {
         Ok(())
     }
 
-    /// Sends the shard of an abort stage, whose job may have ended.
+    /// Sends the lease for an abort stage, which removes a job's uncommitted files. The job may already have ended.
     pub(super) fn lease_abort(&mut self, abort: AbortStage, worker: WorkerId, lease: Lease, speculative: bool) {
         let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
         if self.peers.open_job(worker, lease.job) {
@@ -131,7 +131,7 @@ impl Leasing<'_> {
         });
     }
 
-    /// Lets a worker continue an attempt of an older epoch.
+    /// Lets a worker continue an attempt that was leased in an earlier epoch.
     pub(super) fn adopt(&mut self, worker: WorkerId, held: Lease, lease: Lease, range: RowRange) {
         let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
         if let Some(entry) = self.ctx.job(lease.job) {

@@ -19,11 +19,11 @@ use std::sync::Arc;
 /// The approximate size in bytes of one command of a checkpoint.
 const CHECKPOINT_CHUNK_BYTES: usize = 4 << 20;
 
-/// The result of merging runs of a job into one.
+/// The result of merging several runs of a job's groups into one run.
 pub(crate) struct Compaction {
     pub(super) runs: CompactedRuns,
-    /// If all of the job's runs were merged: its recorded progress and the bytes of its stored partials when the merge
-    /// began.
+    /// Set if all of the job's runs were merged. Holds the job's recorded progress and the size of its stored partials
+    /// when the merge began.
     whole: Option<(Progress, u64)>,
 }
 
@@ -35,14 +35,14 @@ pub(crate) struct CheckpointEnd {
 
 #[derive(Default)]
 pub(super) struct Merging {
-    /// The permits for compacting groups and for building their results.
+    /// The permits that limit how many jobs compact their groups or build their results at once.
     pub permits: Arc<NamespacePermits>,
     pub state: MergeState,
 }
 
 impl Merging {
-    /// Charges a job's partials, which have grown by `new_bytes`, to the budgets, and starts a compaction if one is
-    /// due. Fails if they cannot fit.
+    /// Charges a job's partials, which have grown by `new_bytes`, to the memory and disk budgets, and starts a
+    /// compaction if one is due. Fails if the partials cannot fit.
     pub(super) fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
@@ -88,7 +88,7 @@ impl Merging {
         let Some((progress, run_bytes)) = &compaction.whole else { return };
         let (disk, recorded) = (disk_space(entry), entry.recorded());
         let Some(reducers) = &recorded.reducers else { return };
-        // No quota check is needed: the partials that the checkpoint replaces have already reserved it.
+        // No quota check is needed: the checkpoint replaces partials that are already charged to the quota.
         if ctx.args.opener.ledger.disk().check().is_err() || !self.state.begin_checkpoint(job, *run_bytes, bytes, disk)
         {
             return;
@@ -128,7 +128,7 @@ impl Merging {
     }
 }
 
-/// Charges a job's stored partials to its quota, as the result that they will become.
+/// Charges a job's stored partials to its namespace's quota for results.
 fn count_runs(ctx: &Context, entry: &JobEntry) {
     let bytes = entry.recorded().run_bytes;
     if bytes > 0 {

@@ -3,7 +3,7 @@
 //! The master's supervisor owns it. It converts messages to events, steps the scheduler and executes the effects in
 //! order: a record is written before its acknowledgement. After a crash it restarts under a new epoch, recovers its
 //! jobs and their recorded shards from the job table, and welcomes the workers again. A restarted master has an empty
-//! table, and serves the jobs that are queued in the store.
+//! table, and activates the jobs that are queued in the store.
 //!
 //! ```text
 //!   handle --+-- control --> actor: state --+-- core        scheduler, clock, event queue
@@ -78,7 +78,7 @@ pub struct DispatcherArgs {
     pub nodes: Arc<NodeTable>,
     /// The store, and everything else that is needed to open a job.
     pub opener: JobOpener,
-    /// The maximum number of jobs that are served concurrently.
+    /// The maximum number of concurrently active jobs.
     pub jobs_active_max: usize,
     /// The maximum number of finished jobs that are retained.
     pub jobs_kept_max: usize,
@@ -97,7 +97,7 @@ pub struct Tunables {
     pub scheduler: SchedulerConfig,
     /// The limits that a namespace's jobs share, for namespaces that are named in the configuration.
     pub namespaces: BTreeMap<Arc<str>, GroupTerms>,
-    /// The minimum share of verified shards in thousandths, for namespaces that configure one.
+    /// The minimum fraction of shards to verify, in thousandths, for each namespace that configures it.
     pub verified_permille: BTreeMap<Arc<str>, u32>,
 }
 
@@ -117,7 +117,7 @@ impl Tunables {
     }
 }
 
-/// Values that do not change while a dispatcher lives.
+/// Values that stay constant for the lifetime of a dispatcher.
 struct Context {
     args: DispatcherArgs,
     myself: ActorRef<DispatcherMessage>,
@@ -133,7 +133,7 @@ impl Context {
         &self.args.jobs.attempts
     }
 
-    /// Returns a served job, by its id or by that of one of its stages.
+    /// Returns an active job, given its own id or the id of one of its stages.
     fn job(&self, job: JobId) -> Option<Arc<JobEntry>> {
         self.args.jobs.get(job.owner())
     }
@@ -176,19 +176,19 @@ pub(crate) enum DispatcherMessage {
     Submitted,
     /// A job has been opened, or failed to open.
     Opened(JobId, serving::OpenOutcome),
-    /// The store has decided about a completion.
+    /// The store has accepted or rejected the record of a completed shard.
     Recorded(Box<RecordedShard>, Result<CommandOutcome, StoreError>),
-    /// The batch of completions that share a commit has reached its maximum delay.
+    /// The batch of shard completions has waited for its maximum delay, and must be committed.
     BatchDue,
     Concluded(JobId, Result<CommandOutcome, StoreError>),
-    /// The partials of all rows of a job are merged.
+    /// A pass over a job's rows has ended, and its partial results are merged.
     PassEnded(JobId, Result<reducing::PassEnd, ServiceError>),
     /// Runs of a job's groups have been merged into one.
     Compacted(JobId, Result<Box<merging::Compaction>, ServiceError>),
     CheckpointEnded(JobId, merging::CheckpointEnd),
     /// The due jobs and schedules have been read from the store.
     DueRead(DueRead),
-    /// The store has decided the commands for the due work.
+    /// The store has processed the housekeeping commands.
     HousekeepingDone {
         forgotten: Vec<JobId>,
         /// Whether more work is due.
@@ -211,25 +211,25 @@ pub(crate) enum DispatcherMessage {
     WorkerReplaced(WorkerId),
     /// A worker was disconnected because it was revoked.
     WorkerExpelled(WorkerId),
-    /// The index of a table has more rows.
+    /// The indexing of a job's table has found more rows, or has failed.
     Indexed(JobId, Result<IndexProgress, ServiceError>),
     /// A job's table needs an index stage on the workers.
     IndexWanted(JobId, Box<IndexAssembly>),
-    /// The input of the stage that follows a job's shards was read from their records.
+    /// The input of a job's final stage (merge or commit) was read from the records of its shards.
     StagePrepared(JobId, Result<quipu_master_stages::graph::FinalStage, ServiceError>),
-    /// The store has decided about the state of a job's files.
+    /// The store has accepted or rejected the new state of a job's output files.
     OutputRecorded(JobId, Option<OutputState>, Result<CommandOutcome, StoreError>),
-    /// The spec of a job that is not served was read for its abort.
+    /// The spec of an inactive job was read, so that its abort stage can start.
     AbortPrepared(JobId, Box<Result<Option<AbortStage>, ServiceError>>),
-    /// The reader of an embedded job has taken rows, or was dropped.
+    /// The client of an embedded cluster has consumed result rows, or has dropped its reader.
     ResultsTaken(JobId),
-    /// Bytes of an output have arrived.
+    /// More bytes of a shard's output have arrived from its worker.
     PullProgressed(WorkerId, Lease),
     /// An output is stored, or its transfer failed.
     Delivered(Box<Delivered>),
-    /// Check whether the disk has space for the held jobs.
+    /// Check whether the jobs that wait for disk space can resume.
     DiskCheckDue,
-    /// This master has answered a probe of shared storage.
+    /// This master has finished its own probe of shared storage.
     StorageProbed(Box<quipu_scheduler::storage::StorageEvent>),
     StorageTick,
     TimerFired,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 pub(super) struct ConnectedWorker {
     pub link: Arc<dyn WorkerConnection>,
-    /// The worker's `Hello`, set once it was welcomed.
+    /// The worker's `Hello`, set once the master has sent `Welcome`.
     pub hello: Option<Hello>,
     /// The worker's `Hello`, kept while another process with the same name is connected.
     pub waiting: Option<Hello>,
@@ -38,7 +38,7 @@ impl Peers {
         self.by_id.remove(&worker)
     }
 
-    /// Marks a worker as welcomed, with no jobs announced to it yet.
+    /// Marks a worker as admitted, with no jobs announced to it yet.
     pub(super) fn welcome(&mut self, worker: WorkerId, hello: Hello) {
         self.forget_jobs(worker);
         if let Some(peer) = self.by_id.get_mut(&worker) {
@@ -91,7 +91,7 @@ impl Peers {
         self.by_id.values().any(|peer| peer.hello.is_some())
     }
 
-    /// Returns the welcomed connection of a node.
+    /// Returns the connection on which a node was admitted.
     pub(super) fn find_node(&self, node: &NodeId) -> Option<WorkerId> {
         let is_node = |peer: &ConnectedWorker| peer.hello.as_ref().is_some_and(|hello| hello.node_id == *node);
         self.by_id.iter().find(|(_, peer)| is_node(peer)).map(|(worker, _)| *worker)

@@ -19,7 +19,7 @@
 //! the job's phase does nothing, so the late outcome of a background task cannot revive a job.
 //!
 //! Three kinds of state are independent of the phase:
-//! - [`TrackedJob`] has the facts that span several phases of a served job.
+//! - [`TrackedJob`] has the state that spans several phases of an active job.
 //! - Compactions and checkpoints run in the background in any phase; [`super::merging`] tracks them.
 //! - A queued job stays in the queue until its end is durable, so its turn can come while it is `Concluding`. That
 //!   opening is part of the [`PendingEnd`].
@@ -36,18 +36,19 @@ use std::time::{Duration, Instant};
 pub(super) enum JobPhase {
     /// The job's entry is being built from its stored state.
     Opening(Opening),
-    /// The scheduler has the job. A job also passes through this phase between two others, within one message.
+    /// The job is in the scheduler. A job also passes briefly through this phase when it moves between two other
+    /// phases.
     Running,
-    /// The scheduler has ended the job, but records of its completions are still being written. The result must include
-    /// them. A cancellation replaces the outcome, and no later event overrides it.
+    /// The scheduler has ended the job, but records of its completed shards are still being written, and the result
+    /// must include them. A cancellation replaces the stored outcome, and no later event overrides a cancellation.
     AwaitingRecords(JobOutcome),
     /// All rows of a pass are done. The job waits for its last compaction, or for the merge or sort that yields its
     /// result or its next pass.
     Reducing,
-    /// The job's results cannot be stored, for this reason. It has no attempts.
+    /// The job is suspended because its results cannot be stored; the error says why. It has no running attempts.
     Held(ServiceError),
-    /// The job's end, or its postponement for a retry, is being written to the store, or waits for the abort of its
-    /// run.
+    /// The job's end, or its postponement for a retry, is being written to the store, or waits until the job's
+    /// uncommitted files are removed.
     Concluding(Box<PendingEnd>),
 }
 
@@ -58,7 +59,7 @@ pub(super) struct Opening {
     is_cancelled: bool,
 }
 
-/// A job's outcome whose record is being written.
+/// A job's outcome while it is being written to the store.
 pub(super) struct PendingEnd {
     pub job_end: JobEnd,
     /// Whether the job was cancelled too late to change `job_end`. This matters only if the job is to be retried.
@@ -68,15 +69,15 @@ pub(super) struct PendingEnd {
     opening: Option<Opening>,
 }
 
-/// A job's wait for disk space. It outlasts [`JobPhase::Held`] until a shard is recorded, so that a job that resumes
-/// and is held again without progress still times out.
+/// A job's wait for disk space. It is kept after [`JobPhase::Held`] until a shard is recorded, so that a job still
+/// times out if it resumes and is suspended again without progress.
 struct DiskWait {
     since: Instant,
     /// The size of the output that did not fit.
     bytes: u64,
 }
 
-/// A job's phase, and the facts that last from [`JobPhases::serve`] to [`JobPhases::conclude`].
+/// A job's phase, and the state that lasts from [`JobPhases::serve`] to [`JobPhases::conclude`].
 struct TrackedJob {
     phase: JobPhase,
     /// Whether leases wait for the input to be indexed again; see [`super::serving::needs_reindex`].
@@ -107,7 +108,7 @@ impl TrackedJob {
         }
     }
 
-    /// Returns how long the job has waited and why, if it is held.
+    /// If the job waits for disk space, returns how long it has waited and why.
     fn held(&self, now: Instant) -> Option<(Duration, &ServiceError)> {
         let JobPhase::Held(error) = &self.phase else { return None };
         let wait = self.disk_wait.as_ref()?;
@@ -115,15 +116,15 @@ impl TrackedJob {
     }
 }
 
-/// The phases of all jobs that are being opened, served or concluded.
+/// The phases of all jobs that are opening, active or concluding.
 #[derive(Default)]
 pub(super) struct JobPhases {
     jobs: BTreeMap<JobId, TrackedJob>,
-    /// The number of jobs with an opening in progress. It is read for every job that leaves the queue.
+    /// The number of jobs that are being opened. It is cached because it is read for every job that leaves the queue.
     openings: usize,
 }
 
-/// Queries.
+/// Methods that read the phases of jobs.
 impl JobPhases {
     pub(super) fn get(&self, job: JobId) -> Option<&JobPhase> {
         self.jobs.get(&job).map(|tracked| &tracked.phase)
@@ -157,12 +158,12 @@ impl JobPhases {
         wait.map_or(0, |wait| wait.bytes)
     }
 
-    /// Returns how long a job has waited and why, if it is held.
+    /// If a job waits for disk space, returns how long it has waited and why.
     pub(super) fn held(&self, job: JobId, now: Instant) -> Option<(Duration, &ServiceError)> {
         self.jobs.get(&job)?.held(now)
     }
 
-    /// Returns the held jobs in the order of their ids, each with its wait so far and the reason.
+    /// Returns the jobs that wait for disk space, ordered by id, each with the time waited so far and the reason.
     pub(super) fn all_held(&self, now: Instant) -> impl Iterator<Item = (JobId, Duration, &ServiceError)> {
         self.jobs.iter().filter_map(move |(job, tracked)| {
             let (waited, error) = tracked.held(now)?;
@@ -171,7 +172,7 @@ impl JobPhases {
     }
 }
 
-/// Transitions.
+/// Methods that move a job from one phase to another.
 impl JobPhases {
     pub(super) fn begin_opening(&mut self, job: JobId) {
         match self.phase_mut(job) {
@@ -184,7 +185,7 @@ impl JobPhases {
         self.openings += 1;
     }
 
-    /// Ends an opening. Returns true if the job was cancelled meanwhile.
+    /// Marks a job as no longer being opened. Returns true if the job was cancelled meanwhile.
     pub(super) fn end_opening(&mut self, job: JobId) -> bool {
         let Some(opening) = self.jobs.get(&job).and_then(TrackedJob::opening) else { return false };
         if let Some(JobPhase::Concluding(conclusion)) = self.phase_mut(job) {
@@ -196,7 +197,7 @@ impl JobPhases {
         opening.is_cancelled
     }
 
-    /// Starts to serve a job that was opened, or taken over from the previous dispatcher.
+    /// Moves a job to [`JobPhase::Running`] after it was opened, or taken over from the previous dispatcher.
     pub(super) fn serve(&mut self, job: JobId) {
         self.jobs.entry(job).or_insert_with(|| TrackedJob::new(JobPhase::Running));
     }
@@ -225,17 +226,17 @@ impl JobPhases {
         }
     }
 
-    /// Returns true if the job was reducing.
+    /// Moves a job from [`JobPhase::Reducing`] back to [`JobPhase::Running`]. Returns false if it was not reducing.
     pub(super) fn end_reducing(&mut self, job: JobId) -> bool {
         let Some(phase @ JobPhase::Reducing) = self.phase_mut(job) else { return false };
         *phase = JobPhase::Running;
         true
     }
 
-    /// Holds a served job until `bytes` fit on the disk. Returns true if it was not held before.
+    /// Suspends an active job until `bytes` fit on the disk. Returns true if it was not suspended before.
     ///
-    /// An outcome that awaited records is dropped: the scheduler reaches it again after the job resumes. It
-    /// would not reach a cancellation again, so a cancelled job is not held.
+    /// The outcome in [`JobPhase::AwaitingRecords`] is dropped, because the scheduler reports it again after the job
+    /// resumes. The scheduler would not report a cancellation again, so a cancelled job is not suspended.
     pub(super) fn hold(&mut self, job: JobId, bytes: u64, error: ServiceError, now: Instant) -> bool {
         let Some(tracked) = self.served_mut(job) else { return false };
         if tracked.awaits_cancellation() {
@@ -253,7 +254,7 @@ impl JobPhases {
         }
     }
 
-    /// Marks a job's end as being written, and drops the facts of the served job.
+    /// Moves a job to [`JobPhase::Concluding`], and drops the state that was tracked while it was active.
     pub(super) fn conclude(&mut self, job: JobId, job_end: JobEnd) {
         let opening = self.jobs.get(&job).and_then(TrackedJob::opening);
         let is_cancelled = self.jobs.get(&job).is_some_and(TrackedJob::awaits_cancellation);
@@ -261,7 +262,8 @@ impl JobPhases {
         self.insert(job, JobPhase::Concluding(Box::new(conclusion)));
     }
 
-    /// Returns the conclusion if the job was concluding. An opening in progress becomes the job's phase.
+    /// Returns the job's pending end if the job was concluding. If it is also being opened, its phase becomes
+    /// [`JobPhase::Opening`].
     pub(super) fn end_concluding(&mut self, job: JobId) -> Option<PendingEnd> {
         if !self.is_concluding(job) {
             return None;
@@ -273,7 +275,7 @@ impl JobPhases {
         Some(*conclusion)
     }
 
-    /// Drops a served job whose entry has been removed.
+    /// Stops tracking an active job whose entry has been removed.
     pub(super) fn forget(&mut self, job: JobId) {
         if self.served_mut(job).is_some() {
             self.jobs.remove(&job);
@@ -293,10 +295,10 @@ impl JobPhases {
     }
 }
 
-/// Updates that keep the phase.
+/// Methods that update a job without changing its phase.
 impl JobPhases {
-    /// Defers a cancellation until the job's opening, records or conclusion end. Returns false if the job waits for
-    /// none of them.
+    /// Defers a cancellation while the job is opening, awaiting records or concluding. Returns false in any other
+    /// phase.
     pub(super) fn defer_cancellation(&mut self, job: JobId) -> bool {
         match self.phase_mut(job) {
             Some(JobPhase::Opening(opening)) => opening.is_cancelled = true,
@@ -329,7 +331,8 @@ impl JobPhases {
         }
     }
 
-    /// Restarts a held job's wait for disk space, and clears the wait of a resumed job.
+    /// Notes that a shard was recorded. This resets the disk wait timer of a suspended job, and clears that of a
+    /// resumed job.
     pub(super) fn shard_recorded(&mut self, job: JobId, now: Instant) {
         let Some(tracked) = self.served_mut(job) else { return };
         match (&tracked.phase, &mut tracked.disk_wait) {

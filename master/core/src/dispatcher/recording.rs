@@ -1,4 +1,4 @@
-//! Completions whose records are being written. A worker may drop its output only after the record is durable.
+//! Writes the records of completed shards to the store. A worker may drop its output only after the record is durable.
 
 use super::transfers::StoredOutput;
 use super::{Context, DispatcherMessage};
@@ -16,14 +16,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a completion may wait for others to share its commit. A commit costs a replicated master several times as
-/// much as the rest of its work for a shard, and a new leader repeats at most this much work.
+/// How long a shard's completion may wait to be committed in a batch with others. On a replicated master, a commit
+/// costs several times as much as all other work for a shard. A new leader repeats at most this much work.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 const BATCH_SHARDS_MAX: usize = 256;
 /// The maximum size of an output that is batched. Larger ones are recorded immediately.
 const BATCHED_BYTES_MAX: usize = 64 << 10;
 
-/// A result as its worker reported it, with its stored output.
+/// A shard's result as its worker reported it, with the stored output.
 pub(super) struct CompletedOutput {
     pub counts: ShardOutput,
     pub stored: StoredOutput,
@@ -31,7 +31,7 @@ pub(super) struct CompletedOutput {
     pub busy_us: u64,
 }
 
-/// A completion as its worker reported it.
+/// A completed shard as its worker reported it.
 pub(super) struct Completed {
     pub worker: WorkerId,
     pub lease: Lease,
@@ -39,7 +39,7 @@ pub(super) struct Completed {
     pub output: ShardOutput,
 }
 
-/// A completion whose record is being written.
+/// A completed shard whose record is being written.
 pub(crate) struct RecordedShard {
     number: u64,
     pub(super) lease: Lease,
@@ -50,16 +50,17 @@ pub(crate) struct RecordedShard {
     pub(super) hidden_rows: u64,
 }
 
-/// Proposes records, and keeps the messages that wait for them.
+/// Proposes the records of completed shards to the store, and queues the messages that must wait for those records.
 #[derive(Default)]
 pub(super) struct Recorder {
     /// The sequence number of the last proposed completion. The store decides completions in this order.
     proposed: u64,
     /// Pending acknowledgements, each with the sequence number of the completion that must be durable first.
     acknowledgements: VecDeque<(u64, WorkerId, Lease)>,
-    /// Completions that arrived while the store was busy. Each holds a credit of its worker, which bounds their number.
+    /// Completions that arrived while the store was busy. Their number is bounded, because each uses one of its
+    /// worker's credits.
     held_back: VecDeque<Completed>,
-    /// Completions that wait to share a commit, each with the span of its lease.
+    /// Completions that wait to be committed together, each with the trace span of its lease.
     batch: Vec<(Box<RecordedShard>, Option<TraceSpan>)>,
 }
 
@@ -152,8 +153,8 @@ impl Recorder {
     }
 }
 
-/// Returns whether a completion may be batched because no client waits for its record: the job's rows bypass the
-/// master, and its result comes at its end.
+/// Returns whether a completion may be batched because no client waits for its record. That holds if the job's rows
+/// bypass the master, and its result is available only when the job ends.
 fn may_wait(ctx: &Context, done: &Completion) -> bool {
     let bypasses_master = |entry: Arc<JobEntry>| {
         let job = &entry.admitted;

@@ -76,13 +76,13 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
         let Some(entry) = entry.upgrade() else { return };
         let died = |panic| Err(ServiceError::new(Code::BadPartial, format!("merge the partials: {panic}")));
         let end = tasks::spawn_blocking(move || work(&entry, permit)).await.unwrap_or_else(died);
-        // If the dispatcher has stopped, its successor finds the rows done.
+        // If the dispatcher has stopped, its successor sees that all rows are done and repeats this step.
         let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end));
     });
     true
 }
 
-/// Prepares the stage that follows a job's shards, on a blocking thread. The stage arrives as
+/// Prepares a job's final stage (merge or commit) on a blocking thread. The stage arrives as
 /// [`DispatcherMessage::StagePrepared`].
 pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
@@ -90,10 +90,10 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let range_groups = if !spec.merges_serially() {
         spec.sink.as_ref().and_then(|sink| sink.file_rows)
     } else if spec.reduces() {
-        // Ranges only bound the groups that are in memory at once.
+        // In a serial merge, key ranges only limit how many groups are in memory at once.
         None
     } else {
-        // The first rows of each run are folded into the rows kept so far, so one range suffices.
+        // The first rows of each run are merged into the rows kept so far, so one key range suffices.
         Some(u64::MAX)
     };
     let groups_max = if spec.reduces() { ctx.args.formula_limits.groups_max as u64 } else { u64::MAX };
@@ -119,7 +119,7 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
             Some(runs) => FinalStage::Merge(Box::new(runs.plan(range_groups))),
             None => FinalStage::Commit(file_list.into(), writers),
         });
-        // If the dispatcher has stopped, its successor finds the rows done.
+        // If the dispatcher has stopped, its successor sees that all rows are done and repeats this step.
         let _ = dispatcher.cast(DispatcherMessage::StagePrepared(job, stage));
     });
 }
@@ -156,7 +156,7 @@ fn result(
     })
 }
 
-/// Writes the rows of groups to the store in chunks as they are produced. A small result stays one document.
+/// Writes a grouped result to the store in chunks, as its rows are produced. A small result is kept as one document.
 fn write_in_chunks(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<JobResult, ReduceError> {
     let mut chunks = ResultChunkWriter::new(&entry.results);
     let estimates =
@@ -176,7 +176,7 @@ fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
     Ok(PassEnd::Again(Box::new(next), start.into()))
 }
 
-/// The memory limit for the rendered rows of groups.
+/// The memory limit for the formatted rows of a grouped result.
 #[derive(Clone, Copy)]
 struct ResultLimit {
     bytes_max: u64,

@@ -30,10 +30,10 @@ use std::sync::Arc;
 pub(crate) enum SelectionEnd {
     Rows {
         result: ResultHead,
-        /// The lowest failed row, if it is past the limit.
+        /// The lowest failed row, if it comes after the job's row limit and is therefore ignored.
         ignored_row: Option<u64>,
     },
-    /// This row has failed, and the rows before it do not reach the limit.
+    /// The row with this number has failed before the job reached its row limit.
     FailedRow(u64),
 }
 
@@ -52,7 +52,8 @@ impl SelectionEnd {
     }
 }
 
-/// Returns the row of a completed shard at which the scheduler may end the job. `failed_row` is its lowest failed row.
+/// Returns the row of a completed shard at which the scheduler may end the job early, if any. `failed_row` is the
+/// shard's lowest failed row.
 pub(super) fn stop_row(ctx: &Context, lease: &Lease, failed_row: Option<u64>) -> Option<u64> {
     let entry =
         ctx.job(lease.job).filter(|entry| Stage::from_id(lease.job).is_none() && entry.admitted.stops_at_limit());
@@ -62,8 +63,8 @@ pub(super) fn stop_row(ctx: &Context, lease: &Lease, failed_row: Option<u64>) ->
     if entry.admitted.plan.fail_fast { past_limit.or(failed_row) } else { past_limit }
 }
 
-/// Starts selecting the rows of a job that the scheduler has ended. The outcome arrives as
-/// [`DispatcherMessage::PassEnded`]. Returns false if the job needs no selection.
+/// Starts sorting and limiting the rows of a job that the scheduler has ended. The outcome arrives as
+/// [`DispatcherMessage::PassEnded`]. Returns false if the job needs neither.
 pub(super) fn begin(
     ctx: &Context,
     entry: &Arc<JobEntry>,
@@ -83,19 +84,20 @@ pub(super) fn begin(
         let permit = permits.take(Some(&namespace)).await;
         let Some(entry) = entry.upgrade() else { return };
         let end = permit.run(move || select(&entry, &selector, stop_row)).await.and_then(|end| end);
-        // If the dispatcher has stopped, its successor finds the rows done.
+        // If the dispatcher has stopped, its successor sees that all rows are done and repeats this step.
         let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end.map(PassEnd::Selected)));
     });
     true
 }
 
-/// Builds the job's result from the outputs up to the one that contains `stop_row`, or else from all outputs. Blocks.
+/// Builds the job's result from its shards' outputs, up to the output that contains `stop_row` if that is set. Blocks.
 fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Result<SelectionEnd, ServiceError> {
     let (mut chunks, mut document) = (ResultChunkWriter::new(&entry.results), Vec::<u8>::new());
     let disk = entry.results.disk();
     let written = match disk {
         Some(disk) => {
-            // An older master would keep the records of the shards beside those of the result's chunks.
+            // Fail while an older master is a member: it would keep the shards' records in addition to the result's
+            // chunks.
             disk.store.check_planning().map_err(store_error)?;
             write_rows(entry, selector, stop_row, Box::new(SortSpill::new(disk)), &mut chunks)
         }
@@ -109,7 +111,7 @@ fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Re
     if let (Some(row), None) = (stop_row, full_at) {
         return Ok(SelectionEnd::FailedRow(row));
     }
-    // The output of a shard that would fail the job ends before its failed row.
+    // If a failed row would fail the job, its shard's output ends before that row, so the limit was reached first.
     let is_past_limit = |row: &u64| full_at.is_some_and(|end| *row >= end || entry.admitted.plan.fail_fast);
     let ignored_row = entry.recorded().progress.errors.first().map(|error| error.row).filter(is_past_limit);
     let result = if disk.is_some() { chunks.into_chunks()? } else { ResultHead::Document(document.into()) };

@@ -1,5 +1,5 @@
 //! Opens queued jobs and builds their submissions to the scheduler. The store may queue any number of jobs, but only a
-//! bounded number is served at a time.
+//! bounded number is active at a time.
 
 use super::phase::JobPhases;
 use super::{Context, DispatcherMessage};
@@ -25,25 +25,26 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 const REOPEN_PAUSE_FOR_DISK: Duration = Duration::from_secs(2);
 /// Bytes of results that may wait in memory for the reader of an embedded job.
 const RESULT_WINDOW_BYTES: u64 = 32 * 1024 * 1024;
-/// The number of shards that always fit into the window, however large their rows: Parquet row groups can't be split.
+/// The number of shards that always fit into the result window, however large their rows are, because Parquet row
+/// groups can't be split.
 const RESULT_WINDOW_SHARDS: u64 = 6;
-/// A row is long if it has more than this many times the expected bytes. The window is then computed from its real
-/// size.
+/// A row counts as long if it exceeds its expected size by this factor. The result window is then computed from the
+/// measured row size.
 const LONG_ROWS_FACTOR: u64 = 4;
-/// The byte limit on those `RESULT_WINDOW_SHARDS` shards if rows are long.
+/// The maximum total bytes of the `RESULT_WINDOW_SHARDS` shards when rows are long.
 const LONG_ROWS_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
-/// The entry of an opened job, or `None` if the job waits for its totals first.
+/// The entry of an opened job, or `None` if the job must first wait for its column totals to be computed.
 pub(crate) type OpenOutcome = Result<Option<Arc<JobEntry>>, ServiceError>;
 
-/// Opens queued jobs when their turn comes.
+/// Opens jobs as they leave the queue.
 #[derive(Default)]
 pub(super) struct Serving {
-    /// When opening a job first failed for lack of disk space. The job returns to the queue between tries.
+    /// For each job, when opening it first failed for lack of disk space. The job returns to the queue between tries.
     disk_waits: BTreeMap<JobId, Instant>,
 }
 
-/// A job whose turn has come, with everything that opening it needs.
+/// A job that has left the queue, with everything that is needed to open it.
 pub(super) struct JobToOpen {
     job: JobId,
     /// The admitted job, if it is in memory.
@@ -79,7 +80,7 @@ impl JobToOpen {
 }
 
 /// Returns whether opening failed for a transient reason: other masters did not answer, or the disk has no space for
-/// the job's groups. Neither fails the job.
+/// the job's groups. Such an error does not fail the job.
 pub(super) fn may_open_later(error: &ServiceError) -> bool {
     matches!(error.known_code(), Some(Code::NoLeader | Code::Undecided | Code::TooFewCopies | Code::DiskFull))
 }
@@ -133,13 +134,13 @@ impl Serving {
     }
 }
 
-/// The stored state of a job that the previous dispatcher served.
+/// The stored state of a job that was active under the previous dispatcher.
 pub(super) enum Found {
     /// The job continues from its recorded progress.
     Unfinished(Box<Recorded>),
     /// The job has ended, or waits for a retry.
     Ended(Box<JobRecord>, Option<ResultHead>),
-    /// The job was forgotten.
+    /// The job was deleted from the store.
     Gone,
 }
 
@@ -173,7 +174,7 @@ pub(super) fn submission(
     plan.verification.permille = verified_permille;
     let deadline_ms = entry.admitted.spec.deadline_ms;
     plan.deadline_at = deadline_ms.map(|ms| now.saturating_add(ms.saturating_sub(entry.age_ms())));
-    // A job stops at its limit by reporting a failed row; see `selecting::stop_row`.
+    // A job stops at its row limit by reporting a row as failed; see `selecting::stop_row`.
     plan.fail_fast |= entry.admitted.stops_at_limit();
     plan.up_to_row = window(entry).unwrap_or(u64::MAX);
     let job = entry.id;
@@ -200,7 +201,7 @@ pub(super) fn submission(
     SchedulerEvent::JobRecovered { job, plan, done }
 }
 
-/// Returns true until the input is indexed again up to the recorded rows.
+/// Returns whether the index of the job's input, which is being rebuilt, does not cover the recorded rows yet.
 pub(super) fn needs_reindex(entry: &JobEntry) -> bool {
     let recorded = entry.recorded().progress.ranges.last().map_or(0, |&(_, end_row)| end_row);
     entry.index.as_ref().is_some_and(|index| index.rows_known() < recorded)
@@ -228,8 +229,8 @@ pub(super) fn window(entry: &JobEntry) -> Option<u64> {
     Some(entry.results.window_start().saturating_add(rows.max(1)))
 }
 
-/// Returns the window in rows that keeps executors busy with the longest shards, capped by the memory that rows of the
-/// measured size need.
+/// Returns the size of the result window, in rows, that keeps executors busy when shards have their maximum length. It
+/// is capped by the memory that rows of the measured size need.
 fn long_shards_rows(entry: &JobEntry) -> u64 {
     let row_bytes = entry.results.row_bytes().max(entry.admitted.row_bytes / NARROWED_ROWS_FACTOR).max(1);
     entry.admitted.plan.shard_rows_max.saturating_mul(RESULT_WINDOW_SHARDS).min(LONG_ROWS_BYTES_MAX / row_bytes)
@@ -240,8 +241,8 @@ fn long_row_bytes(entry: &JobEntry) -> Option<u64> {
     (found / LONG_ROWS_FACTOR > entry.admitted.row_bytes).then_some(found)
 }
 
-/// Reads a job's table in the background, if it has one, and reports the rows as they are found. With `by_workers`,
-/// large shared text is left to an index stage.
+/// Indexes a job's table in the background, if it has one, and reports the row count as it grows. With `by_workers`, a
+/// large shared text table is indexed by workers instead.
 pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool) {
     let (Some(index), dispatcher) = (entry.index.clone(), ctx.myself.clone()) else { return };
     let (entry, memory) = (Arc::clone(entry), Arc::clone(ctx.args.opener.ledger.memory()));

@@ -10,13 +10,13 @@ use quipu_spec::trace::TraceParent;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-/// The number of a job's first attempts that are all traced.
+/// The number of attempts at the start of a job that are traced without sampling.
 const ATTEMPTS_TRACED_FIRST: u64 = 64;
-/// The sampling interval for later attempts. A job may have millions, and a trace with thousands of spans is
-/// unreadable.
+/// After the first attempts, one attempt in this many is traced. A job may have millions of attempts, and a trace with
+/// thousands of spans is unreadable.
 const ATTEMPTS_TRACED_EVERY: u64 = 64;
 
-/// The spans of served jobs. The spans of their leases are in the table of attempts.
+/// The trace spans of active jobs. The spans of their leases are in the attempt table.
 #[derive(Default)]
 pub(super) struct JobSpans {
     jobs: BTreeMap<JobId, JobSpan>,
@@ -37,7 +37,7 @@ pub(crate) fn commit(commands: usize, parent: Option<TraceParent>) -> TraceSpan 
 }
 
 impl JobSpans {
-    /// Begins the span of a served job, backdated to when the job was accepted.
+    /// Begins the span of an active job, backdated to when the job was accepted.
     pub(super) fn begin(&mut self, entry: &JobEntry) {
         if !is_on() {
             return;

@@ -29,7 +29,8 @@ use tokio::time::timeout;
 
 /// The maximum size in bytes of a shard's output that a master pulls.
 pub(super) const SHARD_OUTPUT_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// The timeout for each chunk of an output. It matters because other outputs wait for the memory reserved for this one.
+/// The timeout for each chunk of an output. A stalled transfer would block other outputs that wait for its reserved
+/// memory.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum interval between renewals of a lease whose output waits for memory.
 const RENEWAL_PERIOD_MIN: Duration = Duration::from_millis(10);
@@ -48,7 +49,7 @@ pub trait WorkerConnection: Send + Sync + 'static {
 /// Reads a chunk of a shard's input, given its offset and maximum length. May block.
 pub(super) type ReadInput = Arc<dyn Fn(u64, usize) -> io::Result<Vec<u8>> + Send + Sync>;
 
-/// One end of a transfer.
+/// The worker's side of a transfer: its id, connection and lease.
 #[derive(Clone)]
 pub(super) struct TransferPeer {
     pub worker: WorkerId,
@@ -61,7 +62,7 @@ pub(super) enum OutputDestination {
     Partial,
     /// The output goes into the shard's record, unchanged.
     Record,
-    /// The output is discarded: it has a failed row that fails the job, so no result includes it.
+    /// The output is discarded, because it contains a failed row that fails the whole job.
     Nowhere,
     /// The output goes into the job's result rows, using the reserved disk space.
     Rows(Arc<ResultLog>, StorageReservation),
@@ -90,7 +91,7 @@ impl OutputDestination {
 pub(super) struct StoredOutput {
     pub rows: Option<StoredRows>,
     pub record: OutputRecord,
-    /// The number of rows in an output that the master will sort or limit.
+    /// The number of rows in the output if the master will sort or limit them, and 0 otherwise.
     pub hidden_rows: u64,
 }
 
@@ -131,7 +132,7 @@ pub(super) enum TransferError {
     NotStored(ServiceError),
 }
 
-/// A request to pull a shard's output from its worker.
+/// A request to fetch a shard's output from its worker.
 pub(super) struct PullRequest {
     pub from: TransferPeer,
     /// The namespace of the output's job.
@@ -141,7 +142,7 @@ pub(super) struct PullRequest {
     pub destination: OutputDestination,
     /// The interval at which the lease is renewed while the pull waits for memory, and while bytes arrive.
     pub renew_every: Duration,
-    /// The ledger that the output is charged to until it is stored.
+    /// The memory ledger that the output is charged to until it is stored.
     pub memory: Arc<MemoryLedger>,
 }
 
@@ -184,8 +185,8 @@ impl Transfers {
         self.inner.lock().lookups.insert(to.lease, Input { to, read, reading: Arc::default() });
     }
 
-    /// Withdraws the input of an attempt that has ended. A pull of its output continues, because the output may still
-    /// count.
+    /// Stops offering the input of an attempt that has ended. A transfer of its output continues, because the output
+    /// may still be accepted.
     pub(super) fn end_input(&self, lease: &Lease) {
         let mut inner = self.inner.lock();
         inner.inputs.remove(lease);
@@ -253,7 +254,7 @@ impl Transfers {
         true
     }
 
-    /// Passes a chunk of output to its pull, or drops it if no pull waits for it.
+    /// Passes a chunk of output to the transfer that requested it, or drops the chunk if there is no such transfer.
     pub(super) fn output_delivered(&self, worker: WorkerId, lease: Lease, offset: u64, bytes: Bytes) {
         let mut inner = self.inner.lock();
         if let Some(pull) = inner.pulls.get_mut(&lease)
@@ -294,7 +295,7 @@ impl Transfers {
             inner.pulls.insert(from.lease, Pull { worker: from.worker, number, chunks: Some(sender) });
             number
         };
-        // Ending the transfers drops the sender, and this task ends with it.
+        // Hold only a weak reference: dropping `Transfers` then drops the chunk sender, which ends this task.
         let transfers = Arc::downgrade(self);
         tasks::spawn(async move {
             let lease = from.lease;

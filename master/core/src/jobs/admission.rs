@@ -32,12 +32,12 @@ use std::sync::Arc;
 pub(super) const NAME_BYTES_MAX: usize = 128;
 /// The maximum length in bytes of a label's name, and of its value.
 const LABEL_BYTES_MAX: usize = 128;
-/// The maximum total bytes of a job's fixed variables and allowed variable names. Synchronous evaluation has a similar
-/// limit.
+/// The maximum total bytes of a job's variable bindings and allowed variable names. Synchronous evaluation has a
+/// similar limit.
 const BINDING_BYTES_MAX: usize = 1 << 20;
 /// The inline size of a value in bytes, excluding its heap data.
 const SCALAR_BYTES: usize = size_of::<Scalar>();
-/// The highest priority. Its negation is the lowest.
+/// The highest job priority. The lowest is `-PRIORITY_MAX`.
 pub const PRIORITY_MAX: i8 = 100;
 /// The maximum number of retries of a job.
 const RETRIES_MAX: u32 = 100;
@@ -49,10 +49,10 @@ pub struct Admission {
     pub limits: LimitsConfig,
     /// The quotas of namespaces that are named in the configuration.
     pub namespaces: BTreeMap<Namespace, NamespaceQuota>,
-    /// The tokens; those scoped to a namespace also declare it.
+    /// The access tokens. A token that is scoped to a namespace also declares that namespace.
     pub tokens: Arc<TokenTable>,
-    /// The directories in which a `map` may read a file by path, unless its namespace has its own. On a cluster only
-    /// the operator may allow this, since nodes can read files that the tenant cannot.
+    /// The directories in which a `map` may read a file by path, unless its namespace configures its own directories.
+    /// On a cluster only the operator may allow this, since nodes can read files that the tenant cannot.
     pub dirs: SharedDirs,
     /// Where workers may write datasets, unless the namespace has directories of its own.
     pub output_dirs: SharedDirs,
@@ -67,7 +67,7 @@ pub struct Admission {
 
 pub struct AdmittedJob {
     pub spec: Arc<JobSpec>,
-    /// The spec for workers: without the formulas of an `eval`, which come with each shard.
+    /// The spec that is sent to workers. It omits the formulas of an `eval`, which are sent with each shard.
     pub lean_spec: Arc<JobSpec>,
     pub plan: JobPlan,
     /// Empty reducers, if the job has reductions that the master merges.
@@ -76,7 +76,7 @@ pub struct AdmittedJob {
     pub shape: Arc<ResultShape>,
     /// Set if the master sorts or limits the job's rows.
     pub selector: Option<Arc<RowSelector>>,
-    /// The first bytes of the results.
+    /// The header bytes that precede the result rows.
     pub header: Vec<u8>,
     /// The expected bytes of output per row.
     pub row_bytes: u64,
@@ -99,7 +99,7 @@ impl AdmittedJob {
         self.workers_merge() || self.spec.worker_commits()
     }
 
-    /// Returns whether the job ends as soon as its first rows reach its limit.
+    /// Returns whether the job ends early once it has produced enough rows for its limit.
     pub(crate) fn stops_at_limit(&self) -> bool {
         self.selector.is_some() && self.spec.sort.is_empty()
     }
@@ -134,8 +134,8 @@ impl Admission {
         self.admit(spec)
     }
 
-    /// Applies the rules that only new jobs must meet: the functions, webhook hosts and queue limits that are allowed
-    /// now. Adds the definitions of the cluster's functions that the job calls.
+    /// Applies the rules that only new jobs must meet: the current restrictions on functions, webhook hosts and queue
+    /// options. Also adds the definitions of the cluster's functions that the job calls.
     pub(super) fn complete_new(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
         self.check_queue_options(&spec.queue)?;
         if let Some(url) = &spec.queue.notify {
@@ -186,7 +186,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Checks a job whose tables are not resolved yet, as far as that is possible without them.
+    /// Runs the checks that are possible before a job's tables are resolved.
     pub(super) fn check_unresolved(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         self.check_settings(spec)?;
         check_sources(spec, &self.table_access(&spec.queue.namespace))
@@ -258,8 +258,8 @@ impl Admission {
         })
     }
 
-    /// Compiles the shards of a job that sorts or limits rows, as workers do, and checks that their output has its
-    /// keys.
+    /// Compiles the shard program of a job that sorts or limits rows, as workers do, and checks that its output has the
+    /// sort columns.
     fn compile_sorted(&self, spec: &JobSpec) -> Result<JobProgram, ServiceError> {
         let program = JobProgram::compile(&spec.shard_spec(), &self.limits.formula, TierChoice::Auto)?;
         let fields = program.output_types().into_iter().flat_map(|types| types.fields());
@@ -274,7 +274,7 @@ impl Admission {
         Ok(program)
     }
 
-    /// Refuses a table of too many files.
+    /// Refuses a table that consists of too many files.
     pub(crate) fn check_files(&self, input: &TableInput) -> Result<(), ServiceError> {
         match (input, self.limits.table_files_max) {
             (TableInput::Dataset(Dataset { parts, .. }), max) if parts.len() > max => {
@@ -320,7 +320,7 @@ impl Admission {
     }
 }
 
-/// Limits a job's fixed variables, which the master and every worker keep in memory while the job runs.
+/// Limits a job's variable bindings, which the master and every worker keep in memory while the job runs.
 fn check_variables(spec: &JobSpec) -> Result<(), ServiceError> {
     let named = spec.symbols.vars_only.iter().flatten().map(|(name, _)| SCALAR_BYTES + name.len());
     let bytes = spec.bindings.iter().map(|(name, value)| name.len() + memory_bytes(value)).chain(named).sum::<usize>();

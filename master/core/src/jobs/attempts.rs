@@ -1,7 +1,7 @@
 //! The table of attempts: each granted lease, by job, until its result is recorded or discarded.
 //!
 //! Only the dispatcher writes the table. Clients read it directly, so it has its own lock. It is kept in memory: a
-//! restarted master grants new leases. The figures of a job's stages are kept with its attempts, for the same time.
+//! restarted master grants new leases. The statistics of a job's stages are kept with its attempts, and for as long.
 
 use super::history::History;
 use parking_lot::Mutex;
@@ -43,9 +43,9 @@ pub(crate) enum AttemptPhase {
     Offered { since: Instant },
     /// The worker has accepted the lease, and is running or has queued the shard.
     Running,
-    /// The worker has a result, whose bytes are held back, pulled or being written.
+    /// The worker has a result, which is waiting for the store, being fetched or being written.
     Delivering,
-    /// The result counts, and its record is being written.
+    /// The result was accepted, and its record is being written.
     Recording {
         /// The Unix time at which the result arrived.
         ended_at_ms: u64,
@@ -82,9 +82,9 @@ pub(crate) struct NewAttempt {
 /// How a completion relates to the known state of its attempt; see [`AttemptTable::delivering`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Announced {
-    /// The first announcement: the attempt enters [`AttemptPhase::Delivering`].
+    /// The worker reports this completion for the first time: the attempt enters [`AttemptPhase::Delivering`].
     First,
-    /// A repeated announcement: the output is already arriving.
+    /// The worker has reported this completion before, and the output is already arriving.
     Again,
     /// The attempt has ended, or was never known.
     Late,
@@ -120,19 +120,20 @@ struct JobAttempts {
     live: CountedTable<Lease, Attempt>,
     /// The sum of the rows that the live attempts have done.
     rows_running: u64,
-    /// Completions whose records are being written, including those of attempts that had ended before.
+    /// The number of completions whose records are being written, including late completions of ended attempts.
     recording: usize,
     history: History,
     figures: JobFigures,
-    /// The number of attempts of the job's ended stages, and the latest of those attempts. An active stage has an entry
-    /// under its own id.
+    /// The total number of attempts in the job's ended stages; `stage_history` keeps the latest of them. An active
+    /// stage has its own entry in the table.
     stage_total: u64,
     stage_history: VecDeque<AttemptView>,
-    /// The served job that computes this job's totals.
+    /// The active helper job that computes this job's column totals.
     totals_job: Option<JobId>,
 }
 
-/// Returns the range of all leases of a shard. A shard keeps its number and its rows over all attempts of an epoch.
+/// Returns the key range that covers all leases of a shard. A shard keeps its number and its rows over all attempts of
+/// an epoch.
 fn shard_leases(lease: &Lease) -> RangeInclusive<Lease> {
     Lease { attempt: AttemptId(0), ..*lease }..=Lease { attempt: AttemptId(u64::MAX), ..*lease }
 }
@@ -191,8 +192,8 @@ impl JobAttempts {
         leases.len()
     }
 
-    /// Ends attempts whose records are being written, when their outcome will never be reported. Returns the number of
-    /// records.
+    /// Ends the attempts whose records are being written, for use when the store's response will never arrive. Returns
+    /// the number of pending records.
     fn end_recordings(&mut self) -> usize {
         let phases = self.live.iter().map(|(lease, attempt)| (*lease, attempt.phase));
         let recording: Vec<(Lease, u64)> = phases
@@ -211,14 +212,14 @@ impl JobAttempts {
 #[derive(Default)]
 struct AttemptsByJob {
     jobs: BTreeMap<JobId, JobAttempts>,
-    /// Jobs that are not served any more, oldest end first.
+    /// The jobs that are no longer active, in the order in which they ended.
     ended: VecDeque<JobId>,
     /// Sum of [`JobAttempts::recording`].
     recording: usize,
 }
 
 impl AttemptsByJob {
-    /// Returns the number of attempts of a job's stages, and those that are kept.
+    /// Returns the total number of attempts in a job's stages, and the attempts that are still retained.
     fn for_stages(&self, id: JobId) -> (u64, Vec<AttemptView>) {
         let Some(job) = self.jobs.get(&id) else { return (0, Vec::new()) };
         let (mut total, mut views) = job.totals_job.map(|totals| self.for_totals(totals)).unwrap_or_default();
@@ -231,7 +232,8 @@ impl AttemptsByJob {
         (total, views)
     }
 
-    /// Returns all attempts of a job that computes totals, labelled as its owner's totals stage.
+    /// Returns all attempts of a helper job that computes totals, labelled as the totals stage of the job that needs
+    /// them.
     fn for_totals(&self, id: JobId) -> (u64, Vec<AttemptView>) {
         let (mut total, mut views) = self.for_stages(id);
         if let Some(job) = self.jobs.get(&id) {
@@ -242,7 +244,7 @@ impl AttemptsByJob {
         (total, views)
     }
 
-    /// Adds a job to the ended ones, and forgets the oldest beyond [`JOBS_KEPT_MAX`].
+    /// Adds a job to the list of ended jobs, and drops the oldest if there are more than [`JOBS_KEPT_MAX`].
     fn retire(&mut self, job: JobId) {
         self.ended.retain(|ended| *ended != job);
         self.ended.push_back(job);
@@ -254,7 +256,7 @@ impl AttemptsByJob {
     }
 }
 
-/// The attempts of the served jobs, and of the last [`JOBS_KEPT_MAX`] ended ones.
+/// The attempts of the active jobs, and of the last [`JOBS_KEPT_MAX`] ended jobs.
 #[derive(Default)]
 pub(crate) struct AttemptTable {
     inner: Mutex<AttemptsByJob>,
@@ -429,13 +431,13 @@ impl AttemptTable {
         self.inner.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
     }
 
-    /// Returns the rows done so far by a job's attempts that are not recorded yet.
+    /// Returns how many rows a job's running, not yet recorded attempts have processed.
     pub(crate) fn rows_running(&self, job: JobId) -> u64 {
         let inner = self.inner.lock();
         inner.jobs.get(&job).map_or(0, |job| job.rows_running)
     }
 
-    /// Closes the attempts of a job that is no longer served. `done` has its completed row ranges.
+    /// Ends the attempts of a job that is no longer active. `done` lists the job's completed row ranges.
     pub(crate) fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
         let mut inner = self.inner.lock();
         let attempts = inner.jobs.entry(job).or_default();
@@ -448,7 +450,8 @@ impl AttemptTable {
         inner.retire(job);
     }
 
-    /// Closes a job that has ended without being served. It has figures only if it has waited for its totals.
+    /// Closes the entry of a job that ended without becoming active. Such a job has statistics only if it waited for
+    /// its totals.
     pub(crate) fn close_unserved(&self, job: JobId, now_ms: u64) {
         let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.get_mut(&job) {
@@ -457,7 +460,7 @@ impl AttemptTable {
         }
     }
 
-    /// Ends the attempts of the stage with this id, and moves them to its job.
+    /// Ends the attempts of the stage `id`, and moves them to the history of the stage's job.
     pub(crate) fn close_stage(&self, id: JobId, now_ms: u64) {
         let mut inner = self.inner.lock();
         let Some(mut stage) = inner.jobs.remove(&id) else { return };
@@ -467,7 +470,8 @@ impl AttemptTable {
         }
     }
 
-    /// Copies the attempts of a job that has computed totals to its owner, because the job is about to be forgotten.
+    /// Copies the attempts of the helper `job`, which has computed totals and is about to be deleted, to the job
+    /// `owner`.
     pub(crate) fn close_totals(&self, job: JobId, owner: JobId) {
         let mut inner = self.inner.lock();
         let (total, views) = inner.for_totals(job);
@@ -477,7 +481,7 @@ impl AttemptTable {
         }
     }
 
-    /// Begins the figures of a job that is scheduled, and those of the job whose totals it computes.
+    /// Initialises the stage statistics of a scheduled job, and of the job `totals_for` whose totals it computes.
     pub(crate) fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
         let mut inner = self.inner.lock();
         plan(&mut inner.jobs.entry(job).or_default().figures);
@@ -488,7 +492,7 @@ impl AttemptTable {
         }
     }
 
-    /// Reads or changes the figures of a job, if they are kept.
+    /// Reads or changes a job's stage statistics, if the table still has them.
     pub(crate) fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
         self.inner.lock().jobs.get_mut(&job).map(|job| access(&mut job.figures))
     }
@@ -528,8 +532,8 @@ impl AttemptTable {
         found
     }
 
-    /// Counts a job's shards in the cells of `map`. `done` is given for a served job, and taken from the history for an
-    /// ended one. Returns false if neither is available.
+    /// Counts a job's shards in the cells of `map`. The completed row ranges come from `done` for an active job, and
+    /// from the history for an ended job. Returns false if neither is available.
     pub(crate) fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
         let inner = self.inner.lock();
         let job = inner.jobs.get(&job);

@@ -1,6 +1,6 @@
 //! The job table. It outlives the dispatcher, which recovers its jobs from here after a restart, and clients read it
-//! directly. Only a served job has an entry. For other jobs, the index has the few facts that are always needed and the
-//! store has the rest.
+//! directly. Only an active job has an entry. For other jobs, the index has the few fields that are always needed and
+//! the store has the rest.
 
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::attempts::AttemptTable;
@@ -30,7 +30,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
-/// The divisor of a namespace's memory budget that spillable groups leave free, for data that cannot be spilled.
+/// Groups that can be spilled leave `1 / SPARED_PART` of a namespace's memory budget free, for data that cannot be
+/// spilled.
 const SPARED_PART: u64 = 8;
 
 pub struct JobEntry {
@@ -46,7 +47,7 @@ pub struct JobEntry {
     pub(crate) results: Arc<ResultLog>,
     /// The byte offsets of the table's records, for a `map`.
     pub(crate) index: Option<Arc<RowIndex>>,
-    /// Whether the job is held until there is disk space for its results.
+    /// Whether the job is suspended until there is disk space for its results.
     pub(crate) is_held: AtomicBool,
     /// Set if the job verifies another job by executing its shards again.
     pub(crate) recheck: Option<Recheck>,
@@ -54,7 +55,7 @@ pub struct JobEntry {
     /// The job whose totals this job computes.
     pub(crate) totals_for: Option<JobId>,
     recorded: Mutex<Recorded>,
-    /// The charge for the job's data in memory.
+    /// The memory budget reserved for the job's in-memory data.
     memory: Mutex<Option<Charge>>,
     view: watch::Sender<JobView>,
 }
@@ -78,7 +79,7 @@ quipu_spec::impl_send_sync!(JobEntry {
 });
 
 impl JobEntry {
-    /// Creates the entry of a job that is about to be served, with its recorded progress.
+    /// Creates the entry of a job that is becoming active, with its recorded progress.
     pub(crate) fn new(
         id: JobId,
         record: &JobRecord,
@@ -109,8 +110,8 @@ impl JobEntry {
         }
     }
 
-    /// Returns the counts of shards that were verified while the job was served: its own, or those of the job that it
-    /// rechecks.
+    /// Returns how many shards were verified while the job was active. For a verification job, these are the shards of
+    /// the job that it checks.
     pub(crate) fn verified(&self) -> Option<VerifiedCounts> {
         if let Some(recheck) = &self.recheck {
             return Some(recheck.verified());
@@ -152,7 +153,7 @@ impl JobEntry {
         })
     }
 
-    /// Publishes the recorded failed rows.
+    /// Copies the count and the errors of the recorded failed rows to the job's view.
     pub(crate) fn show_failed_rows(&self) {
         let (failed, errors) = {
             let recorded = self.recorded();
@@ -194,8 +195,8 @@ impl JobEntry {
         })
     }
 
-    /// Charges the memory of a served job: its merged partials and the index of its table. Spills or compacts groups if
-    /// they do not fit. Fails with [`Code::JobMemory`] if they still do not fit.
+    /// Charges an active job's merged partials and table index to the memory budget. Spills or compacts groups if they
+    /// do not fit. Fails with [`Code::JobMemory`] if they still do not fit.
     pub(crate) fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         self.charge_without_compacting(ledger).or_else(|_| {
             self.recorded().shrink(self.spill_space()).map_err(job_error)?;
@@ -242,10 +243,10 @@ impl JobEntry {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunningCounts {
-    /// Shards that were cut and wait for another attempt.
+    /// The number of shards that wait for another attempt.
     pub shards_queued: u64,
     pub shards_leased: u64,
-    /// The number of jobs that are held until there is disk space for their results.
+    /// The number of jobs that are suspended until there is disk space for their results.
     pub jobs_held: u64,
 }
 
@@ -261,7 +262,7 @@ impl Drop for ArrivingJobs {
     }
 }
 
-/// The jobs in memory: an entry for each that is served, and an index of all.
+/// The jobs in memory: an entry for each active job, and an index of all jobs.
 pub struct JobTable {
     inner: Mutex<JobMaps>,
     /// Whether entries are kept after their job's end, because an in-memory store has no other copy.
@@ -278,10 +279,10 @@ quipu_spec::impl_send_sync!(JobTable { inner, keeps_entries, schedules_changed, 
 struct JobMaps {
     entries: BTreeMap<JobId, Arc<JobEntry>>,
     index: Index,
-    /// Notified when a job without an entry changes.
+    /// For each watched job without an entry, a notifier that fires when the job changes.
     notifiers: BTreeMap<JobId, Arc<Notify>>,
-    /// Newly admitted jobs, so that a job that is served immediately need not be read from the store. An in-memory
-    /// store does not have their specs at all.
+    /// Newly admitted jobs, cached so that a job that starts immediately need not be read from the store. An in-memory
+    /// store does not keep their specs at all.
     admitted: BTreeMap<JobId, Box<AdmittedJob>>,
 }
 
@@ -325,7 +326,7 @@ impl JobTable {
         self.schedules_changed.swap(false, Ordering::Acquire)
     }
 
-    /// Returns the figures of the schedules as the dispatcher last read them, ordered by id.
+    /// Returns the statistics of the schedules as the dispatcher last read them, ordered by id.
     pub(crate) fn schedule_figures(&self) -> Arc<[ScheduleFigures]> {
         Arc::clone(&self.schedule_figures.lock())
     }
@@ -366,8 +367,8 @@ impl JobTable {
         }
     }
 
-    /// Activates and returns the next job to serve. An in-memory store shows a job before its spec is kept here, so
-    /// such a job stays queued until its submission is reported.
+    /// Activates and returns the next queued job. With an in-memory store, a job appears in the index before its spec
+    /// is added to this table, and stays queued until then.
     pub(crate) fn activate_next(&self, active_max: usize) -> Option<JobId> {
         let mut inner = self.inner.lock();
         let job = inner.index.activate_next(active_max)?;
@@ -397,7 +398,7 @@ impl JobTable {
         inner.notify(job);
     }
 
-    /// Stops serving a job that has ended, or returns to the queue.
+    /// Deactivates a job that has ended or is returning to the queue.
     pub(crate) fn stop_serving(&self, job: JobId, ended: bool) {
         if let Some(entry) = self.get(job) {
             let done = entry.recorded().progress.ranges.clone();
@@ -414,12 +415,13 @@ impl JobTable {
         inner.notify(job);
     }
 
-    /// Returns the served jobs that have not ended.
+    /// Returns the entries of the active jobs that have not ended.
     pub(crate) fn active(&self) -> Vec<Arc<JobEntry>> {
         self.inner.lock().entries.values().filter(|entry| !entry.view.borrow().state.is_final()).cloned().collect()
     }
 
-    /// Counts jobs by namespace and state. Running is not a durable state, so the index has such jobs as queued.
+    /// Counts jobs by namespace and state. The index lists running jobs as queued, because `Running` is not a stored
+    /// state.
     pub(crate) fn counts(&self) -> Vec<(Namespace, JobCounts)> {
         let inner = self.inner.lock();
         let mut running: BTreeMap<Namespace, u64> = BTreeMap::new();
@@ -439,7 +441,8 @@ impl JobTable {
         counts.collect()
     }
 
-    /// Counts the shards and holds of served jobs. Concurrent attempts of a shard count once.
+    /// Counts the shards of active jobs, and the jobs that wait for disk space. Concurrent attempts of a shard count
+    /// once.
     pub(crate) fn running(&self) -> RunningCounts {
         let mut running = RunningCounts::default();
         for entry in self.inner.lock().entries.values() {

@@ -64,7 +64,8 @@ impl LookupFiles {
         Ok(files)
     }
 
-    /// Returns the path of a shared table that does not have the digest that the job names. Blocks on the disk.
+    /// Returns the path of a shared lookup table whose digest differs from the digest in the job's spec. Blocks on the
+    /// disk.
     pub(super) fn changed<'a>(opener: &JobOpener, spec: &'a JobSpec) -> Result<Option<&'a str>, ServiceError> {
         for table in spec.lookups.values().map(|lookup| &lookup.table) {
             let Some(path) = &table.path else { continue };

@@ -1,4 +1,4 @@
-//! Opens a job: builds the entry that serves it from its stored state.
+//! Opens a job: builds its in-memory entry from its stored state.
 
 use crate::errors::{no_uploads, store_error, unknown_job, unknown_upload};
 use crate::jobs::admission::{Admission, AdmittedJob};
@@ -33,7 +33,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The storage of results until they are read.
+/// Where results are kept until they are read.
 #[derive(Clone, Debug)]
 pub enum ResultStorage {
     /// Results stay in memory for one reader. Used by an embedded master, whose client is in the same process.
@@ -55,7 +55,7 @@ pub struct JobOpener {
     pub uploads: Option<Arc<Uploads>>,
     pub results: ResultStorage,
     pub ledger: Arc<ByteLedger>,
-    /// The signer of verification statements; `None` on an embedded master, which makes none.
+    /// The function that signs verification statements; `None` on an embedded master, which issues no statements.
     pub sign: Option<SignBytes>,
 }
 
@@ -140,7 +140,7 @@ impl JobOpener {
         Ok(missing)
     }
 
-    /// Marks the shards whose outputs no master has to run again. Blocks.
+    /// Marks shards to be run again if no master has their outputs any more. Blocks.
     pub(crate) fn run_lost_again(&self, job: JobId, epoch: Epoch) -> Result<(), ServiceError> {
         if self.store.progress(job).map_err(store_error)?.shards == 0 {
             return Ok(());
@@ -153,13 +153,13 @@ impl JobOpener {
         self.store.decide_blocking(vec![Command::RunAgain { job, epoch, shards }]).map(drop).map_err(store_error)
     }
 
-    /// Opens a recheck: the ranges to execute again, and the comparisons recorded so far.
+    /// Opens a verification job: loads the row ranges to execute again, and the comparisons recorded so far.
     fn recheck(&self, job: JobId, asked: RecheckRecord, index: Option<&RowIndex>) -> Result<Recheck, ServiceError> {
         let recheck = Recheck::open(self, asked)?;
         if recheck.compares_shards()
             && let Some(index) = index
         {
-            // The shards are already cut, so the offsets of their rows are needed immediately.
+            // The shard boundaries are already fixed, so the byte offsets of their rows are needed immediately.
             index.build(|_| {})?;
         }
         let read = self.store.shards(job, &mut |first_row, shard| {
@@ -170,7 +170,7 @@ impl JobOpener {
         Ok(recheck)
     }
 
-    /// Returns the spec of a job, as far as it is planned.
+    /// Returns a job's spec with all planning steps so far applied.
     pub(crate) fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
         match self.store.planned_spec(job).map_err(store_error)? {
             Some(json) => parse_spec(job, &json),
@@ -185,7 +185,8 @@ impl JobOpener {
     pub(crate) fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
         loop {
             let recorded = self.read_recorded(job, admitted)?;
-            // A checkpoint that was begun before the job was postponed may have ended meanwhile.
+            // Read again if the progress has changed: a checkpoint from before the job was postponed may have finished
+            // meanwhile.
             if recorded.progress.runs.is_none() || recorded.progress == self.store.progress(job).map_err(store_error)? {
                 return Ok(recorded);
             }
@@ -206,7 +207,7 @@ impl JobOpener {
             let disk = self.disk_results(job, &admitted.spec.queue.namespace);
             let space = disk.as_ref().map(|disk| disk as _);
             let mut merged = progress.partial.iter().try_for_each(|bytes| recorded.append(bytes));
-            // The partial that the store has merged does not count, because no checkpoint frees it.
+            // Exclude the store's own merged partial from `run_bytes`, because no checkpoint frees it.
             recorded.run_bytes = 0;
             let read = self.store.shards(job, &mut |first_row, shard| {
                 if merged.is_ok()
@@ -279,7 +280,7 @@ impl JobOpener {
             }
         };
         count(self.store.run_lengths());
-        // The partials of ended jobs are deleted, even if the job ended while another master led.
+        // Release the charges of ended jobs: their partials are deleted, even if a job ended under another leader.
         let has_ended = |job: &JobId| jobs.index(|index| index.state(*job)).is_some_and(JobState::is_final);
         self.ledger.documents().into_iter().filter(has_ended).for_each(|job| self.ledger.document_removed(job));
         count(self.store.result_lengths(RECORD_BYTES_MAX));
@@ -300,8 +301,8 @@ impl JobOpener {
         }
     }
 
-    /// Returns the upload of a job that may read it while it is still arriving. A job with retries may not, because an
-    /// aborted upload would fail it permanently.
+    /// Returns a job's upload if the job may read it while it is still arriving. A job with retries must wait for the
+    /// whole upload, because an aborted upload would fail it permanently.
     pub(super) fn early_input<'a>(&'a self, spec: &'a JobSpec) -> Option<(&'a Uploads, &'a str)> {
         let JobKind::Map { input: TableInput::Uploaded { digest }, schema, .. } = &spec.kind else { return None };
         (!schema.format.is_columnar() && spec.queue.retries == 0).then_some((self.uploads.as_deref()?, digest))

@@ -1,14 +1,14 @@
-//! Plans a job when its turn comes: resolves its shared inputs, and schedules the passes that compute its totals.
+//! Plans a job when it leaves the queue: resolves its shared inputs, and schedules the passes that compute its totals.
 //!
 //! ```text
 //!  queued --resolve--> a total is unbound? --yes--> waiting for the job of that pass --its end--> queued --bind--+
 //!                            | no     ^------------------------------------------------------------------------+
 //!                            v
-//!                          served
+//!                          active
 //! ```
-//! Each step is recorded with the spec so far, so a new leader continues with the same files. The spec as it was
-//! submitted stays, and a retry starts from that. A pass is a job of its own, because it may have any stage and take
-//! several passes.
+//! Each step is recorded with the spec so far, so a new leader continues with the same files. The submitted spec is
+//! kept too, and a retry starts from it. A pass is a job of its own, because it may have any stage and take several
+//! passes.
 
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::admission::{Admission, AdmittedJob};
@@ -37,7 +37,7 @@ pub(crate) struct CheckedJob {
     pub spec: Arc<JobSpec>,
     /// The job's row count, if it is known.
     pub(super) rows: Option<u64>,
-    /// The admitted job; `None` if planning is deferred until the job's turn comes.
+    /// The admitted job; `None` if planning is deferred until the job leaves the queue.
     pub admitted: Option<AdmittedJob>,
 }
 
@@ -45,7 +45,7 @@ fn rows(admitted: &AdmittedJob) -> Option<u64> {
     admitted.plan.rows_final.then_some(admitted.plan.rows_known)
 }
 
-/// Adds warnings to a job, or fails if it may not commit with any.
+/// Adds warnings to a job's spec. Fails instead if the job commits with `--strict`, which makes warnings errors.
 fn add_warnings(spec: &mut JobSpec, warnings: Vec<String>) -> Result<(), ServiceError> {
     if !warnings.is_empty() && spec.commit.is_some_and(|commit| commit.strict) {
         let message = format!("{}; nothing was committed, because --strict makes warnings errors", warnings.join("; "));
@@ -70,7 +70,7 @@ impl JobOpener {
         resolves_now: bool,
     ) -> Result<CheckedJob, ServiceError> {
         admission.complete_new(spec)?;
-        // A store in memory keeps no specs, so nothing can be planned later. Its client binds the totals.
+        // An in-memory store keeps no specs, so planning cannot be deferred. The client must supply the job's totals.
         let (limits, is_stored) = (&admission.limits.formula, self.store.is_durable());
         if spec.is_unresolved() && (resolves_now || !is_stored) {
             let mut sources = spec.sources.clone();
@@ -113,7 +113,7 @@ impl JobOpener {
         if spec.is_unresolved() {
             self.resolve(&admission, &mut spec)?;
         }
-        // The totals fit only these files, so a copy of the planned spec must not be resolved again.
+        // The totals are valid only for these files, so a copy of the planned spec must not resolve its sources again.
         spec.sources = None;
         let computed = record.awaited_totals();
         if let Some(totals) = computed {
@@ -126,7 +126,7 @@ impl JobOpener {
         let step = Command::Plan(Box::new(PlanStep { job, epoch, spec: to_json(&spec)?.into(), totals }));
         let outcomes = self.store.decide_blocking(vec![step]).map_err(store_error)?;
         if outcomes != [CommandOutcome::Done] {
-            // The job has ended, or another dispatcher has it.
+            // The job has ended, or another dispatcher has taken it over.
             return Err(ServiceError::new(Code::Undecided, format!("the plan of job {job} was not recorded")));
         }
         if let Some(totals) = computed {
@@ -135,8 +135,8 @@ impl JobOpener {
         Ok(admitted)
     }
 
-    /// Binds the results of the job `totals`, or returns its error. If that job was forgotten, binds nothing, so that
-    /// its pass runs again.
+    /// Binds the results of the helper job `totals` as variables in `spec`, or returns that job's error. If that job
+    /// was deleted, binds nothing, so that the totals are computed again.
     fn bind_totals(&self, spec: &mut JobSpec, totals: JobId, limits: &FormulaLimits) -> Result<(), ServiceError> {
         let Some(record) = self.store.job(totals).map_err(store_error)? else { return Ok(()) };
         if record.state != JobState::Succeeded
@@ -153,8 +153,8 @@ impl JobOpener {
         add_warnings(spec, estimate_warnings(&record.estimates.unwrap_or_default()))
     }
 
-    /// Builds the job of a pass. It reads the same versions of files as its owner, whose deadline and concurrency
-    /// limits cover it.
+    /// Builds the helper job that computes one pass of totals. It reads the same file versions as `owner`, and runs
+    /// under the deadline and concurrency limits of `owner`.
     fn job_of_pass(&self, pass: TotalsPass, owner: &JobRecord) -> Result<NewJob, ServiceError> {
         let mut spec = JobSpec { deadline_ms: None, ..pass.job };
         (spec.queue.priority, spec.queue.retries) = (owner.fixed.priority, owner.fixed.retries_max);
@@ -165,7 +165,8 @@ impl JobOpener {
         Ok(new)
     }
 
-    /// Forgets the job of a finished pass. Errors are ignored, because the job then expires like any other.
+    /// Deletes the helper job of a finished totals pass. Errors are ignored, because the job then expires like any
+    /// other.
     fn forget_totals(&self, job: JobId) {
         if self.store.decide_blocking(vec![Command::Forget { job }]).is_ok_and(|done| done == [CommandOutcome::Done]) {
             self.remove_results(job);

@@ -22,9 +22,10 @@ use quipu_spec::job::{JobSpec, QueueOptions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The default number of shards to verify: all of a job with at most this many, and about this many of a larger one.
+/// The default number of shards to verify. A job with at most this many shards is verified in full; of a larger job,
+/// about this many shards are verified.
 const SMALL_JOB_SHARDS: u64 = 1_000;
-/// The maximum number of shards that one recheck executes, since it keeps them in memory.
+/// The maximum number of shards that one verification job executes, since it keeps their digests in memory.
 const SHARDS_MAX: u64 = 10_000;
 
 /// Signs bytes with the key of the cluster's authority, if this master has it.
@@ -38,18 +39,18 @@ struct MadeShard {
 }
 
 pub(crate) struct Recheck {
-    /// The statement with the facts that are known before verification.
+    /// The verification statement, with the fields that are known before verification starts.
     statement: Statement,
     rows_total: u64,
     /// The shards that are executed again, by first row.
     made: BTreeMap<u64, MadeShard>,
-    /// The digest of the document of reductions.
+    /// The digest of the original job's result, if that job has reductions.
     document: Option<[u8; 32]>,
     found: Mutex<VerifiedShards>,
     sign: Option<SignBytes>,
 }
 
-/// Returns the share of shards to execute again, in thousandths.
+/// Returns the fraction of shards to execute again, in thousandths.
 fn permille(asked: Option<u32>, shards: u64) -> u32 {
     let part_of = |wanted: u64| (wanted * 1_000 / shards.max(1)).clamp(1, 1_000) as u32;
     asked.unwrap_or_else(|| part_of(SMALL_JOB_SHARDS)).min(part_of(SHARDS_MAX))
@@ -77,7 +78,8 @@ impl Recheck {
         let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let disk = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
         let spec = opener.spec(job)?;
-        // The shards of a job with a sink list its files, and their records outlast the commit.
+        // A job with a sink is compared by shard: its shard records list the written files, and are kept after the
+        // commit.
         let has_rows = matches!(head, ResultHead::Rows { .. }) || spec.sink.is_some();
         let (result, result_bytes) = ResultLog::ended(disk, head).map_err(store_error)?.digest()?;
         let document = (!has_rows).then(|| *result.as_bytes());

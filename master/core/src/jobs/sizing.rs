@@ -25,18 +25,19 @@ const EVAL_SHARD_ROWS_MAX: u64 = 4096;
 const INITIAL_NS: f64 = 5e6;
 /// The maximum rows in the first shards, since cost estimates may be wrong.
 const INITIAL_ROWS_MAX: u64 = 1 << 20;
-/// The rows in the first shards of a columnar table, and the minimum for its longest shards. About one page of rows.
+/// The row count of the first shards of a columnar table, and the lower bound on its maximum shard size. It is about
+/// one page of rows.
 const COLUMNAR_ROWS: u64 = 8 * BLOCK_ROWS;
 /// The rows in a shard of an uploaded columnar table. Row groups are pulled whole, and many writers use this size, so
 /// no row group is pulled twice.
 const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
-/// The factor by which shards of a table run longer. Each one sorts and sends its groups again, and decompresses the
-/// dictionaries of its first row group, which dominates the cost of short shards.
+/// The factor by which shards of a table run longer than other shards. Each shard sorts and sends its groups again, and
+/// decompresses the dictionaries of its first row group; that overhead would dominate short shards.
 const TABLE_TIME_FACTOR: u64 = 8;
 /// Shards of a columnar table have this many times more rows if the job filters rows or selects columns.
 pub(crate) const NARROWED_ROWS_FACTOR: u64 = 16;
-/// The rows in a cached shard, unless another bound is lower. Shards grow if the job would have more than
-/// `CACHED_SHARDS`.
+/// The row count of a shard whose output is cached, unless another limit is lower. Shards are larger if the job would
+/// otherwise have more than `CACHED_SHARDS` shards.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
 /// The target size in bytes of a file that a shard writes.
@@ -47,7 +48,8 @@ const SHARD_FILES_MAX: u64 = 16;
 const INITIAL_SHARD_FILES: u64 = 3;
 /// The target size in bytes of a shard's window function values, which it holds in memory.
 const WINDOW_BYTES_TARGET: u64 = 8 << 20;
-/// The factor by which shards of window arguments are longer than usual, because each partition reads from all of them.
+/// The factor by which the shards that compute the arguments of window functions are longer than usual, because each
+/// partition reads from all of those shards.
 const ARGUMENT_ROWS_FACTOR: u64 = 4;
 
 impl Admission {
@@ -68,7 +70,7 @@ impl Admission {
         if self.dirs == SharedDirs::Any || !spec.reads_shared_file() {
             return plan;
         }
-        // A cluster's master only leases and records the shards of such jobs, so the shards are long. A worker can
+        // For a job on shared files, the master only leases and records shards, so the shards can be long. A worker can
         // write several files in one shard if it can seek to any row without an index.
         let is_one_columnar_file = matches!(
             &spec.kind,
@@ -111,7 +113,7 @@ pub(super) fn plan_window(pass: &WindowPass, job: &JobPlan) -> Result<(WindowPla
     Ok((WindowPlan { arguments, partitions: pass.partitions() }, pass.arguments.read_columns().into()))
 }
 
-/// Returns the plan by which the scheduler cuts and serves a job.
+/// Returns the plan by which the scheduler splits a job into shards and schedules them.
 fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let in_columns = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
     let pulled = in_columns && matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_some());
@@ -120,7 +122,8 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         (JobKind::Eval { .. }, _) => 1,
         // A Parquet row group can't be split.
         (_, Some(unit)) if program.spec().format == RowFormat::Parquet => match spec.copied_group_rows {
-            // A shard writes the row groups that begin in it, so a longer one would sometimes get twice the work.
+            // A shard writes the row groups that begin in it, so a shard longer than a row group would sometimes get
+            // twice the work.
             Some(rows) if spec.sink.is_some() => rows.clamp(BLOCK_ROWS, FILE_ROWS) / BLOCK_ROWS * BLOCK_ROWS,
             _ => unit,
         },

@@ -35,7 +35,7 @@ impl Admission {
         })
     }
 
-    /// Refuses a sink that the namespace may not write to, or that does not fit its job.
+    /// Refuses a sink that the namespace may not write to, or whose options are invalid for the job.
     pub(super) fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
         self.check_output(&spec.queue.namespace, &sink.folder)?;
         let has_rows = !matches!(spec.kind, JobKind::Eval { .. });

@@ -25,8 +25,8 @@ use quipu_spec::dataset::run_id;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{JobKind, JobSpec, ResultFormat};
 
-/// The number of copies that a new job makes of a function: in its spec, in the spec for workers, as JSON, and in the
-/// store's buffers.
+/// The number of copies of a function definition that a new job makes: in its spec, in the spec for workers, as JSON,
+/// and in the store's buffers.
 const FUNCTIONS_FACTOR: u64 = 6;
 
 /// The submitter of a new job.
@@ -65,17 +65,18 @@ impl JobOpener {
         if !request.spec.is_unresolved() {
             self.note_version(&mut request.spec, origin)?;
         }
-        // An output from a cache would verify nothing.
+        // A verification job must not use the cache, because a cached output would verify nothing.
         request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
         let (worker_commits, is_retry) = (request.spec.worker_commits(), matches!(origin, JobOrigin::Retry(_)));
         if let Some(sink) = &mut request.spec.sink {
             if worker_commits {
-                // Only a retry may keep the run's identity. A new job that copies an earlier spec would otherwise
-                // commit no rows.
+                // Only a retry may keep the identity of the dataset write. Otherwise a new job that copies an earlier
+                // spec would count as a duplicate, and commit no rows.
                 let kept = (is_retry && !sink.run.is_empty()).then(|| identity_of(&sink.run).to_owned());
                 let key_identity =
                     request.idempotency_key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
-                // An embedded cluster's process holds a lock under the run id that it has chosen, so that id must stay.
+                // In an embedded cluster, the process holds a lock under the run id that it has chosen, so that id must
+                // not change.
                 let is_claimed = admission.dirs == SharedDirs::Any
                     && !is_retry
                     && key_identity.as_deref() == Some(identity_of(&sink.run));
@@ -121,7 +122,8 @@ impl JobOpener {
             JobOrigin::Client => new.digest = digest.unwrap_or(new.digest),
             JobOrigin::Retry(job) => {
                 new.facts.retry_of = Some(job);
-                // The digest covers only the job's id, so a repeated request matches whatever was retried in between.
+                // The digest covers only the retried job's id, so a repeated request still matches after other jobs
+                // were retried.
                 new.digest = *blake3::hash(&job.0.to_be_bytes()).as_bytes();
             }
             JobOrigin::Schedule { schedule, due_ms } => {
@@ -179,7 +181,8 @@ impl JobOpener {
         self.admission.get().check_files(input)?;
         for (path, version) in input.shared_files_mut() {
             let current = self.shared_location(&spec.queue.namespace, path)?.open()?.version();
-            // The version that a client or an earlier run has seen matters only if a total was computed from it.
+            // A changed file is an error only if a total was computed from the version that the client or an earlier
+            // run saw.
             if let (Some(total), Some(seen)) = (&total, version.replace(current))
                 && seen != current
             {
@@ -190,7 +193,8 @@ impl JobOpener {
     }
 }
 
-/// Returns the store's record of a job that is accepted now. Its first `defined` functions are the client's.
+/// Returns the store's record for a newly accepted job. The first `defined` function definitions in `spec` came from
+/// the client.
 pub(super) fn new_job(
     spec: &JobSpec,
     defined: usize,

@@ -1,4 +1,4 @@
-//! Refuses a job whose totals, which its client has computed, come from other data than the job would read.
+//! Refuses a job if its client computed the job's totals from data that has changed since.
 
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::opening::JobOpener;
@@ -13,7 +13,8 @@ pub(super) fn stale_total(total: &str, table: &str) -> ServiceError {
 }
 
 impl JobOpener {
-    /// Checks the objects and lookups of a job that is retried; [`Self::submission`] checks its shared files. Blocks.
+    /// Checks that a retried job's stored objects and lookup tables have not changed since its totals were computed;
+    /// [`Self::submission`] checks its shared files. Blocks.
     pub(crate) fn check_totals(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         let Some(total) = bound_total(spec) else { return Ok(()) };
         if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &spec.kind {

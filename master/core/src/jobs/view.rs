@@ -1,4 +1,4 @@
-//! A job's record as clients see it.
+//! Converts a job's stored record to the view that clients see.
 
 use quipu_api::service::{JobView, ShardCounts};
 use quipu_master_store::progress::Progress;

@@ -25,7 +25,7 @@ pub struct DispatchMetrics {
     pub(crate) rows_failed: Counter,
     pub(crate) runs_lost: Counter,
     pub(crate) relayed_bytes: Counter,
-    /// Evaluated rows, in the order of [`EvalTier::ALL`], like `execution`.
+    /// The evaluated rows per execution tier. This field and `execution` are in the order of [`EvalTier::ALL`].
     tier_rows: ByLabel<Counter, TIERS>,
     execution: ByLabel<AtomicHistogram, TIERS>,
     /// The time from a job's acceptance to its first lease.

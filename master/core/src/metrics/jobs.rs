@@ -1,4 +1,4 @@
-//! Metrics of the queue: jobs by state, submissions and ends, and the shards of jobs that are served.
+//! Metrics of the queue: jobs by state, submitted and ended jobs, and the shards of active jobs.
 
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
@@ -12,8 +12,8 @@ use quipu_spec::access::Namespace;
 use std::fmt;
 use std::sync::Arc;
 
-/// The maximum number of namespaces with their own metrics, at about ten lines each. The first ones to have had a job
-/// are exported.
+/// The maximum number of namespaces that get their own metrics (about ten lines each). The namespaces that had a job
+/// first are exported.
 pub(super) const NAMESPACES_EXPORTED_MAX: usize = 100;
 /// The label under which the other namespaces are summed up; no namespace can have this name.
 pub(super) const OTHERS: &str = "_other";

@@ -10,7 +10,7 @@ use quipu_master_store::record::RunHistory;
 use std::fmt;
 use std::sync::Arc;
 
-/// The maximum number of schedules with their own metrics, at seven lines each. The oldest are exported.
+/// The maximum number of schedules that get their own metrics (seven lines each). The oldest schedules are exported.
 const SCHEDULES_EXPORTED_MAX: usize = 100;
 
 /// The exported values of one schedule, or the sum of all schedules beyond the limit.
@@ -22,7 +22,7 @@ struct Line {
     failures_in_a_row: u64,
 }
 
-/// Reads the dispatcher's figures of schedules at each scrape.
+/// Reads the dispatcher's statistics of schedules at each scrape.
 pub struct SchedulesCollector {
     pub jobs: Arc<JobTable>,
 }

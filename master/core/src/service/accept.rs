@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// Larger requests are checked on a blocking thread.
 const PREPARED_AT_ONCE_MAX: usize = 32;
 
-/// The bytes of a function definition that count as one part, since they take about as long to check.
+/// The number of bytes of a function definition that take about as long to check as one part of a spec (see `parts`).
 const DEFINED_AT_ONCE: usize = 256;
 
 impl MasterService {
@@ -153,7 +153,7 @@ impl MasterService {
     }
 }
 
-/// Returns the size of a spec in parts, which determines how long it takes to check.
+/// Returns the number of parts (formulas, variables, values) in a spec, which determines how long it takes to check.
 fn parts(spec: &JobSpec) -> usize {
     let in_kind = match &spec.kind {
         JobKind::Eval { formulas } => formulas.len(),

@@ -78,7 +78,7 @@ impl MasterService {
 
     /// Pauses or resumes a namespace, or the whole queue.
     pub(super) async fn pause(&self, namespace: Option<Namespace>, paused: bool) -> Result<(), ServiceError> {
-        // Serialise these changes, so that the index ends with the state that was recorded last.
+        // Serialise pausing and resuming, so that the index ends up with the state that was recorded last.
         let _one = self.jobs.pausing.lock().await;
         let command = Command::PauseQueue { namespace, paused };
         self.store().decide(vec![command]).await.map_err(store_error)?;
@@ -161,7 +161,7 @@ impl MasterService {
     /// decide.
     fn fits(&self, query: &JobQuery, job: JobId, recorded: JobState) -> bool {
         let has = |state| query.states.is_empty() || query.states.contains(&state);
-        // Running is not a durable state: the index has such a job as queued.
+        // The index lists running jobs as queued, because `Running` is not a stored state.
         let is_decisive = recorded != JobState::Queued || has(JobState::Queued) == has(JobState::Running);
         let needs_record = query.name.is_some() || !query.labels.is_empty() || query.schedule.is_some();
         if is_decisive && (!has(recorded) || !needs_record) {
@@ -205,7 +205,7 @@ impl MasterService {
     }
 
     async fn until_over(&self, job: JobId) {
-        // Check before creating a notifier too: in a large batch, most jobs have already ended.
+        // Check before creating a notifier as well as after: in a large batch, most jobs have already ended.
         while !self.jobs.is_over(job) {
             let notifier = self.jobs.notifier(job);
             let notified = notifier.notified();

@@ -52,8 +52,8 @@ impl DataService for MasterService {
         self.opener.ledger.disk().check()?;
         let uploads = self.opener.uploads.as_ref().ok_or_else(no_uploads)?;
         let upload = match digest {
-            // Jobs may read an unfinished upload only on a single master, since the others get no part of it before its
-            // end.
+            // Jobs may read an unfinished upload only on a single master, because an upload is replicated only once it
+            // is complete.
             Some(digest) => uploads.receive_announced(namespace, digest, !self.store().is_shared(), bytes).await?,
             None => uploads.receive(namespace, bytes).await?,
         };
@@ -69,7 +69,7 @@ impl DataService for MasterService {
 }
 
 impl MasterService {
-    /// Streams the results of a job that is no longer served.
+    /// Streams the results of a job that has ended.
     fn ended_results(
         &self,
         job: JobId,
@@ -77,7 +77,7 @@ impl MasterService {
     ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
         let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let (namespace, bytes) = (Some(&record.fixed.namespace), self.opener.ledger.document_bytes(job));
-        // A document is read whole. One that is larger than the budget is read alone.
+        // A result document is read into memory whole. If it exceeds the budget, it takes the entire budget.
         let budget = self.opener.ledger.memory().budget(HeldKind::Bodies, namespace);
         let charge = budget.charge(bytes.min(budget.max())).map_err(|over| {
             let message = format!("no memory to read {bytes} bytes of results: {over}");

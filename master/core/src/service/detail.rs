@@ -139,7 +139,7 @@ impl MasterService {
         Ok(self.jobs.attempts.for_job(job, unix_ms()))
     }
 
-    /// Returns the progress of a job that is not served, if this leader has run any of its stages.
+    /// Returns the progress of an inactive job, if this leader has run any of its stages.
     pub(super) fn staged_progress(&self, job: JobId) -> Option<StagedProgress> {
         self.jobs.attempts.figures(job, JobFigures::progress).flatten()
     }

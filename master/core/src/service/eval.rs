@@ -1,4 +1,4 @@
-//! The master's service for formulas and workbooks, without a job.
+//! The master's service that evaluates formulas and plans workbooks without creating a job.
 
 use super::MasterService;
 use async_trait::async_trait;

@@ -42,7 +42,7 @@ use quipu_spec::job::JobSpec;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Memory of a spec, as a multiple of its JSON: it is parsed, and may be compiled.
+/// The memory needed to parse and possibly compile a spec, as a multiple of its JSON size.
 const SPEC_FACTOR: u64 = 6;
 
 /// The master's service for clients. Cheap to clone.
@@ -53,7 +53,7 @@ pub struct MasterService {
     pub nodes: Arc<NodeTable>,
     pub opener: JobOpener,
     pub tokens: Arc<TokenTable>,
-    /// The workers that joined with a token; `None` if the master has no link.
+    /// The workers that joined with a token; `None` if the master does not listen for workers.
     pub joined: Option<Arc<JoinedWorkers>>,
     /// The masters that share the job log, if it is replicated.
     pub masters: Option<Arc<dyn MasterGroup>>,
@@ -81,7 +81,7 @@ impl MasterService {
         self.opener.admission.get()
     }
 
-    /// Returns the view of a job, whether it is served or not.
+    /// Returns the view of a job, whether it is active or not.
     pub fn view(&self, job: JobId) -> Result<JobView, ServiceError> {
         if let Some(entry) = self.jobs.get(job) {
             return Ok(entry.view());
@@ -132,7 +132,7 @@ impl MasterService {
         })
     }
 
-    /// Waits until a job is served or has ended. Returns its entry, if it has one.
+    /// Waits until a job is active or has ended. Returns its entry, if it has one.
     async fn until_served(&self, job: JobId) -> Result<Option<Arc<JobEntry>>, ServiceError> {
         loop {
             let notifier = self.jobs.notifier(job);

@@ -45,7 +45,7 @@ impl QueueService for MasterService {
         let mut spec = self.on_blocking_thread(checked).await?;
         spec.queue.not_before_ms = None;
         if let (Some(sink), Some(commit)) = (&mut spec.sink, &mut spec.commit) {
-            // All retries of a failed job keep the identity of its run, so that they add its rows once.
+            // Retries of a failed job keep the identity of its dataset write, so that its rows are added only once.
             if std::mem::take(&mut commit.by_client) || view.state == JobState::Succeeded {
                 sink.run.clear();
             }

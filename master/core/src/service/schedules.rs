@@ -185,7 +185,7 @@ fn check_earlier(opener: &JobOpener, id: Option<ScheduleId>, spec: &ScheduleSpec
         return Ok(());
     }
     opener.store.check_planning().map_err(store_error)?;
-    // One more dependency may come from the previous run.
+    // A run may also depend on the previous run, so one dependency must stay free for that.
     let limit = opener.admission.get().limits.dependencies_max;
     if spec.after.len() >= limit {
         let message = format!("a schedule waits for fewer than {limit} others (limits.dependencies_max)");

@@ -51,7 +51,7 @@ impl StatusService for MasterService {
         if view.state == JobState::Waiting
             && let Some(totals) = self.jobs.index(|index| index.awaited_totals(job))
         {
-            // The job of the totals is paused and resumed with this one.
+            // The helper job that computes the totals is paused and resumed together with this job.
             if !lines.is_empty() {
                 lines.push("its totals are not computed yet".to_owned());
                 return Ok(lines);
@@ -92,7 +92,7 @@ impl MasterService {
     fn list(&self, query: &JobQuery) -> Result<Vec<JobView>, ServiceError> {
         let (mut found, mut after) = (Vec::new(), query.after);
         let dependents = query.dependents_of.map(|job| self.dependents(job, query.namespace.as_ref())).transpose()?;
-        // Running is not a durable state: the index has such a job as queued.
+        // The index lists running jobs as queued, because `Running` is not a stored state.
         let may_be = |state: JobState| {
             query.states.is_empty()
                 || query.states.contains(&state)
@@ -145,7 +145,7 @@ impl MasterService {
         Ok(found)
     }
 
-    /// Explains why a job that is not served is in its state.
+    /// Explains why an inactive job is in its current state.
     fn explain_unserved(&self, view: &JobView) -> Vec<String> {
         match view.state {
             JobState::Scheduled => {

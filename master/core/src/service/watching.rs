@@ -14,7 +14,7 @@ const WATCH_PERIOD: Duration = Duration::from_millis(100);
 /// How often a watcher checks the progress of the totals that its job waits for.
 const TOTALS_WATCH_PERIOD: Duration = Duration::from_millis(500);
 
-/// The state of a stream of a job's views. The job has an entry only while it is served.
+/// The state of a stream of updates about one job. The job has an entry only while it is active.
 pub(super) struct WatchState {
     service: MasterService,
     job: JobId,
@@ -73,7 +73,7 @@ impl WatchState {
 }
 
 impl MasterService {
-    /// Waits until the progress of a job that is not served has changed.
+    /// Waits until the progress of an inactive job changes, which happens while its totals are computed.
     async fn until_totals_advance(&self, job: JobId) {
         let before = self.staged_progress(job);
         while self.staged_progress(job) == before {

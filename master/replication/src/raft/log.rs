@@ -28,7 +28,7 @@ const ID_KEY: &[u8] = b"id";
 const READ_BYTES_MAX: usize = 4 << 20;
 /// An idle log is synced at this interval, so that a hung disk is noticed before a write needs it.
 const PROBE_PERIOD: Duration = Duration::from_secs(2);
-/// A key above that of every entry.
+/// A key that sorts after the key of every log entry.
 const ABOVE_ALL: [u8; 9] = [0xff; 9];
 
 /// Where the log begins and ends.
@@ -37,7 +37,7 @@ pub(super) struct TailRecord {
     /// Number of writes that other masters rely on: votes and entries. It only grows, unlike the log, which may be
     /// truncated. It must stay the first field: [`promises`](quipu_master_store::shared::promises) reads only that.
     pub promises: u64,
-    /// The last entry that was purged, because the state includes its effects.
+    /// The last entry that was purged from the log, because the state machine already includes its effects.
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
 }
@@ -52,7 +52,8 @@ pub(super) fn put<T: Serialize>(writes: &mut Writes, key: &[u8], record: &T) {
 
 /// Syncs the log while further writes continue.
 pub(super) trait Syncs<C: LogTypes>: Send + Sync {
-    /// Notifies `flushed` once everything written so far, which amounts to `promises` promises, is durable.
+    /// Notifies `flushed` once everything written so far is durable. `promises` is the number of writes up to this
+    /// point.
     fn sync(&self, promises: u64, flushed: IOFlushed<C>);
 }
 
@@ -116,8 +117,8 @@ impl<C: LogTypes> LogStore<C> {
         Ok(Self { reader: LogReader { kv }, tail, syncs })
     }
 
-    /// Writes without syncing, and counts a promise. A truncation needs no sync of its own, since it is durable before
-    /// any later write.
+    /// Writes without syncing, and increments the write count `promises`. A truncation needs no sync of its own, since
+    /// it is durable before any later write.
     fn write(&mut self, mut writes: Writes, tail: TailRecord) -> io::Result<()> {
         let tail = TailRecord { promises: self.tail.promises + 1, ..tail };
         put(&mut writes, TAIL_KEY, &tail);
@@ -200,15 +201,16 @@ impl<C: LogTypes> RaftLogStorage<C> for LogStore<C> {
     }
 }
 
-/// Syncs the log on its own thread. Requests that arrive during a sync share the next one.
+/// Syncs the log on a dedicated thread. Requests that arrive during a sync are served together by the next sync.
 pub(super) struct SyncThread {
     queue: Option<mpsc::Sender<(u64, IOFlushed<Types>)>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl SyncThread {
-    /// Starts the thread. It records each promise in `mark` before acknowledging it: fjall drops damaged data at the
-    /// end of its journal, and a master that has lost a promise must not continue.
+    /// Starts the sync thread. It records the write count in `mark` before acknowledging a write, so that a loss can be
+    /// detected: fjall drops damaged data at the end of its journal, and a master that has lost an acknowledged write
+    /// must not continue.
     pub(super) fn start(kv: Arc<dyn LogKv>, mut mark: HighWater, vitals: Arc<Vitals>) -> io::Result<Self> {
         let (queue, waiting) = mpsc::channel::<(u64, IOFlushed<Types>)>();
         let run = move || {
@@ -217,7 +219,8 @@ impl SyncThread {
                     Ok(first) => first,
                     Err(mpsc::RecvTimeoutError::Disconnected) => return,
                     Err(mpsc::RecvTimeoutError::Timeout) => {
-                        // After a failed sync the database refuses writes, so the next one reports the error.
+                        // Ignore the error: after a failed sync the database refuses writes, so the next write reports
+                        // it.
                         let _ = vitals.while_syncing(|| kv.sync());
                         continue;
                     }

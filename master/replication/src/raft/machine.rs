@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
 
-/// The key of [`Table::Member`] with [`AppliedRecord`].
+/// The key under which [`Table::Member`] stores the [`AppliedRecord`].
 pub(super) const APPLIED_KEY: &[u8] = b"applied";
 /// Number of jobs per notification of observers after a snapshot is installed.
 const NOTIFY_BATCH_MAX: usize = 1_000;
@@ -43,7 +43,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Opens the state machine. `head` is the current head of the tables.
+    /// Opens the state machine. `head` is the store's current metadata record.
     pub fn open(kv: Arc<dyn LogKv>, head: Meta, observer: Observer) -> Result<Self, StoreError> {
         let applied = read(&*kv, APPLIED_KEY)?.unwrap_or_default();
         Ok(Self { kv, head, applied, observer, sent: Vec::new() })
@@ -83,8 +83,8 @@ impl Machine {
         Ok(entries)
     }
 
-    /// Returns the members according to the last membership entry, applied or not, which is the one that counts in
-    /// elections. The tables may lag behind it after any stop, since they are not synced.
+    /// Returns the members in the log's last membership entry, applied or not, because elections use that entry. The
+    /// tables may lag behind it after any stop, since they are not synced.
     pub fn last_members(&self) -> Result<BTreeSet<MemberId>, StoreError> {
         let membership =
             |entry: Entry| if let Payload::Membership(members) = entry.payload { Some(members) } else { None };

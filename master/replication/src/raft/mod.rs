@@ -48,13 +48,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use vitals::Vitals;
 
-/// Entries between snapshots, after which older entries may be purged. A snapshot is free to make, so the log can be
-/// short.
+/// The number of entries between snapshots, after which older entries may be purged. Making a snapshot costs nothing,
+/// so the log can be short.
 const SNAPSHOT_ENTRIES: u64 = 1_000;
 /// Entries kept before a snapshot, for masters that lag slightly.
 const KEPT_ENTRIES: u64 = 1_000;
 
-/// Timeout for each step of founding a log.
+/// Timeout for each step of bootstrapping a log.
 const FOUNDING: Duration = Duration::from_secs(60);
 
 /// Identifies a master in the log. It is random and stored in the data directory, so a master whose disk was replaced
@@ -106,7 +106,7 @@ pub trait LogTypes:
 }
 
 openraft::declare_raft_types!(
-    /// The types of the log on tokio.
+    /// The Raft type configuration for the tokio runtime.
     pub Types: D = Proposal, R = Answer, NodeId = MemberId, AsyncRuntime = openraft_rt_tokio::TokioRuntime
 );
 
@@ -124,7 +124,8 @@ fn config(election_ms: u64) -> Result<Arc<Config>, StoreError> {
         election_timeout_max: election_ms * 55 / 100,
         // A master that returns from a partition must not disturb the leader.
         enable_pre_vote: Some(true),
-        // A restarted leader would campaign at once, before its fitness is known: its directory may be an old copy.
+        // Otherwise a restarted leader would campaign at once, before it is known whether its data directory is an old
+        // copy.
         enable_leader_restore: Some(false),
         // A master that was started from an older copy of its directory is brought up to date.
         allow_log_reversion: Some(true),
@@ -145,14 +146,14 @@ pub struct LogMember {
     pub id: MemberId,
     pub raft: Raft,
     pub vitals: Arc<Vitals>,
-    /// [`Vitals::promises`] when the directory was opened.
+    /// The count of durable writes ([`Vitals::promises`]) when the data directory was opened.
     pub promises_at_start: u64,
     kv: Arc<dyn LogKv>,
 }
 
 impl LogMember {
     /// Opens the store of a data directory and takes part in its log, or waits to be added to one. Fails like
-    /// [`Opened::on_disk`], and if this master has lost promises made to the others.
+    /// [`Opened::on_disk`], and if this master has lost writes that it acknowledged to other masters.
     #[cfg(test)]
     pub fn start<N>(data_dir: &Path, network: N, observer: Observer) -> Result<(Store, Self), StoreError>
     where
@@ -181,8 +182,8 @@ impl LogMember {
         let disk = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
         let meta = opened.head();
         if disk.get(Table::Meta, META_KEY)?.is_none() {
-            // Write the head now: other masters get the store's id from a snapshot, which may precede the first
-            // command.
+            // Write the store's metadata record now: other masters get the store's id from a snapshot, which may
+            // precede the first command.
             disk.commit(Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&meta).into()))]))?;
         }
         let (mark, _) = HighWater::open(Layout::new(data_dir).promises())?;
@@ -200,7 +201,8 @@ impl LogMember {
         Ok((opened.start_replicated(Box::new(sequencer)), Self { id, raft, vitals, promises_at_start, kv }))
     }
 
-    /// Writes a snapshot from another master beside this master's state. Blocks, and fails like [`snapshot::receive`].
+    /// Writes a snapshot from another master to separate tables, leaving this master's state unchanged. Blocks, and
+    /// fails like [`snapshot::receive`].
     pub fn receive(&self, stream: impl Read) -> Result<SnapshotData, StoreError> {
         snapshot::receive(Arc::clone(&self.kv), stream)
     }
@@ -232,7 +234,7 @@ impl LogMember {
         is_quorum(self.members().membership().get_joint_config(), masters)
     }
 
-    /// Founds a log; see [`found`].
+    /// Bootstraps a new replicated log; see [`found`].
     pub async fn found(&self, address: &str) -> Result<(), StoreError> {
         found(&self.raft, self.id, address).await
     }
@@ -269,13 +271,13 @@ fn leave_log(opened: &mut Opened, data_dir: &Path, new_head: fn(Meta) -> Meta) -
     let count = Machine::open(Arc::clone(&kv), opened.head(), Arc::new(|_| {}))?.apply_rest()?;
     let head = kv.get(Table::Meta, META_KEY)?.map_or(Ok(opened.head()), |bytes| decode(Table::Meta, &bytes))?;
     opened.set_head(new_head(head));
-    // Remove the mark of promises first, so that deleting their record does not look like a loss.
+    // Reset the high-water mark of durable writes first, so that deleting the log does not look like data loss.
     let promises = Layout::new(data_dir).promises();
     HighWater::reset(&promises)?;
     let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&opened.head()).into()))]);
     for table in [Table::Log, Table::Member] {
         kv.scan(table, &[], &[0xff; 9], &mut |key, _| {
-            // Keep the generation, which says which keyspaces hold a state that came from a snapshot.
+            // Keep the generation key, which identifies the keyspaces that hold the state installed from a snapshot.
             if key != GENERATION_KEY {
                 writes.insert((table, key.to_vec()), None);
             }
@@ -286,8 +288,8 @@ fn leave_log(opened: &mut Opened, data_dir: &Path, new_head: fn(Meta) -> Meta) -
     Ok(count)
 }
 
-/// Founds a log on this master's current state and leads it, or resumes an interrupted founding. The others get that
-/// state as a snapshot, since no entry contains what preceded the log.
+/// Bootstraps a log from this master's current state and becomes its leader, or resumes an interrupted bootstrap. The
+/// other masters get that state as a snapshot, since no entry contains the data from before the log.
 async fn found<C: LogTypes>(raft: &openraft::Raft<C, Machine>, id: MemberId, address: &str) -> Result<(), StoreError> {
     if !raft.is_initialized().await.map_err(stopped)? {
         raft.initialize(BTreeMap::from([(id, BasicNode::new(address))])).await.map_err(stopped)?;

@@ -28,7 +28,8 @@ use tokio::sync::mpsc;
 
 /// Maximum number of commands per entry.
 const ENTRY_COMMANDS_MAX: usize = 1_000;
-/// Maximum bytes per entry, unless a single proposal is larger. A heartbeat waits for the entry before it.
+/// Maximum bytes per entry, unless a single proposal is larger. The limit is low because a heartbeat waits behind the
+/// preceding entry.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of entries in flight. Proposals that arrive meanwhile share the next entry.
 const ENTRIES_MAX: usize = 8;
@@ -37,7 +38,8 @@ const ENTRIES_MAX: usize = 8;
 const THREADS: usize = 3;
 /// Timeout for a leader to confirm its leadership and apply the committed entries.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest silence of the followers, in leases, that counts as a stall. After it, they may have elected another leader.
+/// How long the followers may be silent, in multiples of the leader's lease, before the leader stops waiting to renew
+/// it. By then they may have elected another leader.
 const STALL_LEASES: u32 = 4;
 /// How long a shutdown waits for the outcomes of pending proposals.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
@@ -104,7 +106,7 @@ impl Replicated {
                 Ok(raft) => raft,
                 Err(error) => return drop(started.send(Err(stopped(error)))),
             };
-            // The caller of `start` is waiting for this, so sending cannot fail.
+            // The caller of `start` is waiting for this message, so sending cannot fail.
             let _ = started.send(Ok(raft.clone()));
             send(&raft, proposed, theirs).await;
             if let Err(error) = raft.shutdown().await {
@@ -200,7 +202,7 @@ async fn confirm_lead(raft: &Raft) -> Result<(), StoreError> {
 }
 
 /// Waits for a heartbeat to renew the leader's lease after a short stall. openraft refuses entries once the followers
-/// have not answered for the lease, and a refusal ends the dispatcher.
+/// have been silent for the duration of the lease, and a refusal stops the dispatcher.
 async fn renew_lease(raft: &Raft) {
     let lease = Duration::from_millis(raft.config().election_timeout_max);
     let silence =
@@ -261,7 +263,7 @@ async fn answer_proposers(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared
                 Ok(outcomes)
             }
             Ok(Err(error)) => Err(refusal(error)),
-            // This master's log has ended. The others may have the entry, and one of them leads next.
+            // This master's Raft node has stopped. The outcome is unknown, because the next leader may have the entry.
             Err(_) => Err(StoreError::Undecided),
         };
         let mut outcomes = outcomes.map(Vec::into_iter);
@@ -275,8 +277,8 @@ async fn answer_proposers(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared
     }
 }
 
-/// Settles the dependents of ended jobs in separate entries. If this master loses leadership, the next leader finds
-/// them.
+/// Queues or fails the dependents of ended jobs, in separate log entries. If this master loses leadership, the next
+/// leader does so.
 async fn settle(raft: &Raft, mut jobs: Vec<JobId>) {
     while !jobs.is_empty() {
         let commands = jobs.into_iter().map(|job| Command::Settle { job }).collect();

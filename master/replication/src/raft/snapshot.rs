@@ -27,8 +27,8 @@ pub enum SnapshotData {
     },
 }
 
-/// Writes a snapshot from another master beside this master's state. Fails if the stream is truncated or does not match
-/// its digest.
+/// Writes a snapshot from another master to separate tables, leaving this master's state unchanged. Fails if the stream
+/// is truncated or does not match its digest.
 pub(crate) fn receive(kv: Arc<dyn LogKv>, stream: impl Read) -> Result<SnapshotData, StoreError> {
     let (mut frames, mut jobs) = (Incoming::new(stream), BTreeSet::new());
     let state = kv.receive(&mut || {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 /// Maximum difference between two clocks that still agree. Gossip refuses a node at twice this difference.
 pub(crate) const SKEW_MAX_MS: u64 = 30_000;
-/// A disk hangs once a sync has lasted this many election timeouts, and at least [`STALL_MIN`].
+/// A disk counts as hung once a sync has lasted this many election timeouts, and at least [`STALL_MIN`].
 const STALL_ELECTIONS: u32 = 2;
 const STALL_MIN: Duration = Duration::from_secs(4);
 
@@ -16,7 +16,7 @@ pub struct Vitals {
     stall: Duration,
     sync_started: Mutex<Option<Instant>>,
     promises_synced: AtomicU64,
-    /// The Unix time of `started` by the clock that a quorum last agreed with.
+    /// The Unix time of `started`, according to the last clock reading that a quorum agreed with.
     verified_start_ms: Mutex<Option<u64>>,
 }
 
@@ -58,13 +58,13 @@ impl Vitals {
         *self.verified_start_ms.lock() = unix_ms;
     }
 
-    /// Returns whether the clock has been set since a quorum last agreed with it.
+    /// Returns whether the system clock has jumped since a quorum last agreed with it.
     pub(crate) fn has_clock_jumped(&self) -> bool {
         self.verified_start_ms.lock().is_some_and(|start_ms| has_jumped(start_ms, self.uptime(), unix_ms()))
     }
 }
 
-/// Returns whether a clock that showed `start_ms` at the start of the process has been set since.
+/// Returns whether the system clock has jumped since it showed `start_ms` at the start of the process.
 pub(crate) fn has_jumped(start_ms: u64, uptime: Duration, now_ms: u64) -> bool {
     now_ms.abs_diff(start_ms.saturating_add(uptime.as_millis() as u64)) > SKEW_MAX_MS
 }

@@ -14,7 +14,8 @@ use std::io;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendReply {
     Success,
-    /// The follower accepted the entries up to this one. No release sends it, but it numbers the later variants.
+    /// The follower accepted the entries up to this id. No release sends this variant, but removing it would renumber
+    /// the later variants.
     PartialSuccess(Option<LogId>),
     Conflict,
     HigherVote(Vote),

@@ -1,4 +1,4 @@
-//! Takes a completed shard through its steps: fetch the output, store it, let the scheduler decide, record it.
+//! Handles a completed shard: fetches its output, stores it, asks the scheduler whether it counts, and records it.
 
 use super::DispatcherState;
 use crate::dispatcher::recording::{Completed, CompletedOutput, RecordedShard};
@@ -25,7 +25,7 @@ use quipu_spec::stage::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The number of times that a pull renews its lease within `lease_ttl_ms`.
+/// How often an output transfer renews its lease within `lease_ttl_ms`.
 const RENEWALS_PER_LEASE: u64 = 10;
 
 impl DispatcherState {
@@ -57,7 +57,7 @@ impl DispatcherState {
         let Some(entry) = self.ctx.job(lease.job) else { return };
         let is_stage = lease.job != entry.id;
         if !is_stage && entry.recheck.as_ref().is_some_and(Recheck::compares_shards) {
-            // A recheck keeps only the digest.
+            // A verification job keeps only the digest of the output.
             let digest = match &output.payload {
                 Payload::Inline(bytes) => *blake3::hash(bytes).as_bytes(),
                 Payload::Ready { digest, .. } => *digest,
@@ -75,7 +75,8 @@ impl DispatcherState {
             let message = format!("a shard made {len} bytes of output");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
-        // Check that the disk has space for the record. Rows reserve their space before they are fetched.
+        // Check that the disk has space for the shard's record. Space for result rows is reserved before they are
+        // fetched.
         let (wanted, reservation) = if is_stage {
             (0, Ok(StorageReservation::default()))
         } else if !entry.admitted.has_row_results() {
@@ -145,7 +146,8 @@ impl DispatcherState {
             self.ctx.job(lease.job).is_some_and(|entry| entry.recorded().pass() != JobReducers::pass_of(bytes))
         };
         match stored {
-            // The worker kept this partial across a restart of the master, which adopts shards by rows, not by pass.
+            // This partial belongs to another pass. The worker kept it across a restart of the master, which adopts
+            // shards by their row range and ignores the pass.
             Ok(StoredOutput { record: OutputRecord::Partial(bytes), .. }) if is_other_pass(&bytes) => {
                 self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
                 self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
@@ -153,7 +155,7 @@ impl DispatcherState {
             }
             Ok(stored) => {
                 let made_by = self.peers.hello(worker).map(|hello| hello.node_id.clone());
-                // Rates are in rows, which the shards of a stage do not have.
+                // Skip the shards of a stage: rates are measured in rows, and those shards use other units.
                 if Stage::from_id(lease.job).is_none() {
                     self.ctx.args.metrics.executed(&counts, busy_us);
                     if let Some(node) = &made_by {
@@ -182,7 +184,8 @@ impl DispatcherState {
         self.recorder.flush(&self.ctx);
     }
 
-    /// Handles the store's decision on a completion. Once it is durable, it counts and its worker may drop the output.
+    /// Handles the store's response to a shard's completion record. Once the record is durable, the shard counts as
+    /// done and its worker may drop the output.
     pub(crate) fn shard_recorded(&mut self, done: RecordedShard, outcome: Result<CommandOutcome, StoreError>) {
         let (job, shard) = (done.completion.job, done.completion.shard);
         let is_durable = outcome.as_ref().is_ok_and(|outcome| *outcome != CommandOutcome::Stale);

@@ -24,7 +24,7 @@ impl DispatcherState {
         }
         if let Some(entry) = self.ctx.job(job) {
             match self.phases.get(job) {
-                // The scheduler does not have the job.
+                // In these phases the job is not in the scheduler, so end it directly.
                 Some(JobPhase::Held(_) | JobPhase::Reducing) => {
                     self.propose_end(&entry, JobEnd::without_result(cancelled(job)));
                 }
@@ -35,7 +35,8 @@ impl DispatcherState {
         }
     }
 
-    /// Ends reducing jobs whose deadline has passed. The scheduler does not have them, so it cannot end them.
+    /// Ends the jobs in the reducing phase whose deadline has passed. They are no longer in the scheduler, which
+    /// enforces the other deadlines.
     pub(super) fn end_overdue_reductions(&mut self) {
         for job in self.phases.all_reducing() {
             if let Some(entry) = self.ctx.job(job)
@@ -49,7 +50,8 @@ impl DispatcherState {
 
     /// Returns a job that cannot be opened yet to the queue, or ends it if its deadline has passed.
     ///
-    /// Housekeeping ends only jobs that are not active, and this job is activated again immediately.
+    /// The deadline is checked here because housekeeping ends only inactive jobs, and this job is activated again
+    /// immediately.
     pub(super) fn requeue(&mut self, job: JobId, cause: &ServiceError) {
         self.ctx.args.jobs.stop_serving(job, false);
         if self.ctx.args.jobs.index(|index| index.overdue(unix_ms(), usize::MAX)).contains(&job) {
@@ -94,7 +96,7 @@ impl DispatcherState {
         self.propose_end(&entry, job_end);
     }
 
-    /// Ends a job for a reason that the scheduler does not know.
+    /// Fails a job with an error that arose outside the scheduler.
     pub(super) fn fail_job(&mut self, job: JobId, error: ServiceError) {
         if Stage::from_id(job) == Some(Stage::Abort) {
             return self.fail_abort(job.owner(), error);
@@ -108,7 +110,7 @@ impl DispatcherState {
         self.step(SchedulerEvent::JobCancelled { job });
     }
 
-    /// Stops a served job and records its end or its retry.
+    /// Stops an active job and records its end or its retry.
     pub(super) fn propose_end(&mut self, entry: &JobEntry, job_end: JobEnd) {
         let job = entry.id;
         if let Some(ResultHead::Document(document)) = &job_end.result
@@ -122,7 +124,8 @@ impl DispatcherState {
             return self.fail_job(job, error);
         }
         if let Some(ResultHead::Chunks(_)) = &job_end.result {
-            // The chunks were charged as they were written, and the partials are about to be deleted.
+            // Release the quota of the partials, which are about to be deleted. The chunks were charged as they were
+            // written.
             self.ctx.args.opener.ledger.document_removed(job);
         }
         self.release(job);

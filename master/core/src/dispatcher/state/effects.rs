@@ -42,7 +42,7 @@ impl DispatcherState {
         match effect {
             Effect::RecordCompletion { job, shard, lease, first_row, rows } => {
                 let Some(output) = output.take() else {
-                    // The scheduler records what was just handed to it, so this is a broken invariant.
+                    // The scheduler records only the completion that it was just given, so a missing output is a bug.
                     panic!("completion of job {job} shard {shard} was recorded without its output");
                 };
                 self.transfers.end_input(&lease);
@@ -174,7 +174,7 @@ impl DispatcherState {
         self.step(SchedulerEvent::ShardFailed { worker, lease });
     }
 
-    /// Ends an attempt whose output has not been accepted.
+    /// Ends an attempt that has no accepted output.
     pub(super) fn attempt_ended(&mut self, lease: &Lease, outcome: AttemptOutcome, note: Option<&str>) {
         self.ctx.attempts().ended(lease, outcome, unix_ms(), note);
         self.transfers.end_input(lease);

@@ -1,4 +1,5 @@
-//! Handles workers' messages about runs: relays chunks, and schedules lost runs for recomputation.
+//! Handles workers' messages about intermediate data (runs): relays chunks between workers, and schedules lost runs for
+//! recomputation.
 
 use super::DispatcherState;
 use quipu_api::detail::AttemptOutcome;
@@ -7,7 +8,7 @@ use quipu_net::wire::{ExchangeCommand, ExchangeEvent, Lease, RunAnswer, RunSourc
 use quipu_scheduler::{Millis, SchedulerEvent};
 use quipu_spec::ids::WorkerId;
 
-/// How long a new leader waits for the holders of runs to link, before it counts their runs as lost.
+/// How long a new leader waits for the workers that hold runs to reconnect, before it counts their runs as lost.
 const RELINK_MS: Millis = 3_000;
 
 impl DispatcherState {
@@ -42,7 +43,8 @@ impl DispatcherState {
         command.into_iter().for_each(|command| self.send_exchange(command));
     }
 
-    /// Returns the attempt's shard to its queue without counting a failure. It waits there until the run exists again.
+    /// Handles an attempt whose input run is lost. Its shard is requeued without counting a failure, and waits until
+    /// the run is recomputed.
     pub(super) fn run_lost(&mut self, worker: WorkerId, lease: Lease, source: &RunSource) {
         self.attempt_ended(&lease, AttemptOutcome::Returned, Some("a run that it reads is lost"));
         if self.core.wants(&lease)

@@ -1,4 +1,5 @@
-//! Reports the events of a job's stages to its [`JobFigures`]. A job that computes totals also reports to its owner's.
+//! Reports the events of a job's stages to its statistics ([`JobFigures`]). A job that computes totals for another job
+//! also reports to that job's statistics.
 
 use super::DispatcherState;
 use crate::dispatcher::recording::CompletedOutput;
@@ -18,7 +19,7 @@ impl DispatcherState {
         self.show_progress(entry.id);
     }
 
-    /// Reports an event to the figures of a job. `id` identifies the job or one of its stages.
+    /// Reports an event to a job's statistics. `id` identifies the job or one of its stages.
     fn report(&self, id: JobId, event: impl Fn(&mut JobFigures, StageKey)) {
         let key = StageKey::Own(Stage::from_id(id).unwrap_or(Stage::Rows));
         self.ctx.attempts().figures(id.owner(), |figures| event(figures, key));
@@ -40,7 +41,8 @@ impl DispatcherState {
 
     pub(super) fn measure_end(&self, id: JobId) {
         self.report(id, |figures, key| {
-            // A pass of totals ends with its rows.
+            // The owner's totals stage finishes when the totals job's own shards finish, not when one of its stages
+            // does.
             if key != StageKey::Totals || Stage::from_id(id).is_none() {
                 figures.finish(key);
             }

@@ -1,4 +1,4 @@
-//! Holds jobs whose results do not fit on the disk.
+//! Suspends (holds) jobs whose results do not fit on the disk.
 //!
 //! A held job has no attempts, so it takes no worker time from other jobs, and the output that did not fit is dropped.
 //! When there is space again, the job resumes from its recorded progress, as it would after a restart.
@@ -12,11 +12,11 @@ use quipu_spec::ids::JobId;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How often free disk space is checked while a job is held.
+/// How often free disk space is checked while a job waits for it.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DispatcherState {
-    /// Holds a job if its output of `wanted` bytes may be stored later, and fails it otherwise.
+    /// Suspends a job if its output of `wanted` bytes may become storable later, and fails the job otherwise.
     pub(super) fn hold_or_fail(&mut self, job: JobId, wanted: u64, error: ServiceError) {
         if !matches!(error.known_code(), Some(Code::DiskFull | Code::TooFewCopies)) {
             return self.fail_job(job, error);
@@ -36,7 +36,7 @@ impl DispatcherState {
         self.arm_disk_check();
     }
 
-    /// Resumes held jobs whose results fit again, and ends those that have waited too long.
+    /// Resumes the suspended jobs whose results fit on the disk again, and ends those that have waited too long.
     pub(crate) fn check_disk_space(&mut self) {
         self.is_disk_check_armed = false;
         self.ctx.store().reclaim_space();
@@ -66,7 +66,7 @@ impl DispatcherState {
         self.arm_disk_check();
     }
 
-    /// Schedules the next check of the disk if a job is held.
+    /// Schedules the next check of free disk space, if any job waits for space.
     fn arm_disk_check(&mut self) {
         if !self.is_disk_check_armed && self.phases.all_held(Instant::now()).next().is_some() {
             self.is_disk_check_armed = true;
@@ -74,7 +74,7 @@ impl DispatcherState {
         }
     }
 
-    /// Returns a message for the user if the job is held.
+    /// Returns an explanation for the user if the job waits for disk space.
     pub(super) fn explain_hold(&self, job: JobId) -> Option<String> {
         let (waited, error) = self.phases.held(job, Instant::now())?;
         Some(format!(

@@ -1,4 +1,4 @@
-//! Brings opened jobs into the scheduler, and keeps their priority, pause and known rows up to date.
+//! Submits opened jobs to the scheduler, and keeps their priority, paused state and known row count up to date.
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
@@ -24,7 +24,7 @@ impl DispatcherState {
         self.housekeeping.watch_clock(&self.ctx);
     }
 
-    /// Applies changes of priority and pause to the served jobs.
+    /// Applies changed priorities and paused states to the active jobs.
     pub(crate) fn jobs_changed(&mut self) {
         for entry in self.ctx.args.jobs.active() {
             let (priority, is_paused) = self.priority_and_pause(&entry);
@@ -47,7 +47,7 @@ impl DispatcherState {
         self.phases.is_reindexing(job) || self.merging.state.is_behind(job) || self.is_waiting(job, Stage::Rows)
     }
 
-    /// Sends a job's priority and pause to the scheduler. A throttled job counts as paused.
+    /// Sends a job's priority and paused state to the scheduler. A throttled job counts as paused.
     pub(super) fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
         let (priority, is_paused) = self.priority_and_pause(entry);
         self.step_storage(StorageEvent::JobPaused { job: entry.id, is_paused });
@@ -69,13 +69,13 @@ impl DispatcherState {
         self.open_next();
     }
 
-    /// Handles the end of an opening: schedules the job, returns it to the queue, or ends it.
+    /// Handles the outcome of opening a job: schedules the job, returns it to the queue, or ends it.
     pub(super) fn serve(&mut self, job: JobId, opened: serving::OpenOutcome) {
         let is_cancelled = self.phases.end_opening(job);
         let is_overdue = self.serving.note_disk_wait(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
         match opened {
             _ if is_cancelled => self.end_unserved(job, cancelled(job)),
-            // The job's end was being written when its turn came, and may be durable by now.
+            // The job was already ending when it left the queue, and its end may be durable by now.
             _ if self.phases.is_concluding(job) || self.ctx.args.jobs.is_over(job) => {}
             Ok(None) => self.ctx.args.jobs.stop_serving(job, false),
             Ok(Some(entry)) => {
@@ -91,8 +91,8 @@ impl DispatcherState {
         }
     }
 
-    /// Submits a job to the scheduler, or holds it if its results do not fit on the disk. Returns the reserved space,
-    /// which the caller keeps while it schedules other jobs.
+    /// Submits a job to the scheduler, or suspends it if its results do not fit on the disk. Returns the reserved
+    /// space, which the caller keeps while it schedules other jobs.
     pub(super) fn schedule(&mut self, entry: &Arc<JobEntry>) -> Option<StorageReservation> {
         if entry.admitted.spec.worker_commits() && entry.recorded().progress.shards > 0 {
             self.outputs.resume(entry.id);
@@ -109,7 +109,8 @@ impl DispatcherState {
         self.phases.resume(entry.id);
         self.plan_figures(entry);
         entry.is_held.store(false, Ordering::Relaxed);
-        // The job's groups may have waited for disk space, or were just read from the job log.
+        // Check the memory of the job's groups now: they may have waited for disk space, or were just read from the job
+        // log.
         let has_groups = entry.recorded().groups().is_some();
         if has_groups && let Err(error) = self.merging.follow(&self.ctx, entry, 0) {
             self.fail_job(entry.id, error);
@@ -131,14 +132,14 @@ impl DispatcherState {
         let (dispatcher, job) = (self.ctx.myself.clone(), entry.id);
         entry.results.on_window_moved(move || drop(dispatcher.cast(DispatcherMessage::ResultsTaken(job))));
         self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
-        // A verified job does not trust a single worker, so it must not depend on an index that one worker builds.
+        // A job with verification trusts no single worker, so it must not depend on an index that one worker builds.
         let by_workers = !self.ctx.args.shared_files && verified_permille == 0 && entry.recheck.is_none();
         serving::index_rows(&self.ctx, entry, by_workers);
         // A job over its quota fails later, when the size of its output is known.
         reservation.ok()
     }
 
-    /// Returns the share of a job's shards that are verified, in thousandths.
+    /// Returns the fraction of a job's shards that are verified, in thousandths.
     pub(super) fn verified_permille(&self, entry: &JobEntry) -> u32 {
         let plan = &entry.admitted.plan;
         plan.verification.permille.max(self.core.verified_permille(&plan.group))

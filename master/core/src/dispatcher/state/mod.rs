@@ -54,7 +54,7 @@ pub(crate) struct DispatcherState {
     phases: JobPhases,
     serving: Serving,
     merging: Merging,
-    /// The stage graphs of the served jobs that have had a stage.
+    /// The stage graph of each active job that has started a stage.
     stages: BTreeMap<JobId, StageGraph>,
     holders: RunHolders,
     storage: storage::CheckedStorage,
@@ -128,7 +128,8 @@ impl DispatcherState {
             }
         }
         self.begin_housekeeping();
-        // Workers offer the outputs that they hold for these jobs as soon as they connect.
+        // Open queued jobs first, because workers offer the outputs that they hold for those jobs as soon as they
+        // connect.
         let begun = Instant::now();
         while begun.elapsed() < TAKE_OVER_MAX
             && let Some(open) = self.serving.next(&self.ctx, &mut self.phases)
@@ -156,7 +157,7 @@ impl DispatcherState {
     /// Ends overdue jobs, and continues the housekeeping.
     pub(super) fn due_read(&mut self, read: DueRead) {
         for &(job, deadline_ms) in &read.overdue {
-            // A job that became active in the meantime has its deadline in the scheduler.
+            // Skip a job that became active in the meantime: the scheduler enforces its deadline.
             if !self.ctx.args.jobs.index(|index| index.is_active(job)) {
                 self.end_unserved(job, deadline_passed(job, deadline_ms));
             }
@@ -174,8 +175,8 @@ impl DispatcherState {
         }
     }
 
-    /// Closes every connection. A durable job continues under the next master; clients that wait for it here learn
-    /// that this master has stopped.
+    /// Closes every worker connection. A durable job continues under the next master; clients that wait for it on this
+    /// master get an error saying that the master has stopped.
     pub(super) fn stop(&mut self) {
         self.peers.close_all();
         for entry in self.ctx.args.jobs.active() {

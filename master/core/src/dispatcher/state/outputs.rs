@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl DispatcherState {
-    /// Reads the states that earlier leaders have recorded. Call it before any job is scheduled.
+    /// Reads the states of jobs' output files that earlier leaders have recorded. Call it before any job is scheduled.
     pub(super) async fn recover_outputs(&mut self) -> Result<(), ActorProcessingErr> {
         let (store, jobs) = (Arc::clone(self.ctx.store()), self.ctx.args.jobs.index(|index| index.with_output()));
         if jobs.is_empty() {
@@ -41,7 +41,7 @@ impl DispatcherState {
         Ok(())
     }
 
-    /// Notes that a worker has this lease, and so may write files.
+    /// Notes that a worker was granted `lease`, and so may write output files.
     pub(super) fn note_lease(&mut self, lease: Lease) {
         let worker_commits = self.ctx.job(lease.job).is_some_and(|entry| entry.admitted.spec.worker_commits());
         if worker_commits
@@ -53,7 +53,8 @@ impl DispatcherState {
         }
     }
 
-    /// Begins the abort of a job that has not succeeded. Returns true if the job's end is held back for the abort.
+    /// Starts removing the uncommitted files of a job that has not succeeded. Returns true if the job's end must wait
+    /// for that abort.
     pub(super) fn abort_before(&mut self, job: JobId, job_end: &JobEnd) -> bool {
         let Some(error) = job_end.error.clone() else {
             self.outputs.succeeded(job);
@@ -108,7 +109,7 @@ impl DispatcherState {
     ) {
         match outcome {
             Ok(CommandOutcome::Stale) => return,
-            // Until all masters are upgraded, only this leader knows the state.
+            // Until all masters are upgraded, the output state cannot be stored, and only this leader knows it.
             Ok(_) | Err(StoreError::OlderMaster { .. }) => {}
             Err(error) => return self.ctx.not_recorded(job, "state of a job's files", &error),
         }
@@ -155,7 +156,7 @@ impl DispatcherState {
         self.abort_ended(job, outcome);
     }
 
-    /// Stops an abort stage for an error that every attempt would have.
+    /// Stops an abort stage after an error that a retry would only repeat.
     pub(super) fn fail_abort(&mut self, job: JobId, error: ServiceError) {
         if self.aborts.remove(&job).is_none() {
             return;
@@ -196,7 +197,7 @@ impl DispatcherState {
         match (end, &mut job_end.error) {
             (HeldEnd::Committed(files), _) => {
                 let entry = self.ctx.job(job);
-                // The rows are in the dataset, so no quota may fail the job any more.
+                // Ignore a quota error: the rows are already committed to the dataset, so the job must not fail.
                 let _ = entry.as_ref().map(|entry| entry.results.charge_document(files.len() as u64));
                 let estimates = entry.map(|entry| entry.view().estimates).unwrap_or_default();
                 let result = Some(ResultHead::Document(files));

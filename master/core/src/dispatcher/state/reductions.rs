@@ -30,13 +30,13 @@ impl DispatcherState {
         }
         let Some(entry) = self.ctx.job(job) else { return self.phases.forget(job) };
         let adopted = compacted.and_then(|compaction| {
-            // A job whose rows are all done is about to have a result, or another pass.
+            // Skip the checkpoint if all rows are done: the job is about to get its result, or to start another pass.
             if !matches!(self.phases.get(job), Some(JobPhase::Reducing)) {
                 self.merging.checkpoint(&self.ctx, &entry, &compaction);
             }
             entry.recorded().adopt(compaction.runs).map_err(job_error)
         });
-        // The job's last rows were completed during the compaction.
+        // True if the job's last rows were completed during the compaction.
         let is_done = self.phases.end_reducing(job);
         if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
             let wanted = entry.recorded().groups().map_or(0, |groups| groups.run_bytes() as u64);
@@ -77,7 +77,7 @@ impl DispatcherState {
                 );
             }
             Err(error) => {
-                // Retry only when there is more free disk space than this try used.
+                // Retry only when the disk has more free space than this failed try used.
                 let wanted = entry.results.drop_chunks() + DOCUMENT_CHUNK_BYTES as u64;
                 self.hold_or_fail(job, wanted, error);
             }

@@ -21,7 +21,8 @@ use quipu_scheduler::{JobOutcome, JobPlan, RowRange, SchedulerEvent};
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::stage::Stage;
 
-/// A commit in an object store mostly waits for copies, which a speculative attempt would request again.
+/// How long a commit to an object store may run before it counts as a straggler. The commit mostly waits for object
+/// copies, which a speculative attempt would only request again.
 const OBJECT_COMMIT_STRAGGLER_MS: u64 = 30_000;
 
 impl DispatcherState {
@@ -76,7 +77,7 @@ impl DispatcherState {
             {
                 return self.fail_job(entry.id, error);
             }
-            // In the figures, a stage that only repeats lost shards stays finished.
+            // A stage that only repeats lost shards stays marked as finished in the job's statistics.
             if done.cut.is_empty() && stage != Stage::Rows {
                 let units = Some(plan.rows_known);
                 self.ctx.attempts().figures(entry.id, |figures| figures.begin(StageKey::Own(stage), units));
@@ -86,7 +87,7 @@ impl DispatcherState {
             if stage == Stage::Commit && entry.admitted.spec.sink.as_ref().is_some_and(|sink| is_url(&sink.folder)) {
                 plan.straggler_min_ms = OBJECT_COMMIT_STRAGGLER_MS;
             }
-            // An earlier step may have failed the job.
+            // An earlier iteration of this loop may have failed the job.
             if self.stages.contains_key(&entry.id) {
                 self.step(SchedulerEvent::JobRecovered { job: stage.id(entry.id), plan, done });
             }
@@ -99,7 +100,8 @@ impl DispatcherState {
         if spec.commit.as_ref().is_some_and(|commit| commit.strict) {
             check_strict(&entry.recorded().progress, &estimates)?;
         }
-        // Keep the estimates in the view: an abort that finds the run committed cannot compute them.
+        // Keep the estimates in the job's view: if an abort later finds the files already committed, it cannot compute
+        // the estimates.
         entry.update(|view| view.estimates = estimates);
         self.outputs.begin_commit(entry.id);
         self.follow_outputs();
@@ -107,7 +109,8 @@ impl DispatcherState {
         Ok(())
     }
 
-    /// Schedules the rewrite of files that a commit did not find, on workers that pass a new check of their storage.
+    /// Handles a commit that found files missing: schedules them to be written again, by workers that pass a new
+    /// storage check.
     pub(super) fn files_lost(&mut self, worker: WorkerId, lease: Lease, positions: &[u64], reason: String) {
         let job = lease.job.owner();
         self.attempt_ended(&lease, AttemptOutcome::Returned, Some(&reason));
@@ -179,7 +182,8 @@ impl DispatcherState {
         self.show_progress(entry.id);
     }
 
-    /// Ends an index stage. If the index is incomplete, a sequential pass replaces it, which also gives exact errors.
+    /// Ends an index stage. If the workers' index is incomplete, the master indexes the table sequentially instead,
+    /// which also gives exact errors.
     fn end_index_stage(&mut self, job: JobId) {
         self.measure_end(Stage::Index.id(job));
         if self.stop_stage(job, Stage::Index)
@@ -196,7 +200,7 @@ impl DispatcherState {
         if stage == Stage::Abort {
             return self.end_abort(job, &outcome);
         }
-        // Only `stop_stage` cancels a stage, which may have begun again since.
+        // Ignore a cancellation: it can come only from `stop_stage`, and the stage may have been restarted since.
         if outcome == JobOutcome::Cancelled || !self.stages_of(job).contains(&stage) {
             return;
         }
@@ -222,7 +226,7 @@ impl DispatcherState {
     pub(super) fn explain_stages(&self, job: JobId) -> Vec<String> {
         let explain = |stage: Stage| {
             // Skip the scheduler's first line, which counts rows, unless the stage reads rows. The index stage needs no
-            // details, because the job's own lines have them.
+            // details, because the job's own explanation has them.
             let lines = if stage == Stage::Index { Vec::new() } else { self.core.explain(stage.id(job)) };
             let details = lines.into_iter().skip(usize::from(!stage.reads_rows()));
             std::iter::once(self.stages[&job].explain(stage)).chain(details)

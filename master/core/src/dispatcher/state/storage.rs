@@ -1,5 +1,5 @@
-//! Steps the [`StorageChecks`], which admit workers to jobs with shared inputs or an output, and executes their
-//! effects.
+//! Drives the [`StorageChecks`] state machine and executes its effects. It decides which workers may run jobs that read
+//! or write shared storage.
 
 use super::DispatcherState;
 use crate::dispatcher::{Context, DispatcherMessage};
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 pub(super) struct CheckedStorage {
     pub checks: StorageChecks,
-    /// Answers the probes of the master itself.
+    /// Runs the storage probes that are addressed to the master itself.
     prober: Prober,
     /// Whether a [`DispatcherMessage::StorageTick`] is pending.
     is_tick_armed: bool,
@@ -42,7 +42,8 @@ impl CheckedStorage {
 }
 
 impl DispatcherState {
-    /// Restricts a job, or one stage, to the workers that share its storage. Call it before the scheduler gets `id`.
+    /// Restricts a job or stage to the workers that can access its shared storage. Call it before `id` is submitted to
+    /// the scheduler.
     pub(super) fn require_storage(&mut self, id: JobId, spec: &JobSpec, writes: bool) {
         // An embedded worker runs in this process, so it always shares the storage.
         if !self.ctx.args.shared_files {
@@ -120,7 +121,7 @@ impl DispatcherState {
         }
     }
 
-    /// Returns the directories and object stores of all namespaces, as this master reaches them.
+    /// Returns the directories and object stores of all namespaces, for probing from this master.
     fn own_storage(&self) -> ProbedStorage {
         let admission = self.ctx.args.opener.admission.get();
         let (mut inputs, mut outputs) = (admission.dirs.clone(), admission.output_dirs.clone());

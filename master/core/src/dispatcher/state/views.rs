@@ -34,12 +34,13 @@ impl DispatcherState {
         let Some(entry) = self.ctx.job(job) else { return };
         let job = entry.id;
         let running = self.ctx.attempts().rows_running(job);
-        // The scheduler also counts completions whose records are still being written.
+        // Use the recorded progress, because the scheduler also counts completions whose records are still being
+        // written.
         let (done, shards) = {
             let recorded = entry.recorded();
             (recorded.progress.rows(), recorded.progress.shards)
         };
-        // The scheduler forgets a job at its last completion, before that is recorded.
+        // The scheduler may have no counts: it drops a job at its last completion, before that completion is recorded.
         let stage = self.stages_of(job).into_iter().find(|stage| *stage != Stage::Index);
         let counts = self.core.job_counts(stage.map_or(job, |stage| stage.id(job)));
         let rows_total = entry.rows_total();

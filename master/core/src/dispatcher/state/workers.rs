@@ -26,7 +26,8 @@ impl DispatcherState {
             return;
         }
         if let Some(foreign) = event.leases().iter().find(|lease| self.core.belongs_to_other_node(worker, lease)) {
-            // Only a faulty worker reports another node's lease. Its shards are requeued; the other node's continue.
+            // Only a faulty worker reports another node's lease. Disconnect it and requeue its shards; the other node
+            // is unaffected.
             tracing::warn!(
                 node_id = self.name_of(worker), job_id = %foreign.job, shard_id = %foreign.shard, attempt = %foreign.attempt,
                 "worker reported an attempt leased to another node; closing its connection"
@@ -53,7 +54,7 @@ impl DispatcherState {
                 self.step(SchedulerEvent::ShardProgressed { worker, lease, rows_done });
             }
             WorkerEvent::ShardCompleted { lease, busy_us, output } => {
-                // The job's namespace is charged for this time, so cap it at the age of the lease.
+                // The job's namespace is charged for the reported busy time, so cap it at the age of the lease.
                 let busy_us = busy_us.min(self.core.busy_us_max(&lease));
                 self.shard_completed(Completed { worker, lease, busy_us, output });
             }
@@ -93,7 +94,7 @@ impl DispatcherState {
             WorkerEvent::LookupWanted { lease, offset } => {
                 self.peers.send(worker, WorkerCommand::DeliverLookup { lease, offset, bytes: Bytes::new() });
             }
-            // The handle routes this event to the transfers.
+            // `DispatcherHandle` routes this event directly to `Transfers`.
             WorkerEvent::OutputDelivered { .. } => {}
             WorkerEvent::DrainStarted { returned } => {
                 if let Some(peer) = self.peers.get_mut(worker) {
@@ -161,10 +162,11 @@ impl DispatcherState {
         self.ctx.args.nodes.joined(&hello);
         let mut held = if hello.store == Some(store) { hello.held } else { Vec::new() };
         if !self.peers.get(worker).is_some_and(|peer| peer.link.holds_secret()) {
-            // Claims on shards of an older epoch cannot be verified, and would let this worker choose its shards.
+            // Ignore this untrusted worker's claims to shards of an earlier epoch: they cannot be verified, and would
+            // let it choose its shards.
             held.retain(|held| held.lease.epoch == epoch);
         }
-        // Under another leader, a unit of the merge stage stands for another key range.
+        // Drop merge shards of an earlier epoch: their leader may have assigned different key ranges to the same units.
         held.retain(|held| held.lease.epoch == epoch || Stage::from_id(held.lease.job) != Some(Stage::Merge));
         let facts = WorkerFacts {
             node: hello.node_id.clone(),
@@ -183,7 +185,7 @@ impl DispatcherState {
         first.and_then(|first| self.peers.hello(first)).is_some_and(|first| first.boot_id != hello.boot_id)
     }
 
-    /// Parks the second of two workers with one node id until the first disconnects. This lets a worker whose machine
+    /// Makes a worker wait while another worker with the same node id is connected. This lets a worker whose machine
     /// was lost rejoin once its old connection times out.
     fn park(&mut self, worker: WorkerId, hello: Hello) {
         let reason = format!(
@@ -215,8 +217,8 @@ impl DispatcherState {
     }
 
     pub(crate) fn worker_disconnected(&mut self, worker: WorkerId) {
-        // A draining worker leaves without a message once it has nothing to do. Leases may have been on their way to
-        // it.
+        // A draining worker disconnects without a message once it is idle. Leases that were still in transit to it are
+        // requeued.
         let has_drained =
             self.peers.get(worker).is_some_and(|peer| peer.draining) && !self.ctx.attempts().is_busy(worker);
         if has_drained {
@@ -225,7 +227,7 @@ impl DispatcherState {
         self.disconnect_worker(worker, if has_drained { NodeState::Left } else { NodeState::Lost });
     }
 
-    /// Closes the connection of a worker that an operator revoked. It does not count as lost.
+    /// Closes the connection of a worker that an operator revoked. The worker does not count as lost.
     pub(crate) fn worker_expelled(&mut self, worker: WorkerId) {
         let node_id = self.peers.get(worker).and_then(|peer| Some(peer.hello.as_ref()?.node_id.clone()));
         self.disconnect_worker(worker, NodeState::Left);
