@@ -1,4 +1,4 @@
-//! Metrics of the queue: jobs by state, submissions and ends, and the shards of jobs that are served.
+//! Metrics of the queue: jobs by state, submitted and ended jobs, and the shards of active jobs.
 
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
@@ -12,8 +12,8 @@ use quipu_spec::access::Namespace;
 use std::fmt;
 use std::sync::Arc;
 
-/// The maximum number of namespaces with their own metrics, at about ten lines each. The first ones to have had a job
-/// are exported.
+/// The maximum number of namespaces that get their own metrics (about ten lines each). The namespaces that had a job
+/// first are exported.
 pub(super) const NAMESPACES_EXPORTED_MAX: usize = 100;
 /// The label under which the other namespaces are summed up; no namespace can have this name.
 pub(super) const OTHERS: &str = "_other";
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn excess_namespaces_are_summed() {
+    fn metrics_of_namespaces_beyond_the_limit_are_summed() {
         let name = |number: usize| -> Namespace { format!("ns-{number}").parse().expect("a name") };
         let mut queued = JobCounts { submitted: 3, ..JobCounts::default() };
         queued.states[JobState::Queued as usize] = 3;
