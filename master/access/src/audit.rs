@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn open_fails_without_directory() {
+    fn opening_audit_log_fails_if_its_directory_is_missing() {
         assert!(AuditLog::open(Path::new("/nowhere/audit.ndjson"), 1).is_err());
     }
 }

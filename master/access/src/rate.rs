@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn burst_is_limited_to_one_second() {
+    fn burst_is_limited_to_one_second_of_the_rate() {
         let rate = UnitRate::per_second(4);
         (0..4).for_each(|_| assert_eq!(rate.take_one_at(0), Ok(())));
         assert_eq!(rate.take_one_at(0), Err(Duration::from_millis(250)));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn debt_is_repaid_in_bounded_time() {
+    fn wait_after_exceeding_the_rate_is_capped() {
         let rate = UnitRate::per_second(10);
         rate.charge_at(20, 0);
         assert_eq!(rate.take_one_at(0), Err(Duration::from_millis(1_100)));

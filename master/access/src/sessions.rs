@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn logout_limit_is_per_credential() {
+    async fn logouts_are_limited_per_credential() {
         let store = store();
         let sessions = sessions(&store);
         let person = sessions.open(Credential::Cluster, 1_000).unwrap();

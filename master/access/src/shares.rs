@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn evicts_longest_idle_permit_of_largest_holder() {
+    fn full_pool_evicts_longest_idle_permit_of_largest_tenant() {
         let mut shares = Test::new(4);
         let many: Vec<Guest> = (0..3).map(|name| guest(name, name.into())).collect();
         for (now, guest) in (0..).zip(&many) {
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn largest_holder_is_refused_or_renews() {
+    fn kind_of_claim_decides_which_permit_is_evicted() {
         let mut shares = Test::new(2);
         for name in 0..2 {
             acquire(&mut shares, ("many", 1), Claim::Share, name, name.into());
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_one_tenant_share_fairly() {
+    fn clients_of_one_tenant_share_permits_fairly() {
         let mut shares = Test::new(3);
         for name in 0..3 {
             acquire(&mut shares, ("team", 1), Claim::Share, name, name.into());
@@ -315,7 +315,7 @@ mod tests {
     proptest! {
         /// The reference model is a plain list with linear search.
         #[test]
-        fn eviction_matches_linear_search(
+        fn eviction_picks_the_same_permit_as_a_linear_search(
             permits_max in 1..12usize,
             steps in prop::collection::vec(step(), 1..200),
         ) {

@@ -255,7 +255,7 @@ mod tests {
     use quipu_spec::access::AccessRole;
 
     #[tokio::test]
-    async fn token_table_follows_store() {
+    async fn token_table_reflects_added_and_revoked_tokens() {
         let table = Arc::new(TokenTable::new(Vec::new(), 10, 1));
         let observer = Arc::clone(&table);
         let store = Opened::in_memory().start(Arc::new(move |changes| observer.apply(changes))).expect("starts");

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_listed_hosts_are_called() {
+    fn webhooks_may_call_only_allowlisted_hosts() {
         let code = |url: &str| hosts().check(url).map(|_| ()).map_err(|error| error.known_code().unwrap());
         for good in
             ["https://hooks.example.com/x?y=1", "http://HOOKS.example.com:81", "http://a.internal", "http://10.1.2.3/"]
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn private_address_needs_listed_network() {
+    fn private_address_is_allowed_only_in_an_allowlisted_network() {
         let may_call = |address: &str| hosts().may_call(address.parse().unwrap());
         for public in ["8.8.8.8", "2606:4700::1111", "10.1.2.3"] {
             assert!(may_call(public), "{public}");

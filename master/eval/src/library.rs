@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changes_keep_library_consistent() {
+    async fn change_that_would_break_a_library_function_is_refused() {
         let limits = LimitsConfig { library_functions_max: 6, ..LimitsConfig::default() };
         let (table, _dir, store) = with_table().await;
         let add = async |definitions: &[&str]| {

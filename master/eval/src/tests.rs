@@ -54,7 +54,7 @@ const MIXED: &str = r#"{"evaluations":[
 ],"variables":{"k":10}}"#;
 
 #[tokio::test]
-async fn full_response_skips_later_rows() {
+async fn rows_are_skipped_once_the_response_reaches_its_size_limit() {
     let limits = LimitsConfig { eval_bytes_max: 10, ..LimitsConfig::default() };
     let engine = pooled(EvalConfig { limits, ..EvalConfig::default() });
     let rows = r#"{"formula":"str::to_uppercase(t)","columns":{"t":["abcdef","ghijkl","m","n"]}}"#;
@@ -78,7 +78,7 @@ async fn batched_formulas_are_independent() {
 }
 
 #[tokio::test]
-async fn columns_yield_one_value_per_row() {
+async fn formula_over_columns_yields_one_value_per_row() {
     let engine = engine();
     let json = r#"{"formula":"a * k + b","columns":{"a":[1,2,3],"b":[0.5,1,"x"]},"variables":{"k":2}}"#;
     let outcomes = outcomes(&engine, json).await;
@@ -90,7 +90,7 @@ async fn columns_yield_one_value_per_row() {
 }
 
 #[tokio::test]
-async fn batch_equals_its_rows_sent_singly() {
+async fn batch_gives_the_same_results_as_one_request_per_row() {
     use serde_json::json;
     let numbers = json!([1, 2.5, 0.1, 0.300_000_000_000_000_04, 9_007_199_254_740_993_i64, {"decimal": "1.505"}]);
     let others =
@@ -139,7 +139,7 @@ async fn only_cheap_formulas_run_inline() {
 }
 
 #[tokio::test]
-async fn hostile_formulas_behave_as_in_jobs() {
+async fn adversarial_formulas_give_the_same_outcomes_as_in_jobs() {
     let engine = engine();
     let limits = FormulaLimits::default();
     for (name, text) in hostile::cases() {
@@ -165,7 +165,7 @@ async fn hostile_formulas_behave_as_in_jobs() {
 }
 
 #[tokio::test]
-async fn formula_cache_is_keyed_by_symbols() {
+async fn formula_cache_key_includes_the_allowed_symbols() {
     let engine = engine();
     let ask = |json: &'static str| outcomes(&engine, json);
     for _ in 0..3 {
@@ -203,7 +203,7 @@ async fn declared_types_are_enforced() {
 }
 
 #[tokio::test]
-async fn value_cache_is_keyed_by_definitions() {
+async fn value_cache_key_includes_function_definitions() {
     let engine = engine();
     let ask = async |definition: &str| {
         let members = r#""cache":true,"evaluations":[{"formula":"f(3)"},{"formula":"1 + f(3)"},{"formula":"g(3)"}]"#;
@@ -221,7 +221,7 @@ async fn value_cache_is_keyed_by_definitions() {
 }
 
 #[tokio::test]
-async fn value_cache_is_keyed_by_exact_bits() {
+async fn value_cache_key_includes_the_exact_bits_of_floats() {
     let engine = engine();
     let ask = async |value: &str, cache: bool| {
         let json = format!(r#"{{"formula":"1.0 / a","variables":{{"a":{value}}},"cache":{cache}}}"#);
@@ -238,7 +238,7 @@ async fn value_cache_is_keyed_by_exact_bits() {
 }
 
 #[tokio::test]
-async fn caches_stay_within_their_bytes() {
+async fn caches_stay_within_their_size_limit() {
     let engine = EvalEngine::new(limited(LimitsConfig { eval_cache_bytes_max: 1 << 20, ..LimitsConfig::default() }));
     for number in 0..5_000 {
         let json = format!(r#"{{"formula":"({number}+a)*2","variables":{{"a":{number}}},"cache":true}}"#);
@@ -298,7 +298,7 @@ impl PoolTask for Panics {
 }
 
 #[tokio::test]
-async fn full_queue_refuses_with_retry_after() {
+async fn full_queue_refuses_requests_with_a_retry_delay() {
     let engine =
         pooled(EvalConfig { threads: 1, ..limited(LimitsConfig { eval_queue_max: 1, ..LimitsConfig::default() }) });
     // One task occupies the thread, and another fills the queue.
@@ -339,7 +339,7 @@ async fn pool_survives_panicking_task() {
 }
 
 #[tokio::test]
-async fn checks_are_answered() {
+async fn engine_reports_a_correct_formula_as_valid() {
     let request: CheckRequest = serde_json::from_str(r#"{"formula":"a*2.0"}"#).unwrap();
     let tokens = TokenTable::default();
     let answer = engine().check(Payer { token: None, tokens: &tokens }, request).await.unwrap();
@@ -347,7 +347,7 @@ async fn checks_are_answered() {
 }
 
 #[tokio::test]
-async fn failure_error_keeps_position() {
+async fn error_of_a_failed_formula_keeps_its_position() {
     for (formula, kind, column) in [
         ("1 +", ErrorKind::Invalid, Some(4)),
         ("1 / 0", ErrorKind::Evaluation, Some(3)),
@@ -384,7 +384,7 @@ fn expensive(rows: usize) -> EvalRequest {
 
 #[tokio::test]
 #[cfg_attr(debug_assertions, ignore = "bounds a latency; scripts/nightly runs it on optimised code")]
-async fn bystander_is_served_under_heavy_load() {
+async fn cheap_request_is_served_while_other_tokens_overload_the_pool() {
     let engine = EvalEngine::new(EvalConfig { threads: 1, ..EvalConfig::default() });
     let tokens = Arc::new(tokens(33, 1_000_000));
     let attackers: Vec<_> = (1..=32)
@@ -419,7 +419,7 @@ async fn bystander_is_served_under_heavy_load() {
 }
 
 #[tokio::test]
-async fn evaluation_counts_against_token_rate() {
+async fn evaluation_counts_against_the_rate_limit_of_its_token() {
     let engine = engine();
     let tokens = tokens(3, 1_000);
     let wait_after = async |id: u64, request: EvalRequest| {
@@ -437,7 +437,7 @@ async fn evaluation_counts_against_token_rate() {
 }
 
 #[tokio::test]
-async fn unsliced_work_does_not_block_others() {
+async fn uninterruptible_work_does_not_block_other_requests() {
     let limits = LimitsConfig { eval_deadline_ms: 60_000, ..LimitsConfig::default() };
     let (engine, tokens) = (pooled(EvalConfig { limits, threads: 1 }), TokenTable::default());
     let payer = Payer { token: None, tokens: &tokens };

@@ -241,7 +241,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test(start_paused = true)]
-    async fn feed_stops_without_watchers() {
+    async fn snapshot_task_stops_when_it_has_no_watchers() {
         let master = TestMaster::start().await;
         let polls = || master.spy.calls().cluster_reads;
         let feed = ClusterFeed::new(master.spy.clone(), CancellationToken::new());
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_converges_to_measurements() {
+    fn smoothed_row_rate_converges_to_the_measured_rate() {
         let begun = Instant::now();
         let mut rate = JobRate { at: begun, rows: 0, rows_per_s: 0.0 };
         for poll in 1..=40 {

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn reservations_leave_space_for_others() {
+    fn disk_reservations_leave_space_for_other_namespaces() {
         let dir = tempfile::tempdir().expect("a directory");
         let free = DiskWatch::new(dir.path().to_owned(), 1).space().expect("a disk").free_bytes;
         let disk = DiskWatch::new(dir.path().to_owned(), free / 2);

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mark_survives_torn_write() {
+    fn high_water_mark_survives_a_torn_write() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("mark");
         let (mut mark, found) = HighWater::open(path.clone()).expect("opens");

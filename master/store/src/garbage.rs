@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_removed_values_are_reclaimed() {
+    fn garbage_collection_reclaims_only_removed_values() {
         let dir = tempfile::tempdir().expect("a directory");
         let kv = DiskKv::open(dir.path()).expect("opens");
         let value = Bytes::from(vec![7; VALUE_BYTES]);

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_matches_only_a_job_without_one() {
+    fn request_with_a_limit_matches_only_a_stored_job_without_a_limit() {
         let limited = |rows| JobSpec { client_limit: Some(rows), ..job("x") };
         assert!(repeats(&limited(2), &job("x")));
         assert!(!repeats(&limited(2), &job("x + 1")));
@@ -122,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn sort_matches_only_a_job_without_keys() {
+    fn sorted_request_matches_only_a_stored_job_without_sort_keys() {
         let sorted = |key| job("x").sortable_by(&[SortKey::parse(key)]);
         assert!(repeats(&sorted("x"), &JobSpec { format: RowFormat::Arrow, ..job("x") }));
         assert!(!repeats(&sorted("x"), &sorted("x:desc")));
     }
 
     #[test]
-    fn unbound_total_matches_a_bound_one() {
+    fn request_matches_a_stored_job_whose_client_computed_the_totals() {
         let bound = |name: &str, value| JobSpec { bindings: vec![(name.into(), Scalar::Int(value))], ..job("sum(x)") };
         assert!(repeats(&job("sum(x)"), &bound("sum(x)", 1)));
         assert!(!repeats(&bound("sum(x)", 2), &bound("sum(x)", 1)));

@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn namespace_quota_covers_existing_bytes() {
+    fn bytes_already_stored_count_against_the_namespace_quota() {
         let [small, other] = ["small", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
         let quota = |bytes| NamespaceQuota { result_bytes_max: Some(bytes), ..NamespaceQuota::default() };
         let limits = LimitsConfig { namespace_upload_bytes_max: 50, ..LimitsConfig::default() };

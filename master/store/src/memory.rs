@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn outputs_get_memory_in_request_order() {
+    fn shard_outputs_are_granted_memory_in_fifo_order() {
         let ledger = MemoryLedger::new([0, 10 * PERMIT_BYTES, 0]);
         let namespace = Namespace::default();
         let output = |permits| ledger.output(&namespace, permits * PERMIT_BYTES);

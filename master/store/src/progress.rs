@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_shard_rows_are_reverted() {
+    fn rows_of_a_lost_shard_are_removed_from_the_progress() {
         let mut progress = Progress { ranges: vec![(0, 10), (20, 30)], shards: 4, ..Progress::default() };
         for (shard, left) in [
             ((3, 5), vec![(0, 3), (5, 10), (20, 30)]),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn shard_is_counted_once() {
+    fn shard_that_completes_twice_is_counted_once() {
         let errors = (4..9).map(|row| RowError::new(row, Code::IntOverflow, "m")).collect();
         let (output, spool) = (OutputRecord::Partial(Bytes::new()), None);
         let (job, epoch, shard) = (JobId(1), Epoch(1), ShardId(7));

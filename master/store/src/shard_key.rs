@@ -69,19 +69,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shard_is_stored_by_first_row() {
+    fn shard_key_is_the_job_id_and_the_first_row() {
         let key = ShardKey::Shard { first_row: 0x0102 }.encode(JobId(7));
         assert_eq!(key, [0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 1, 2]);
     }
 
     #[test]
-    fn chunk_is_stored_with_top_bit() {
+    fn chunk_key_has_the_top_bit_of_its_position_set() {
         let key = ShardKey::Chunk(ChunkId::FIRST.next()).encode(JobId(7));
         assert_eq!(key, [0, 0, 0, 0, 0, 0, 0, 7, 0x80, 0, 0, 0, 0, 0, 0, 1]);
     }
 
     #[test]
-    fn boundary_keys_round_trip() {
+    fn highest_shard_key_and_lowest_chunk_key_round_trip() {
         for key in [ShardKey::Shard { first_row: (1 << 63) - 1 }, ShardKey::Chunk(ChunkId::FIRST)] {
             assert_eq!(ShardKey::decode(&key.encode(JobId(7))), key);
         }

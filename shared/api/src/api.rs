@@ -305,7 +305,7 @@ mod tests {
     use quipu_spec::ids::JobId;
 
     #[test]
-    fn error_round_trips_through_problem() {
+    fn error_round_trips_through_a_problem_document() {
         let position = FormulaPosition { formula: "a*b".into(), line: 1, column: 2 };
         let error = ServiceError::new(Code::IntOverflow, "row 3 overflows").at(Some(position)).retry_after(7);
         let problem = Problem::new(&error, error.kind.status());
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn bare_status_maps_to_error_kind() {
+    fn http_status_without_a_problem_document_maps_to_an_error_kind() {
         for kind in [
             ErrorKind::Usage,
             ErrorKind::Invalid,

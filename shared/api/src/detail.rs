@@ -383,7 +383,7 @@ mod tests {
     use super::{CELLS_MAX, JobTally, NAMESPACES_REPORTED_MAX, ShardCell, ShardMap, StateCounts};
 
     #[test]
-    fn tally_lists_only_busiest_namespaces() {
+    fn job_counts_list_only_the_busiest_namespaces() {
         let counts = |number: u64| {
             let name = format!("ns-{number}").parse().unwrap();
             (name, StateCounts { queued: number, failed: 1, ..StateCounts::default() })
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_cells_cover_every_row() {
+    fn shard_map_covers_every_row_with_a_limited_number_of_cells() {
         for (rows, granule, cells, rows_per_cell) in [
             (0, 4096, 0, 4096),
             (1, 4096, 1, 4096),
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn row_ranges_are_split_across_cells() {
+    fn row_ranges_are_split_across_the_cells_of_a_shard_map() {
         let mut map = ShardMap::new(1000, 1);
         assert_eq!(map.rows_per_cell, 4);
         map.count(2, 9, |cell| &mut cell.done);

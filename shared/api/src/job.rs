@@ -242,7 +242,7 @@ mod tests {
     use super::JobState;
 
     #[test]
-    fn only_final_states_lack_transitions() {
+    fn only_final_job_states_have_no_transitions() {
         for state in JobState::ALL {
             let next: Vec<JobState> = JobState::ALL.into_iter().filter(|next| state.may_become(*next)).collect();
             assert_eq!(next.is_empty(), state.is_final(), "{state:?} may become {next:?}");

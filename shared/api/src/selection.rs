@@ -194,7 +194,7 @@ mod tests {
     use proptest::prelude::{prop_assert_eq, proptest};
 
     #[test]
-    fn selectors_parse() {
+    fn only_valid_job_selectors_are_parsed() {
         for (text, expected) in [
             ("17", &[JobSelector::One(17)][..]),
             ("3-9", &[JobSelector::Range(3, 9)]),

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn total_size_of_pass_jobs_is_bounded() {
+    fn total_size_of_the_job_specs_of_a_workbook_is_limited() {
         let errors = |columns: usize| {
             let names: Vec<String> = (0..columns).map(|number| format!("c{number}")).collect();
             let files = [("a.csv".into(), format!("{}\n{}\n", names.join(","), vec!["1"; columns].join(",")))].into();

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_prefix_is_stripped() {
+    fn base_path_is_stripped_only_at_a_segment_boundary() {
         for (asked, served) in [
             ("/quipu/jobs?state=failed", Some("/jobs?state=failed")),
             ("/quipu", Some("/")),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_links_get_base_path() {
+    fn base_path_is_added_only_to_links() {
         for (kind, text, moved) in [
             (Text::Markup, r#"<a href="/">a/b</a>"#, r#"<a href="/quipu/">a/b</a>"#),
             (Text::Markup, r#"<b data-next="/jobs?x">"/jobs"</b>"#, r#"<b data-next="/quipu/jobs?x">"/jobs"</b>"#),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoint_path_is_refused_as_base() {
+    fn base_path_that_collides_with_an_endpoint_is_refused() {
         for path in ["/v1", "/jobs/of/us", "/ui"] {
             assert!(BasePath::new(path, &Endpoints::new(all())).is_none(), "{path}");
         }

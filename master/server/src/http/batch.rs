@@ -126,7 +126,7 @@ mod tests {
     use super::{BatchLine, JobId, lines, write_job};
 
     #[test]
-    fn skipped_blank_lines_keep_numbering() {
+    fn blank_lines_are_skipped_but_count_in_line_numbers() {
         let found: Vec<_> = lines(b"{}\r\n\n  \n[]\n").collect();
         assert_eq!(found, [(1, &b"{}"[..]), (4, b"[]")]);
         assert_eq!(lines(b"").count(), 0);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn write_job_matches_serde_output() {
+    fn accepted_job_line_equals_its_serde_serialisation() {
         let mut out = Vec::new();
         write_job(&mut out, JobId(17));
         let expected = serde_json::to_string(&BatchLine::from(Ok(JobId(17)))).unwrap() + "\n";

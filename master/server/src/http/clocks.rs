@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn http1_connections_are_not_checked() {
+    fn http1_connections_are_exempt_from_liveness_checks() {
         let (protocol, clocks) = (ProtocolLimits::default(), Clocks::new());
         let late = clocks.begun + Duration::from_secs(10_000);
         assert_ne!(clocks.check(&protocol, protocol.h2_idle_timeout, late), Liveness::Healthy);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_connection_differs_from_stalled() {
+    fn idle_and_stalled_connections_have_separate_timeouts() {
         let protocol = ProtocolLimits::default();
         let clocks = Arc::new(Clocks::new());
         let at = |seconds| clocks.begun + Duration::from_secs(seconds);

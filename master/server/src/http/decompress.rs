@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_decode_in_any_chunks() {
+    fn zstd_body_is_decoded_at_any_chunk_size() {
         let text = b"1,2\n".repeat(300_001);
         let body = zstd::encode_all(&text[..], 1).unwrap().repeat(2);
         for chunk_bytes in [1, 7, body.len()] {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_bodies_are_refused() {
+    fn invalid_zstd_bodies_are_refused() {
         let frame = |level| zstd::encode_all(&vec![0; 1 << 20][..], level).unwrap();
         assert!(decode(b"a,b\n1,2\n", 100).is_none());
         assert!(decode(frame(1).split_last().unwrap().1, 100).is_none());

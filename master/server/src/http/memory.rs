@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimate_covers_lists_of_short_strings() {
+    fn memory_estimate_is_large_enough_for_lists_of_short_strings() {
         let json = serde_json::to_vec(&vec!["1"; 100_000]).unwrap();
         let parsed: Vec<String> = serde_json::from_slice(&json).unwrap();
         let least = parsed.len() * (size_of::<String>() + 16);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_request_differs_from_busy_budget() {
+    fn oversized_request_and_exhausted_memory_have_different_codes() {
         let budget = ByteBudget::new("limits.body_memory_bytes_max", 100);
         let others = budget.charge(50).unwrap();
         let mut charge = budget.charge(40).unwrap();

@@ -101,7 +101,7 @@ mod tests {
     use axum::http::HeaderValue;
 
     #[test]
-    fn accept_header_selects_exposition() {
+    fn accept_header_selects_the_metrics_format() {
         let negotiate = |accept: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for value in accept {

@@ -98,7 +98,7 @@ mod tests {
     use axum::response::IntoResponse;
 
     #[test]
-    fn logins_are_limited_per_key() {
+    fn logins_are_rate_limited_per_address_or_credential() {
         let logins = Logins::new(3);
         let here = LoginKey::Client(Some(std::net::Ipv4Addr::LOCALHOST.into()));
         for _ in 0..3 {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn only_excess_refusals_are_delayed() {
+    fn only_refusals_beyond_the_rate_limit_are_delayed() {
         let pacing = Pacing::new(2);
         let wrong = || Refusal::new(Code::Malformed, "").into_response();
         let mut delays = Vec::new();

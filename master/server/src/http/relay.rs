@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_parameter_has_one_spelling() {
+    fn stale_parameter_accepts_only_the_value_1() {
         for (uri, is_stale, rest) in [
             ("/v1/jobs?stale=1", Some(true), "/v1/jobs"),
             ("/v1/jobs?limit=5&stale=1&state=failed", Some(true), "/v1/jobs?limit=5&state=failed"),

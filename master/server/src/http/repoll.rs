@@ -61,14 +61,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn yields_only_after_many_wakes() {
+    async fn self_waking_future_yields_only_at_the_poll_limit() {
         assert_eq!(repolled(waking(POLLS_MAX - 1)).now_or_never(), Some(()));
         assert_eq!(repolled(waking(POLLS_MAX)).now_or_never(), None);
         repolled(waking(3 * POLLS_MAX)).await;
     }
 
     #[tokio::test]
-    async fn later_wake_reaches_task() {
+    async fn wakeup_after_a_poll_reaches_the_outer_task() {
         assert_eq!(repolled(tokio::spawn(async { 7 })).await.unwrap(), 7);
     }
 }

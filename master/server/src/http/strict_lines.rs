@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_are_checked_only_in_heads() {
+    fn line_endings_are_checked_only_in_http1_request_heads() {
         let body = b"\r\nPOST / HTTP/1.1\r\nHost: a\r\n\r\n{\n\n}";
         let http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\n\n\n";
         for size in [1, 2, 7, 100] {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn later_heads_are_checked_too() {
+    fn line_endings_are_checked_in_every_request_of_a_connection() {
         let mut lines = HeadLines::new();
         lines.check(&mut b"POST / HTTP/1.1\r\n\r\nbo".to_vec(), true);
         let mut body = b"d\ny".to_vec();

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_counts_large_allocation() {
+    fn heap_report_includes_a_large_allocation() {
         const BYTES: usize = 256 << 20;
         let before = HeapReport::take();
         let block = std::hint::black_box(vec![1_u8; BYTES]);

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn exclusive_profile_names_hot_function() {
+    async fn cpu_profile_runs_exclusively_and_shows_the_hot_function() {
         let stop = Arc::new(AtomicBool::new(false));
         let burner = {
             let stop = Arc::clone(&stop);

@@ -63,7 +63,7 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn report_lists_thread_by_name() {
+    fn thread_report_lists_a_thread_by_name() {
         let (started, starts) = mpsc::channel();
         let (end, ends) = mpsc::channel::<()>();
         let named = std::thread::Builder::new().name("shown".into());

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn exact_results_have_no_marks() {
+    fn exact_results_are_not_marked_as_estimates() {
         let estimates = Estimates::new(&ResultEstimates::default());
         assert_eq!(estimates.value("median", "50015.979526551506").into_string(), "50015.979526551506");
         assert_eq!(estimates.legend().into_string(), "");

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn only_completion_shows_100_percent() {
+    fn unfinished_progress_is_never_rounded_up_to_100_percent() {
         assert_eq!(plain(&percent(999_999, 1_000_000)), "99.9 %");
         assert_eq!(plain(&percent(1, 8)), "12.5 %");
         assert_eq!(plain(&percent(0, 0)), "100 %");

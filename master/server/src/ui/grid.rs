@@ -93,7 +93,7 @@ mod tests {
     use quipu_api::detail::{ShardCell, ShardMap};
 
     #[test]
-    fn cell_is_full_only_when_done() {
+    fn grid_cell_is_fully_shaded_only_when_all_its_rows_are_done() {
         let cell = |done| ShardCell { done, ..ShardCell::default() };
         for (done, expected) in [(0, "cell d0"), (1, "cell d1"), (500, "cell d4"), (999, "cell d7"), (1000, "cell d8")]
         {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn tooltip_describes_cell_state() {
+    fn tooltip_describes_the_state_of_a_grid_cell() {
         let mut map = ShardMap::new(10, 4);
         map.count(0, 5, |cell| &mut cell.done);
         map.count(5, 8, |cell| &mut cell.leased);

@@ -296,7 +296,7 @@ mod tests {
     use maud::html;
 
     #[test]
-    fn only_changed_parts_are_sent() {
+    fn live_update_sends_only_the_changed_parts_of_a_page() {
         let mut sent = SentParts::default();
         let first = sent.news(vec![("a", html! { b { "1" } }), ("b", html! { "2" })]).unwrap();
         assert_eq!(&*first, b"id: 1\ndata: {\"a\":\"<b>1</b>\",\"b\":\"2\"}\n\n".as_slice());

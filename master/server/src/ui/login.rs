@@ -56,7 +56,7 @@ mod tests {
     use super::page;
 
     #[test]
-    fn error_is_shown_as_text() {
+    fn login_page_escapes_html_in_its_error_message() {
         let markup = page("n", Some("<script>alert(1)</script>")).into_string();
         assert!(markup.contains("&lt;script&gt;") && !markup.contains("<script"), "{markup}");
         assert!(!page("n", None).into_string().contains("role=\"alert\""));

@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_line_is_omitted() {
+    fn result_preview_omits_a_truncated_last_line() {
         let shown = first_lines("1\n2\n3", false, false, &Estimates::default()).into_string();
         assert!(shown.contains("1\n2<") && !shown.contains('3'), "{shown}");
     }

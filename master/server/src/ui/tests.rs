@@ -157,14 +157,14 @@ fn job_page_escapes_user_input() {
 }
 
 #[test]
-fn progress_bar_follows_stages() {
+fn progress_bar_shows_the_progress_over_all_stages() {
     let progress = Some(StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 600 });
     let html = overview::progress(&JobView { rows_done: 1_000, progress, ..job("a") }).into_string();
     assert!(html.contains("value=\"600\""), "{html}");
 }
 
 #[test]
-fn skewed_stage_stands_out() {
+fn stage_with_skewed_partitions_is_highlighted() {
     let scan = StageView {
         name: "window scan".into(),
         state: StageState::Finished,
@@ -179,7 +179,7 @@ fn skewed_stage_stands_out() {
 }
 
 #[test]
-fn direct_output_settings_are_shown() {
+fn job_page_shows_the_settings_of_a_direct_write() {
     let spec = serde_json::json!({ "kind": { "sweep": { "formula": "x", "name": "r", "axes": [] } }, "format": "parquet",
         "sort": [{ "column": "r", "descending": true }], "sink": { "folder": "/out/" } });
     let detail =
@@ -211,7 +211,7 @@ fn node_states_have_text_labels() {
 }
 
 #[test]
-fn empty_cluster_suggests_next_steps() {
+fn overview_of_an_empty_cluster_suggests_next_steps() {
     let html = written(&ClusterView::default());
     assert!(!html.contains("-0"), "{html}");
     assert!(html.contains("No worker has joined yet") && html.contains("quipu worker --seed"), "{html}");
@@ -219,7 +219,7 @@ fn empty_cluster_suggests_next_steps() {
 }
 
 #[test]
-fn excess_departed_nodes_are_only_counted() {
+fn departed_nodes_beyond_the_limit_are_counted_but_not_listed() {
     let nodes: Vec<NodeView> =
         (0..40).map(|at| node(&format!("worker-{at}"), Role::Worker, NodeState::Lost, None)).collect();
     let html = written(&ClusterView { nodes, nodes_total: 100, ..ClusterView::default() });
@@ -227,7 +227,7 @@ fn excess_departed_nodes_are_only_counted() {
 }
 
 #[test]
-fn grid_has_text_description() {
+fn shard_grid_has_a_text_description() {
     let mut map = ShardMap::new(1_000, 1);
     map.count(0, 250, |cell| &mut cell.done);
     let html = grid::grid(&job("a"), &map).into_string();

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn forged_entries_are_ignored() {
+    fn forwarding_entries_forged_by_the_client_are_ignored() {
         // The client has sent the first address, and the outer proxy has added the second one.
         let forged = [("x-forwarded-for", "203.0.113.7, 192.0.2.1"), ("x-forwarded-for", "10.0.0.2")];
         assert_eq!(seen("10.0.0.1", &forged).0, "192.0.2.1");
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn forwarded_elements_are_parsed() {
+    fn elements_of_the_forwarded_header_are_parsed() {
         let one = [("forwarded", "For=\"[2001:db8::1]:4711\";Proto=HTTPS ; host=\"q.example:8443\";by=_a")];
         assert_eq!(seen("10.0.0.1", &one), at("2001:db8::1", true, Some("q.example:8443")));
         assert_eq!(seen("10.0.0.1", &[("forwarded", "for=unknown;proto=https")]), at("10.0.0.1", true, None));

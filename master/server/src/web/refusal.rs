@@ -128,7 +128,7 @@ mod tests {
     use super::without;
 
     #[test]
-    fn only_data_directory_paths_are_hidden() {
+    fn only_data_directory_paths_are_redacted_from_errors() {
         let message =
             "write the upload (/var/lib/quipu/uploads/.part-x): no space; the disk of /var/lib/quipu has 7 bytes";
         let hidden = "write the upload (the data directory): no space; the disk of the data directory has 7 bytes";

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn call_is_due_once_job_has_ended() {
+    fn webhook_is_due_once_its_job_has_ended() {
         let mut notices = Notices::new();
         (1..=3).for_each(|job| notices.add(JobId(job)));
         let ended = |job: JobId| [None, Some(true), Some(false), None][job.0 as usize];

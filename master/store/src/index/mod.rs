@@ -808,7 +808,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_served_by_priority_then_age() {
+    fn jobs_are_activated_in_order_of_priority_then_age() {
         let mut index = index(&[(1, 0), (2, 5), (3, 0), (4, -5)]);
         assert_eq!(index.ahead_of(JobId(3), 1), (2, vec![(JobId(2), 5)]));
         let order: Vec<u64> = std::iter::from_fn(|| index.activate_next(10)).map(|job| job.0).collect();
@@ -816,7 +816,7 @@ mod tests {
     }
 
     #[test]
-    fn low_priority_does_not_block_activation() {
+    fn active_jobs_do_not_block_a_job_of_higher_priority() {
         let mut index = index(&[(1, 0), (2, 0), (3, 0)]);
         assert_eq!(
             [index.activate_next(2), index.activate_next(2), index.activate_next(2)].map(|j| j.is_some()),
@@ -831,7 +831,7 @@ mod tests {
     }
 
     #[test]
-    fn paused_jobs_yield_their_turns() {
+    fn paused_jobs_do_not_block_the_activation_of_other_jobs() {
         let mut index = index(&[(1, 0), (2, 0), (3, 0)]);
         let pause = |index: &mut Index, job: u64, paused: bool| {
             index.apply(JobId(job), Some(&JobRecord { paused, ..record(JobState::Queued, 0) }));
@@ -861,7 +861,7 @@ mod tests {
     }
 
     #[test]
-    fn named_limit_holds_only_its_jobs() {
+    fn concurrency_limit_delays_only_the_jobs_that_name_it() {
         let mut index = Index::new(1_000);
         let limited = |state: JobState, priority: i8, limits: &[(&str, u32)]| {
             let limits = limits.iter().map(|(name, jobs)| ((*name).to_owned(), *jobs)).collect();
@@ -903,7 +903,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_blocks_activation() {
+    fn jobs_of_a_paused_namespace_or_queue_are_not_activated() {
         let mut index = index(&[(1, 0)]);
         let (default, other) = (Namespace::default(), "other".parse::<Namespace>().unwrap());
         index.pause([default.clone()].into(), false);
@@ -919,7 +919,7 @@ mod tests {
     }
 
     #[test]
-    fn large_specs_block_only_their_namespace() {
+    fn large_job_specs_block_only_their_own_namespace() {
         let mut index = Index::new(1_000);
         let add = |index: &mut Index, job: u64, state: JobState, bytes: u64, namespace: &str| {
             let mut large = record(state, 0);
@@ -940,7 +940,7 @@ mod tests {
     }
 
     #[test]
-    fn priority_flood_spares_other_namespaces() {
+    fn many_high_priority_jobs_do_not_starve_other_namespaces() {
         let (greedy, small): (Namespace, Namespace) = ("greedy".parse().unwrap(), "small".parse().unwrap());
         let mut index = Index::new(1_000);
         let queue = |index: &mut Index, jobs: std::ops::Range<u64>, namespace: &Namespace, priority: i8| {
@@ -973,7 +973,7 @@ mod tests {
     }
 
     #[test]
-    fn index_tracks_due_times() {
+    fn index_tracks_start_times_deadlines_and_retention() {
         let mut index = Index::new(1_000);
         let mut later = record(JobState::Scheduled, 0);
         later.not_before_ms = Some(50);
@@ -995,7 +995,7 @@ mod tests {
     }
 
     #[test]
-    fn job_end_is_counted_once() {
+    fn finished_job_is_counted_once() {
         let mut index = index(&[(1, 0), (2, 0)]);
         index.apply(JobId(3), Some(&record(JobState::Failed, 0)));
         index.begin_counting();
@@ -1033,7 +1033,7 @@ mod tests {
     }
 
     #[test]
-    fn open_namespace_is_charged_to_opener() {
+    fn new_namespace_counts_against_the_token_that_first_uses_it() {
         let name: Namespace = "new".parse().unwrap();
         let (token, other) = (Opener::Token(TokenId(1)), Opener::Token(TokenId(2)));
         let mut index = Index::new(1_000);
@@ -1072,7 +1072,7 @@ mod tests {
     }
 
     #[test]
-    fn branching_retries_share_one_chain() {
+    fn all_retries_of_a_job_resolve_to_the_same_original() {
         let mut index = index(&[(1, 0), (2, 0)]);
         let retry = |index: &mut Index, job: u64, original: u64, after: &[u64]| {
             let mut again = record(JobState::Queued, 0);
@@ -1107,7 +1107,7 @@ mod tests {
     }
 
     #[test]
-    fn upload_is_used_until_last_job_is_removed() {
+    fn upload_is_in_use_until_its_last_job_is_removed() {
         let mut index = Index::new(1_000);
         let mut reader = record(JobState::Queued, 0);
         reader.fixed.upload = Some("abc".into());

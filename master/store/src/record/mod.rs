@@ -550,7 +550,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_record_version_error_names_table() {
+    fn error_for_a_wrong_record_version_names_the_table() {
         let mut bytes = encode(&KeyRecord { id: 1, digest: [7; 32] });
         assert_eq!(decode::<KeyRecord>(Table::Keys, &bytes).expect("as written").id, 1);
         bytes[0] = FORMAT_VERSION + 1;

@@ -16,13 +16,13 @@ fn progress(end: &[u8]) -> Option<Progress> {
 }
 
 #[test]
-fn absent_field_decodes_as_default() {
+fn old_record_without_an_appended_field_gets_the_default() {
     let expected = ShardRecord { shard: ShardId(1), rows: 2, output: OutputRecord::None, made_by: None };
     assert_eq!(shard(&[]), Some(expected));
 }
 
 #[test]
-fn present_field_is_decoded() {
+fn appended_field_is_decoded_when_the_record_has_it() {
     assert_eq!(shard(&[1, 1, b'w']).expect("decodes").made_by, NodeId::try_from("w".to_owned()).ok());
 }
 
@@ -44,14 +44,14 @@ fn truncated_number_is_rejected() {
 }
 
 #[test]
-fn progress_may_end_with_file_length() {
+fn old_progress_record_that_ends_with_a_file_length_is_decoded() {
     for length in [0_u64, 4_097, 1 << 40] {
         assert_eq!(progress(&encode(&length)[1..]), Some(Progress::default()), "{length}");
     }
 }
 
 #[test]
-fn damaged_runs_are_rejected() {
+fn progress_record_with_damaged_checkpoints_is_rejected() {
     let checkpoint = Checkpoint::without_chunks(5, ChunkId(9));
     let runs = encode(&Some(StoredRuns { present: checkpoint.clone(), coming: checkpoint })).split_off(1);
     assert!(progress(&runs).expect("decodes").runs.is_some());

@@ -99,7 +99,7 @@ fn problems(data_dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn intact_store_has_no_problems() {
+fn verification_finds_no_problems_in_an_intact_store() {
     let (_dir, data_dir) = full();
     let report = verify(&data_dir, false).expect("read");
     assert_eq!(report.problems, [""; 0]);
@@ -189,7 +189,7 @@ fn compaction_preserves_contents() {
 }
 
 #[test]
-fn restore_keeps_contents_under_new_id() {
+fn restored_store_has_the_same_contents_and_a_new_id() {
     let (dir, data_dir) = full();
     let (file, restored) = (dir.path().join("backup.tar"), dir.path().join("restored"));
     let exported = export(&data_dir, &file).expect("exported");
@@ -205,7 +205,7 @@ fn restore_keeps_contents_under_new_id() {
 }
 
 #[test]
-fn damaged_backup_imports_nothing() {
+fn nothing_is_imported_from_a_damaged_backup() {
     let (dir, data_dir) = full();
     let file = dir.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
@@ -240,7 +240,7 @@ fn damaged_backup_imports_nothing() {
 }
 
 #[test]
-fn import_refuses_used_directory() {
+fn import_refuses_a_directory_that_is_already_used() {
     let (dir, data_dir) = full();
     let file = dir.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
@@ -288,7 +288,7 @@ fn missing_store_is_not_created() {
 }
 
 #[test]
-fn accepted_loss_gives_store_new_id() {
+fn accepting_data_loss_gives_the_store_a_new_id() {
     let (dir, data_dir) = full();
     let id = stats(&data_dir).expect("read").store;
     cut_journal(&data_dir);

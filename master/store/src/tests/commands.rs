@@ -48,7 +48,7 @@ fn idempotency_key_identifies_one_job() {
 }
 
 #[test]
-fn webhook_stays_until_dropped_or_forgotten() {
+fn webhook_is_pending_until_it_is_dropped_or_its_job_is_deleted() {
     let (store, epoch) = memory();
     let with_webhook = || {
         let mut job = new_job(None);
@@ -69,7 +69,7 @@ fn webhook_stays_until_dropped_or_forgotten() {
 }
 
 #[test]
-fn only_success_clears_output_state() {
+fn finished_job_loses_its_output_state_only_if_it_succeeded() {
     let (store, epoch) = memory();
     let set = |job, state| Command::SetOutput { job: JobId(job), epoch, state };
     let outputs = || [1, 2].map(|job| store.job(JobId(job)).expect("read").expect("exists").output);
@@ -82,7 +82,7 @@ fn only_success_clears_output_state() {
 }
 
 #[test]
-fn planned_job_waits_for_its_totals() {
+fn job_waits_for_the_job_that_computes_its_totals() {
     let (store, epoch) = memory();
     let plan = |spec: &'static str, totals| {
         Command::Plan(Box::new(crate::command::PlanStep { job: JobId(1), epoch, spec: spec.into(), totals }))
@@ -101,7 +101,7 @@ fn planned_job_waits_for_its_totals() {
 }
 
 #[test]
-fn row_is_recorded_once() {
+fn completion_that_overlaps_recorded_rows_is_ignored() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None))]);
     let inline = |text: &'static str| OutputRecord::Inline(Bytes::from_static(text.as_bytes()));
@@ -155,7 +155,7 @@ fn rows_with_lost_output_run_again() {
 }
 
 #[test]
-fn stale_epoch_changes_nothing() {
+fn command_from_a_stale_epoch_changes_nothing() {
     let (store, old) = memory();
     decide(&store, vec![submit(new_job(None))]);
     let new = lead(&store);
@@ -244,7 +244,7 @@ fn complete_checkpoint_replaces_its_partials() {
 }
 
 #[test]
-fn lowest_failed_rows_are_kept() {
+fn job_keeps_the_errors_of_its_lowest_numbered_failed_rows() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None))]);
     for row in (0..30_u64).rev() {
@@ -260,7 +260,7 @@ fn lowest_failed_rows_are_kept() {
 }
 
 #[test]
-fn dependents_follow_dependency_outcome() {
+fn dependent_jobs_are_queued_or_failed_when_a_dependency_ends() {
     let (store, epoch) = memory();
     let (success, any) = (DependencyEnd::Success, DependencyEnd::Any);
     decide(
@@ -301,7 +301,7 @@ fn dependents_follow_dependency_outcome() {
 }
 
 #[test]
-fn failure_propagates_along_long_chain() {
+fn failure_propagates_along_a_long_chain_of_dependent_jobs() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None))]);
     for job in 1..2_000 {
@@ -313,7 +313,7 @@ fn failure_propagates_along_long_chain() {
 }
 
 #[test]
-fn too_many_dependents_are_refused() {
+fn dependent_jobs_beyond_the_limit_are_refused() {
     let (store, _) = memory();
     decide(&store, vec![submit(new_job(None))]);
     let mut waiting = waiting_job(&[(1, DependencyEnd::Any)]);
@@ -416,7 +416,7 @@ fn scheduled_run_is_submitted_once() {
 }
 
 #[test]
-fn run_history_outlives_forgotten_jobs() {
+fn schedule_keeps_its_history_after_its_jobs_are_deleted() {
     let (store, epoch) = memory();
     let schedule = ScheduleId(1);
     decide(&store, vec![Command::AddSchedule { spec: Bytes::from_static(b"{}"), key: None }]);
@@ -447,7 +447,7 @@ fn run_history_outlives_forgotten_jobs() {
 }
 
 #[test]
-fn manual_run_keeps_decided_time() {
+fn manual_run_does_not_advance_its_schedule() {
     let (store, _) = memory();
     let schedule = ScheduleId(1);
     decide(&store, vec![Command::AddSchedule { spec: Bytes::from_static(b"{}"), key: None }]);
@@ -484,7 +484,7 @@ fn wrong_clock_does_not_block_schedule() {
 }
 
 #[test]
-fn state_ignores_batching_and_storage() {
+fn store_state_is_independent_of_batching_and_storage_backend() {
     let bytes = |store: &Store| {
         let mut all = Vec::new();
         for table in crate::record::Table::ALL {
@@ -550,7 +550,7 @@ fn with_key(owner: KeyOwner, namespace: &str, key: &str, digest: u8) -> Command 
 }
 
 #[test]
-fn idempotency_keys_are_scoped() {
+fn idempotency_keys_are_scoped_by_namespace_and_kind() {
     use KeyOwner::{Job, Schedule};
     let (store, _) = memory();
     let keys = [
@@ -577,7 +577,7 @@ fn idempotency_keys_are_scoped() {
 }
 
 #[test]
-fn legacy_keys_match_only_their_owners() {
+fn legacy_idempotency_key_matches_only_its_namespace_and_kind() {
     use KeyOwner::{Job, Schedule};
     let (store, epoch) = memory();
     // The legacy format: `key` in the default namespace and for schedules, `namespace/key` otherwise.
@@ -692,7 +692,7 @@ fn revoking_worker_revokes_its_token() {
 }
 
 #[test]
-fn queue_changes_survive_restart() {
+fn pauses_and_priority_changes_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let team: Namespace = "team".parse().expect("a name");
     {
@@ -744,7 +744,7 @@ fn reverified_shards_are_counted_once() {
 }
 
 #[test]
-fn new_leader_settles_waiting_dependents() {
+fn new_leader_queues_jobs_whose_dependencies_have_ended() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None)), submit(waiting_job(&[(1, DependencyEnd::Success)]))]);
     let (waits_key, waits_for) = (pair_key(JobId(1), 2), |store: &Store| state(store, 2));
@@ -839,7 +839,7 @@ fn any_command(kind: u8, job: u64, number: u64) -> Command {
 
 proptest! {
     #[test]
-    fn same_entries_give_same_state(
+    fn replicas_that_apply_the_same_log_entries_have_the_same_state(
         steps in vec(vec((0..40_u8, 1..8_u64, 0..9_u64), 1..6), 1..40),
     ) {
         let (mut leader, mut follower) = (Replica::default(), Replica::default());

@@ -240,7 +240,7 @@ fn function() -> FunctionRecord {
 }
 
 #[test]
-fn schedule_without_refusals_decodes() {
+fn old_schedule_record_without_the_refused_field_is_decoded() {
     let older = [FORMAT_VERSION, 2, b'{', b'}', 0xac, 2, 1, 1, 1, 2, 1, 3, 4, 5, 1, 1, b'k'];
     let record: ScheduleRecord = decode(Table::Schedules, &older).expect("reads");
     assert_eq!((record.missed, record.idempotency_key.as_deref(), record.refused), (5, Some("k"), None));
@@ -249,7 +249,7 @@ fn schedule_without_refusals_decodes() {
 }
 
 #[test]
-fn head_without_time_decodes() {
+fn old_metadata_record_without_a_timestamp_is_decoded() {
     let id = uuid::Uuid::from_u128(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef);
     let mut older = vec![FORMAT_VERSION, 16];
     older.extend_from_slice(id.as_bytes());
@@ -361,7 +361,7 @@ fn commands() -> Vec<Command> {
 }
 
 #[test]
-fn entries_match_golden_bytes() {
+fn log_entries_match_golden_bytes() {
     let (mut lines, mut differences) = (ENTRIES.lines(), String::new());
     for (number, command) in commands().into_iter().enumerate() {
         let entry = LogEntry { now_ms: 300, commands: vec![command] };
@@ -385,21 +385,21 @@ fn entries_match_golden_bytes() {
 }
 
 #[test]
-fn conclusion_without_estimates_decodes() {
+fn old_conclude_command_without_estimates_is_decoded() {
     let command = commands().into_iter().find(|command| matches!(command, Command::Conclude(_))).expect("one of each");
     let bytes = postcard::to_extend(&command, Vec::<u8>::new()).expect("in memory");
     assert_eq!(postcard::from_bytes(&bytes[..bytes.len() - 1]), Ok(command));
 }
 
 #[test]
-fn progress_with_file_length_decodes() {
+fn old_progress_record_with_a_file_length_is_decoded() {
     let older = [FORMAT_VERSION, 1, 0, 9, 2, 3, 0, 0, 0, 0, 5];
     let progress: Progress = decode(Table::Progress, &older).expect("reads");
     assert_eq!(progress, Progress { ranges: vec![(0, 9)], shards: 2, next_shard: 3, ..Progress::default() });
 }
 
 #[test]
-fn submission_without_owner_decodes() {
+fn old_submit_command_without_an_owner_is_decoded() {
     let submit = |owner| Command::Submit(Box::new(NewJob { owner, ..new_job(None) }));
     let bytes = postcard::to_extend(&submit(Some(TokenId(6))), Vec::<u8>::new()).expect("in memory");
     assert_eq!(postcard::from_bytes(&bytes), Ok(submit(Some(TokenId(6)))));
@@ -407,7 +407,7 @@ fn submission_without_owner_decodes() {
 }
 
 #[test]
-fn entry_of_higher_level_is_refused() {
+fn log_entry_that_needs_a_higher_feature_level_is_refused() {
     let mut bytes = LogEntry { now_ms: 1, commands: vec![Command::BeginLeader] }.to_bytes();
     assert_eq!(bytes[..2], [1, 1], "version and level");
     let refusal = |bytes: &[u8]| LogEntry::from_bytes(bytes).expect_err("refused").to_string();
@@ -421,7 +421,7 @@ fn entry_of_higher_level_is_refused() {
 }
 
 #[test]
-fn unknown_variant_is_refused() {
+fn record_with_an_unknown_enum_variant_is_refused() {
     let mut bytes = encode(&job_record(JobState::Queued));
     assert_eq!(bytes[1], 2, "the state comes first");
     bytes[1] = JobState::ALL.len() as u8;

@@ -47,14 +47,14 @@ fn map_job(namespace: &str) -> Command {
 }
 
 #[test]
-fn upload_goes_to_namespaces_of_its_jobs() {
+fn migration_assigns_an_upload_to_the_namespaces_of_its_jobs() {
     let directory = directory_after(vec![map_job("a"), map_job("b")]);
     downgrade(directory.path());
     assert_eq!(owners_after_opening(directory.path()), ["a", "b"]);
 }
 
 #[test]
-fn upload_goes_to_namespace_of_its_schedule() {
+fn migration_assigns_an_upload_to_the_namespace_of_its_schedule() {
     let schema = serde_json::json!({"format": "csv", "delimiter": 44, "columns": []});
     let input = serde_json::json!({"uploaded": {"digest": DIGEST}});
     let map = serde_json::json!({"formula": "1", "name": "result", "schema": schema, "input": input});
@@ -65,14 +65,14 @@ fn upload_goes_to_namespace_of_its_schedule() {
 }
 
 #[test]
-fn unused_upload_goes_to_default_namespace() {
+fn migration_assigns_an_unused_upload_to_the_default_namespace() {
     let directory = directory_after(Vec::new());
     downgrade(directory.path());
     assert_eq!(owners_after_opening(directory.path()), ["default"]);
 }
 
 #[test]
-fn owned_upload_gets_no_default_owner() {
+fn migration_adds_no_default_owner_to_an_upload_with_an_owner() {
     let directory = directory_after(Vec::new());
     fs::write(Layout::new(directory.path()).uploads().join(format!("{DIGEST}.a")), "").expect("an owner");
     downgrade(directory.path());
@@ -80,7 +80,7 @@ fn owned_upload_gets_no_default_owner() {
 }
 
 #[test]
-fn later_store_grants_no_upload() {
+fn migration_assigns_no_upload_owners_in_a_current_store() {
     let directory = directory_after(vec![map_job("a")]);
     assert_eq!(owners_after_opening(directory.path()), Vec::<String>::new());
 }

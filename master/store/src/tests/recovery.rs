@@ -70,7 +70,7 @@ fn truncated_journal_is_detected() {
 }
 
 #[test]
-fn unacknowledged_torn_tail_is_tolerated() {
+fn torn_journal_tail_is_tolerated_if_it_was_not_acknowledged() {
     let dir = filled(5);
     let path = journal(dir.path());
     let mut bytes = fs::read(&path).expect("read");
@@ -133,7 +133,7 @@ fn large_result_does_not_block_submissions() {
 }
 
 #[test]
-fn many_small_grouped_partials_become_runs() {
+fn grouped_partials_are_stored_as_runs_above_a_total_size() {
     let dir = filled(0);
     let (store, grouped, other) = (open(dir.path()), [0xf2; 100], [2; 100]);
     assert!(!store.takes_as_run(&grouped, 24 << 20) && store.takes_as_run(&grouped, (24 << 20) + 1));

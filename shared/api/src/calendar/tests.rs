@@ -20,7 +20,7 @@ fn runs(pattern: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn next_occurrence_is_strictly_later() {
+fn next_occurrence_is_strictly_after_the_given_time() {
     let pattern = CronPattern::parse("0 6 * * *", "UTC").unwrap();
     let six = at("2026-12-01T06:00:00Z");
     assert_eq!(pattern.next_after(six - 1), Some(six));
@@ -50,14 +50,14 @@ fn all_pattern_syntaxes_are_accepted() {
 }
 
 #[test]
-fn patterns_are_read_in_their_zone() {
+fn cron_pattern_is_interpreted_in_its_time_zone() {
     let from = "2026-11-27T20:00:00Z";
     assert_eq!(runs("0 6 * * *", "Asia/Kathmandu", from, 1), ["2026-11-28T00:15:00Z"]);
     assert_eq!(runs("0 6 * * *", "America/New_York", from, 1), ["2026-11-28T11:00:00Z"]);
 }
 
 #[test]
-fn fixed_time_in_gap_runs_when_gap_ends() {
+fn fixed_time_in_a_dst_gap_runs_when_the_gap_ends() {
     // In Paris on 2026-03-29 there is no time from 02:00 to 03:00, which is 01:00 UTC.
     assert_eq!(
         runs("30 2 * * *", "Europe/Paris", "2026-03-28T00:00:00Z", 3),
@@ -71,7 +71,7 @@ fn fixed_time_in_gap_runs_when_gap_ends() {
 }
 
 #[test]
-fn repeating_pattern_continues_after_gap() {
+fn repeating_pattern_continues_after_a_dst_gap() {
     assert_eq!(
         runs("30 * * * *", "Europe/Paris", "2026-03-29T00:00:00Z", 3),
         ["2026-03-29T00:30:00Z", "2026-03-29T01:30:00Z", "2026-03-29T02:30:00Z"]
@@ -79,7 +79,7 @@ fn repeating_pattern_continues_after_gap() {
 }
 
 #[test]
-fn fixed_time_that_occurs_twice_runs_once() {
+fn fixed_time_that_dst_repeats_runs_once() {
     // In Paris on 2026-10-25 the time from 02:00 to 03:00 comes twice: at 00:00 and at 01:00 UTC.
     assert_eq!(
         runs("30 2 * * *", "Europe/Paris", "2026-10-24T00:00:00Z", 3),
@@ -90,7 +90,7 @@ fn fixed_time_that_occurs_twice_runs_once() {
 }
 
 #[test]
-fn multiple_fixed_times_survive_gap() {
+fn pattern_with_several_fixed_times_runs_after_a_dst_gap() {
     let from = "2026-12-01T00:00:00Z";
     for (pattern, first, second) in [
         ("0,30 2 28 3 *", "2027-03-28T01:00:00Z", "2028-03-28T00:00:00Z"),
@@ -104,7 +104,7 @@ fn multiple_fixed_times_survive_gap() {
 }
 
 #[test]
-fn time_list_runs_once_in_repeated_hour() {
+fn each_listed_time_runs_once_when_dst_repeats_an_hour() {
     assert_eq!(
         runs("0,30 2 * * *", "Europe/Paris", "2026-10-24T12:00:00Z", 3),
         ["2026-10-25T00:00:00Z", "2026-10-25T00:30:00Z", "2026-10-26T01:00:00Z"]
@@ -113,7 +113,7 @@ fn time_list_runs_once_in_repeated_hour() {
 }
 
 #[test]
-fn starred_day_field_requires_both_days() {
+fn both_day_fields_must_match_if_one_begins_with_a_star() {
     let from = "2026-12-26T12:00:00Z";
     for (pattern, first, second) in [
         ("0 0 1-7 * */7", "2027-01-03T00:00:00Z", "2027-02-07T00:00:00Z"),
@@ -125,7 +125,7 @@ fn starred_day_field_requires_both_days() {
 }
 
 #[test]
-fn repeating_pattern_runs_in_both_hours() {
+fn hourly_pattern_runs_twice_when_dst_repeats_an_hour() {
     assert_eq!(
         runs("30 * * * *", "Europe/Paris", "2026-10-24T23:45:00Z", 3),
         ["2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z", "2026-10-25T02:30:00Z"]
@@ -143,7 +143,7 @@ fn impossible_date_is_rejected_quickly() {
 }
 
 #[test]
-fn search_stops_at_horizon() {
+fn search_for_the_next_occurrence_stops_at_the_year_limit() {
     // `+` requires both day fields to match. The next Monday 29 February is in 2044.
     let pattern = CronPattern::parse("0 0 29 2 +MON", "UTC").unwrap();
     assert_eq!(pattern.next_after(at("2026-01-01T00:00:00Z")), None);
@@ -154,7 +154,7 @@ fn search_stops_at_horizon() {
 }
 
 #[test]
-fn invalid_pattern_error_names_cause() {
+fn error_for_an_invalid_cron_pattern_names_the_cause() {
     let long = "0,".repeat(200) + "0 * * * *";
     for (pattern, words) in [
         ("", "has 0 fields"),
@@ -180,7 +180,7 @@ fn invalid_pattern_error_names_cause() {
 
 proptest! {
     #[test]
-    fn any_pattern_advances_without_panic(
+    fn random_cron_pattern_never_panics_or_yields_a_past_time(
         pattern in "([0-9*/,LW#?+@a-zA-Z-]{1,6} ){4}[0-9*/,LW#?+a-zA-Z-]{1,6}",
         from in any::<u64>(),
     ) {

@@ -41,7 +41,7 @@ fn json_numbers_keep_their_type() {
 }
 
 #[test]
-fn members_determine_request_subject() {
+fn json_fields_determine_the_kind_of_evaluation_request() {
     let one = read(r#"{"formula":"a","variables":{"a":1}}"#).unwrap();
     assert_eq!((&one.subject, one.evaluations()), (&EvalSubject::One("a".into()), 1));
     let rows = read(r#"{"formula":"a+b","columns":{"a":[1,2],"b":[0.5,1.5]}}"#).unwrap();
@@ -65,7 +65,7 @@ fn members_determine_request_subject() {
 }
 
 #[test]
-fn declared_types_convert_values() {
+fn values_are_converted_to_their_declared_types() {
     let read_all = |members: &str| {
         let json = format!(r#"{{"formula":"a","columns":{{"a":[1,2]}},"variables":{{"b":3,"c":"x"}}{members}}}"#);
         read(&json).map(|request| match request.subject {
@@ -123,7 +123,7 @@ fn check(json: &str) -> CheckAnswer {
 }
 
 #[test]
-fn check_reports_formula_analysis() {
+fn check_reports_the_type_columns_and_cost_of_a_formula() {
     let answer = check(r#"{"formula":"n / 2 + b","types":{"n":"int"},"variables":{"b":3}}"#);
     assert!(answer.valid && answer.errors.is_empty());
     assert_eq!((answer.ty, answer.columns.len()), (Some(ColumnType::Int), 1));
@@ -136,7 +136,7 @@ fn check_reports_formula_analysis() {
 }
 
 #[test]
-fn check_agrees_with_compiled_job() {
+fn checking_a_formula_gives_the_same_analysis_as_compiling_its_job() {
     // The last formula needs more live values than the interpreter can hold.
     let wide = (0..300).rev().fold("0".to_owned(), |rest, n| format!("x * {n} + ({rest})"));
     for formula in ["7 / 2", "x / 2", "2 ^ x ^ 2", "x * 0.5 + math::sin(x)", "len(str::from(x)) > 1", &wide[..]] {
@@ -164,14 +164,14 @@ fn check_refuses_type_errors() {
 }
 
 #[test]
-fn assignment_as_condition_suggests_equality() {
+fn error_for_an_assignment_as_condition_suggests_equality() {
     let error = check(r#"{"formula":" x = 5 ","must_be":"boolean"}"#).errors.remove(0);
     assert_eq!((error.column, error.length), (Some(2), Some(5)));
     assert!(error.message.contains("write == to compare"), "{}", error.message);
 }
 
 #[test]
-fn disallowed_variable_has_one_error() {
+fn disallowed_variable_causes_exactly_one_error() {
     let errors = check(r#"{"formula":"nmae == \"a\"","symbols":{"vars_only":[["name","string"]]}}"#).errors;
     assert_eq!(errors.iter().map(|error| error.code.as_str()).collect::<Vec<_>>(), ["variable_not_allowed"]);
 }
@@ -198,7 +198,7 @@ fn check_reports_error_positions() {
 }
 
 #[test]
-fn strings_convert_to_declared_dates() {
+fn strings_declared_as_dates_are_converted() {
     let types = [("d".to_owned(), ColumnType::Date), ("t".to_owned(), ColumnType::Timestamp)].into();
     let mut request =
         read(r#"{"formula":"d","variables":{"d":"2024-02-29","t":"1970-01-01T01:00:00+01:00"}}"#).unwrap();
@@ -216,14 +216,14 @@ fn strings_convert_to_declared_dates() {
 }
 
 #[test]
-fn check_repeats_first_error() {
+fn error_field_of_a_check_response_holds_the_first_error() {
     let answer = serde_json::to_value(check(r#"{"formula":"flor(1) + celi(2)"}"#)).unwrap();
     assert_eq!(answer["error"]["code"], "unknown_function");
     assert_eq!(answer["error"], answer["errors"][0]);
 }
 
 #[test]
-fn objects_give_nested_variables() {
+fn json_objects_are_flattened_into_dotted_variable_names() {
     let text = r#"{"order":{"qty":3,"date":"x","ship":{"on":{"date":"1970-01-02"}}},"n":{"float":2}}"#;
     let Variables(read) = serde_json::from_str(text).unwrap();
     let expected = [

@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn job_carries_staged_progress() {
+    fn grpc_job_message_includes_the_progress_over_stages() {
         let staged = StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
         let queued = JobView::queued(quipu_spec::ids::JobId(1), &quipu_test_master::eval_spec(), 0);
         let expected = proto::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn long_status_fits_client_metadata_limit() {
+    fn long_grpc_status_is_shortened_to_fit_the_metadata_limit() {
         let long = "€".repeat(9000);
         let position = Some(FormulaPosition { formula: long.clone(), line: 1, column: 3 });
         let error =
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn status_carries_error_details() {
+    fn grpc_status_includes_the_error_details() {
         let position = Some(FormulaPosition { formula: "1 +".into(), line: 1, column: 3 });
         let code = quipu_api::service::Code::TooManyRequests;
         let error = ServiceError::new(code, "wait").at(position).retry_after(3);

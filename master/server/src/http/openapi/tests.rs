@@ -18,7 +18,7 @@ fn doc_links_become_plain_code() {
 
 /// Each object of a union has a name, no tuple is closed by `items: false`, and all integer formats are standard.
 #[test]
-fn schemas_suit_client_generators() {
+fn schemas_are_compatible_with_client_generators() {
     let document = document_json(endpoints::all());
     let schemas = document["components"]["schemas"].as_object().unwrap();
     fn walk(value: &Value, visit: &mut impl FnMut(&Value)) {

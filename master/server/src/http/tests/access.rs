@@ -105,7 +105,7 @@ fn endpoint_declarations_follow_access_rules() {
 }
 
 #[tokio::test]
-async fn role_allows_only_its_endpoints() {
+async fn token_may_call_only_the_endpoints_that_its_role_allows() {
     let tokens = [("qp_r", AccessRole::Read), ("qp_s", AccessRole::Submit), ("qp_o", AccessRole::Operate)];
     let server = start_with(tokens.iter().map(|(text, role)| record(text, *role, None)).collect()).await;
     server.master.add_succeeded(&eval_spec()).await;
@@ -223,7 +223,7 @@ async fn scoped_token_is_confined_to_its_namespace() {
 }
 
 #[tokio::test]
-async fn evaluation_uses_callers_namespace() {
+async fn evaluation_uses_the_namespace_of_its_caller() {
     let server = start_with(vec![record("qp_a", AccessRole::Submit, Some("a"))]).await;
     let body = |namespace: &str| format!(r#"{{"formula":"1"{namespace}}}"#);
     let (none, a, b) = (body(""), body(r#","namespace":"a""#), body(r#","namespace":"b""#));
@@ -277,7 +277,7 @@ async fn expired_or_throttled_token_is_refused() {
 }
 
 #[tokio::test]
-async fn token_endpoints_cover_lifecycle() {
+async fn tokens_can_be_created_listed_and_revoked_over_http() {
     let server = start_on(JobLog::Disk, |_| {}).await;
     let made = server.with(TOKEN, "POST", "/v1/tokens", r#"{"name":"ci","role":"submit","namespace":"a"}"#).await;
     assert_eq!((made.status, made.header("location")), (201, Some("/v1/tokens/1")));

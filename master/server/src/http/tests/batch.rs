@@ -23,7 +23,7 @@ fn lines(answer: &Answer) -> Vec<serde_json::Value> {
 }
 
 #[tokio::test]
-async fn responses_follow_line_order() {
+async fn batch_responses_are_in_the_order_of_the_request_lines() {
     let server = start(|_| {}).await;
     server.master.pause_queue(true).await;
     let body = (1..=300).map(|i| line(&format!("{i}"), &format!("k{i}")) + "\n").collect::<String>();
@@ -40,7 +40,7 @@ async fn responses_follow_line_order() {
 }
 
 #[tokio::test]
-async fn invalid_line_fails_alone() {
+async fn invalid_batch_line_does_not_fail_the_other_lines() {
     let server = start(|_| {}).await;
     let long_key = "k".repeat(129);
     let body = [
@@ -82,7 +82,7 @@ async fn invalid_line_fails_alone() {
 }
 
 #[tokio::test]
-async fn batch_without_valid_line_skips_service() {
+async fn batch_without_a_valid_line_never_reaches_the_job_service() {
     let server = start(|_| {}).await;
     assert!(lines(&post(&server, "\n \n").await).is_empty());
     assert!(lines(&post(&server, "").await).is_empty());
@@ -102,7 +102,7 @@ async fn invalid_trace_contexts_are_dropped() {
 }
 
 #[tokio::test]
-async fn only_ndjson_is_accepted() {
+async fn batch_endpoint_accepts_only_ndjson() {
     let server = start(|_| {}).await;
     for media_type in ["application/json", "text/plain", "application/x-ndjsonx", ""] {
         let headers = [("Content-Type", media_type)];

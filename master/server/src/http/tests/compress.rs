@@ -24,7 +24,7 @@ fn spec(format: RowFormat) -> JobSpec {
 }
 
 #[tokio::test]
-async fn text_is_compressed_if_accepted() {
+async fn text_is_compressed_if_the_client_accepts_compression() {
     let server = start(|_| ()).await;
     // Only the views of ended jobs are the same in two responses.
     for _ in 0..50 {
@@ -99,7 +99,7 @@ async fn compressed_results_stream_incrementally() {
 }
 
 #[tokio::test]
-async fn compression_is_skipped_without_permit() {
+async fn response_is_uncompressed_when_all_compressors_are_busy() {
     let server = start(|_| ()).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "1,chunk\n").await;
@@ -126,7 +126,7 @@ async fn compression_is_skipped_without_permit() {
 }
 
 #[tokio::test]
-async fn aborted_compressed_stream_is_incomplete() {
+async fn aborted_compressed_response_does_not_look_complete() {
     let server = start(|_| ()).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, &"x".repeat(5_000)).await;

@@ -34,7 +34,7 @@ async fn one_formula_returns_its_value() {
 }
 
 #[tokio::test]
-async fn functions_are_listed_for_editors() {
+async fn functions_endpoint_lists_the_built_in_functions() {
     let server = start(|_| ()).await;
     let answer = server.ask("GET", "/v1/functions", &[], "").await;
     let list: FunctionList = serde_json::from_str(answer.text()).expect("a list");
@@ -60,7 +60,7 @@ async fn failed_formula_reports_its_position() {
 }
 
 #[tokio::test]
-async fn formulas_fail_independently() {
+async fn failed_formula_does_not_fail_the_others_in_its_request() {
     let server = start(|_| ()).await;
     let answer = server
         .eval(r#"{"evaluations":[{"formula":"1 + 1"},{"formula":"k * a","variables":{"a":2}},{"formula":"1 / 0"}],"variables":{"k":0.5}}"#)
@@ -100,7 +100,7 @@ async fn malformed_requests_are_refused() {
 }
 
 #[tokio::test]
-async fn check_succeeds_for_invalid_formula() {
+async fn check_endpoint_returns_200_for_an_invalid_formula() {
     let server = start(|_| ()).await;
     let good = server.check(r#"{"formula":"n / 2","types":{"n":"int"}}"#).await;
     assert_eq!(good.status, 200);

@@ -16,7 +16,7 @@ async fn watch(address: SocketAddr, path: &str) -> TcpStream {
 }
 
 #[tokio::test]
-async fn watchers_share_one_snapshot() {
+async fn event_stream_clients_share_one_cluster_snapshot() {
     const WATCHERS: usize = 40;
     let server = start(|config| config.protocol.keep_alive_interval = Duration::from_millis(50)).await;
     let mut sockets = Vec::new();
@@ -44,7 +44,7 @@ async fn watchers_share_one_snapshot() {
 }
 
 #[tokio::test]
-async fn watchers_are_bounded() {
+async fn number_of_cluster_event_streams_is_limited() {
     let server = start(|config| config.limits.watchers_max = 1).await;
     let mut first = watch(server.address, "/v1/events").await;
     read_until(&mut first, "data: ").await;

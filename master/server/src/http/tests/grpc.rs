@@ -152,7 +152,7 @@ async fn job_lifecycle_works_over_grpc() {
 }
 
 #[tokio::test]
-async fn guard_rejections_become_statuses() {
+async fn refused_grpc_calls_get_the_matching_grpc_status() {
     let server = start(|config| {
         config.token_table = read_token();
         config.limits.request_bytes_max = 1000;
@@ -186,7 +186,7 @@ async fn guard_rejections_become_statuses() {
 }
 
 #[tokio::test]
-async fn exceeded_limits_are_resource_exhausted() {
+async fn exceeding_a_limit_returns_resource_exhausted() {
     let server = start(|config| {
         config.limits.requests_in_flight_max = 1;
         config.limits.event_streams_max = 1;
@@ -229,7 +229,7 @@ async fn calls_end_at_their_deadline() {
 }
 
 #[tokio::test]
-async fn rows_that_a_client_limits_are_refused() {
+async fn grpc_refuses_results_of_a_job_with_a_client_side_row_limit() {
     let server = start(|_| {}).await;
     let axes = vec![Axis { name: "x".into(), values: AxisValues::IntRange { start: 0, stop: 3, step: 1 } }];
     let sweep = JobSpec::new(JobKind::Sweep { formula: "x".into(), name: "y".into(), axes });
@@ -239,7 +239,7 @@ async fn rows_that_a_client_limits_are_refused() {
 }
 
 #[tokio::test]
-async fn shutdown_ends_streams_as_unavailable() {
+async fn shutdown_ends_grpc_streams_with_status_unavailable() {
     let server = start(|_| {}).await;
     let id = server.master.add_running(&eval_spec()).await.0;
     let mut client = client(&server).await;
@@ -265,7 +265,7 @@ async fn shutdown_ends_streams_as_unavailable() {
 }
 
 #[tokio::test]
-async fn calls_pass_through_documented_proxy() {
+async fn grpc_works_through_the_documented_proxy_configuration() {
     let server = start(|config| config.trusted_proxies = vec!["127.0.0.1".parse().unwrap()]).await;
     let site = SITE.replace("443 ssl http2", "LISTEN http2").replace("127.0.0.1:7402", &server.address.to_string());
     let plain: Vec<&str> = site.lines().filter(|line| !line.contains("ssl_certificate")).collect();
@@ -362,7 +362,7 @@ async fn reflection_lists_services() {
 }
 
 #[tokio::test]
-async fn health_service_follows_readiness() {
+async fn grpc_health_service_reports_the_readiness_of_the_master() {
     let server = start(|_| {}).await;
     let mut health = HealthClient::new(channel(&server).await);
     let check_request = |service: &str| HealthCheckRequest { service: service.into() };
@@ -381,7 +381,7 @@ async fn health_service_follows_readiness() {
 }
 
 #[tokio::test]
-async fn unknown_method_is_unimplemented() {
+async fn unknown_grpc_method_returns_unimplemented() {
     let server = start(|_| {}).await;
     let mut grpc = tonic::client::Grpc::new(channel(&server).await);
     for (path, expected) in [("/quipu.v1.Quipu/Nothing", Code::Unimplemented), ("/unknown.v1/X", Code::Unimplemented)] {
@@ -502,7 +502,7 @@ async fn formulas_are_checked_without_being_evaluated() {
 }
 
 #[tokio::test]
-async fn evaluate_stream_applies_symbol_policy() {
+async fn evaluation_stream_refuses_a_disallowed_function() {
     let server = start(|_| {}).await;
     let mut client = client(&server).await;
     let request = EvaluateRequest { id: 1, formula: "str::from(1)".into(), symbols: only_math(), ..Default::default() };
@@ -513,7 +513,7 @@ async fn evaluate_stream_applies_symbol_policy() {
 }
 
 #[tokio::test]
-async fn messages_count_against_body_memory() {
+async fn grpc_messages_count_against_the_body_memory_limit() {
     let server = start(|config| config.limits.body_memory_bytes_max = 4_000).await;
     let mut client = client(&server).await;
     let with_length = |length| {

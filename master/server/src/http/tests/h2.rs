@@ -152,7 +152,7 @@ async fn shutdown_closes_http2_connections() {
 }
 
 #[tokio::test]
-async fn silent_clients_are_cut_off() {
+async fn client_that_sends_no_request_is_disconnected() {
     let server = start(|config| config.protocol.head_timeout = SOON).await;
     let whole = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     // The client stops within the preface, before its settings, or before its first request.
@@ -193,7 +193,7 @@ async fn pings_do_not_keep_idle_connection_open() {
 }
 
 #[tokio::test]
-async fn rapid_resets_close_only_their_connection() {
+async fn flood_of_stream_resets_closes_only_its_own_connection() {
     let server = start(|_| {}).await;
     let mut socket = begun(&server).await;
     let mut flood = Vec::new();
@@ -232,7 +232,7 @@ async fn excess_http2_streams_are_refused() {
 }
 
 #[tokio::test]
-async fn endless_head_closes_connection() {
+async fn endless_request_headers_close_the_connection() {
     let server = start(|_| {}).await;
     let mut socket = begun(&server).await;
     let mut sent = frame(HEADERS, END_STREAM, 1, &head("GET", "/healthz"));

@@ -78,7 +78,7 @@ async fn response_over_memory_budget_is_refused() {
 }
 
 #[tokio::test]
-async fn oversized_heads_are_refused() {
+async fn oversized_request_headers_are_refused() {
     let server = start(|config| config.protocol.head_bytes_max = 8 << 10).await;
     let long = "x".repeat(9 << 10);
     assert_eq!(server.ask("GET", "/healthz", &[("X-Long", &long)], "").await.status, 431);
@@ -87,7 +87,7 @@ async fn oversized_heads_are_refused() {
 }
 
 #[tokio::test]
-async fn head_timeout_closes_silent_connections() {
+async fn silent_connection_is_closed_after_the_header_timeout() {
     let server = start(|config| config.protocol.head_timeout = SOON).await;
     // Nothing at all, half a head, and a head that never ends.
     for start in ["", "GET /healthz HTTP/1.1\r\nHost: local", "GET /healthz HTTP/1.1\r\nHost: localhost\r\n"] {
@@ -102,7 +102,7 @@ async fn head_timeout_closes_silent_connections() {
 }
 
 #[tokio::test]
-async fn trickling_head_times_out() {
+async fn slowly_sent_request_headers_time_out() {
     let server = start(|config| config.protocol.head_timeout = Duration::from_millis(200)).await;
     let socket = TcpStream::connect(server.address).await.unwrap();
     let (mut read, mut write) = socket.into_split();
@@ -135,7 +135,7 @@ async fn stalled_bodies_time_out() {
 }
 
 #[tokio::test]
-async fn excess_requests_get_retry_after() {
+async fn requests_beyond_the_limit_get_a_retry_after_header() {
     let server = start(|config| {
         config.limits.requests_in_flight_max = 1;
         config.limits.operator_requests_max = 1;
@@ -181,7 +181,7 @@ async fn excess_event_streams_are_refused() {
 }
 
 #[tokio::test]
-async fn bare_line_feed_in_head_is_refused() {
+async fn bare_line_feed_in_request_headers_is_refused() {
     let server = start(|_| {}).await;
     for bad in ["GET /healthz HTTP/1.1\nHost: localhost\n\n", "GET /healthz HTTP/1.1\r\nHost: localhost\nA: b\r\n\r\n"]
     {

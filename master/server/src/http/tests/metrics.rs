@@ -67,7 +67,7 @@ async fn requests_are_counted_by_route_pattern() {
 }
 
 #[tokio::test]
-async fn metrics_count_activity_outside_jobs() {
+async fn metrics_count_evaluations_cache_lookups_and_watchers() {
     let server = start(|_| {}).await;
     for formula in ["1 + 2", "1 + 2", "1 / 0"] {
         let body = format!(r#"{{"formula":"{formula}"}}"#);

@@ -148,7 +148,7 @@ async fn conflicting_base_path_fails_startup() {
 }
 
 #[tokio::test]
-async fn forwarded_origin_needs_trusted_proxy() {
+async fn forwarded_host_counts_as_origin_only_from_a_trusted_proxy() {
     let server = start(|config| config.allowed_hosts = vec!["example.com".into()]).await;
     let origin = ("Origin", "https://example.com");
     let refused = server.ask("GET", "/v1/version", &[origin, ("X-Forwarded-Host", "example.com")], "").await;
@@ -183,7 +183,7 @@ async fn browser(proxy: &Proxy, authority: &rcgen::Certificate) -> TlsStream<Tcp
 }
 
 #[tokio::test]
-async fn browser_works_through_documented_proxy() {
+async fn browser_works_through_the_documented_proxy_configuration() {
     // Another test of this process may have chosen the provider.
     let _ = tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default();
     let dir = tempfile::tempdir().unwrap();

@@ -55,7 +55,7 @@ async fn job_list_honours_query_parameters() {
 }
 
 #[tokio::test]
-async fn retry_creates_one_new_job() {
+async fn repeated_retry_with_one_idempotency_key_creates_one_job() {
     let server = start(|_| {}).await;
     server.master.add_failed(&eval_spec(), Code::RowFailed).await;
     let headers = [("Idempotency-Key", "again")];
@@ -69,7 +69,7 @@ async fn retry_creates_one_new_job() {
 }
 
 #[tokio::test]
-async fn finished_job_is_explained_then_deleted() {
+async fn finished_job_can_be_explained_and_deleted_over_http() {
     let server = start(|_| {}).await;
     server.master.add_succeeded(&eval_spec()).await;
     let lines = server.get("/v1/jobs/1/explain").await.json();
@@ -80,7 +80,7 @@ async fn finished_job_is_explained_then_deleted() {
 }
 
 #[tokio::test]
-async fn schedule_endpoints_cover_lifecycle() {
+async fn schedules_can_be_managed_over_http() {
     let server = start_on(JobLog::Disk, |_| {}).await;
     let json = [("Content-Type", "application/json")];
     let body = r#"{"cron":"0 0 29 2 *","job":{"kind":{"eval":{"formulas":["1"]}}}}"#;
@@ -111,7 +111,7 @@ async fn schedule_endpoints_cover_lifecycle() {
 }
 
 #[tokio::test]
-async fn readiness_failure_gives_reason() {
+async fn failed_readiness_probe_gives_the_reason() {
     let server = start(|_| {}).await;
     assert_eq!(server.get("/readyz").await.status, 200);
     server.master.spy.set_unready(Some(error(ErrorKind::Internal, "disk_full")));

@@ -168,7 +168,7 @@ async fn leaderless_master_serves_only_local_routes() {
 }
 
 #[tokio::test]
-async fn stale_read_reports_applied_index() {
+async fn stale_read_reports_the_last_applied_log_index() {
     let store = Arc::new(Opened::in_memory().start(Arc::new(|_| {})).unwrap());
     store
         .decide(vec![Command::Submit(Box::new(new_job(None))), Command::Submit(Box::new(new_job(None)))])
@@ -188,7 +188,7 @@ async fn stale_read_reports_applied_index() {
 }
 
 #[tokio::test]
-async fn leader_audits_real_client_address() {
+async fn leader_audits_a_relayed_request_with_the_client_address() {
     let dir = tempfile::tempdir().unwrap();
     let logs = ["leader", "follower"].map(|name| dir.path().join(name));
     let [at_leader, at_follower] = logs.each_ref().map(|path| AuditLog::open(path, 1 << 20).unwrap());
@@ -215,7 +215,7 @@ async fn leader_audits_real_client_address() {
 }
 
 #[tokio::test]
-async fn relay_loop_fails_with_no_leader() {
+async fn request_relayed_in_a_loop_fails_with_a_no_leader_error() {
     let secret = ClusterSecret::generate().unwrap();
     let one = Master::start(&secret, Lead::Unknown, |_| {}).await;
     let other = Master::start(&secret, at(one.server.address), |_| {}).await;

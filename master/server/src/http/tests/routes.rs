@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const EVAL: &str = r#"{"kind":{"eval":{"formulas":["1+2"]}},"bindings":[["x",{"float":1.5}]]}"#;
 
 #[tokio::test]
-async fn every_route_answers() {
+async fn every_route_responds_with_its_expected_status() {
     let server = start(|_| {}).await;
     server.master.add_succeeded(&eval_spec()).await;
     server.master.add_running(&eval_spec()).await;
@@ -137,7 +137,7 @@ async fn invalid_requests_return_problem_documents() {
 }
 
 #[tokio::test]
-async fn backup_needs_data_directory() {
+async fn backup_is_refused_without_a_data_directory() {
     let admission = Admission::new(&Default::default(), &Default::default(), SharedDirs::Any);
     let (_master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await.unwrap();
     let config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
@@ -178,7 +178,7 @@ async fn every_kind_of_error_has_its_status() {
 }
 
 #[tokio::test]
-async fn submit_returns_job_with_location() {
+async fn submission_returns_the_job_and_a_location_header() {
     let server = start(|_| {}).await;
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let headers =
@@ -207,7 +207,7 @@ async fn unusable_trace_contexts_are_ignored() {
 }
 
 #[tokio::test]
-async fn jobs_come_in_pages() {
+async fn job_list_is_paginated() {
     let server = start(|_| {}).await;
     server.master.add_queued(&eval_spec(), 5).await;
     let mut seen = Vec::new();
@@ -224,7 +224,7 @@ async fn jobs_come_in_pages() {
 }
 
 #[tokio::test]
-async fn body_errors_name_their_position() {
+async fn errors_in_a_request_body_report_their_position() {
     let server = start(|_| {}).await;
     for (body, code, parts) in [
         ("{\"kind\":\n {\"eval\"", "bad_json", vec!["line 2", "column"]),
@@ -271,7 +271,7 @@ async fn invalid_submit_headers_are_refused() {
 }
 
 #[tokio::test]
-async fn only_probes_work_without_token() {
+async fn only_health_probes_work_without_a_token() {
     let server = start(|_| {}).await;
     let good = format!("bearer  {TOKEN}");
     assert_eq!(server.ask("GET", "/v1/version", &[("Authorization", &good)], "").await.status, 200);
@@ -350,7 +350,7 @@ async fn foreign_host_or_origin_is_refused() {
 }
 
 #[tokio::test]
-async fn readyz_follows_ready_probe() {
+async fn readyz_returns_503_until_the_master_is_ready() {
     let ready = Arc::new(AtomicBool::new(false));
     let probe = ready.clone();
     let server = start(|config| config.ready = Arc::new(move || probe.load(Ordering::Relaxed))).await;
@@ -362,7 +362,7 @@ async fn readyz_follows_ready_probe() {
 }
 
 #[tokio::test]
-async fn submit_succeeds_despite_later_read_error() {
+async fn submission_succeeds_even_if_the_job_cannot_be_read_back() {
     let server = start(|_| {}).await;
     server.master.spy.set_job_error(Some(error(ErrorKind::Internal, "unreadable")));
     let answer = server.submit(EVAL).await;
@@ -383,7 +383,7 @@ async fn panic_fails_only_its_request() {
 }
 
 #[tokio::test]
-async fn plain_http_stays_on_loopback() {
+async fn http_without_tls_may_bind_only_to_loopback() {
     for bind in ["0.0.0.0:0", "[::]:0", "192.0.2.1:0", "[::ffff:192.0.2.1]:0"] {
         let config = HttpConfig::new(bind.parse().unwrap(), Arc::new(|_| true));
         let refused = serve(config, TestMaster::start().await.spy, std::future::pending()).await.unwrap_err();
@@ -392,7 +392,7 @@ async fn plain_http_stays_on_loopback() {
 }
 
 #[tokio::test]
-async fn bind_error_names_address() {
+async fn bind_error_includes_the_address() {
     let server = start(|_| {}).await;
     let config = HttpConfig::new(server.address, Arc::new(|_| true));
     let refused = serve(config, server.master.spy.clone(), std::future::pending()).await.unwrap_err().to_string();

@@ -129,7 +129,7 @@ async fn tenants_get_fair_shares_of_streams() {
 }
 
 #[tokio::test]
-async fn streams_end_with_their_token() {
+async fn streams_end_when_their_token_expires() {
     let server = start(|config| {
         let mut record = record("qp_brief", AccessRole::Read, None);
         record.expires_at_ms = Some(unix_ms() + 4_000);
@@ -170,7 +170,7 @@ async fn stalled_anonymous_bodies_do_not_block_login() {
 }
 
 #[tokio::test]
-async fn anonymous_bodies_are_bounded() {
+async fn bodies_of_anonymous_requests_are_limited() {
     let server = start(|config| config.limits.anonymous_body_ms = 200).await;
     let form = [("Content-Type", "application/x-www-form-urlencoded"), ("NoToken", "")];
     let large = server.ask("POST", "/login", &form, &format!("token={}", "x".repeat(600))).await;

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 #[tokio::test]
-async fn events_end_after_final_state() {
+async fn job_event_stream_ends_after_the_final_state() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
@@ -51,7 +51,7 @@ async fn events_resume_from_last_event_id() {
 }
 
 #[tokio::test]
-async fn silent_event_streams_carry_comments() {
+async fn idle_event_streams_send_keep_alive_comments() {
     let server = start(|config| config.protocol.keep_alive_interval = Duration::from_millis(20)).await;
     server.master.add_running(&eval_spec()).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
@@ -60,7 +60,7 @@ async fn silent_event_streams_carry_comments() {
 }
 
 #[tokio::test]
-async fn disconnect_drops_watch() {
+async fn client_disconnect_ends_its_subscription_to_job_events() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
@@ -100,7 +100,7 @@ async fn result_media_type_follows_format() {
 }
 
 #[tokio::test]
-async fn failed_result_stream_is_incomplete() {
+async fn failed_result_stream_does_not_look_complete() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "first\n").await;
@@ -115,7 +115,7 @@ async fn failed_result_stream_is_incomplete() {
 }
 
 #[tokio::test]
-async fn streams_cut_by_shutdown_are_incomplete() {
+async fn streams_interrupted_by_shutdown_do_not_look_complete() {
     let server = start(|_| {}).await;
     let running = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(running, "id: 1").await;
@@ -147,7 +147,7 @@ async fn streams_cut_by_shutdown_are_incomplete() {
 }
 
 #[tokio::test]
-async fn immediate_result_failure_returns_problem() {
+async fn results_that_fail_immediately_return_a_problem_document() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     let failure = || Err(error(ErrorKind::Evaluation, "int_overflow"));
@@ -163,7 +163,7 @@ async fn immediate_result_failure_returns_problem() {
 }
 
 #[tokio::test]
-async fn results_refuse_http_1_0() {
+async fn results_endpoint_refuses_http_1_0() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     let old = request("GET", "/v1/jobs/1/results", &[], "").replace("HTTP/1.1", "HTTP/1.0");
@@ -194,7 +194,7 @@ async fn result_stream_applies_backpressure() {
 }
 
 #[tokio::test]
-async fn uploads_arrive_whole() {
+async fn plain_and_chunked_uploads_are_stored_intact() {
     let server = start(|_| {}).await;
     let answer = server.ask("PUT", "/v1/uploads", &[], "a,b\n1,2\n").await;
     assert_eq!((answer.status, &answer.json()["bytes"]), (200, &8.into()));
