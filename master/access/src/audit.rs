@@ -84,14 +84,15 @@ impl AuditLog {
     pub fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let mut options = std::fs::OpenOptions::new();
         options.create(true).append(true).read(true).mode(0o600);
-        // Checked here, since the rotating file reports an error only when something is written.
+        // Open the file here to detect errors early, since the rotating file reports an error only when something is
+        // written.
         options.open(path)?;
         let limit = ContentLimit::BytesSurpassed(usize::try_from(bytes_max).unwrap_or(usize::MAX));
         let mut file = FileRotate::new(path, AppendCount::new(FILES_KEPT), limit, Compression::None, Some(options));
         let (sender, mut entries) = mpsc::channel::<AuditEntry>(QUEUE);
         std::thread::Builder::new().name("audit".into()).spawn(move || {
             while let Some(entry) = entries.blocking_recv() {
-                // This can't fail: the type has no maps, and its strings are UTF-8.
+                // Serialising can't fail: the type has no maps, and its strings are UTF-8.
                 let mut line = serde_json::to_vec(&entry).unwrap_or_default();
                 line.push(b'\n');
                 if let Err(error) = file.write_all(&line).and_then(|()| file.flush()) {

@@ -9,14 +9,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The maximum number of namespaces that hold a permit at once. Each uses a CPU, and memory that no ledger counts.
+/// The maximum number of namespaces that hold a permit at once. Each holder's work uses a CPU, and memory that no
+/// ledger counts.
 const PERMITS_MAX: usize = 2;
 
 /// The permits for one kind of work.
 #[derive(Debug)]
 pub struct NamespacePermits {
     all: Arc<Semaphore>,
-    /// One semaphore per namespace. Callers who see all namespaces share the one under `None`.
+    /// One semaphore per namespace. Callers who see all namespaces share the semaphore under the key `None`.
     own: Mutex<BTreeMap<Option<Namespace>, Arc<Semaphore>>>,
 }
 

@@ -76,7 +76,7 @@ fn ns_since(begun: Instant) -> u64 {
 pub struct PermitPool<T, C> {
     begun: Instant,
     shares: Mutex<Shares<T, C, Arc<PermitUsage>>>,
-    /// Notified when a permit is released, but not when one becomes idle.
+    /// Notified when a permit is released, but not when a permit becomes idle.
     freed: Notify,
 }
 

@@ -13,13 +13,13 @@ pub(crate) struct UnitRate {
     begun: Instant,
     /// Nanoseconds in which the budget regains one unit.
     interval_ns: u64,
-    /// Time since `begun` up to which all used units are paid for. The budget is spent when this is one second ahead of
-    /// the clock.
+    /// The time, counted from `begun`, by which the rate will have replenished all used units. The budget is spent when
+    /// this time is one second ahead of the clock.
     paid_ns: AtomicU64,
 }
 
 impl UnitRate {
-    /// Creates a limiter. A rate of zero is treated as one.
+    /// Creates a limiter. A rate of zero is treated as one unit per second.
     pub(crate) fn per_second(units: u32) -> Self {
         let interval_ns = SECOND_NS / u64::from(units.max(1));
         Self { begun: Instant::now(), interval_ns: interval_ns.max(1), paid_ns: AtomicU64::new(0) }

@@ -88,7 +88,8 @@ impl Sessions {
     /// Ends a session on all masters. Returns once the logout is durable.
     pub async fn close(&self, cookie: &str, now_ms: u64) -> Result<(), StoreError> {
         let (Some(session), Some(store)) = (self.session(cookie, now_ms), &self.store) else { return Ok(()) };
-        // A copy of the cookie may just have been renewed, by a master whose clock differs from ours.
+        // Remember the logout for two idle timeouts: a master whose clock differs from ours may just have renewed a
+        // copy of the cookie.
         let ends_at_ms = now_ms.saturating_add(self.idle_ms.saturating_mul(2));
         let logout = Logout { session: session.id, ends_at_ms, kept_max: self.logouts_max };
         store.decide(vec![Command::LogOut(Box::new(logout))]).await.map(drop)

@@ -17,11 +17,11 @@ pub(crate) trait Occupant {
 /// What a request may evict when the pool is full and no other holder has more permits than the requester would have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// Nothing: the request is refused.
+    /// The request evicts no permit, and is refused.
     Share,
-    /// The longest-idle permit of the same client, or else an idle permit of any holder.
+    /// The request evicts the longest-idle permit of the same client, or else an idle permit of any holder.
     Renewal,
-    /// An idle permit of another tenant, however few permits that tenant has.
+    /// The request evicts an idle permit of another tenant, however few permits that tenant has.
     Operator,
 }
 
@@ -56,7 +56,8 @@ impl<P> Holding for Client<P> {
     }
 }
 
-/// Holders ordered by permit count, largest first. Among equals, the one that has been idle longest comes first.
+/// Holders ordered by permit count, largest first. Among holders with equal counts, the holder that has been idle
+/// longest comes first.
 struct Ranking<K, H> {
     holders: BTreeMap<K, H>,
     ranks: BTreeSet<(Reverse<usize>, u64, K)>,
@@ -158,8 +159,8 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         self.tenants.change(tenant, |clients| clients.change(client, |permits| permits.0.insert((at_ns, id), permit)));
     }
 
-    /// Evicts a permit for a request. A recorded time can only be too old, so the first candidate whose time is current
-    /// has been idle longest. Each iteration refreshes one stale time.
+    /// Evicts a permit for a request. A recorded time of last use may be too early but never too late, so the first
+    /// candidate whose time is up to date has been idle longest. Each iteration refreshes one stale time.
     fn evict(&mut self, tenant: &T, client: &C, claim: Claim, now_ns: u64) -> Option<P> {
         loop {
             let (owner, permit) = self.candidate(tenant, client, claim, now_ns)?;

@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 const TOKEN_PREFIX: &str = "qp_";
 /// The maximum lifetime in milliseconds of a token that expires.
 const EXPIRES_MAX_MS: u64 = 100 * 365 * 24 * 3_600_000;
-/// The thread time of expensive formulas that counts as one request. At the default rate, a token can keep one thread
-/// busy.
+/// A token is charged one request for each such span of thread time that its expensive formulas use. At the default
+/// rate limit, a token can keep one thread busy.
 const TIME_OF_REQUEST: Duration = Duration::from_micros(100);
 
 pub struct Token {
@@ -64,7 +64,7 @@ impl Token {
         self.rate.take_one()
     }
 
-    /// Charges the formulas of a request beyond its first, each as one request.
+    /// Charges one request for each formula after the first in a request.
     pub fn charge_formulas(&self, count: usize) {
         self.rate.charge(count as u64);
     }
@@ -93,7 +93,7 @@ impl Token {
 pub struct TokenTable {
     inner: RwLock<TokenIndexes>,
     tokens_max: usize,
-    /// The default rate limit, for tokens without their own.
+    /// The default rate limit, for tokens without their own limit.
     requests_per_s: u32,
 }
 
@@ -157,8 +157,8 @@ impl TokenTable {
         }
     }
 
-    /// Returns the token with this text, unless it has expired. Tokens are found by digest, so the lookup's timing
-    /// reveals nothing about their texts.
+    /// Returns the token with this secret text, unless it has expired. Tokens are found by digest, so the lookup's
+    /// timing reveals nothing about their texts.
     pub fn find(&self, text: &str) -> Option<Arc<Token>> {
         if !text.starts_with(TOKEN_PREFIX) {
             return None;
@@ -180,7 +180,7 @@ impl TokenTable {
         inner.namespaces.contains_key(namespace)
     }
 
-    /// Returns all tokens, ordered by id. Expired ones are listed until they are revoked.
+    /// Returns all tokens, ordered by id. Expired tokens are listed until they are revoked.
     pub fn all(&self) -> Vec<TokenView> {
         let inner = self.inner.read();
         inner.by_id.values().map(|token| token.view.clone()).collect()
@@ -232,7 +232,7 @@ impl TokenTable {
         Ok(IssuedToken { token, secret: secret.as_str().to_owned() })
     }
 
-    /// Revokes a token. That takes effect from the next request, even before it is durable.
+    /// Revokes a token. The revocation takes effect from the next request, even before it is durable.
     pub async fn revoke(&self, store: &Store, id: TokenId) -> Result<(), ServiceError> {
         let was_there = self.remove(id);
         let outcome = store.decide(vec![Command::RevokeToken(id)]).await.map_err(store_error)?;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The overhead of an entry in bytes: two copies of its key, and its share of the table.
 const ENTRY_BYTES: usize = 160;
 /// The expected size of an entry in bytes, from which the caches size their shards. A formula of ten nodes takes about
-/// this much.
+/// this many bytes.
 const ENTRY_BYTES_GUESS: u64 = 4 << 10;
 
 /// The warnings about a formula. `None` if it has none, which costs nothing to clone.

@@ -47,14 +47,15 @@ use tokio::time::timeout_at;
 const INLINE_EVALUATIONS_MAX: usize = 16;
 /// The maximum bytes of formulas parsed on the caller's thread. Each byte costs up to 40 ns and 4 KiB of stack.
 const INLINE_PARSED_BYTES_MAX: usize = 256;
-/// The maximum number of variables of an inline evaluation. Suggesting a name for an unknown one compares it with each.
+/// The maximum number of variables of an inline evaluation. To suggest a correction, an unknown name is compared with
+/// every variable.
 const INLINE_VARIABLES_MAX: usize = 32;
 /// The maximum bytes of definitions in an inline request, since they are hashed for each evaluation.
 const INLINE_DEFINED_BYTES_MAX: usize = 64 << 10;
 /// How long a request waits for its modules to compile before it yields to other requests.
 const COMPILER_TIMEOUT: Duration = Duration::from_millis(1);
-/// How long to wait for an evaluation past its deadline. It can't be interrupted, and at the default limits the slowest
-/// takes 35 ms.
+/// How long to wait for an evaluation past its deadline. An evaluation can't be interrupted, and at the default limits
+/// the slowest evaluation takes 35 ms.
 const GRACE: Duration = Duration::from_millis(500);
 /// The retry delay in seconds that is suggested when the queue is full.
 const BUSY_RETRY_AFTER_S: u64 = 1;
@@ -77,7 +78,7 @@ impl Payer<'_> {
 /// The decision about a request's next evaluation.
 enum NextStep {
     Evaluate,
-    /// Yield to other requests first.
+    /// Yield to other requests before the next evaluation.
     Pause,
     /// Skip the evaluation: the deadline has passed, the caller has gone, or the response is full.
     LeaveOut(EvalFailure),
@@ -179,7 +180,7 @@ impl EvalEngine {
         self.admit(&request)?;
         request.declare();
         let count = request.evaluations();
-        // The request itself was counted when it came in.
+        // The request itself was counted against the rate limit on arrival, so charge only its additional formulas.
         if count > 1
             && let Some(token) = payer.find()
         {
@@ -210,8 +211,8 @@ impl EvalEngine {
             .await
     }
 
-    /// Runs other work on formulas, with the same deadline. The work has no time slices and would block the pool, so it
-    /// runs under a namespace permit instead.
+    /// Runs work on formulas other than evaluation, with the deadline of an evaluation. The work has no time slices and
+    /// would block the pool, so it runs under a namespace permit instead.
     pub async fn once<T: Send + 'static>(
         &self,
         payer: Payer<'_>,
@@ -281,7 +282,7 @@ impl EvalEngine {
         Ok(())
     }
 
-    /// Evaluates on the caller's thread if that can't cost more than the hop to the pool.
+    /// Evaluates on the caller's thread if that can't cost more than handing the request to the thread pool.
     fn evaluate_inline(&self, request: &PreparedRequest) -> Option<Evaluated> {
         let parsed = self.cheap_formulas(request)?;
         if !parsed.iter().flatten().all(|(formula, _)| formula.is_compiled(request.namespace.as_str(), Duration::ZERO))
@@ -320,7 +321,7 @@ impl EvalEngine {
                     }
                     match self.parse(text, names, request, key) {
                         Ok(formula) => formula,
-                        // A refused formula costs nothing more.
+                        // A formula that fails to parse is not evaluated, so it adds no cost.
                         Err(refused) => return Some(Err(refused)),
                     }
                 }
@@ -364,7 +365,7 @@ impl EvalEngine {
         let next = |answer_bytes: usize| {
             if answer_bytes > self.config.limits.eval_bytes_max { NextStep::LeaveOut(too_long()) } else { next() }
         };
-        // Returns the bytes of the outcome.
+        // Appends an outcome to `done`, and returns the outcome's size in bytes.
         let push = |done: &mut Evaluated, formula: usize, (outcome, notes): (Outcome, Notes)| {
             done.push(formula, outcome, notes.as_deref().unwrap_or_default(), request.strict);
             done.outcomes.last().map_or(0, outcome_bytes)
@@ -391,7 +392,7 @@ impl EvalEngine {
                     } else if own.is_empty() {
                         Cow::Borrowed(shared)
                     } else {
-                        // If a name occurs twice, the last one counts.
+                        // If a variable name occurs twice, its last value is used.
                         Cow::Owned([shared, own].concat())
                     };
                     let names = Names::new(shared, own);
@@ -415,7 +416,7 @@ impl EvalEngine {
                         }
                     }
                     for ((_, value), (_, values)) in variables[shared.len()..].iter_mut().zip(columns) {
-                        // The formula is checked for the types of each row, as if that were sent alone.
+                        // The formula is type-checked for each row's types, as if that row were sent alone.
                         if !is_alike(value, &values[row]) {
                             formula = None;
                         }
@@ -551,7 +552,7 @@ where
                 if now >= self.deadline || reply.is_closed() {
                     NextStep::LeaveOut(too_late())
                 } else if is_first.replace(false) || now < until {
-                    // Each slice makes progress by at least one evaluation.
+                    // Each time slice runs at least one evaluation, so that the request makes progress.
                     NextStep::Evaluate
                 } else {
                     NextStep::Pause
@@ -580,7 +581,7 @@ where
     }
 }
 
-/// The variables of one evaluation. If a name occurs twice, the first counts.
+/// The variables of one evaluation. If a name occurs twice, its first occurrence is used.
 #[derive(Clone, Copy)]
 struct Names<'a> {
     shared: &'a [(String, Scalar)],

@@ -22,7 +22,8 @@ use tokio::sync::Mutex;
 
 /// The maximum length in bytes of a function's note.
 const NOTE_BYTES_MAX: usize = 1024;
-/// A namespace may have at most the limit on functions divided by this, so that some remain for other namespaces.
+/// The divisor of the limit on functions that gives one namespace's maximum, so that other namespaces can still add
+/// functions.
 const NAMESPACE_PART: usize = 2;
 
 /// The functions of each namespace, and the cluster-wide ones.
@@ -85,7 +86,7 @@ impl LibraryTable {
     }
 
     /// Adds to `definitions` the library functions that `formulas` call and that are not defined yet. The namespace's
-    /// own take precedence over cluster-wide ones.
+    /// functions take precedence over cluster-wide functions.
     pub fn complete<'f>(
         &self,
         namespace: &Namespace,

@@ -20,7 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Minimum interval between two snapshots.
 const PERIOD: Duration = Duration::from_millis(500);
-/// With many watchers, the interval is this times their number, which caps all writes at a thousand a second.
+/// The snapshot interval per watcher, which applies when there are many watchers. It caps the writes to all watchers at
+/// a thousand a second.
 const PERIOD_PER_WATCHER: Duration = Duration::from_millis(1);
 /// Memory and disk figures are rounded down to a multiple of this.
 const MEMORY_STEP_BYTES: u64 = 512 << 20;
@@ -155,7 +156,7 @@ impl ClusterFeed {
 /// A guard that detects a panic of the snapshot task, so that the next watcher restarts it.
 struct FeedTask<'a> {
     feed: &'a ClusterFeed,
-    /// Whether the task ended normally, in which case another one may already be running.
+    /// Whether the snapshot task ended normally, in which case a new snapshot task may already be running.
     has_ended: bool,
 }
 
@@ -176,10 +177,10 @@ pub(crate) async fn seen(
     let is_seen = |job: &&RunningJob| scope.as_ref().is_none_or(|namespace| job.view.namespace == *namespace);
     let jobs: Vec<RunningJob> = view.jobs.iter().filter(is_seen).take(RUNNING_REPORTED_MAX).cloned().collect();
     let Some(namespace) = scope else { return Ok(ClusterView { jobs, ..view.clone() }) };
-    // The number of other namespaces' jobs is hidden too.
+    // Count only this namespace's jobs, so that the totals reveal nothing about other namespaces.
     let JobTally { total, paused, .. } = service.count_jobs(Some(namespace)).await?;
     let (jobs_running, jobs_pending) = (total.running, total.pending());
-    // The paths that other namespaces use are hidden as well.
+    // Omit the storage figures and faults, which would reveal the paths that other namespaces use.
     let (storage, storage_faults) = (StorageView::default(), Vec::new());
     Ok(ClusterView { jobs_running, jobs_pending, jobs, paused, storage, storage_faults, ..view.clone() })
 }
@@ -223,7 +224,8 @@ impl Rates {
 }
 
 impl JobRate {
-    /// Returns the moving average after another measurement, whose weight depends on its share of [`RATE_SECONDS`].
+    /// Returns the moving average of the rate after a new measurement. The measurement's weight depends on the elapsed
+    /// time relative to [`RATE_SECONDS`].
     pub(crate) fn next(&self, rows: u64, now: Instant) -> f64 {
         let seconds = now.duration_since(self.at).as_secs_f64();
         let weight = 1.0 - (-seconds / RATE_SECONDS).exp();

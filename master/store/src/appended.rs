@@ -17,7 +17,7 @@ pub(crate) struct Appended<T>(pub Option<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Appended<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        // A tuple of one element has the bytes of that element.
+        // Postcard encodes a tuple of one element exactly like that element.
         from.deserialize_tuple(1, AppendedVisitor(PhantomData))
     }
 }
@@ -32,8 +32,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for AppendedVisitor<T> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut tuple: A) -> Result<Self::Value, A::Error> {
-        // Postcard gives no hint if fewer bytes than elements are left. Its error for the end of the input would not
-        // tell an absent field from a truncated one.
+        // Postcard gives no size hint if fewer bytes than elements are left. Its error for the end of the input would
+        // not tell an absent field from a truncated one.
         if tuple.size_hint().is_none() {
             return Ok(Appended(None));
         }

@@ -89,7 +89,7 @@ impl LiveBackup {
     }
 
     pub fn write(self, out: impl Write) -> io::Result<Transferred> {
-        // Link again, for files created between the first links and the view.
+        // Link the files again, to include those created after the first linking but before the snapshot of the tables.
         link_files(&self.data_dir, self.links.path())?;
         write_archive(&*self.view, self.links.path(), out)
     }
@@ -234,7 +234,7 @@ pub fn import(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError>
 }
 
 /// Imports into a staging directory, and then moves its contents into the data directory. The store moves last, since a
-/// data directory does not count without it.
+/// data directory is not valid without its store.
 fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
     let failed = |error: io::Error| StoreError::io("make a data directory", data_dir, error);
     let dirs = |data_dir: &Path| {
@@ -252,7 +252,8 @@ fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreErr
     for file in fs::read_dir(data_dir).map_err(failed)? {
         let file = file.map_err(failed)?;
         if file.file_name().to_string_lossy().starts_with(STAGING_PREFIX) {
-            // A killed import left this behind. Holding the lock proves that none is running.
+            // A killed import left this staging directory behind. Holding the lock proves that no other import is
+            // running.
             fs::remove_dir_all(file.path()).map_err(failed)?;
         }
     }
@@ -318,7 +319,7 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
         return Err(bad("its contents do not match their digests".into()));
     }
     let bytes = opened.kv().get(Table::Meta, META_KEY)?;
-    // A store without any command has no head.
+    // A store that has applied no command has no metadata record.
     let meta = bytes.map_or(Ok(Meta::default()), |bytes| decode(Table::Meta, &bytes))?;
     if meta.last_applied != manifest.last_applied {
         return Err(bad(format!("its last command is {}, and should be {}", meta.last_applied, manifest.last_applied)));

@@ -53,11 +53,11 @@ pub trait BlobReplicas: Send + Sync {
     /// Fetches a blob to this master. Returns false if a quorum reports it missing and no master has it. Fails with
     /// [`Code::TooFewCopies`] if it may become available later.
     async fn fetch(&self, blob: Blob) -> Result<bool, ServiceError>;
-    /// Returns those of `blobs` that a quorum reports missing and that no master has.
+    /// Returns the blobs that a quorum reports missing and that no master has.
     async fn lost(&self, blobs: Vec<Blob>) -> Vec<Blob>;
 }
 
-/// Waits for replicas on a thread that may block.
+/// Blocks the calling thread until an operation on the blob replicas completes.
 pub fn wait_for<T: Send + 'static>(
     work: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
 ) -> Result<T, ServiceError> {

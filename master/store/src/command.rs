@@ -72,14 +72,14 @@ pub enum Command {
     AddSchedule {
         /// The schedule's spec as JSON.
         spec: Bytes,
-        /// The client's key and the digest of what was submitted.
+        /// The client's idempotency key and the digest of what was submitted.
         key: Option<(String, [u8; 32])>,
     },
     EditSchedule {
         schedule: ScheduleId,
         /// The new spec as JSON.
         spec: Bytes,
-        /// Unix time up to which runs count as decided, if the new pattern has different run times.
+        /// Unix time up to which runs count as submitted or skipped. Set if the new pattern has different run times.
         decided_ms: Option<u64>,
     },
     ChangeSchedule {
@@ -145,7 +145,7 @@ pub struct PlanStep {
     pub job: JobId,
     /// The proposer's epoch. Commands of earlier epochs are refused.
     pub epoch: Epoch,
-    /// The job's spec as JSON, with its inputs resolved and the totals so far bound.
+    /// The job's spec as JSON, with its inputs resolved and the totals computed so far bound to their values.
     pub spec: Bytes,
     /// The job that computes the next totals, for which this job then waits.
     pub totals: Option<NewJob>,
@@ -157,7 +157,7 @@ pub struct CheckpointChunk {
     pub job: JobId,
     /// The proposer's epoch. Commands of earlier epochs are refused.
     pub epoch: Epoch,
-    /// The rows whose groups the checkpoint has, as in [`Progress::ranges`](super::progress::Progress::ranges).
+    /// The row ranges that the checkpoint covers, as in [`Progress::ranges`](super::progress::Progress::ranges).
     pub ranges: Vec<(u64, u64)>,
     /// The chunk's index in the checkpoint, from 0.
     pub number: u64,
@@ -251,8 +251,8 @@ pub struct Conclusion {
     #[serde(with = "remote::StateDef")]
     pub state: JobState,
     pub error: Option<ErrorRecord>,
-    /// The lowest failed row, if only that row is reported. If the job succeeded, the row is past its limit, and no row
-    /// is reported.
+    /// The lowest failed row, if only that row is to be reported. If the job succeeded, this row is beyond the job's
+    /// row limit, so no failed row is reported.
     pub only_row: Option<u64>,
     pub result: Option<super::record::ResultHead>,
     /// Counts of verified shards, of this job or of the job that it verifies.
@@ -290,11 +290,11 @@ pub enum CommandOutcome {
     TooManyWorkers,
     /// The idempotency key was used before for the same spec, by the job or schedule with this id.
     Known(u64),
-    /// The key was used for another spec.
+    /// The idempotency key was used for another spec.
     KeyReused(u64),
     /// The command has no effect, because the job, shard or run has already ended.
     Ignored,
-    /// The proposer's epoch is over.
+    /// The command was refused, because its proposer's epoch is no longer current.
     Stale,
     /// The job, schedule, token or worker does not exist.
     Unknown,

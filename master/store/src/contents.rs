@@ -1,4 +1,4 @@
-//! Describes what a store holds, and discards one that holds nothing.
+//! Describes what a store holds, and discards a store that holds nothing.
 
 use crate::reads::Reads;
 use crate::{Layout, Store, StoreError};
@@ -41,7 +41,7 @@ pub fn time_text(unix_ms: u64) -> String {
 /// The entries of a data directory before a master opened it.
 pub struct DirectoryBefore {
     layout: Layout,
-    /// `None` if the directory did not exist.
+    /// The directory's entries; `None` if the directory did not exist.
     entries: Option<BTreeSet<PathBuf>>,
 }
 

@@ -25,7 +25,7 @@ const JOURNAL_BYTES: u64 = 64 << 20;
 const CACHE_BYTES: u64 = 32 << 20;
 /// The file with the format's version.
 const FORMAT_FILE: &str = "format";
-/// The key in [`Table::Member`] that holds the generation of the current state, if that came from a snapshot.
+/// The key in [`Table::Member`] that holds the generation of the current state, if the state came from a snapshot.
 pub const GENERATION_KEY: &[u8] = b"generation";
 
 pub struct DiskKv {
@@ -39,7 +39,8 @@ pub struct DiskKv {
     collector: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The keyspaces of one generation of the state. A received snapshot is written to new keyspaces beside these.
+/// The keyspaces of one generation of the state. A received snapshot is written to new keyspaces beside the current
+/// keyspaces.
 #[derive(Clone)]
 struct Keyspaces {
     generation: u64,
@@ -199,7 +200,7 @@ impl LogKv for DiskKv {
 /// A received state, in its own keyspaces.
 struct DiskState {
     kv: Arc<DiskKv>,
-    /// The received keyspaces or, after installation, the ones that they replaced.
+    /// The received keyspaces or, after installation, the old keyspaces that they replaced.
     keyspaces: Keyspaces,
 }
 
@@ -285,7 +286,8 @@ fn scan(range: fjall::Iter, each: Each<'_>, map_error: impl Fn(fjall::Error) -> 
     Ok(())
 }
 
-/// Removes the keyspaces of the generations that `is_over` selects: obsolete states, or ones never installed.
+/// Removes the keyspaces of the generations that `is_over` selects: obsolete states, or received states that were never
+/// installed.
 fn remove_generations(database: &Database, is_over: impl Fn(u64) -> bool) -> fjall::Result<()> {
     for name in database.list_keyspace_names() {
         let (table, generation) = match name.split_once('.') {
@@ -326,7 +328,7 @@ fn durability() -> PersistMode {
     if cfg!(feature = "unsafe-no-sync") { PersistMode::Buffer } else { PersistMode::SyncData }
 }
 
-/// Refuses a directory of another format version, and writes the version into a new one.
+/// Refuses a directory of another format version, and writes the version into a new directory.
 fn check_format(dir: &Path) -> Result<(), StoreError> {
     let path = dir.join(FORMAT_FILE);
     let ours = format!("quipu store {FORMAT_VERSION}\n");

@@ -13,10 +13,10 @@ use quipu_api::service::{Code, ServiceError};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// New jobs are refused once the free space is below the reserve divided by this.
+/// New jobs are refused once the free space is below `limits.disk_free_min_bytes / RECORDS_PART`.
 const RECORDS_PART: u64 = 2;
-/// The job log waits once the free space is below the reserve divided by this, because a commit that hit a full disk
-/// would stop it permanently.
+/// The job log pauses its commits once the free space is below `limits.disk_free_min_bytes / LOG_PART`, because a
+/// commit that hit a full disk would stop the log permanently.
 const LOG_PART: u64 = 16;
 /// A namespace may store at most this multiple of the space that it leaves free, so that some is always left for the
 /// next namespace.

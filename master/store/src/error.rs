@@ -32,7 +32,7 @@ pub enum StoreError {
         path.display()
     )]
     Truncated { path: PathBuf, found: u64, acknowledged: u64 },
-    /// Votes or entries that other masters rely on are missing.
+    /// Raft votes or log entries that other masters rely on are missing.
     #[error(
         "the store in {} has lost what this master has promised the others: it has {found} promises, and {promised} \
          were given. Its journal was truncated, or files are missing. It must not vote any more: keep this \
@@ -43,7 +43,7 @@ pub enum StoreError {
     Forgotten { path: PathBuf, found: u64, promised: u64 },
     #[error("read the state that another master sent: {0}")]
     Snapshot(String),
-    /// Starting alone would diverge from the other replicas.
+    /// The store belongs to a replicated log, so a master that ran it alone would diverge from the other replicas.
     #[error(
         "the store in {} belongs to a replicated job log; start this master with --peers ADDR, or `quipu up` with \
          --masters N, so that it takes part again; to run it alone, `quipu master remove` the others first",
@@ -70,7 +70,7 @@ pub enum StoreError {
     Missing { path: PathBuf },
     #[error("{} already exists; {fix}", path.display())]
     Exists { path: PathBuf, fix: &'static str },
-    /// The backup differs from the export.
+    /// The backup is damaged: its contents differ from what was exported.
     #[error("the backup {} is damaged or is not a backup: {problem}; nothing was imported, use another one", path.display())]
     Backup { path: PathBuf, problem: String },
     #[error(
@@ -82,7 +82,7 @@ pub enum StoreError {
     /// An earlier write failed. It may or may not be on disk, so the store accepts no more writes.
     #[error("the store has stopped after {0}; free disk space or repair the disk, then restart the master")]
     Stopped(String),
-    /// Too many bytes wait to be written.
+    /// Too many bytes of commands are waiting to be written.
     #[error("the store has {bytes} bytes waiting to be written, the limit; try again")]
     Busy { bytes: usize },
 }

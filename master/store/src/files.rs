@@ -48,7 +48,8 @@ impl<R: Read> Read for Hashing<R> {
     }
 }
 
-/// Size of one of the two slots of the mark: a sector, so that an interrupted write leaves the other slot intact.
+/// Size of one of the two slots of the high-water mark's file: a sector, so that an interrupted write leaves the other
+/// slot intact.
 const SLOT_BYTES: u64 = 512;
 
 /// The number of acknowledged commands, written after each commit and before its acknowledgements. fjall drops damaged
@@ -62,7 +63,7 @@ pub struct HighWater {
 }
 
 impl HighWater {
-    /// Opens the mark of a store, and returns its value.
+    /// Opens the high-water mark of a store, and returns its value.
     pub fn open(path: PathBuf) -> Result<(Self, u64), StoreError> {
         let failed = |error| StoreError::io("open the mark of acknowledged commands", &path, error);
         let file = File::options().create(true).truncate(false).read(true).write(true).open(&path).map_err(failed)?;
@@ -82,7 +83,7 @@ impl HighWater {
         Ok(())
     }
 
-    /// Resets the mark, for an operator who accepts a loss.
+    /// Resets the high-water mark, when an operator accepts the loss of acknowledged commands.
     pub fn reset(path: &Path) -> Result<(), StoreError> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

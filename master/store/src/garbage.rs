@@ -9,15 +9,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Minimum garbage worth a compaction. Less is left to fjall.
+/// Minimum bytes of garbage that justify a compaction. Smaller amounts are left to fjall's own compactions.
 const GARBAGE_BYTES_MIN: u64 = 32 << 20;
 /// Upper bound of a record's overhead in a file, beyond its value.
 const RECORD_BYTES: u64 = 64;
-/// Size above which a write looks up the value that it replaces. A smaller value rarely replaces a large one, and
+/// Size above which a write looks up the value that it replaces. A smaller value rarely replaces a large value, and
 /// checking would cost each commit a read.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// A key that no record has, since none is one byte long.
+/// A key that no record has, since no record's key is one byte long.
 const NO_KEY: [u8; 1] = [0xff];
 
 /// Estimates of the live and the removed bytes in the files of a table.

@@ -35,7 +35,7 @@ pub fn scoped_key(owner: KeyOwner, namespace: &str, key: &str) -> String {
 }
 
 impl<'a> ScopedKey<'a> {
-    /// Parses a stored text; `None` if an earlier version wrote it, whose keys had no space.
+    /// Parses a stored idempotency key. Returns `None` for a key in the legacy format, which has no space.
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
         let (owner, rest) = text.split_once(' ')?;
         let (namespace, key) = rest.split_once(' ')?;
@@ -88,7 +88,7 @@ pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnO
         return false;
     }
     let Some(mut stored) = read().and_then(|stored| JobSpec::from_json(&stored).ok()) else { return false };
-    // A total is bound under the text of its call.
+    // A total's binding is named after the text of its call, such as `sum(x)`.
     let is_requested = |name: &str| !name.ends_with(')') || request.bindings.iter().any(|(own, _)| own == name);
     stored.bindings.retain(|(name, _)| is_requested(name));
     if let Some(allowed) = &mut stored.symbols.vars_only {

@@ -79,13 +79,13 @@ struct Quotas {
 #[derive(Debug)]
 struct Account {
     all: Arc<ByteBudget>,
-    /// The parts of `all`, in the order of [`StoredKind::ALL`].
+    /// The budget of each kind of data within `all`, in the order of [`StoredKind::ALL`].
     kinds: [Arc<ByteBudget>; StoredKind::ALL.len()],
 }
 
 impl Account {
-    /// Returns whether any charge refers to one of the budgets. Even an empty charge counts, since it may absorb
-    /// others.
+    /// Returns whether any charge refers to one of the budgets. Even an empty charge counts, since other charges may be
+    /// merged into it.
     fn is_charged(&self) -> bool {
         self.kinds.iter().any(|kind| Arc::strong_count(kind) > 1)
     }

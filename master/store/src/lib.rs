@@ -117,7 +117,7 @@ pub struct Store {
     kv: Arc<dyn Kv>,
     disk: Option<Arc<DiskKv>>,
     id: uuid::Uuid,
-    /// Whether the log is not replicated, so that `id` never changes.
+    /// True if the log is not replicated, in which case `id` never changes.
     is_alone: bool,
     replicas: OnceLock<Weak<dyn BlobReplicas>>,
     sequencer: Box<dyn Sequencer>,
@@ -209,7 +209,7 @@ impl Opened {
         Ok(Self { kv, disk, meta, mark, acknowledged, lock, metrics, disk_watch, machine_ms })
     }
 
-    /// Refuses a store that has lost acknowledged commands, or promises to other masters.
+    /// Refuses a store that has lost acknowledged commands, or Raft votes and appends that other masters rely on.
     pub fn checked(self, data_dir: &Path) -> Result<Self, StoreError> {
         self.check_promises(data_dir)?;
         let (found, acknowledged) = (self.meta.last_applied, self.acknowledged);
@@ -219,7 +219,8 @@ impl Opened {
         Ok(self)
     }
 
-    /// Refuses a replicated store that has lost promises made to other masters, which alone have the lost state.
+    /// Refuses a replicated store that has lost Raft votes or appends that it had confirmed. Only the other masters
+    /// still have the lost state.
     fn check_promises(&self, data_dir: &Path) -> Result<(), StoreError> {
         let path = Layout::new(data_dir).promises();
         let Some(disk) = &self.disk else { return Ok(()) };
@@ -320,7 +321,8 @@ impl Store {
     /// Returns whether to record a partial as an [`OutputRecord::Run`](record::OutputRecord::Run). `job_bytes` is the
     /// size of the job's partials so far, since small ones may add up to many groups.
     pub fn takes_as_run(&self, partial: &[u8], job_bytes: u64) -> bool {
-        /// More than a job with few groups accumulates before the dispatcher compacts it.
+        /// This exceeds the bytes of partials that a job with few groups accumulates before the dispatcher compacts
+        /// them.
         const MERGED_BYTES_MAX: u64 = 24 << 20;
         (partial.len() > apply::UNMERGED_BYTES_MAX || job_bytes > MERGED_BYTES_MAX)
             && quipu_calc::reduce::JobReducers::has_groups(partial)
@@ -333,8 +335,8 @@ impl Store {
         self.is_durable() && self.sequencer.feature_level() >= wire::CHUNKS_LEVEL
     }
 
-    /// Fails while some master is too old to plan a job at its start, to follow a schedule that waits for another, or
-    /// to replace the rows of a job by their sorted chunks.
+    /// Fails while some master is too old to support these features: planning a job at its start, schedules that wait
+    /// for other schedules, and replacing the rows of a job by their sorted chunks.
     pub fn check_planning(&self) -> Result<(), StoreError> {
         let (needed, agreed) = (wire::PLANNING_LEVEL, self.sequencer.feature_level());
         if agreed < needed { Err(StoreError::OlderMaster { needed, agreed }) } else { Ok(()) }
@@ -375,8 +377,8 @@ impl Store {
         decided.recv().unwrap_or_else(|_| Err(StoreError::Stopped("its thread ended".into())))
     }
 
-    /// Checks that clients may propose more commands. The master's own are limited by credits and skip this check.
-    /// Fails with [`StoreError::Busy`], or with the reason why the store has stopped.
+    /// Checks that clients may propose more commands. The master's own commands are limited by credits and skip this
+    /// check. Fails with [`StoreError::Busy`], or with the reason why the store has stopped.
     pub fn check_capacity(&self) -> Result<(), StoreError> {
         if let Some(failure) = self.sequencer.failure() {
             return Err(failure);
@@ -387,7 +389,7 @@ impl Store {
         }
     }
 
-    /// Returns the bytes of commands that are not decided yet.
+    /// Returns the bytes of commands that are not committed yet.
     pub fn waiting_bytes(&self) -> usize {
         self.sequencer.waiting_bytes()
     }

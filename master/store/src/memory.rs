@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A namespace gets at most the memory for bodies and jobs divided by this, so that some is left for others.
+/// The divisor of the memory limits for bodies and jobs that gives one namespace's maximum, so that some memory is left
+/// for other namespaces.
 const NAMESPACE_PART: u64 = 2;
 /// Bytes of output memory per semaphore permit.
 const PERMIT_BYTES: u64 = 1 << 10;
@@ -76,7 +77,8 @@ impl MemoryLedger {
         let permits = (max[HeldKind::Outputs as usize] / PERMIT_BYTES)
             .clamp(1, (Semaphore::MAX_PERMITS as u64).min(u32::MAX.into()));
         let all = HeldKind::ALL.map(|kind| match kind {
-            // The semaphore limits outputs instead. An output larger than the limit takes all permits.
+            // This budget is unlimited, because the semaphore limits outputs. An output larger than the limit takes all
+            // permits.
             HeldKind::Outputs => ByteBudget::new(kind.limit(), u64::MAX),
             kind => ByteBudget::new(kind.limit(), max[kind as usize]),
         });
@@ -112,7 +114,7 @@ impl MemoryLedger {
         self.all[kind as usize].set_max(max);
     }
 
-    /// Takes memory until the charge is dropped.
+    /// Charges `bytes` of memory to a namespace until the returned charge is dropped.
     pub fn charge(&self, kind: HeldKind, namespace: Option<&Namespace>, bytes: u64) -> Result<Charge, OverBudget> {
         self.budget(kind, namespace).charge(bytes)
     }

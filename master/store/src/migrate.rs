@@ -44,7 +44,7 @@ pub(crate) fn assign_upload_owners(opened: &Opened, layout: &Layout) -> Result<(
     files::sync_dir(&directory).map_err(failed)
 }
 
-/// Returns every upload with the owners that it already has, as it may after a downgrade.
+/// Returns every upload with its existing owners. An upload may already have owners after a downgrade.
 fn read_owners(directory: &Path) -> io::Result<Owners> {
     let mut owners = Owners::new();
     for entry in fs::read_dir(directory)? {
@@ -65,7 +65,7 @@ fn readers(opened: &Opened) -> Result<BTreeSet<(String, Namespace)>, StoreError>
         true
     })?;
     for (_, record) in opened.schedules()? {
-        // A damaged spec fails its schedule when that is due, and must not keep the master from starting.
+        // A damaged spec fails its schedule when the schedule is due, and must not keep the master from starting.
         if let Ok(ScheduleSpec { job, .. }) = ScheduleSpec::from_json(&record.spec) {
             readers.extend(job.uploads().map(|digest| (digest.to_owned(), job.queue.namespace.clone())));
         }

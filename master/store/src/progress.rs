@@ -26,7 +26,7 @@ pub struct Progress {
     /// The first failed rows, in row order.
     #[serde(with = "super::record::remote::row_errors")]
     pub errors: Vec<RowError>,
-    /// The merged partials of all shards except the unmerged ones.
+    /// The result of merging the partials of all completed shards, except the shards that `unmerged` counts.
     pub partial: Option<Bytes>,
     /// Shards whose partials are in [`Table::Shards`] until they are merged.
     pub unmerged: u32,
@@ -101,8 +101,8 @@ impl Progress {
         self.ranges.get(after).is_some_and(|&(first, _)| first < end_row)
     }
 
-    /// Counts a completed shard. Returns false and changes nothing if the shard has no rows or one of them is done: the
-    /// first completion wins, and the output of this one is dropped.
+    /// Counts a completed shard. Returns false and changes nothing if the shard has no rows or overlaps completed rows:
+    /// the first completion wins, and the later output is dropped.
     pub fn complete(&mut self, done: &Completion) -> bool {
         let end_row = done.first_row.saturating_add(done.rows);
         if done.rows == 0 || self.overlaps(done.first_row, end_row) {
@@ -135,7 +135,7 @@ impl Progress {
         self.shards = self.shards.saturating_sub(1);
     }
 
-    /// Adds a range that does not overlap another.
+    /// Adds a range of rows that overlaps no completed range.
     fn add(&mut self, first_row: u64, end_row: u64) {
         let mut at = self.ranges.partition_point(|&(_, end)| end < first_row);
         let mut merged = (first_row, end_row);

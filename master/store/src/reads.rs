@@ -15,13 +15,13 @@ use quipu_spec::ids::{JobId, NodeId, ScheduleId, TokenId};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A key above every number.
+/// A key that sorts after every numeric key.
 const ABOVE_ALL: [u8; 9] = [0xff; 9];
 
 pub trait Reads {
     fn kv(&self) -> &dyn Kv;
 
-    /// Returns the store's head, or `None` before the first command.
+    /// Returns the store's metadata record, or `None` before the first command.
     fn meta(&self) -> Result<Option<Meta>, StoreError> {
         read(self.kv(), Table::Meta, META_KEY)
     }
@@ -34,7 +34,7 @@ pub trait Reads {
         self.kv().get(Table::Specs, &job_key(job))
     }
 
-    /// Returns the spec that a job runs with, if that is not the submitted one.
+    /// Returns the spec that a job runs with, if it differs from the submitted spec.
     fn planned_spec(&self, job: JobId) -> Result<Option<Bytes>, StoreError> {
         self.kv().get(Table::Specs, &crate::record::planned_spec_key(job))
     }

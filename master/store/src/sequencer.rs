@@ -31,9 +31,9 @@ pub type Decided = Box<dyn FnOnce(Result<Vec<CommandOutcome>, StoreError>) + Sen
 pub type Observer = Arc<dyn Fn(&Changes) + Send + Sync>;
 
 pub trait Sequencer: Send + Sync {
-    /// Proposes commands, which are decided in their order and made durable together.
+    /// Proposes commands, which are applied in order and made durable together.
     fn propose(&self, commands: Vec<Command>, decided: Decided);
-    /// Returns the bytes of commands that are not decided yet.
+    /// Returns the bytes of commands that are not committed yet.
     fn waiting_bytes(&self) -> usize;
     /// Returns the reason why the sequencer has stopped, if it has.
     fn failure(&self) -> Option<StoreError>;
@@ -62,7 +62,8 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Appends the proposals as one entry, and then the entries that settle dependents, since `apply` appends none.
+    /// Appends the proposals as one log entry. Then appends the entries that queue or fail the dependents of ended
+    /// jobs, since `apply` appends no entries itself.
     fn decide(&mut self, proposals: Vec<Vec<Command>>) -> Result<Vec<Vec<CommandOutcome>>, StoreError> {
         let counts: Vec<usize> = proposals.iter().map(Vec::len).collect();
         let (outcomes, mut to_settle) = self.append(proposals.into_iter().flatten().collect())?;
@@ -95,7 +96,7 @@ impl State {
     }
 }
 
-/// The sequencer of an in-memory store, which decides immediately on the caller's thread.
+/// The sequencer of an in-memory store, which applies commands immediately on the caller's thread.
 pub(super) struct Immediate {
     pub state: Mutex<State>,
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 /// Key in [`Table::Member`] of the record that says where the replicated log begins and ends.
 pub const TAIL_KEY: &[u8] = b"tail";
 
-/// Returns how many votes and entries this master has written for other masters.
+/// Returns how many Raft votes and log entries this master has written, which other masters rely on.
 pub fn promises(kv: &dyn Kv) -> Result<u64, StoreError> {
     kv.get(Table::Member, TAIL_KEY)?.map_or(Ok(0), |bytes| decode(Table::Member, &bytes))
 }
@@ -29,12 +29,12 @@ impl Opened {
         self.disk.clone()
     }
 
-    /// Returns the head of the store's state.
+    /// Returns the store's metadata record.
     pub fn head(&self) -> Meta {
         self.meta
     }
 
-    /// Replaces the head of the state, after entries of a replicated log were applied to the tables.
+    /// Replaces the store's metadata record, after entries of a replicated log were applied to the tables.
     pub fn set_head(&mut self, meta: Meta) {
         self.meta = meta;
     }

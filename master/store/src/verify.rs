@@ -76,7 +76,7 @@ pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreEr
     let mut opened = Opened::existing(data_dir)?;
     let (acknowledged, promises) = (opened.acknowledged, opened.check_promises(data_dir));
     if accept_loss {
-        // Lost promises cannot be accepted, because the other masters rely on them.
+        // The loss of Raft votes or appends cannot be accepted, because the other masters rely on them.
         promises.clone()?;
     }
     let mut jobs = BTreeMap::new();
@@ -181,7 +181,7 @@ fn upload_digest(path: &Path) -> Option<String> {
     (name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| name.to_owned())
 }
 
-/// Reads uploads; returns those whose content matches their names.
+/// Reads all uploads, and returns the digests of those whose content matches their names.
 fn check_uploads(data_dir: &Path, report: &mut StoreReport) -> BTreeSet<String> {
     let mut good = BTreeSet::new();
     for file in std::fs::read_dir(Layout::new(data_dir).uploads()).into_iter().flatten().flatten() {

@@ -13,11 +13,11 @@ const ENTRY_VERSION: u8 = 1;
 /// The highest feature level that this version can apply. Entries that need more are refused, so that no master
 /// continues with a diverged state. A new kind of command adds a level, which only entries with that command need.
 pub const FEATURE_LEVEL: u32 = 5;
-/// The first level that leaves large partials of groups to the dispatcher.
+/// The first feature level that leaves large partials of groups to the dispatcher.
 pub(super) const RUNS_LEVEL: u32 = 3;
-/// The first level that stores long results of groups in chunks.
+/// The first feature level that stores long grouped results in chunks.
 pub(super) const CHUNKS_LEVEL: u32 = 4;
-/// The first level that plans jobs when they start.
+/// The first feature level that plans jobs when they start.
 pub(super) const PLANNING_LEVEL: u32 = 5;
 
 /// Returns the lowest feature level that can apply a command.

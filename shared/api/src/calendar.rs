@@ -83,7 +83,7 @@ impl CronPattern {
 
     /// Returns the first occurrence after `unix_ms`, or `None` if it is more than [`YEARS_MAX`] years away.
     pub fn next_after(&self, unix_ms: u64) -> Option<u64> {
-        // Patterns have whole seconds, so a part of a second can be dropped.
+        // Patterns have a resolution of one second, so the milliseconds can be dropped.
         let second = i64::try_from(unix_ms / 1000).ok()?;
         let from = Timestamp::from_second(second).ok()?.to_zoned(self.zone.clone());
         let next = self.first_after(&from, YEARS_MAX)?;
@@ -100,7 +100,7 @@ impl CronPattern {
         if second || minute || hour {
             return pattern.find_next_occurrence(from, false).ok();
         }
-        // croner treats only a single time of day as fixed, so the search is in local time.
+        // The croner crate treats a pattern as fixed only if it has a single time of day, so search in local time here.
         let mut local = from.datetime();
         loop {
             local = pattern.find_next_occurrence(&local, false).ok()?;
@@ -169,9 +169,9 @@ fn zone(name: &str) -> Result<TimeZone, CalendarError> {
     TimeZone::get(name).map_err(|_| CalendarError::UnknownZone { name: name.to_owned() })
 }
 
-/// Parses a time. One with `Z` or an offset is absolute; any other is in `time_zone`, an IANA name. A bare time of day
-/// means its next occurrence after now. A time in a daylight saving gap is moved by the length of the gap, and an
-/// ambiguous time resolves to its first occurrence.
+/// Parses a time. A time with `Z` or an offset is absolute; any other time is in `time_zone`, an IANA name. A bare time
+/// of day means its next occurrence after now. A time in a daylight saving gap is moved by the length of the gap, and
+/// an ambiguous time resolves to its first occurrence.
 pub fn parse_time(text: &str, now_unix_ms: u64, time_zone: &str) -> Result<u64, CalendarError> {
     let zone = zone(time_zone)?;
     if text.len() > TEXT_BYTES_MAX {

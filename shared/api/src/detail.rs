@@ -299,7 +299,7 @@ impl StateCounts {
         }
     }
 
-    /// The released name of [`Self::count_mut`].
+    /// An alias of [`Self::count_mut`], kept for compatibility with an earlier release.
     #[doc(hidden)]
     pub fn of(&mut self, state: JobState) -> &mut u64 {
         self.count_mut(state)

@@ -18,7 +18,7 @@ pub struct JobQuery {
     pub after: Option<JobId>,
     /// The maximum number of jobs to return.
     pub limit: usize,
-    /// Newest first instead of oldest first.
+    /// Whether to list the newest jobs first instead of the oldest.
     pub newest_first: bool,
     /// Only jobs in one of these states; empty for all.
     pub states: Vec<JobState>,

@@ -17,16 +17,16 @@ pub const SELECTION_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of refusals listed in a [`ChangedJobs`].
 pub const REFUSED_REPORTED_MAX: usize = 1_000;
 
-/// One part of a selection.
+/// One entry in the list of jobs of a selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobSelector {
-    /// `17`.
+    /// A single job id, such as `17`.
     One(u64),
-    /// `3-9`. Ids that do not exist are skipped.
+    /// A range of job ids, such as `3-9`. Ids that do not exist are skipped.
     Range(u64, u64),
     /// `last` or `last:5`: the newest jobs.
     Last(u32),
-    /// `all`.
+    /// Every job, written as `all`.
     All,
 }
 
@@ -123,7 +123,7 @@ mod selector_text {
 /// A change to selected jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobChange {
-    /// Cancels the jobs. Finished ones are unchanged.
+    /// Cancels the jobs. Finished jobs are unchanged.
     Cancel,
     /// Removes finished jobs with their results.
     Forget,

@@ -98,7 +98,7 @@ impl WorkbookTables {
         Ok(())
     }
 
-    /// The released form of [`Self::add_inline`].
+    /// [`Self::add_inline`] with a string error, kept for compatibility with an earlier release.
     #[doc(hidden)]
     pub fn add_text(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), String> {
         self.add_inline(lookup, table, text).map_err(|error| error.to_string())
@@ -114,8 +114,8 @@ impl WorkbookRequest {
         self.plan_with(limits, None, complete, |_, _| {})
     }
 
-    /// Plans like [`Self::plan`]. `open` adds the tables that the request does not hold, or records why it cannot. A
-    /// workbook that lies in a directory has `include`, which reads its other files, and no absolute paths.
+    /// Plans like [`Self::plan`]. `open` adds the tables that the request does not hold, or records why it cannot. For
+    /// a workbook in a directory, `include` reads the included files, and its tables may not have absolute paths.
     pub fn plan_with(
         self,
         limits: &FormulaLimits,
@@ -142,7 +142,7 @@ impl WorkbookRequest {
         let lookups = self.lookups.iter().map(|(name, table)| (name.clone(), table.schema.clone())).collect();
         let schemas = BookSchemas { input: schema, lookups };
         let mut tables = WorkbookTables { schemas, input, lookups: self.lookups, ..WorkbookTables::default() };
-        // A text is copied for each lookup that names it, so the total size is bounded.
+        // An inline table is copied for each lookup that names it, so limit the total size of the copies.
         let mut bytes_left = 2 * self.files.values().map(String::len).sum::<usize>() + limits.workbook_bytes_max;
         for (name, table) in book.tables() {
             let is_given = name.as_ref().map_or(tables.input.is_some(), |name| tables.lookups.contains_key(name));

@@ -29,10 +29,10 @@ pub(super) struct BasePath {
     segments: BTreeSet<String>,
 }
 
-/// The kind of a text, which determines where its paths are.
+/// The syntax of a response body, which determines where it contains URL paths.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Text {
-    /// HTML, with paths in attributes. In an event, their quotes are escaped.
+    /// HTML, with paths in attributes. In a server-sent event, the attributes' quotes are escaped.
     Markup,
     /// JavaScript, with paths in string literals.
     Script,

@@ -1,4 +1,4 @@
-//! Submits many jobs in one request: one on each line, and one commit for all of them.
+//! Submits many jobs in one request: one job per line, and one commit for all jobs.
 
 use super::body::{LinesBody, parse_apart, parse_json_line};
 use super::{ApiState, HttpState, callers, tags};
@@ -40,7 +40,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     ]
 }
 
-/// Submits one job per line, and responds with one line for each, in order. An invalid line fails alone.
+/// Submits one job per line, and responds with one line for each, in order. An invalid line does not affect the other
+/// lines.
 async fn submit(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,
@@ -57,7 +58,7 @@ async fn submit(
     let traceparent = traceparent.filter(|text| is_traceparent(text)).map(str::to_owned);
     let parse_lines = move || {
         let mut requests = Vec::with_capacity(count);
-        // `None` for a valid line, whose response comes from the submission.
+        // The error of each line; `None` for a valid line, whose response comes from the submission.
         let mut refused: Vec<Option<ServiceError>> = Vec::with_capacity(count);
         for (number, line) in lines(&body) {
             match parse(&caller, line, number) {

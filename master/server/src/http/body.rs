@@ -32,7 +32,7 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<HttpState> for JsonBody<T
         // Any web page can send forms and plain text without a CORS preflight, but not JSON.
         require_media_type(request.headers(), JSON, Code::NotJson)?;
         let (body, memory) = whole(request, &state.api).await?;
-        // The charge moves into the parser, which keeps running if the client disconnects.
+        // The memory charge moves into the parser, which keeps running if the client disconnects.
         parse_apart(body.len(), move || Ok(Self(parse_json(&body)?, memory))).await
     }
 }

@@ -40,7 +40,8 @@ pub(super) fn authenticate(api: &Api, method: &Method, headers: &HeaderMap) -> R
     let Some(credential) = cookie(headers).and_then(|id| api.sessions.find(id, unix_ms())) else {
         return refuse(Code::NoToken, "there is no bearer token; `quipu secret token` prints the cluster's");
     };
-    // Browsers send `Origin` with every write. A write without it does not come from our pages, whatever its cookies.
+    // Browsers send `Origin` with every write. A write without that header does not come from our pages, whatever its
+    // cookies.
     if !matches!(*method, Method::GET | Method::HEAD) {
         let Some(origin) = single(headers, &header::ORIGIN)? else {
             let message =
@@ -115,7 +116,8 @@ pub(super) fn assign_namespace(caller: &Caller, namespace: &mut Namespace) -> Re
     Ok(())
 }
 
-/// Returns the namespace that a request covers: the requested one, or else the caller's; `None` for all.
+/// Returns the namespace that a request covers: the requested namespace, or else the caller's; `None` for all
+/// namespaces.
 pub(super) fn scope(caller: &Caller, asked: Option<Namespace>) -> Result<Option<Namespace>, Refusal> {
     let Some(mut asked) = asked else { return Ok(caller.namespace.clone()) };
     assign_namespace(caller, &mut asked)?;

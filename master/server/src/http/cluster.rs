@@ -243,7 +243,7 @@ async fn ready(State(api): ApiState) -> Response {
     match readiness(&api) {
         Ok(()) => match api.service.warnings().len() {
             0 => probe_ok(),
-            // The probe needs no token, so it only counts the warnings, which would name nodes.
+            // The probe needs no token, so it reports only the number of warnings: their text would reveal node names.
             count => format!("ok; warnings, which `quipu status` has: {count}\n").into_response(),
         },
         Err(reason) => {
@@ -266,7 +266,7 @@ pub(super) enum ReadinessError {
     NoLeader,
     #[error("the master takes no jobs now")]
     NotAccepting,
-    /// The job service is not ready, with the message of its error.
+    /// The job service is not ready. The string is its error message.
     #[error("the master takes no jobs now: {0}")]
     Service(String),
 }

@@ -19,7 +19,7 @@ use tower_http::CompressionLevel;
 use tower_http::compression::predicate::{And, SizeAbove};
 use tower_http::compression::{Compression, Predicate};
 
-/// Smaller responses fit in one packet anyway.
+/// Minimum size of a response that is compressed. Smaller responses fit in one packet anyway.
 const COMPRESSED_FROM_BYTES: u64 = 1024;
 
 /// Runtime threads per concurrent compression, so that some threads stay free for other requests.

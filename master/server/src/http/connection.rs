@@ -47,7 +47,8 @@ const HEADERS_ADDED_MAX: usize = 2;
 const HEADER_BYTES_ADDED_MAX: usize = 1 << 10;
 /// Smallest buffer that hyper accepts.
 const HEAD_BYTES_MIN: usize = 8 << 10;
-/// Streams that a client may reset before they are handled; then its connection is closed with ENHANCE_YOUR_CALM.
+/// Maximum number of streams that a client may reset before they are handled. Beyond it, the connection is closed with
+/// ENHANCE_YOUR_CALM.
 const RESETS_PENDING_MAX: usize = 20;
 /// Streams that the server may reset because of client errors before it closes the connection.
 const FAULTS_MAX: usize = 64;
@@ -73,13 +74,13 @@ pub(super) struct ConnectionContext {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// A plain or an encrypted stream. Both share one instance of hyper's code.
+/// A plain or an encrypted stream. As a trait object, it lets both kinds share one monomorphised copy of hyper's code.
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 
-/// Serves a connection until it ends or is evicted for another.
-// An `async fn` is compiled in the crate that polls it, which is optimised only for size.
+/// Serves a connection until it ends or is evicted for another connection.
+// Not an `async fn`: that would be compiled in the crate that polls it, which is optimised only for size.
 pub(super) fn serve_connection(
     stream: TcpStream,
     peer: IpAddr,
@@ -174,7 +175,7 @@ async fn serve_http(stream: Box<dyn ByteStream>, info: Connection, context: &Con
         };
         under_way.fetch_add(1, Ordering::Relaxed);
         let under_way = Arc::clone(&under_way);
-        // This check is for HTTP/2; the HTTP/1.1 parser has already counted the headers.
+        // The header count is checked here for HTTP/2; the HTTP/1.1 parser has already counted the headers.
         let answer = (request.headers().len() <= headers_max).then(|| router.answer(request));
         async move {
             let answer = match answer {

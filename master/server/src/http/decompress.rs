@@ -9,7 +9,7 @@ use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation, OutBuffer};
 
 /// Maximum number of bytes that one step returns.
 const STEP_BYTES: usize = 128 << 10;
-/// Each upload may hold a window of 512 KiB, which is that of zstd's level 1.
+/// Base-2 logarithm of the largest zstd window that an upload may use: 512 KiB, the window of compression level 1.
 const WINDOW_LOG_MAX: u32 = 19;
 
 pub(super) struct UploadDecoder {

@@ -110,7 +110,7 @@ async fn functions(State(api): ApiState, Extension(caller): Extension<Caller>) -
     Json(FunctionList::new(set.unwrap_or(FunctionSet::All)))
 }
 
-/// Returns what `quipu explain` shows for a formula. A refused formula is a successful response too.
+/// Returns what `quipu explain` shows for a formula. The response is successful even if the formula is invalid.
 async fn check(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,

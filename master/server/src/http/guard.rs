@@ -204,7 +204,7 @@ impl Drop for ClientPermit<'_> {
 enum RequestPermits<'a> {
     /// A probe, which is answered immediately and needs no permit.
     None,
-    /// A request without a token, which the next such request may evict.
+    /// A request without a token, whose permit a later anonymous request may evict.
     Anonymous(Permit<Option<IpAddr>, ()>),
     /// An authenticated request, counted among those in flight.
     InFlight { _total: tokio::sync::SemaphorePermit<'a>, _client: Option<ClientPermit<'a>> },
@@ -219,8 +219,8 @@ fn admit<'a>(
     caller: &mut Option<Caller>,
 ) -> Result<RequestPermits<'a>, Refusal> {
     let host = request_host(request)?;
-    // Check both hosts: a page of another site that reaches this address by its own name could forge the proxy's
-    // headers. A relaying master has already checked the host against its own names.
+    // Check both the request's host and the forwarded host: with DNS rebinding, another site's page could forge the
+    // proxy's headers. A relaying master has already checked the host against its own names.
     let mut hosts = [Some(&host), connection.outer_host.as_ref()].into_iter().flatten();
     if !connection.is_master
         && let Some(host) = hosts.find(|host| !host_allowed(host, connection.local, &api.allowed_hosts))
@@ -234,7 +234,7 @@ fn admit<'a>(
     }
     check_origin(request.headers(), connection.outer_host.as_ref().unwrap_or(&host), &api.cors_origins)?;
     match access {
-        // A request without a body is answered immediately.
+        // A probe without a body is answered immediately, so it needs no permit.
         Access::Probe if matches!(*request.method(), Method::GET | Method::HEAD) => Ok(RequestPermits::None),
         Access::Probe | Access::Anonymous => anonymous_permit(api, connection),
         Access::Role(_) | Access::OperateNamespace => {

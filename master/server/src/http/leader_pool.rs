@@ -17,7 +17,8 @@ pub(super) const STREAMS_MAX: u32 = 100;
 /// Bytes of a response that are buffered for a client that does not read.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a failed dial is remembered. Requests that waited for it, or that arrive in this time, fail with it.
+/// How long a failed dial is remembered. Requests that waited for the dial, or that arrive in this time, fail with its
+/// error.
 pub(super) const DIAL_PAUSE: Duration = Duration::from_millis(100);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,7 +86,7 @@ impl LeaderPool {
         builder
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            // The connection's window covers all streams, so a client that does not read blocks no other.
+            // The connection's window covers all streams, so a client that does not read blocks no other client.
             .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT);

@@ -22,7 +22,8 @@ const ELEMENT_BYTES: u64 = 48;
 /// Stream chunks above this size are charged. Rows arrive in smaller chunks, but a document is one chunk.
 const LONG_CHUNK_BYTES: u64 = 256 << 10;
 
-/// Returns the budget of a request's caller. Anonymous callers share that of callers without a namespace.
+/// Returns the memory budget of a request's caller. Anonymous callers share one budget with callers that have no
+/// namespace.
 pub(super) fn budget(api: &Api, caller: Option<&Caller>) -> Arc<ByteBudget> {
     api.memory.budget(HeldKind::Bodies, caller.and_then(|caller| caller.namespace.as_ref()))
 }

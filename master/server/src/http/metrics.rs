@@ -45,8 +45,8 @@ async fn scrape(
     }
 }
 
-/// Chooses the format from the `Accept` header. A client without the header gets OpenMetrics. One that accepts only
-/// other formats (or anything, as curl does) gets Prometheus text, which every tool reads.
+/// Chooses the format from the `Accept` header. A client without the header gets OpenMetrics. A client that accepts
+/// only other formats (or anything, as curl does) gets Prometheus text, which every tool reads.
 fn exposition(headers: &HeaderMap) -> Exposition {
     let mut accepts = headers.get_all(header::ACCEPT).iter().peekable();
     if accepts.peek().is_none() {

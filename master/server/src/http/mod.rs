@@ -93,7 +93,7 @@ use tower_http::cors::CorsLayer;
 
 /// Returns whether a bearer token is one of the cluster's. It must take constant time for wrong tokens.
 pub type TokenVerifier = Arc<dyn Fn(&str) -> bool + Send + Sync>;
-/// Returns this cluster's id if a bearer token was derived from the cluster's secret and another cluster id.
+/// Returns this cluster's id if a bearer token was derived from the right secret, but for a different cluster id.
 pub type RelativeToken = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 /// Returns whether the master currently accepts jobs, for `/readyz`.
 pub type ReadyProbe = Arc<dyn Fn() -> bool + Send + Sync>;
@@ -110,14 +110,14 @@ pub struct HttpConfig {
     pub token_table: Arc<TokenTable>,
     /// The keys that seal browser sessions. By default they are random, so sessions end with this server.
     pub session_keys: Live<SessionKeys>,
-    /// The store, which records logouts.
+    /// The store in which logouts are recorded.
     pub store: Option<Arc<Store>>,
     /// Set if the job log is replicated, in which case followers relay requests to the leader.
     pub peers: Option<MasterPeers>,
     /// The data directory, whose path is revealed only to operators.
     pub data_dir: Option<PathBuf>,
     pub audit: Option<AuditLog>,
-    /// Whether jobs are accepted; by default always.
+    /// Reports whether the master accepts jobs. The default always returns true.
     pub ready: ReadyProbe,
     /// Host names, without port, under which clients may call this master. Loopback names and the address that a
     /// connection came in on are always allowed.
@@ -181,7 +181,8 @@ pub struct ProtocolLimits {
     pub h2_streams_max: u32,
     /// How long an HTTP/2 connection without requests is kept.
     pub h2_idle_timeout: Duration,
-    /// Maximum number of concurrent evaluations on one gRPC stream. Further ones are read as these are answered.
+    /// Maximum number of concurrent evaluations on one gRPC stream. Further requests are read as earlier evaluations
+    /// finish.
     pub evaluations_in_flight_max: usize,
     pub handshake_timeout: Duration,
     /// Timeout for a whole request head, counted from when the server starts to wait. It also bounds how long an idle
@@ -190,7 +191,8 @@ pub struct ProtocolLimits {
     /// Timeout for a client that does not read its response. It is long, because a person may page through results.
     pub write_stall_timeout: Duration,
     /// How long to wait for the first results of an unfinished job before its stream begins. A failure in this time is
-    /// returned as an error response. Most small jobs finish in it. It is short, because the request keeps its permit.
+    /// returned as an error response. Most small jobs finish within it. The timeout is short, because the request keeps
+    /// its permit.
     pub small_job_timeout: Duration,
     /// How long requests in flight may continue after shutdown begins.
     pub drain_timeout: Duration,
@@ -320,7 +322,7 @@ type ApiState = State<Arc<Api>>;
 /// An endpoint of this server. The guard adds it to the extensions of a request that it admits.
 type Declared = Arc<Endpoint<HttpState>>;
 
-/// The state of the router: handlers of the API take one part, pages of the dashboard the other.
+/// The router's state: `api` for the handlers of the API, and `ui` for the pages of the dashboard.
 #[derive(Clone)]
 struct HttpState {
     api: Arc<Api>,
@@ -368,8 +370,8 @@ impl<F: FnOnce(Request) -> A + Send, A: Future<Output = Response> + Send> NextSt
     }
 }
 
-/// Runs the stages of a request, which are listed from the handler outward. They form one layer of the router, because
-/// each layer clones all those within it for every request.
+/// Runs the middleware stages of a request, which are listed from the handler outward. They form one layer of the
+/// router, because each layer clones all its inner layers for every request.
 async fn stages(State(api): ApiState, request: Request, handler: Next) -> Response {
     let api = &api;
     let relayed = async move |request| match api.relay {
@@ -379,12 +381,12 @@ async fn stages(State(api): ApiState, request: Request, handler: Next) -> Respon
     };
     let traced = move |request| trace::trace(request, relayed);
     let guarded = move |request| guard::guard(api, request, traced);
-    // Outside of the guard, so that refused requests are counted too.
+    // The metrics stage wraps the guard, so that refused requests are counted too.
     let measured = move |request| metrics::measure(api, request, guarded);
     grpc::translate(api, request, measured).await
 }
 
-/// Adds the guard and the other stages to every route.
+/// Adds the guard and the other middleware stages to every route.
 fn guarded(router: Router, api: &Arc<Api>) -> Router {
     let router = router.layer(middleware::from_fn_with_state(Arc::clone(api), stages));
     match cors(&api.cors_origins) {

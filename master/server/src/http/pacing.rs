@@ -16,13 +16,13 @@ use std::time::Duration;
 
 /// The delay of a refusal beyond the rate limit.
 const DELAY: Duration = Duration::from_secs(1);
-/// The number of tracked addresses and tokens above which those whose quota has recovered are dropped.
+/// When the login rate limiter tracks more addresses and tokens than this, it drops the keys whose quota has recovered.
 const LOGIN_KEYS_MAX: usize = 10_000;
 /// gRPC's code for an invalid call.
 const GRPC_INVALID_ARGUMENT: &str = "3";
 
-/// The caller of a refused request. The cluster's own token is one key, and all callers without a valid token are
-/// another. There are never more keys than tokens were made.
+/// The rate limiter's key for the caller of a refused request. The cluster token has one key, and all callers without a
+/// valid token share another, so the number of keys is bounded by the number of tokens ever issued.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum RefusedCaller {
     Anonymous,
@@ -33,7 +33,7 @@ enum RefusedCaller {
 pub(super) struct Pacing(DefaultKeyedRateLimiter<RefusedCaller>);
 
 impl Pacing {
-    /// Allows this many immediate refusals a second for each token.
+    /// Creates a limiter that lets each token have `refusals_per_s` refusals a second without a delay.
     pub(super) fn new(refusals_per_s: u32) -> Self {
         Self(RateLimiter::keyed(Quota::per_second(NonZeroU32::new(refusals_per_s).unwrap_or(NonZeroU32::MIN))))
     }

@@ -49,7 +49,7 @@ const HOPS_HEADER: &str = "quipu-hops";
 const HOPS_MAX: u64 = 2;
 /// Maximum attempts to send a request over connections that turn out to be closed.
 const TRIES_MAX: u32 = 3;
-/// How long a deposed leader may take to finish a response, such as that to the request which deposed it.
+/// How long a deposed leader may take to finish a response, such as its response to the request that deposed it.
 const LAST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Headers that are not relayed: hop-by-hop headers, and those of proxies, since this master names the client itself.
@@ -86,7 +86,8 @@ pub(super) struct PassedOn;
 pub(super) struct Relay {
     peers: MasterPeers,
     connections: LeaderPool,
-    /// When the first and the latest request found no leader; `None` if a request has found one since.
+    /// The times of the first and the latest request that found no leader; `None` if a later request has found a
+    /// leader.
     leaderless: Mutex<Option<(Instant, Instant)>>,
     permits: Arc<PermitPool<Option<IpAddr>, ()>>,
     /// Whether this master serves clients over TLS, in which case the others do too.
@@ -103,9 +104,9 @@ enum Unanswered {
 
 /// The master that answers a request.
 enum Answerer {
-    /// This master, regardless of which one leads.
+    /// This master answers, whether or not it is the leader.
     Anyone,
-    /// This master, as long as it leads.
+    /// This master answers, as long as it remains the leader.
     Us,
     Leader(Leader),
     NoLeader,
@@ -118,7 +119,8 @@ fn answerer(lead: &Lead, endpoint: &Declared, uri: &Uri, has_caller: bool) -> An
         _ if is_anyones && is_admitted => Answerer::Anyone,
         Lead::Here { .. } if is_admitted => Answerer::Us,
         Lead::Elsewhere(leader) => Answerer::Leader(leader.clone()),
-        // If this master leads, the leadership has changed since the guard left an unknown token to the leader.
+        // `Lead::Here` means that this master became the leader after its guard deferred an unknown token to the
+        // leader.
         Lead::Here { .. } | Lead::Unknown => Answerer::NoLeader,
     }
 }
@@ -173,7 +175,8 @@ pub(super) async fn pass_on(State(api): ApiState, request: Request, next: Next) 
     }
 }
 
-/// Returns whether this master may answer from its tables. Another one may have been elected without its knowledge.
+/// Returns whether this master may answer from its tables. Another master may have been elected leader without this
+/// master's knowledge.
 async fn is_current(store: Option<&Store>, endpoint: &Declared) -> bool {
     // The log itself refuses the submissions of a deposed leader.
     let is_submission =
@@ -244,14 +247,14 @@ impl Relay {
             if !self.may_be_electing(is_there) || begun.elapsed() >= self.peers.time_limit {
                 return (lead, answerer);
             }
-            // Check again after the pause or a change of leader, whichever comes first.
+            // Check again after `DIAL_PAUSE` or a change of leader, whichever comes first.
             let _ = timeout(DIAL_PAUSE, self.peers.leadership.over(&lead)).await;
         }
     }
 
-    /// Records whether a request found a leader, and returns whether it should wait for one. Once there has been none
-    /// for longer than an election takes, requests stop waiting: they would use up the permits of those that need no
-    /// leader.
+    /// Records whether a request found a leader, and returns whether the request should wait for an election. Once
+    /// there has been no leader for longer than an election takes, requests stop waiting: they would use up the permits
+    /// of requests that need no leader.
     fn may_be_electing(&self, has_leader: bool) -> bool {
         let (now, time_limit) = (Instant::now(), self.peers.time_limit);
         let mut leaderless = self.leaderless.lock();
@@ -367,7 +370,8 @@ impl Relay {
         Ok(Request::from_parts(head, body))
     }
 
-    /// Sends a request and waits for the head of its response. The second value must be kept as long as the body.
+    /// Sends a request and waits for the head of its response. The returned `Arc` counts the stream as open, and must
+    /// live as long as the response body.
     async fn exchange(
         &self,
         lead: &Lead,
@@ -421,7 +425,8 @@ fn forwarded(connection: &Connection, is_secure: bool) -> String {
     format!("for={client};proto={}{host}", if is_secure { "https" } else { "http" })
 }
 
-/// Returns whether to leave a refused token to the leader, because it may be newer than this master's copy of the log.
+/// Returns whether to let the leader check a token that this master has refused, because the token may be newer than
+/// this master's copy of the log.
 pub(super) fn may_be_newer(relay: Option<&Relay>, refusal: &Refusal) -> bool {
     let is_behind =
         |relay: &Relay| matches!(relay.lead(), Lead::Elsewhere(_)) || relay.replica() != ReplicaState::Current;

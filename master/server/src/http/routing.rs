@@ -133,7 +133,7 @@ async fn run(state: HttpState, mut request: Request) -> Response {
         Ok(false) => return handler(request, state).await,
         Err(refusal) => return refusal.into_response(),
     }
-    // Read the position before the handler runs, so that the response is at least this recent.
+    // Read the last applied log position before the handler runs, so that the response is at least this recent.
     let applied = state.api.store.as_ref().and_then(|store| store.meta().ok()?).map_or(0, |meta| meta.last_applied);
     let mut response = handler(request, state).await;
     relay::note_applied(&mut response, applied);

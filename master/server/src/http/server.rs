@@ -43,14 +43,15 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const DENIALS_AUDITED_PER_S: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
 /// The listen backlog. If it is full, a client in a burst has to retry, which takes a second.
 const BACKLOG: u32 = 4096;
-/// Connections beyond the limit that are accepted only to receive a retry delay. Further ones wait in the backlog.
+/// Maximum number of connections beyond the limit, which are accepted only to receive a retry delay. Further
+/// connections wait in the listen backlog.
 const OVERFLOW_MAX: usize = 256;
 /// Protocols for TLS clients, the preferred one first.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// Tokens and data would cross the network without encryption.
+    /// The bind address is not loopback and has no TLS, so tokens and data would cross the network without encryption.
     #[error("will not serve HTTP on {0} without TLS: give it a certificate, or bind 127.0.0.1")]
     PlainBeyondLoopback(SocketAddr),
     /// The base path cannot be distinguished from the master's own routes.
@@ -235,7 +236,7 @@ async fn accept(
 }
 
 /// Permits for connections, shared fairly among addresses. While every regular connection has a request in progress,
-/// new ones get overflow permits, and only receive a retry delay.
+/// new connections get overflow permits, and only receive a retry delay.
 struct ConnectionLimiter {
     usual: Arc<PermitPool<IpAddr, ()>>,
     overflow: Arc<PermitPool<IpAddr, ()>>,

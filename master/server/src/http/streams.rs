@@ -211,7 +211,7 @@ async fn results(
     // Wait briefly for the first chunk, so that a job that fails immediately gets a problem document and not a broken
     // stream.
     let time_limit = if view.state.is_final() { FIRST_CHUNK_TIMEOUT } else { api.protocol.small_job_timeout };
-    // Timers have a resolution of a millisecond.
+    // A zero timeout polls once without a timer, because timers have a resolution of a millisecond.
     let first = match time_limit {
         Duration::ZERO => rows.next().now_or_never(),
         time_limit => timeout(time_limit, rows.next()).await.ok(),
@@ -318,7 +318,7 @@ async fn upload(
         }
     });
     match (api.service.upload_announced(&namespace, digest.as_deref(), chunks.boxed()).await, fault.take()) {
-        // The service only knows that its input ended early; the reason is known here.
+        // Prefer the handler's refusal, which has the reason; the service only knows that its input ended early.
         (_, Some(refusal)) => Err(refusal),
         (taken, None) => Ok(Json(taken?)),
     }
@@ -351,7 +351,7 @@ struct Incoming {
     chunks: axum::body::BodyDataStream,
     arrival: Arrival,
     decoder: Option<UploadDecoder>,
-    /// Bytes before and after decoding. The limit applies to both.
+    /// The upload's size before decompression; `taken` is its size afterwards. The size limit applies to both.
     received: u64,
     taken: u64,
     fault: UploadFault,

@@ -18,7 +18,7 @@ enum Phase {
     Begin(usize),
     /// In a request head.
     Head,
-    /// After a head. A body may have any line ends.
+    /// After a request head. A body may have any line ends.
     Rest,
     /// The connection uses HTTP/2, and is not checked.
     Http2,
@@ -29,8 +29,8 @@ enum Phase {
 struct HeadLines {
     phase: Phase,
     last: u8,
-    /// Bytes of the current line. `begun` records a non-blank line, since blank lines before a request do not end its
-    /// head.
+    /// The length of the current line so far, in bytes. `begun` is set by the first non-blank line, since blank lines
+    /// before a request do not end its head.
     line: usize,
     begun: bool,
 }

@@ -19,7 +19,7 @@ use std::task::{Context, Poll};
 
 const GRPC_STATUS: &str = "grpc-status";
 
-/// Traces a request. Handlers find the span's context in the header, in place of the caller's.
+/// Traces a request. The new span's context replaces the caller's in the `traceparent` header, where handlers read it.
 pub(super) async fn trace(mut request: Request, next: impl NextStage) -> Response {
     let is_probe = request.extensions().get::<Declared>().is_some_and(|endpoint| endpoint.access == Access::Probe);
     if !is_on() || is_probe {

@@ -123,7 +123,7 @@ struct ReportedPasses {
 
 impl ReportedPasses {
     async fn send(&self, event: WorkbookEvent) {
-        // The receiver is dropped together with this future.
+        // Ignore a send error: the receiver is only dropped together with this future.
         let _ = self.events.send(event).await;
     }
 
@@ -159,7 +159,7 @@ impl ReportedPasses {
 
 impl PassRunner for ReportedPasses {
     type Output = JobId;
-    /// The output stays charged until the driver has stored it.
+    /// The job and the memory charge of its output, which is held until the driver has stored the output.
     type Collected = (JobId, Charge);
     type Error = ServiceError;
 

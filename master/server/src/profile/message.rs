@@ -85,7 +85,7 @@ pub(super) struct Function {
     pub filename: i64,
 }
 
-/// The ids of the strings, functions and locations that a profile already contains. They start at 1.
+/// The ids of the strings, functions and locations that a profile already contains. Ids start at 1.
 #[derive(Default)]
 struct Known {
     texts: HashMap<String, i64>,

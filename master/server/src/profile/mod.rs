@@ -25,7 +25,7 @@ pub(crate) const PROFILE_SECONDS_MAX: u64 = 120;
 pub(crate) const PROFILE_SECONDS_DEFAULT: u64 = 10;
 /// Maximum number of samples per second of CPU time. Each interrupts a thread for about 10 us.
 pub(crate) const FREQUENCY_HZ_MAX: u32 = 1_000;
-/// Default number of samples per second. It must not be a divisor of the frequency of periodic work.
+/// Default number of samples per second. The rate must not be a divisor of the frequency of periodic work.
 pub(crate) const FREQUENCY_HZ_DEFAULT: u32 = 99;
 
 /// Code in which no sample is taken: the unwinder itself, and code that may hold a lock that it needs. The C library is

@@ -6,9 +6,9 @@ use quipu_calc::reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 use quipu_chart::{number_text, round_to_digits};
 use quipu_spec::job::ResultEstimates;
 
-/// An estimated quantile has a relative error of at most 0.1 %.
+/// Significant digits shown for an estimated quantile, whose relative error is at most 0.1 %.
 const QUANTILE_DIGITS: usize = 4;
-/// An estimated distinct count has a standard error of 0.41 %.
+/// Significant digits shown for an estimated distinct count, whose standard error is 0.41 %.
 const DISTINCT_DIGITS: usize = 3;
 /// A quantile whose text has at most this length is not rounded, because the quantile of a small group is exact.
 const UNROUNDED_LETTERS_MAX: usize = 10;
@@ -48,7 +48,7 @@ impl Estimates {
         }
     }
 
-    /// Explains the mark, if the job has estimates.
+    /// Renders the legend for the symbol that marks estimates, if the job has estimates.
     pub(super) fn legend(&self) -> Markup {
         html! {
             @if !self.quantiles.is_empty() {

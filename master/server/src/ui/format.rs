@@ -65,7 +65,7 @@ pub(super) fn duration(ms: u64) -> String {
     }
 }
 
-/// Formats `part` as a percentage of `whole`; 100 only if it is complete.
+/// Formats `part` as a percentage of `whole`; 100 % only if `part` has reached `whole`.
 pub(super) fn percent(part: u64, whole: u64) -> String {
     if part >= whole {
         return "100 %".replace(' ', "\u{202f}");

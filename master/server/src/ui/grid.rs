@@ -57,7 +57,7 @@ fn label(view: &JobView, counts: &ShardCounts) -> String {
 
 fn class(cell: &ShardCell, rows: u64) -> String {
     let part = if cell.done >= rows { STEPS } else { (cell.done.saturating_mul(STEPS) / rows.max(1)).min(STEPS - 1) };
-    // Any progress is visible, however little.
+    // A cell with any finished row gets at least the lightest shade.
     let part = if cell.done > 0 { part.max(1) } else { 0 };
     let mut class = format!("cell d{part}");
     for (count, name) in [(cell.leased, " leased"), (cell.queued, " queued"), (cell.retried, " retried")] {

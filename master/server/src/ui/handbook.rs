@@ -17,7 +17,7 @@ const WORDS_MAX: usize = 8;
 const HITS_MAX: usize = 30;
 const EXCERPT_CHARS_MAX: usize = 240;
 
-/// Addresses that a release has served, and the sections they redirect to.
+/// Documentation addresses that an earlier release served, and the sections that they now redirect to.
 const REDIRECTS: [(&str, &str); 6] = [
     ("CACHE.html", "/docs/JOBS.html#caching"),
     ("DASHBOARD.html", "/docs/MONITORING.html#dashboard"),

@@ -42,7 +42,7 @@ impl Asked {
         let is_search = !(self.q.is_empty() && self.kind.is_empty() && self.owner.is_empty());
         JobQuery {
             after: self.before.parse().ok().map(JobId),
-            // One more than is shown, to know whether there is another page.
+            // Fetch one job more than a page shows, to find out whether there is a next page.
             limit: if is_search { SEARCHED_MAX } else { PAGE_JOBS + 1 },
             newest_first: true,
             states: JobState::ALL.into_iter().filter(|state| state.name() == self.state).collect(),
@@ -73,7 +73,7 @@ impl Asked {
         Ok((jobs, next))
     }
 
-    /// Resolves the `owner` filter to tokens. A caller who may not list tokens can name only their own.
+    /// Resolves the `owner` filter to tokens. A caller who may not list tokens can filter only by their own token.
     async fn owners(&self, ui: &Ui, caller: &Caller) -> Result<Option<Vec<TokenId>>, ServiceError> {
         let asked = self.owner.trim();
         if asked.is_empty() {

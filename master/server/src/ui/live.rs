@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 /// Minimum interval between two events of one stream.
 const PERIOD: Duration = Duration::from_millis(500);
-/// A job without progress is shown again this often, because its time changes.
+/// The interval at which a job without progress is rendered again, because its elapsed time changes.
 const JOB_REFRESH: Duration = Duration::from_secs(2);
 /// Interval at which the explanation of a job's state is refreshed.
 const EXPLAIN_PERIOD: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ const LIST_JOBS_MAX: usize = 50;
 
 type Parts = Vec<(&'static str, Markup)>;
 
-/// Remembers the parts of a page that were sent, so that each event has only those that changed.
+/// Remembers the parts of a page that were sent, so that each event has only the parts that changed.
 #[derive(Default)]
 struct SentParts {
     number: u64,
@@ -132,8 +132,8 @@ struct JobWatch {
     views: BoxStream<'static, JobView>,
     sent: SentParts,
     rate: Option<JobRate>,
-    /// The cached explanation of the job's state, with its time and that state. It comes from the dispatcher, which
-    /// should not be asked too often.
+    /// The cached explanation of the job's state, with the time of the query and the state that it explains. The cache
+    /// limits queries to the dispatcher.
     explained: Option<(Instant, JobState, Vec<String>)>,
     ended: bool,
 }

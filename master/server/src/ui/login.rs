@@ -1,4 +1,4 @@
-//! The login page, the only one that needs no token.
+//! The login page, the only page that needs no token.
 
 use super::{assets, icons, layout};
 use axum::http::StatusCode;

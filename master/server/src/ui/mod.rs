@@ -57,7 +57,7 @@ pub(crate) struct Ui {
     pub(crate) streams: Arc<StreamLimiter>,
     pub(crate) sources: PageSources,
     pub(crate) audit: Option<AuditLog>,
-    /// The chapters of the manual, rendered on the first request for one.
+    /// The chapters of the manual, rendered on the first request for a chapter.
     pub(crate) chapters: OnceLock<Vec<handbook::Chapter>>,
     /// Permits for searches, and for previews of results with their charts.
     pub(crate) permits: NamespacePermits,

@@ -113,7 +113,7 @@ fn warnings(view: &ClusterView) -> Markup {
     }
 }
 
-/// Renders the summary that a screen reader announces at each change. It therefore omits constantly changing figures.
+/// Renders the cluster summary. It omits constantly changing figures, because a screen reader announces each change.
 fn summary(view: &ClusterView) -> Markup {
     let totals = Totals::new(view);
     let lost = view.nodes.iter().filter(|node| node.state == NodeState::Lost);
@@ -128,7 +128,7 @@ fn summary(view: &ClusterView) -> Markup {
 
 fn tiles(view: &ClusterView) -> Markup {
     let totals = Totals::new(view);
-    // Not `sum`, which returns -0 for an empty iterator.
+    // Use `fold`, because `sum` returns -0 for an empty iterator.
     let rate = view.jobs.iter().fold(0.0, |sum, job| sum + job.rows_per_s);
     let waiting = view.jobs_pending.saturating_sub(view.jobs_running);
     html! {

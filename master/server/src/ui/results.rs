@@ -17,7 +17,7 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A fragment may load nothing, since the page that embeds it has the styles.
+/// The content security policy of an HTML fragment. It may load nothing, since the page that embeds it has the styles.
 const FRAGMENT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'";
 pub(super) const PLOT_ROWS_MAX: u64 = 5_000;
 /// Maximum bytes of a result that are read for a plot or a document.

@@ -6,7 +6,7 @@ use quipu_api::stages::{ShardTimes, StageState, StageView};
 
 /// Width of a bar in units of the SVG.
 const WIDTH: u64 = 200;
-/// The width of the shortest mark, so that it stays visible.
+/// Minimum width of a bar, so that it stays visible.
 const MARK: u64 = 3;
 
 pub(super) fn table(stages: &[StageView]) -> Markup {

@@ -133,7 +133,7 @@ pub(super) fn outcome(attempt: &AttemptView) -> Markup {
     }
 }
 
-/// Draws one worker's attempts. Concurrent ones are stacked.
+/// Draws one worker's attempts. Concurrent attempts are stacked.
 fn bars(attempts: &[&AttemptView], first: u64, span: u64, now_ms: u64) -> Markup {
     // Scales a time to an x coordinate, which is at most the width.
     let at = |ms: u64| (u128::from(ms.saturating_sub(first)) * u128::from(WIDTH) / u128::from(span)) as u64;

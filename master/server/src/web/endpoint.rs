@@ -29,8 +29,8 @@ const PROBLEMS_OF_ALL: [u16; 6] = [400, 401, 403, 429, 500, 503];
 /// Further error statuses of requests with a body: it stalls, is too large, has another media type, or is invalid.
 const PROBLEMS_OF_BODIES: [u16; 4] = [408, 413, 415, 422];
 
-/// The access that a request needs. For a method that a path does not support, the greatest among its endpoints
-/// applies.
+/// The access that a request needs. A request with an unsupported method needs the highest access level among the
+/// endpoints of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Access {
     /// Needs no token: probes are always answered.
@@ -59,18 +59,18 @@ impl Access {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BodyLimit {
     None,
-    /// `limits.request_bytes_max`.
+    /// The body is limited by `limits.request_bytes_max`.
     Request,
-    /// `limits.eval_bytes_max`.
+    /// The body is limited by `limits.eval_bytes_max`.
     Eval,
-    /// `limits.upload_bytes_max`; the handler streams the body.
+    /// The body is limited by `limits.upload_bytes_max`, and the handler streams it.
     Upload,
     Bytes(usize),
 }
 
 type BoxedHandler<S> = Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>;
 
-/// A method of a path, with a handler that takes the router's state `S`.
+/// An HTTP method and a path, with a handler that takes the router's state `S`.
 pub(crate) struct Endpoint<S> {
     pub(crate) method: Method,
     /// The path as in the OpenAPI document: `/v1/jobs/{job}:cancel` is an action of `/v1/jobs/{job}`.

@@ -85,7 +85,8 @@ fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
         return Ok((0..count).map(hop).collect());
     }
     if !(clients.is_empty() && schemes.is_empty() && hosts.is_empty()) {
-        // A proxy that writes one kind of header forwards the other kind unchanged, so the client could forge it.
+        // A proxy that writes either `Forwarded` or `X-Forwarded-*` passes the other header on unchanged, so the client
+        // could forge that header.
         let message = "the request has both Forwarded and X-Forwarded headers, and one kind may be the client's own; have \
                        the proxy remove the kind that it does not write";
         return Err(bad(message.into()));

@@ -42,7 +42,7 @@ pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     let wanted = essence(media_type);
     let kind = wanted.split('/').next().unwrap_or_default();
     let mut has_accept = false;
-    // The most specific range counts: `text/csv;q=0, */*` accepts all types except CSV.
+    // The most specific media range takes precedence: `text/csv;q=0, */*` accepts all types except CSV.
     let mut best: Option<(u8, bool)> = None;
     for range in ranges.by_ref().filter(|range| !range.trim().is_empty()) {
         has_accept = true;
@@ -60,7 +60,7 @@ pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     !has_accept || best.is_some_and(|(_, taken)| taken)
 }
 
-/// Returns whether a range has the weight 0.
+/// Returns whether a media range of an `Accept` header has the weight `q=0`.
 fn is_refused(range: &str) -> bool {
     let weight = range.split(';').skip(1).find_map(|parameter| {
         let (name, value) = parameter.split_once('=')?;
@@ -74,7 +74,7 @@ pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
     accepted.flat_map(|text| text.split(',')).any(|range| range.trim().starts_with("text/html"))
 }
 
-/// Returns the requested host: that of an absolute request line, or else the only `Host` header.
+/// Returns the requested host: the authority of an absolute request URI, or else the value of the single `Host` header.
 pub(crate) fn request_host(request: &Request) -> Result<Authority, Refusal> {
     let bad = |message: &str| Refusal::new(Code::BadHost, message);
     let header = single(request.headers(), &header::HOST)?;

@@ -40,7 +40,7 @@ pub(crate) struct Connection {
     pub(crate) peer: Option<IpAddr>,
     /// Whether the client speaks TLS with a trusted proxy.
     pub(crate) is_secure: bool,
-    /// The host that the client named to that proxy.
+    /// The host that the client named in its request to a trusted proxy.
     pub(crate) outer_host: Option<Authority>,
     /// Whether another master opened the connection, to relay requests of its clients.
     pub(crate) is_master: bool,
@@ -240,7 +240,7 @@ impl StreamPermit {
 /// A stream with its permit.
 pub(crate) struct Held<T, E> {
     answers: BoxStream<'static, Result<T, E>>,
-    /// `None` once the stream was cancelled.
+    /// Resolves when the stream must end; `None` once the stream was cancelled.
     cancelled: Option<BoxFuture<'static, E>>,
     permit: StreamPermit,
     yielded: u32,

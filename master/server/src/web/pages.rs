@@ -1,4 +1,4 @@
-//! The dashboard's sources besides the cluster state.
+//! Data that the dashboard shows besides the cluster state.
 
 use quipu_master_input::uploads::Uploads;
 use quipu_node::config::Shown;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// Returns a file of `docs/` by its path there.
 pub type DocumentFiles = fn(&str) -> Option<Cow<'static, [u8]>>;
 
-/// The data that the dashboard shows in addition to that of the service.
+/// The data that the dashboard shows in addition to the data from the job service.
 #[derive(Clone)]
 pub struct PageSources {
     pub documents: DocumentFiles,

@@ -66,7 +66,8 @@ impl Refusal {
     }
 }
 
-/// Removes paths within the data directory from an error response, since tenants must not see them. The log has them.
+/// Removes paths within the data directory from an error response, since tenants must not see them. The master's log
+/// still has the paths.
 pub(crate) fn hide_paths(response: Response, data_dir: &str) -> Response {
     if let Some(Refused(error)) = response.extensions().get()
         && error.message.contains(data_dir)

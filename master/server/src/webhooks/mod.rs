@@ -64,8 +64,8 @@ pub struct NoticeCounts {
 struct JobEnded<'a> {
     event: &'static str,
     job: &'a JobView,
-    /// The leader's term, if the job log is replicated. A call with a lower term than an earlier one comes from a
-    /// deposed leader.
+    /// The leader's term, if the job log is replicated. A webhook call with a lower term than an earlier call comes
+    /// from a deposed leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     term: Option<u64>,
 }
@@ -103,7 +103,7 @@ impl Notifier {
             let lead = Lead::Here { term };
             tokio::select! {
                 () = me.call_all(&http, term) => {}
-                // Abort the calls in progress. The next leader finds their rows in the store.
+                // Abort the webhook calls in progress. The next leader finds them still pending in the store.
                 () = me.leadership.over(&lead) => {}
             }
         }
@@ -121,7 +121,7 @@ impl Notifier {
                 _ = tick.tick() => self.poll(&mut notices),
                 Some(call) = calls.join_next() => match call {
                     Ok(call) => self.settle(&mut notices, call),
-                    // The job's row stays in the store, so the call is repeated after the next start.
+                    // The webhook stays pending in the store, so the call is repeated after the next start.
                     Err(error) => tracing::error!(%error, "webhook call interrupted"),
                 },
             }
@@ -146,7 +146,7 @@ impl Notifier {
             .build()
     }
 
-    /// Loads the notices submitted since the last poll, and finds the jobs that have ended.
+    /// Loads the webhooks of the jobs submitted since the last poll, and finds the jobs that have ended.
     fn poll(&self, notices: &mut Notices) {
         if let Err(error) = self.store.notices(notices.newest(), &mut |job| notices.add(job)) {
             tracing::error!(%error, "notifications can't be read");
@@ -179,7 +179,7 @@ impl Notifier {
             Ok(body) => body,
             Err(error) => return failed(error.to_string()),
         };
-        // A leader that was suspended may not know yet that its successor makes this call.
+        // A leader that was suspended may not know yet that it was deposed, and that its successor calls this webhook.
         if let Err(error) = self.store.confirm_lead().await {
             return failed(error.to_string());
         }

@@ -41,7 +41,8 @@ impl Notices {
         self.waiting.insert(job);
     }
 
-    /// Checks the next waiting jobs, and makes the calls of ended ones due. Returns the jobs that were forgotten.
+    /// Checks the next waiting jobs, and schedules the webhook of each job that has ended. Returns the jobs that were
+    /// forgotten.
     pub(super) fn find_ended(&mut self, has_ended: impl Fn(JobId) -> Option<bool>, now_ms: u64) -> Vec<JobId> {
         let next: Vec<JobId> =
             self.waiting.range((Excluded(self.cursor), Unbounded)).take(SCANNED_MAX).copied().collect();
@@ -61,7 +62,7 @@ impl Notices {
         gone
     }
 
-    /// Takes the next call that is due, with the number of its try.
+    /// Takes the next webhook call that is due, with its attempt number.
     pub(super) fn next(&mut self, now_ms: u64) -> Option<(JobId, u32)> {
         let first = *self.due.first().filter(|(at_ms, ..)| *at_ms <= now_ms)?;
         self.due.remove(&first);

@@ -20,8 +20,8 @@ pub(super) fn find_unsettled(applier: &mut Applier<'_>) -> Result<(), StoreError
     Ok(())
 }
 
-/// Queues the dependents of `ended` that wait for no other job. Unless it succeeded, fails those that needed its
-/// success.
+/// Queues the dependents of `ended` that wait for no other job. If `ended` did not succeed, fails the dependents that
+/// required its success.
 pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -> Result<(), StoreError> {
     let waiting = applier.draft.pairs(Table::Waits, &pair_key(ended, 0), &job_key(JobId(ended.0 + 1)))?;
     for key in waiting.keys() {
@@ -57,7 +57,8 @@ pub(super) fn is_waiting(applier: &Applier<'_>, record: &JobRecord) -> Result<bo
     Ok(false)
 }
 
-/// Settles a job that ended in an earlier entry. A job that was forgotten since counts as succeeded.
+/// Queues or fails the dependents of a job that ended in an earlier log entry. A job that was forgotten since counts as
+/// succeeded.
 pub(super) fn settle_ended(applier: &mut Applier<'_>, job: JobId) -> Result<CommandOutcome, StoreError> {
     let succeeded = applier.job(job)?.is_none_or(|record| record.state == JobState::Succeeded);
     settle(applier, job, succeeded)?;

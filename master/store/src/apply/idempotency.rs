@@ -9,7 +9,8 @@ use quipu_net::spec_json::SpecJson;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::ScheduleSpec;
 
-/// Returns the outcome to repeat if `key` was used before. `digest` identifies the spec, to detect reuse with another.
+/// Returns the outcome to repeat if `key` was used before. `digest` identifies the spec, to detect reuse of the key
+/// with a different spec.
 pub(super) fn earlier_outcome(
     applier: &Applier<'_>,
     key: &str,

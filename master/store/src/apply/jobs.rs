@@ -118,7 +118,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     let key = job_key(end.job);
     let progress: Progress = applier.read(Table::Progress, &key)?.unwrap_or_default();
     if progress.unmerged > 0 || progress.runs.is_some() || matches!(end.result, None | Some(ResultHead::Chunks(_))) {
-        // The result is in the conclusion, or there is none.
+        // The shard records are no longer needed: the `Conclude` command carries the result, or the job has no result.
         shards::remove_shards(applier, end.job)?;
     }
     if let Some(ResultHead::Chunks(chunks)) = &end.result {
@@ -152,7 +152,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     if let Some(verified) = end.verified {
         let count = |record: &mut JobRecord| {
             let counts = record.verified.get_or_insert_default();
-            // The same shards may have been verified before, so keep the larger count and do not add.
+            // The same shards may have been verified before, so keep the larger of the two counts instead of their sum.
             if (counts.shards, Reverse(counts.alone)) < (verified.shards, Reverse(verified.alone)) {
                 (counts.shards, counts.alone) = (verified.shards, verified.alone);
             }

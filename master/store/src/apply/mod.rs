@@ -33,8 +33,8 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, TokenId};
 use serde::de::DeserializeOwned;
 
-/// How far a clock may be behind the log before the log's time is taken to be wrong instead. Without this limit, jobs
-/// that ended far in the future would never expire.
+/// How far a master's clock may lag the log's time before the log's time is considered wrong. Without this limit, jobs
+/// whose recorded end is far in the future would never expire.
 const BEHIND_MAX_MS: u64 = 3_600_000;
 
 /// The effects of an entry.
@@ -44,10 +44,11 @@ pub struct Applied {
     pub outcomes: Vec<CommandOutcome>,
     /// The writes, which must be committed atomically.
     pub writes: Writes,
-    /// The new head of the store, which `writes` includes.
+    /// The store's new metadata record, which `writes` includes.
     pub meta: Meta,
     pub changes: Changes,
-    /// Ended jobs whose dependents still wait. A separate entry settles them, because a chain of jobs may be long.
+    /// Ended jobs whose dependents still wait. A separate log entry queues or fails the dependents, because a chain of
+    /// jobs may be long.
     pub to_settle: Vec<JobId>,
 }
 
@@ -69,8 +70,8 @@ pub struct Changes {
     pub is_whole_state: bool,
 }
 
-/// Applies the next entry to the state in `kv`, whose head is `meta`. Fails if the state cannot be read, or breaks an
-/// invariant of the store.
+/// Applies the next entry to the state in `kv`, whose metadata record is `meta`. Fails if the state cannot be read, or
+/// breaks an invariant of the store.
 pub fn apply(entry: LogEntry, kv: &dyn Kv, meta: Meta) -> Result<Applied, StoreError> {
     let mut applier = Applier {
         draft: Draft::new(kv),

@@ -13,8 +13,9 @@ use quipu_spec::ids::{Epoch, JobId};
 const UNMERGED_MAX: u32 = 64;
 /// Size above which a partial is merged immediately, because a merge holds all unmerged partials in memory.
 pub const UNMERGED_BYTES_MAX: usize = 256 << 10;
-/// Grouped partials grow when merged, so large ones wait until they total about this many bytes. They occur only in an
-/// in-memory store, or while a master does not support [`StoredRuns`](crate::progress::StoredRuns).
+/// Grouped partials grow when merged, so large grouped partials stay unmerged until they total about this many bytes.
+/// Such partials occur only in an in-memory store, or while a master does not support
+/// [`StoredRuns`](crate::progress::StoredRuns).
 const UNMERGED_GROUP_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn complete(applier: &mut Applier<'_>, done: Completion) -> Result<CommandOutcome, StoreError> {

@@ -33,7 +33,7 @@ struct IndexedJob {
     is_stage: bool,
 }
 
-/// The attributes of an active job that enter its namespace's counters.
+/// The attributes of an active job that its namespace's counters depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ActiveJob {
     priority: i8,
@@ -54,7 +54,7 @@ pub enum PausedBy {
 pub struct Usage {
     pub pending: usize,
     pub pending_bytes: u64,
-    /// Jobs that are paused individually, without those that compute the totals of others.
+    /// The number of individually paused jobs, excluding jobs that compute the totals of other jobs.
     pub paused: usize,
 }
 
@@ -93,7 +93,8 @@ struct IndexedNamespace {
     queue: NamespaceQueue,
     /// Jobs that are being submitted.
     arriving: usize,
-    /// The token whose limit on open namespaces this namespace counts against, if any.
+    /// The token that opened this namespace, if any. The namespace counts against that token's limit on open
+    /// namespaces.
     opened_by: Option<Opener>,
 }
 
@@ -106,7 +107,7 @@ impl IndexedNamespace {
 /// The token that is charged for opening a namespace that the configuration does not name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Opener {
-    /// The cluster's own token, schedules and retries together.
+    /// The cluster token, schedules and retries, which share one limit on open namespaces.
     Cluster,
     Token(TokenId),
 }
@@ -128,12 +129,12 @@ impl Opener {
 /// The queued and the active jobs of a namespace.
 #[derive(Debug, Default)]
 struct NamespaceQueue {
-    /// Queued jobs in the order in which they are served: highest priority, then oldest.
+    /// Queued jobs in the order in which they are activated: highest priority, then oldest.
     queued: BTreeSet<(i16, JobId)>,
     /// Number of active jobs per priority key.
     active_by_priority: BTreeMap<i16, usize>,
     active: usize,
-    /// Number of paused active jobs. They yield their turns to other jobs, but stay in memory.
+    /// Number of paused active jobs. Other jobs may be activated in their place, but they stay in memory.
     paused: usize,
     /// Bytes of the specs of all active jobs, paused or not.
     active_bytes: u64,
@@ -155,9 +156,9 @@ impl NamespaceQueue {
         self.active_bytes = if is_there { self.active_bytes + bytes } else { self.active_bytes.saturating_sub(bytes) };
     }
 
-    /// Returns how many active jobs compete with the next queued one. Only those of its priority or higher count, so
-    /// that a flood of low-priority jobs does not block it. But at least a quarter of all count, so that rising
-    /// priorities cannot activate jobs without bound.
+    /// Returns how many active jobs compete with the next queued job. Only jobs of the same or a higher priority count,
+    /// so that a flood of low-priority jobs does not block it. The result is at least a quarter of all active jobs, so
+    /// that rising priorities cannot activate jobs without bound.
     fn rank(&self) -> Option<usize> {
         let &(key, _) = self.queued.first()?;
         let as_important: usize = self.active_by_priority.range(..=key).map(|(_, count)| count).sum();
@@ -178,9 +179,9 @@ const ACTIVE_PAUSED_MIN: usize = 16;
 #[derive(Debug, Default)]
 pub struct Index {
     jobs: BTreeMap<JobId, IndexedJob>,
-    /// Jobs that are being served.
+    /// The active jobs: those that were taken from the queue to be run.
     active: BTreeMap<JobId, ActiveJob>,
-    /// Namespaces with a queued job, by rank: the one with the fewest active jobs comes first.
+    /// Namespaces with a queued job, by rank: the namespace with the fewest active jobs comes first.
     next: BTreeSet<(usize, u32)>,
     /// How many namespaces have a queued or an active job.
     sharing: usize,
@@ -201,7 +202,7 @@ pub struct Index {
     with_output: BTreeSet<JobId>,
     /// Maps a waiting job to the job that computes its totals.
     awaited_totals: BTreeMap<JobId, JobId>,
-    /// Jobs of schedules that have not ended.
+    /// The unfinished jobs that schedules have submitted.
     unfinished_runs: BTreeSet<(ScheduleId, JobId)>,
     /// Number of jobs that read an upload, by digest and namespace number.
     upload_uses: BTreeMap<(Arc<str>, u32), usize>,
@@ -209,7 +210,7 @@ pub struct Index {
     retry_of: BTreeMap<JobId, JobId>,
     /// The pairs of `retry_of`, reversed.
     retries: BTreeSet<(JobId, JobId)>,
-    /// Namespaces whose jobs are not served.
+    /// The paused namespaces, whose jobs are not run.
     paused_namespaces: BTreeSet<Namespace>,
     is_queue_paused: bool,
     named_limits: NamedLimits,
@@ -280,7 +281,8 @@ impl Index {
             }
             self.uploads.insert(job, upload);
         }
-        // A verification also sets `retry_of`, but it is no retry: dependents must not move to it.
+        // A verification also sets `retry_of`, but it is not a retry: dependents of the verified job must not wait for
+        // it.
         if let Some(earlier) = record.fixed.retry_of
             && record.recheck().is_none()
         {
@@ -300,7 +302,7 @@ impl Index {
             is_paused: record.paused,
             is_stage: matches!(record.totals, Some(TotalsLink::ComputesFor(_))),
         };
-        // After a restart, this reopens the namespaces that were open before.
+        // After a restart, each unfinished job charges its namespace to the recorded opener again.
         let opener = if indexed.state.is_final() { None } else { record.opened_by.map(Opener::from_number) };
         self.open_namespace(indexed.namespace, opener);
         let counts = &mut self.namespaces[indexed.namespace as usize].counts;
@@ -323,7 +325,8 @@ impl Index {
         }
     }
 
-    /// Requeues the next job held by each of this job's named limits that has capacity again.
+    /// For each of this job's concurrency limits that has capacity again, requeues the next job that the limit holds
+    /// back.
     fn queue_held(&mut self, job: JobId) {
         for next in self.named_limits.next_for(job) {
             self.queue(next);
@@ -335,7 +338,7 @@ impl Index {
         kept.map(|namespace| (&namespace.name, &namespace.counts))
     }
 
-    /// Begins to count submissions and ends. Jobs that were found in the store do not count.
+    /// Starts counting submitted and ended jobs. Jobs that were loaded from the store are not counted.
     pub fn begin_counting(&mut self) {
         for IndexedNamespace { counts, .. } in &mut self.namespaces {
             (counts.submitted, counts.ended) = (0, Default::default());
@@ -368,7 +371,8 @@ impl Index {
         }
     }
 
-    /// Releases a namespace from its opener once its last job has ended, and drops it once its last job is forgotten.
+    /// Stops charging a namespace to its opener once its last job has ended, and drops the namespace once its last job
+    /// is forgotten.
     fn close_namespace(&mut self, number: u32) {
         let namespace = &mut self.namespaces[number as usize];
         if namespace.is_open() {
@@ -436,9 +440,9 @@ impl Index {
         }
     }
 
-    /// Activates and returns the next job: the first one of the namespace with the fewest active jobs. Namespaces with
-    /// jobs have equal shares of `active_max`, regardless of priorities, and at least one job each. Jobs beyond a share
-    /// that has since shrunk run to their end.
+    /// Activates and returns the next job: the first queued job of the namespace with the fewest active jobs.
+    /// Namespaces with jobs have equal shares of `active_max`, regardless of priorities, and at least one job each.
+    /// Jobs beyond a share that has since shrunk run to their end.
     pub fn activate_next(&mut self, active_max: usize) -> Option<JobId> {
         if self.is_queue_paused {
             return None;
@@ -660,8 +664,8 @@ impl Index {
         after.retain(|other| self.jobs.contains_key(&other.job));
     }
 
-    /// Returns (first try, last try) for each job of the same namespace that was submitted after this one and has
-    /// dependencies. The pairs are sorted by first try, so a job follows those that it waits for.
+    /// Returns the original job and the latest retry of each job with dependencies that was submitted after `job` in
+    /// the same namespace. The pairs are sorted by original job, so a job follows its dependencies.
     pub fn waiters_after(&self, job: JobId) -> Vec<(JobId, JobId)> {
         let (first, namespace) = (self.first_try(job), self.jobs.get(&job).map(|indexed| indexed.namespace));
         let later = self
@@ -760,7 +764,7 @@ impl Index {
         self.kept.iter().enumerate().take_while(passed).take(most).map(|(_, (_, job))| *job).collect()
     }
 
-    /// Returns the earliest due time of a scheduled job, or deadline.
+    /// Returns the earliest time at which a scheduled job is due or a job's deadline passes.
     pub fn next_due_ms(&self) -> Option<u64> {
         self.scheduled.first().into_iter().chain(self.deadlines.first()).map(|(at_ms, _)| *at_ms).min()
     }

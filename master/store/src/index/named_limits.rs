@@ -1,5 +1,5 @@
-//! Named concurrency limits (`--limit license=5`): how many of a namespace's jobs with that limit name are served at a
-//! time. The newest unfinished job sets the number.
+//! Named concurrency limits (`--limit license=5`): how many of a namespace's jobs with that limit name may be active at
+//! a time. The newest unfinished job sets the number.
 
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ struct NamedLimit {
     /// Unfinished jobs that name this limit, each with the maximum that it sets.
     jobs: BTreeMap<JobId, u32>,
     active: u32,
-    /// Jobs whose turn came while the limit was reached, by their order in the queue.
+    /// Jobs that were next in the queue while the limit was reached, in queue order.
     held: BTreeSet<(i16, JobId)>,
 }
 
@@ -82,8 +82,8 @@ impl NamedLimits {
         }
     }
 
-    /// Holds a job whose turn has come if one of its limits is reached, until [`Self::next_for`] returns it. Returns
-    /// whether the job is now held.
+    /// Holds back the next job of the queue if one of its limits is reached, until [`Self::next_for`] returns it.
+    /// Returns whether the job is now held.
     pub(super) fn hold(&mut self, job: JobId, order: i16) -> bool {
         if self.reserved.contains(&job) {
             return false;
@@ -103,8 +103,8 @@ impl NamedLimits {
         }
     }
 
-    /// Removes and returns the next held job of each of this job's limits that has capacity. One at a time is enough:
-    /// when that job starts, ends or is held elsewhere, the next one follows.
+    /// Removes and returns the next held job of each of this job's limits that has capacity. One job per limit is
+    /// enough: when that job starts, ends or is held by another limit, the next job is released.
     pub(super) fn next_for(&mut self, job: JobId) -> Vec<JobId> {
         let keys = self.by_job.get(&job).map_or(&[][..], Vec::as_slice);
         let mut next = Vec::new();

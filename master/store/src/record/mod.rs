@@ -47,7 +47,7 @@ impl From<MountRecord> for UsedMount {
 /// The store's metadata record, called its head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// Identifies this store. An imported copy gets a new one.
+    /// Identifies this store. An imported copy gets a new id.
     pub id: uuid::Uuid,
     /// Number of the last command that was applied.
     pub last_applied: u64,
@@ -62,11 +62,12 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// Returns the head of a copy of this store that may lack later commands. It has a new id, and its counters skip
-    /// more ids than the original can have issued since its last command.
+    /// Returns the metadata for a restored copy of this store, which may lack later commands. The copy has a new id,
+    /// and its counters skip more ids than the original can have issued since its last command.
     pub fn restored(self, now_ms: u64) -> Self {
         const SKIPPED_MIN: u64 = 1_000_000;
-        /// Above the rate at which a master accepts jobs. Ids stay exact in JSON for 2,800 years.
+        /// Ids skipped per elapsed millisecond, which is more than a master can issue. Ids still stay exact in JSON for
+        /// 2,800 years.
         const SKIPPED_PER_MS: u64 = 100;
         let skipped = SKIPPED_MIN + now_ms.saturating_sub(self.last_ms) * SKIPPED_PER_MS;
         let skip = |last: u64| (last + skipped).next_multiple_of(1_000);
@@ -83,11 +84,11 @@ impl Meta {
 /// A job, without its spec and its rows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobRecord {
-    /// Never [`JobState::Running`], which is not a durable state.
+    /// The job's state. It is never [`JobState::Running`], which is not a durable state.
     #[serde(with = "remote::StateDef")]
     pub state: JobState,
     pub fixed: JobFacts,
-    /// Unix time before which the job does not run. Each retry moves it.
+    /// Unix time before which the job does not run. Each retry sets a new time.
     pub not_before_ms: Option<u64>,
     /// Retries so far.
     pub retries: u32,
@@ -96,7 +97,7 @@ pub struct JobRecord {
     pub ended_at_ms: Option<u64>,
     /// Total rows, once known.
     pub rows_total: Option<u64>,
-    /// Completed rows. This count and the following ones are set when the job ends.
+    /// Completed rows. This count and the counts below are set when the job ends.
     pub rows_done: u64,
     pub rows_failed: u64,
     #[serde(with = "remote::row_errors")]
@@ -130,7 +131,7 @@ pub struct JobRecord {
 /// Links a job with the job that computes a pass of its totals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TotalsLink {
-    /// This job waits for the given job, whose results it has not bound yet.
+    /// This job waits for the given job, whose totals are not yet bound in this job's spec.
     Awaits(JobId),
     /// This job is a stage of the given job, and is not listed.
     ComputesFor(JobId),
@@ -139,9 +140,9 @@ pub enum TotalsLink {
 /// The state of a job's output files, which a worker commits.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OutputState {
-    /// Workers may have written files. No commit was leased.
+    /// Workers may have written files. The commit stage has not been leased to a worker.
     Staged,
-    /// A commit may have been leased.
+    /// The commit stage may have been leased to a worker.
     Committing,
     /// The job ends with `error`, unless the abort finds that its run was already committed.
     Aborting { error: ErrorRecord, may_be_committed: bool },
@@ -197,7 +198,7 @@ pub struct JobFacts {
     /// W3C trace context.
     pub traceparent: Option<String>,
     pub labels: BTreeMap<String, String>,
-    /// Jobs of a higher priority are served first. It may be changed later.
+    /// Jobs of a higher priority run first. The priority may be changed after submission.
     pub priority: i8,
     #[serde(with = "remote::dependencies")]
     pub after: Vec<Dependency>,
@@ -243,7 +244,7 @@ pub struct ShardRecord {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OutputRecord {
     None,
-    /// A reducer set, to be merged.
+    /// The serialised state of the shard's reductions, to be merged with other partials.
     Partial(Bytes),
     /// A few rendered rows.
     Inline(Bytes),
@@ -400,7 +401,7 @@ impl RunHistory {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenRecord {
-    /// Shown in lists and in the audit log.
+    /// The token's name, shown in lists and in the audit log.
     pub name: String,
     #[serde(with = "remote::RoleDef")]
     pub role: AccessRole,

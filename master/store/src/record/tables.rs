@@ -8,7 +8,8 @@ pub enum Table {
     Meta,
     /// [`JobRecord`](super::JobRecord) by job.
     Jobs,
-    /// The spec as JSON, by job, and the planned one by [`planned_spec_key`]. JSON outlives changes of the spec's type.
+    /// The spec as JSON, by job, and the planned spec by [`planned_spec_key`]. JSON outlives changes of the spec's
+    /// type.
     Specs,
     /// [`KeyRecord`](super::KeyRecord) by idempotency key.
     Keys,
@@ -18,7 +19,7 @@ pub enum Table {
     Shards,
     /// [`ResultHead`](super::ResultHead) by job.
     Results,
-    /// An empty value, by job and a job that waits for it.
+    /// Dependencies between jobs. The key is a job and a job that waits for it; the value is empty.
     Waits,
     /// [`ScheduleRecord`](super::ScheduleRecord) by schedule.
     Schedules,
@@ -28,7 +29,8 @@ pub enum Table {
     JoinTokens,
     /// [`JoinedRecord`](super::JoinedRecord) by the worker's node id.
     JoinedWorkers,
-    /// An empty value by the name of a paused namespace, or under [`PAUSED_QUEUE_KEY`]. Also [`MOUNTS_KEY`].
+    /// Pauses: the key is the name of a paused namespace or [`PAUSED_QUEUE_KEY`], and the value is empty. The table
+    /// also holds [`MOUNTS_KEY`].
     Pauses,
     /// [`NoticeRecord`](super::NoticeRecord) by job, until its webhook was delivered.
     Notices,

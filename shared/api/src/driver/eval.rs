@@ -9,8 +9,8 @@ use quipu_spec::job::{JobKind, JobSpec, Scalar, SymbolPolicy};
 /// batch becomes a job, which workers share.
 pub const SYNCHRONOUS_FORMULAS_MAX: usize = 1_000;
 
-/// The caller's part of [`evaluate`]. Unless it fails, `evaluate` calls either [`Self::accept`] or [`Self::run_job`],
-/// once.
+/// The callbacks that the caller of [`evaluate`] provides. Unless it fails, `evaluate` calls either [`Self::accept`] or
+/// [`Self::run_job`], once.
 #[allow(async_fn_in_trait, reason = "only some runners are `Send`, and each caller names its own")]
 pub trait EvalRunner {
     /// The result type of [`evaluate`].

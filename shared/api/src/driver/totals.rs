@@ -40,8 +40,8 @@ pub async fn bind_totals_with<E: From<ServiceError>, F: Future<Output = Result<(
     Ok(())
 }
 
-/// Pins each shared file without a version to the one that this process sees. Call this before the job of a total,
-/// because an embedded master cannot report afterwards what that job has read.
+/// Pins each shared file that has no version to the version that this process sees. Call this before the job that
+/// computes a total, because an embedded master cannot report afterwards which versions that job has read.
 pub(super) fn pin_local_files(spec: &mut JobSpec) {
     let JobKind::Map { input, .. } = &mut spec.kind else { return };
     for (path, version) in input.shared_files_mut() {

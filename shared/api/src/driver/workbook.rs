@@ -16,7 +16,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use tempfile::NamedTempFile;
 
-/// The caller's part of [`WorkbookRun::run`]: how the job of a pass is run, and where its output goes.
+/// The callbacks of [`WorkbookRun::run`]: how the job of a pass is run, and where its output goes.
 ///
 /// A final pass, which no other pass reads, goes to [`Self::run`]. An intermediate pass goes to [`Self::collect`], and then
 /// to [`Self::deliver`] if its output is also a requested result. Before either, the totals within its formulas go to
@@ -109,13 +109,14 @@ impl WorkbookRun {
             // The cluster applies its own limits to each job.
             bind_totals_with(&*self.service, &mut spec, &FormulaLimits::CEILING, |job| shared.totals(pass, job))
                 .await?;
-            // The planner makes a pass only if it is read or requested.
+            // The planner creates a pass only if another pass reads it or its result is requested.
             let output = if pass.is_read {
                 key_totals.remember(pass, &spec);
                 pin_local_files(&mut spec);
                 let (job, bytes, collected) = runner.collect(pass, spec.clone()).await?;
                 if !std::mem::replace(&mut is_pinned, true) {
-                    // The master refuses a later pass whose shared files are not those that this one has read.
+                    // Pin the file versions that this pass has read, so that the master refuses a later pass if a
+                    // shared file has changed.
                     pin_files_of(&*self.service, job, &mut spec).await?;
                     if let JobKind::Map { input, .. } = spec.kind {
                         self.input = input;

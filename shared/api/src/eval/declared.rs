@@ -46,7 +46,7 @@ impl EvalRequest {
         }
     }
 
-    /// The released form of [`Self::apply_types`].
+    /// [`Self::apply_types`] with a string error, kept for compatibility with an earlier release.
     #[doc(hidden)]
     pub fn convert(&mut self, numbers: Numbers, types: &BTreeMap<String, ColumnType>) -> Result<(), String> {
         self.apply_types(numbers, types).map_err(|error| error.to_string())

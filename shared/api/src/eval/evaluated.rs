@@ -8,7 +8,7 @@ use quipu_spec::job::WARNINGS_MAX;
 /// A warning that a formula may not mean what it seems to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvalNote {
-    /// The index of the formula in the request. A formula over columns is one formula.
+    /// The index of the formula in the request. All rows of a formula over columns have the same index.
     pub formula: usize,
     /// The warning, with its remedy.
     pub text: String,
@@ -24,7 +24,8 @@ pub struct Evaluated {
 }
 
 impl Evaluated {
-    /// Adds the next outcome, of the formula at index `formula`. If `is_strict`, a warning replaces it with a failure.
+    /// Adds the next outcome, of the formula at index `formula`. If `is_strict`, a warning turns the outcome into a
+    /// failure.
     #[doc(hidden)]
     pub fn push(&mut self, formula: usize, outcome: Outcome, notes: &[String], is_strict: bool) {
         notes.iter().for_each(|note| self.add_note(formula, note));

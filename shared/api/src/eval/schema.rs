@@ -16,7 +16,8 @@ pub(super) struct PlainValue;
 
 impl PartialSchema for PlainValue {
     fn schema() -> RefOr<Schema> {
-        // Not derived: client generators do not support recursive unions, so nested arrays may hold anything.
+        // This schema is not derived, because client generators do not support recursive unions, so nested arrays may
+        // hold anything.
         let array = |items: RefOr<Schema>| ArrayBuilder::new().items(items);
         let any = Schema::Object(ObjectBuilder::new().schema_type(SchemaType::AnyValue).build());
         let element = alternatives(array(any.into()));

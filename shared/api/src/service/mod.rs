@@ -24,7 +24,7 @@ pub use functions::FunctionService;
 pub use queue::QueueService;
 pub use quipu_spec::error::{Code, CodeText, ErrorKind, FormulaPosition, ServiceError};
 pub use quipu_spec::scheduling::{BreakerState, NO_WORKER, ShardCounts};
-// A released name.
+// An alias that is kept for compatibility with an earlier release.
 #[doc(hidden)]
 pub use quipu_spec::error::FormulaPosition as Place;
 pub use schedules::ScheduleService;

@@ -25,7 +25,7 @@ pub trait QueueService: Send + Sync + 'static {
     async fn retry(&self, job: JobId, idempotency_key: Option<String>) -> Result<JobView, ServiceError>;
     /// Re-executes shards of a successful job, as a new job whose result is a
     /// [`SignedStatement`](crate::statement::SignedStatement). `permille` is the number of shards per thousand. By
-    /// default, a small job is verified in full and a large one in part.
+    /// default, a small job is verified in full and a large job in part.
     async fn verify(
         &self,
         _job: JobId,

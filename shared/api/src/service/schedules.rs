@@ -28,7 +28,8 @@ pub trait ScheduleService: Send + Sync + 'static {
         schedule: ScheduleId,
         idempotency_key: Option<String>,
     ) -> Result<JobView, ServiceError>;
-    /// Pauses, resumes or removes a schedule; jobs that it has submitted stay. Returns its present (or last) state.
+    /// Pauses, resumes or removes a schedule; jobs that it has submitted are unaffected. Returns the schedule's new
+    /// state, or its last state if it was removed.
     async fn change_schedule(&self, schedule: ScheduleId, change: ScheduleChange)
     -> Result<ScheduleView, ServiceError>;
 }

@@ -15,7 +15,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-/// Polling interval of the readiness for a watcher.
+/// The interval at which readiness is polled for a client that watches the health service.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) struct Probes {

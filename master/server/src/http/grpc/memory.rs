@@ -17,7 +17,7 @@ use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::{ByteBudget, Charge};
 use std::sync::Arc;
 
-/// Parsed size of a message with evaluations, as a multiple of its encoded size: an empty one grows from 2 bytes to 100.
+/// The ratio of parsed to encoded size for a message with evaluations. An empty evaluation grows from 2 bytes to 100.
 const EVALUATIONS_FACTOR: u64 = 64;
 /// Size of the length prefix before each gRPC message.
 const MESSAGE_HEAD_BYTES: usize = 5;
@@ -56,7 +56,8 @@ struct CallCharge {
     charge: Charge,
     /// Maximum size of a message, if the call is a synchronous evaluation.
     eval_bytes_max: Option<usize>,
-    /// Bytes that may arrive in addition to `eval_bytes_max`: the prefix, or the start of later messages.
+    /// Bytes that may arrive in addition to `eval_bytes_max`: a message's length prefix, or the start of later
+    /// messages.
     bytes_beside: usize,
     /// Bytes received since the last message was taken.
     message_bytes: usize,
@@ -94,7 +95,8 @@ impl CallMemory {
         self.0.lock().charge.grow(bytes as u64).map_err(no_memory)
     }
 
-    /// Takes the charge for the bytes received since the last call. A stream holds it until that message is answered.
+    /// Takes the memory charge for the bytes received since `take` was last called. A stream holds the charge until it
+    /// has answered the message in those bytes.
     pub(super) fn take(&self) -> Result<Charge, Refusal> {
         let mut call = self.0.lock();
         call.message_bytes = 0;

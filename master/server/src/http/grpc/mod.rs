@@ -46,13 +46,13 @@ use tonic_health::pb::health_server::HealthServer;
 
 /// The only call whose client may stay silent indefinitely. It takes a stream permit, and no request permit.
 const EVALUATE_PATH: &str = "/quipu.v1.Quipu/Evaluate";
-/// The one call that needs no token.
+/// The only gRPC call that needs no token.
 const CHECK_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 /// Maximum size of a health check message, which holds only the name of a service.
 const HEALTH_BYTES_MAX: usize = 256;
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 
-/// Declares the calls. Those that change nothing are not audited.
+/// Declares the gRPC calls. Calls that change nothing are not audited.
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::call("/quipu.v1.Quipu/Submit", Access::SUBMIT),
@@ -88,7 +88,7 @@ pub(super) fn router(api: &Arc<Api>) -> Router {
         .build_v1();
     match reflection {
         Ok(reflection) => routes = routes.add_service(reflection.max_decoding_message_size(max)),
-        // This can't happen: the descriptors are part of the binary.
+        // Building the reflection service can't fail: its descriptors are part of the binary.
         Err(error) => tracing::error!(%error, "no gRPC reflection"),
     }
     // Unknown paths get the same response as in the HTTP API.

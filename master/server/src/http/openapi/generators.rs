@@ -54,7 +54,8 @@ fn bound_integer(object: &mut Map<String, Value>) {
     let format = object.get("format").and_then(Value::as_str);
     let Some((format, min, max)) = INTEGERS.into_iter().find(|(name, ..)| format == Some(*name)) else { return };
     let declared = |bound: &str| object.get(bound).and_then(Value::as_f64);
-    // Declared bounds are floats: those near the ends of 64 bits are rounded, and mean the type's own bounds.
+    // Declared bounds are floats, so a bound near the limits of a 64-bit integer is rounded. It stands for the limit of
+    // the type.
     let is_within = |bound: &f64| (min as f64) < *bound && *bound < max as f64;
     let min = declared("minimum").filter(is_within).map_or(min, |bound| bound as i128);
     let max = declared("maximum").filter(is_within).map_or(max, |bound| bound as i128);
