@@ -17,11 +17,11 @@ pub(crate) trait Occupant {
 /// What a request may evict when the pool is full and no other holder has more permits than the requester would have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// Nothing: the request is refused.
+    /// The request evicts no permit, and is refused.
     Share,
-    /// The longest-idle permit of the same client, or else an idle permit of any holder.
+    /// The request evicts the longest-idle permit of the same client, or else an idle permit of any holder.
     Renewal,
-    /// An idle permit of another tenant, however few permits that tenant has.
+    /// The request evicts an idle permit of another tenant, however few permits that tenant has.
     Operator,
 }
 
@@ -56,7 +56,8 @@ impl<P> Holding for Client<P> {
     }
 }
 
-/// Holders ordered by permit count, largest first. Among equals, the one that has been idle longest comes first.
+/// Holders ordered by permit count, largest first. Among holders with equal counts, the holder that has been idle
+/// longest comes first.
 struct Ranking<K, H> {
     holders: BTreeMap<K, H>,
     ranks: BTreeSet<(Reverse<usize>, u64, K)>,
@@ -158,8 +159,8 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         self.tenants.change(tenant, |clients| clients.change(client, |permits| permits.0.insert((at_ns, id), permit)));
     }
 
-    /// Evicts a permit for a request. A recorded time can only be too old, so the first candidate whose time is current
-    /// has been idle longest. Each iteration refreshes one stale time.
+    /// Evicts a permit for a request. A recorded time of last use may be too early but never too late, so the first
+    /// candidate whose time is up to date has been idle longest. Each iteration refreshes one stale time.
     fn evict(&mut self, tenant: &T, client: &C, claim: Claim, now_ns: u64) -> Option<P> {
         loop {
             let (owner, permit) = self.candidate(tenant, client, claim, now_ns)?;
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn evicts_longest_idle_permit_of_largest_holder() {
+    fn full_pool_evicts_longest_idle_permit_of_largest_tenant() {
         let mut shares = Test::new(4);
         let many: Vec<Guest> = (0..3).map(|name| guest(name, name.into())).collect();
         for (now, guest) in (0..).zip(&many) {
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn largest_holder_is_refused_or_renews() {
+    fn kind_of_claim_decides_which_permit_is_evicted() {
         let mut shares = Test::new(2);
         for name in 0..2 {
             acquire(&mut shares, ("many", 1), Claim::Share, name, name.into());
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_one_tenant_share_fairly() {
+    fn clients_of_one_tenant_share_permits_fairly() {
         let mut shares = Test::new(3);
         for name in 0..3 {
             acquire(&mut shares, ("team", 1), Claim::Share, name, name.into());
@@ -315,7 +316,7 @@ mod tests {
     proptest! {
         /// The reference model is a plain list with linear search.
         #[test]
-        fn eviction_matches_linear_search(
+        fn eviction_picks_the_same_permit_as_a_linear_search(
             permits_max in 1..12usize,
             steps in prop::collection::vec(step(), 1..200),
         ) {

@@ -35,7 +35,7 @@ pub fn scoped_key(owner: KeyOwner, namespace: &str, key: &str) -> String {
 }
 
 impl<'a> ScopedKey<'a> {
-    /// Parses a stored text; `None` if an earlier version wrote it, whose keys had no space.
+    /// Parses a stored idempotency key. Returns `None` for a key in the legacy format, which has no space.
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
         let (owner, rest) = text.split_once(' ')?;
         let (namespace, key) = rest.split_once(' ')?;
@@ -88,7 +88,7 @@ pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnO
         return false;
     }
     let Some(mut stored) = read().and_then(|stored| JobSpec::from_json(&stored).ok()) else { return false };
-    // A total is bound under the text of its call.
+    // A total's binding is named after the text of its call, such as `sum(x)`.
     let is_requested = |name: &str| !name.ends_with(')') || request.bindings.iter().any(|(own, _)| own == name);
     stored.bindings.retain(|(name, _)| is_requested(name));
     if let Some(allowed) = &mut stored.symbols.vars_only {
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_matches_only_a_job_without_one() {
+    fn request_with_a_limit_matches_only_a_stored_job_without_a_limit() {
         let limited = |rows| JobSpec { client_limit: Some(rows), ..job("x") };
         assert!(repeats(&limited(2), &job("x")));
         assert!(!repeats(&limited(2), &job("x + 1")));
@@ -122,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn sort_matches_only_a_job_without_keys() {
+    fn sorted_request_matches_only_a_stored_job_without_sort_keys() {
         let sorted = |key| job("x").sortable_by(&[SortKey::parse(key)]);
         assert!(repeats(&sorted("x"), &JobSpec { format: RowFormat::Arrow, ..job("x") }));
         assert!(!repeats(&sorted("x"), &sorted("x:desc")));
     }
 
     #[test]
-    fn unbound_total_matches_a_bound_one() {
+    fn request_matches_a_stored_job_whose_client_computed_the_totals() {
         let bound = |name: &str, value| JobSpec { bindings: vec![(name.into(), Scalar::Int(value))], ..job("sum(x)") };
         assert!(repeats(&job("sum(x)"), &bound("sum(x)", 1)));
         assert!(!repeats(&bound("sum(x)", 2), &bound("sum(x)", 1)));

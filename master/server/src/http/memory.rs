@@ -22,7 +22,8 @@ const ELEMENT_BYTES: u64 = 48;
 /// Stream chunks above this size are charged. Rows arrive in smaller chunks, but a document is one chunk.
 const LONG_CHUNK_BYTES: u64 = 256 << 10;
 
-/// Returns the budget of a request's caller. Anonymous callers share that of callers without a namespace.
+/// Returns the memory budget of a request's caller. Anonymous callers share one budget with callers that have no
+/// namespace.
 pub(super) fn budget(api: &Api, caller: Option<&Caller>) -> Arc<ByteBudget> {
     api.memory.budget(HeldKind::Bodies, caller.and_then(|caller| caller.namespace.as_ref()))
 }
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimate_covers_lists_of_short_strings() {
+    fn memory_estimate_is_large_enough_for_lists_of_short_strings() {
         let json = serde_json::to_vec(&vec!["1"; 100_000]).unwrap();
         let parsed: Vec<String> = serde_json::from_slice(&json).unwrap();
         let least = parsed.len() * (size_of::<String>() + 16);
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_request_differs_from_busy_budget() {
+    fn oversized_request_and_exhausted_memory_have_different_codes() {
         let budget = ByteBudget::new("limits.body_memory_bytes_max", 100);
         let others = budget.charge(50).unwrap();
         let mut charge = budget.charge(40).unwrap();

@@ -45,8 +45,8 @@ async fn scrape(
     }
 }
 
-/// Chooses the format from the `Accept` header. A client without the header gets OpenMetrics. One that accepts only
-/// other formats (or anything, as curl does) gets Prometheus text, which every tool reads.
+/// Chooses the format from the `Accept` header. A client without the header gets OpenMetrics. A client that accepts
+/// only other formats (or anything, as curl does) gets Prometheus text, which every tool reads.
 fn exposition(headers: &HeaderMap) -> Exposition {
     let mut accepts = headers.get_all(header::ACCEPT).iter().peekable();
     if accepts.peek().is_none() {
@@ -101,7 +101,7 @@ mod tests {
     use axum::http::HeaderValue;
 
     #[test]
-    fn accept_header_selects_exposition() {
+    fn accept_header_selects_the_metrics_format() {
         let negotiate = |accept: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for value in accept {

@@ -65,7 +65,7 @@ pub(super) fn duration(ms: u64) -> String {
     }
 }
 
-/// Formats `part` as a percentage of `whole`; 100 only if it is complete.
+/// Formats `part` as a percentage of `whole`; 100 % only if `part` has reached `whole`.
 pub(super) fn percent(part: u64, whole: u64) -> String {
     if part >= whole {
         return "100 %".replace(' ', "\u{202f}");
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn only_completion_shows_100_percent() {
+    fn unfinished_progress_is_never_rounded_up_to_100_percent() {
         assert_eq!(plain(&percent(999_999, 1_000_000)), "99.9 %");
         assert_eq!(plain(&percent(1, 8)), "12.5 %");
         assert_eq!(plain(&percent(0, 0)), "100 %");

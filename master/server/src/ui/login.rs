@@ -1,4 +1,4 @@
-//! The login page, the only one that needs no token.
+//! The login page, the only page that needs no token.
 
 use super::{assets, icons, layout};
 use axum::http::StatusCode;
@@ -56,7 +56,7 @@ mod tests {
     use super::page;
 
     #[test]
-    fn error_is_shown_as_text() {
+    fn login_page_escapes_html_in_its_error_message() {
         let markup = page("n", Some("<script>alert(1)</script>")).into_string();
         assert!(markup.contains("&lt;script&gt;") && !markup.contains("<script"), "{markup}");
         assert!(!page("n", None).into_string().contains("role=\"alert\""));

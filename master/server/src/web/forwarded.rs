@@ -85,7 +85,8 @@ fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
         return Ok((0..count).map(hop).collect());
     }
     if !(clients.is_empty() && schemes.is_empty() && hosts.is_empty()) {
-        // A proxy that writes one kind of header forwards the other kind unchanged, so the client could forge it.
+        // A proxy that writes either `Forwarded` or `X-Forwarded-*` passes the other header on unchanged, so the client
+        // could forge that header.
         let message = "the request has both Forwarded and X-Forwarded headers, and one kind may be the client's own; have \
                        the proxy remove the kind that it does not write";
         return Err(bad(message.into()));
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn forged_entries_are_ignored() {
+    fn forwarding_entries_forged_by_the_client_are_ignored() {
         // The client has sent the first address, and the outer proxy has added the second one.
         let forged = [("x-forwarded-for", "203.0.113.7, 192.0.2.1"), ("x-forwarded-for", "10.0.0.2")];
         assert_eq!(seen("10.0.0.1", &forged).0, "192.0.2.1");
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn forwarded_elements_are_parsed() {
+    fn elements_of_the_forwarded_header_are_parsed() {
         let one = [("forwarded", "For=\"[2001:db8::1]:4711\";Proto=HTTPS ; host=\"q.example:8443\";by=_a")];
         assert_eq!(seen("10.0.0.1", &one), at("2001:db8::1", true, Some("q.example:8443")));
         assert_eq!(seen("10.0.0.1", &[("forwarded", "for=unknown;proto=https")]), at("10.0.0.1", true, None));

@@ -66,7 +66,8 @@ impl Refusal {
     }
 }
 
-/// Removes paths within the data directory from an error response, since tenants must not see them. The log has them.
+/// Removes paths within the data directory from an error response, since tenants must not see them. The master's log
+/// still has the paths.
 pub(crate) fn hide_paths(response: Response, data_dir: &str) -> Response {
     if let Some(Refused(error)) = response.extensions().get()
         && error.message.contains(data_dir)
@@ -128,7 +129,7 @@ mod tests {
     use super::without;
 
     #[test]
-    fn only_data_directory_paths_are_hidden() {
+    fn only_data_directory_paths_are_redacted_from_errors() {
         let message =
             "write the upload (/var/lib/quipu/uploads/.part-x): no space; the disk of /var/lib/quipu has 7 bytes";
         let hidden = "write the upload (the data directory): no space; the disk of the data directory has 7 bytes";
