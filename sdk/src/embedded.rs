@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn jobs_fail_when_worker_gives_up() {
+    async fn jobs_fail_when_the_worker_crashes_too_often() {
         let cluster = started(1).await;
         let crash = kill_repeatedly(cluster.worker.agent(), |agent| agent.get_cell());
         assert_crash_fails_jobs(&cluster, "worker", crash).await;
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn jobs_fail_when_master_gives_up() {
+    async fn jobs_fail_when_the_master_crashes_too_often() {
         let cluster = started(1).await;
         let crash = kill_repeatedly(cluster.master.dispatcher(), DispatcherHandle::cell);
         assert_crash_fails_jobs(&cluster, "master", crash).await;

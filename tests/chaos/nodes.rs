@@ -26,7 +26,7 @@ fn job_survives_one_killed_worker() {
 }
 
 #[test]
-fn last_worker_finishes_job() {
+fn job_finishes_when_all_workers_but_one_are_killed() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let job = start_job(&cluster);

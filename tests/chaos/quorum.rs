@@ -66,7 +66,7 @@ fn assert_refused(ensemble: &mut Ensemble, master: usize, said: &str) {
 }
 
 #[test]
-fn expect_flag_founds_log_only_once() {
+fn masters_with_the_expect_flag_bootstrap_the_job_log_only_once() {
     let _alone = alone();
     let mut ensemble = ensemble(true);
     (0..2).for_each(|master| ensemble.start(master));
@@ -89,7 +89,7 @@ fn expect_flag_founds_log_only_once() {
 }
 
 #[test]
-fn empty_founder_does_not_displace_majority() {
+fn wiped_bootstrap_master_does_not_replace_the_log_of_the_majority() {
     let _alone = alone();
     let mut ensemble = ensemble(false);
     ensemble.start_all(0);
@@ -113,7 +113,7 @@ fn empty_founder_does_not_displace_majority() {
 }
 
 #[test]
-fn founder_waits_while_no_seed_resolves() {
+fn master_does_not_bootstrap_a_log_until_a_seed_name_resolves() {
     if !Command::new("unshare").args(["--net", "true"]).status().is_ok_and(|status| status.success()) {
         return eprintln!("skipped: network namespaces can't be made here");
     }
@@ -134,7 +134,7 @@ fn founder_waits_while_no_seed_resolves() {
 }
 
 #[test]
-fn stale_cloned_or_removed_master_is_handled() {
+fn stale_master_catches_up_but_cloned_or_removed_master_is_refused() {
     let _alone = alone();
     let mut ensemble = ensemble(true);
     ensemble.start_all(0);
@@ -202,7 +202,7 @@ fn master_with_wrong_clock_does_not_lead() {
 }
 
 #[test]
-fn revocation_survives_crash_but_not_restore() {
+fn token_revocation_survives_a_crash_but_not_a_backup_restore() {
     let _alone = alone();
     let mut ensemble = ensemble(true);
     ensemble.start_all(0);

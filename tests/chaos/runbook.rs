@@ -72,7 +72,7 @@ fn go_on_alone(ensemble: &mut Ensemble, master: usize) {
 }
 
 #[test]
-fn large_grouped_result_outlives_leader() {
+fn large_grouped_result_survives_the_loss_of_the_leader() {
     let _alone = alone();
     let mut ensemble = ensemble_with_long_timeouts();
     ensemble.start_all(1);

@@ -12,22 +12,22 @@ const GROUPS: &str =
 const SORT: &str = "sweep --over i=0:600000 --set k=i*7919%200003 --sort k --direct --file-rows 2048";
 
 #[test]
-fn merged_groups_survive_stage_faults() {
+fn grouped_job_survives_killed_workers_and_a_killed_leader() {
     survives_faults(GROUPS, &[], &["-O", "csv"]);
 }
 
 #[test]
-fn worker_commit_survives_stage_faults() {
+fn submitted_job_commits_despite_killed_workers_and_a_killed_leader() {
     survives_faults(GROUPS, &["submit"], &["--wait"]);
 }
 
 #[test]
-fn sorted_rows_survive_stage_faults() {
+fn sorted_job_survives_killed_workers_and_a_killed_leader() {
     survives_faults(SORT, &[], &["-O", "csv"]);
 }
 
 #[test]
-fn window_functions_survive_stage_faults() {
+fn window_functions_survive_killed_workers_and_a_killed_leader() {
     survives_faults(&format!("{SORT} --set total=cumsum(i*0.1,k%100)"), &[], &["-O", "csv"]);
 }
 

@@ -197,7 +197,7 @@ fn idempotency_keys_are_per_namespace() {
 }
 
 #[test]
-fn namespace_hides_its_stored_resources() {
+fn stored_data_of_a_namespace_is_hidden_from_other_namespaces() {
     let cluster = Cluster::master();
     let http = cluster.master.address("http").trim_start_matches("http://").parse().expect("an address");
     let [mut a, mut b] = ["a", "b"].map(|name| {
@@ -284,7 +284,7 @@ fn http_serves_custom_certificate() {
 }
 
 #[test]
-fn nodes_link_with_custom_certificates() {
+fn nodes_connect_to_each_other_with_custom_certificates() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let [certificate, key, authority] = own_certificate(dir.path(), &["localhost", "m1.example", "w1.example"]);
     let with = |mut command: Command, id: &str| {
@@ -338,7 +338,7 @@ fn streams_end_when_their_token_is_revoked() {
 }
 
 #[test]
-fn job_names_cannot_control_terminal() {
+fn job_names_cannot_inject_terminal_escape_codes() {
     const HOSTILE: &str = "a\u{202e}b\u{9b}2Jc\u{2066}";
     let cluster = Cluster::master();
     cluster.output(&["submit", "eval", "1", "--label", "note=x", "--name", HOSTILE]);

@@ -98,7 +98,7 @@ async fn map_builder_agrees_with_the_command() {
 }
 
 #[test]
-fn released_error_types_and_unwind_safety_are_kept() {
+fn public_api_keeps_its_error_types_and_unwind_safety() {
     fn is_unwind_safe<T: UnwindSafe + RefUnwindSafe>() {}
     fn in_namespace(name: &str) -> Result<ClientConfig, String> {
         Ok(ClientConfig { namespace: Some(name.parse()?), ..ClientConfig::new("http://127.0.0.1:1", None) })

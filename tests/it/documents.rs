@@ -159,7 +159,7 @@ fn needs_trust(dir: &Path) -> bool {
 }
 
 #[test]
-fn crates_that_need_trust_are_listed() {
+fn crates_with_unsafe_code_or_build_scripts_are_documented() {
     let document = text("docs/DEPENDENCIES.md");
     let (_, section) = document.split_once("## Unsafe code and build scripts").expect("their section");
     let (section, _) = section.split_once("\n## ").expect("another section");

@@ -27,7 +27,7 @@ fn override_of<'a>(command: &'a Command, name: &str) -> Option<Option<&'a OsStr>
 }
 
 #[test]
-fn caller_settings_are_removed() {
+fn test_commands_do_not_inherit_settings_from_the_environment() {
     let mut command = Command::new("quipu");
     clear_environment(&mut command, SETTINGS.iter().chain(&["PATH", "HOME"]).map(OsString::from));
     for name in SETTINGS {

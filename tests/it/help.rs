@@ -74,7 +74,7 @@ fn completions_offer_expected_candidates() {
 }
 
 #[test]
-fn names_can_replace_ids() {
+fn commands_accept_names_in_place_of_ids() {
     let cluster = Cluster::start(1);
     for (formula, name) in [("1", "nightly"), ("22", "nightly"), ("3", "n;reboot")] {
         cluster.output(&["submit", "eval", formula, "--name", name, "--label", "team=a"]);

@@ -92,7 +92,7 @@ fn namespace_functions_are_versioned() {
 const ENDLESS: &str = "f(int) -> int = wasm AGFzbQEAAAABBgFgAX4BfgMCAQAHBQEBZgAACgsBCQADQAwAC0IACw==";
 
 #[test]
-fn endless_module_does_not_delay_cancel() {
+fn endless_wasm_function_does_not_delay_cancellation() {
     // Even on a busy machine, a synchronous evaluation must run out of fuel before it runs out of time.
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_LIMITS__EVAL_DEADLINE_MS", "60000");

@@ -22,7 +22,7 @@ fn second_master_refuses_to_start() {
 }
 
 #[test]
-fn masters_that_meet_later_warn() {
+fn independent_masters_warn_when_they_discover_each_other() {
     let mut cluster = Cluster::start(1);
     let second = Node::start(second_master(&cluster), cluster.dir.path().join("second.log"));
     // This worker connects the two gossip groups, as the end of a network partition would.

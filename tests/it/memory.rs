@@ -141,7 +141,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn dictionary_text_is_written_within_memory() {
+fn dictionary_encoded_text_is_written_in_bounded_memory() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let rows = 50_000;
     let path = dictionary(dir.path(), rows);
@@ -154,7 +154,7 @@ fn dictionary_text_is_written_within_memory() {
 }
 
 #[test]
-fn dictionary_text_is_evaluated_once() {
+fn dictionary_encoded_text_is_evaluated_once() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dictionary(dir.path(), 50_000);
     let (peak, ran, _) = embedded("1", &["map", "len(a)", text(&path), "--reduce", "sum"]);
@@ -164,7 +164,7 @@ fn dictionary_text_is_evaluated_once() {
 
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
-fn long_lists_are_written_out_within_memory() {
+fn long_list_values_are_written_in_bounded_memory() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = lists(dir.path(), 4, 6_000_000);
     let (peak, ran, bytes) = embedded("1", &["map", "1", text(&path), "-O", "csv"]);

@@ -146,7 +146,7 @@ fn restart_resets_counters_but_not_job_gauge() {
 }
 
 #[test]
-fn referenced_metrics_exist() {
+fn metrics_used_by_the_dashboard_and_alert_rules_exist() {
     let cluster = used();
     let families = families(&scrape(&cluster, "text/plain"));
     let series = series(&families);

@@ -79,7 +79,7 @@ fn master_data_is_private() {
 }
 
 #[test]
-fn files_written_by_up_are_private() {
+fn files_written_by_quipu_up_are_private() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut up = quipu();
     up.args(["up", "--http", "127.0.0.1:0", "--workers", "1", "--slots-per-worker", "1"]);

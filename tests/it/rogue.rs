@@ -99,7 +99,7 @@ fn running(client: &mut Client, job: u64, node: &str) -> Option<(ShardId, Attemp
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rogue_worker_cannot_touch_foreign_leases() {
+async fn rogue_worker_cannot_use_the_leases_of_another_worker() {
     let mut cluster = Cluster::start(1);
     let honest = cluster.workers[0].id();
     let table = cluster.dir.path().join("salaries.csv");

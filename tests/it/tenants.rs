@@ -291,7 +291,7 @@ impl Tenant {
 }
 
 #[test]
-fn tenant_responses_ignore_other_tenants() {
+fn responses_to_a_tenant_are_independent_of_other_tenants() {
     let cluster = Cluster::start(1);
     let mut operator = client(&cluster, cluster.output(&["secret", "token"]).trim_end());
     for seed in 1..=6 {
@@ -349,7 +349,7 @@ fn scheduled_runs_obey_namespace_quota() {
 }
 
 #[test]
-fn namespace_limit_exempts_named_ones() {
+fn namespace_limit_exempts_configured_and_token_namespaces() {
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_LIMITS__NAMESPACES_PER_TOKEN_MAX", "3").env("QUIPU_LIMITS__NAMESPACES_MAX", "5");
         command.env("QUIPU_NAMESPACES__CONFIGURED__JOBS_PENDING_MAX", "9");

@@ -297,7 +297,7 @@ fn reaches(upper: &str, lower: &str) -> bool {
 }
 
 #[test]
-fn dependencies_run_one_way() {
+fn crate_dependencies_go_in_one_direction() {
     let packages = packages("Cargo.toml");
     for package in &packages {
         let name = layer_of(package["name"].as_str().expect("a name"));
@@ -395,7 +395,7 @@ fn dev_dependencies_change_no_features() {
 }
 
 #[test]
-fn sdk_needs_no_raft_or_dashboard() {
+fn sdk_does_not_depend_on_raft_or_the_dashboard() {
     let tree = built_into("quipu-sdk");
     let names: BTreeSet<&str> = tree.lines().filter_map(|line| line.split_whitespace().next()).collect();
     assert!(names.contains("quipu-master-core"), "{names:?}");
@@ -405,7 +405,7 @@ fn sdk_needs_no_raft_or_dashboard() {
 }
 
 #[test]
-fn python_needs_no_command_line() {
+fn python_crate_does_not_depend_on_the_cli() {
     let tree = built_into("quipu-python");
     let names: BTreeSet<&str> = tree.lines().filter_map(|line| line.split_whitespace().next()).collect();
     assert!(names.contains("quipu-run"), "{names:?}");
@@ -422,7 +422,7 @@ fn built_into(package: &str) -> String {
 }
 
 #[test]
-fn calc_needs_no_runtime_or_network() {
+fn calc_crate_does_not_depend_on_a_runtime_or_network_crate() {
     for package in ["quipu-spec", "quipu-calc"] {
         let tree = built_into(package);
         let names: BTreeSet<&str> = tree.lines().filter_map(|line| line.split_whitespace().next()).collect();

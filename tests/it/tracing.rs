@@ -128,7 +128,7 @@ fn otel_variables_control_export() {
 }
 
 #[test]
-fn trace_root_decides_sampling() {
+fn root_span_decides_whether_a_trace_is_sampled() {
     let collector = Collector::start();
     let cluster = traced_cluster(&collector.url);
     let unsampled = CALLER.replace("-01", "-00");

@@ -22,7 +22,7 @@ fn matches(file: &str, pattern: &str) -> Vec<String> {
 }
 
 #[test]
-fn copies_of_version_agree() {
+fn version_number_is_the_same_in_every_file() {
     // The pattern skips `quipu-fuzz`, whose version is always 0.0.0.
     let locked = r#"name = "quipu[a-z-]*"\nversion = "(0\.[1-9].*|[1-9].*)""#;
     for (file, pattern) in [
@@ -93,13 +93,13 @@ fn contents(paths: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
 }
 
 #[test]
-fn clone_has_commit() {
+fn build_script_finds_the_commit_of_a_git_clone() {
     let (clone, commit) = repository();
     assert_eq!(build_script::commit(clone.path()), Some(commit));
 }
 
 #[test]
-fn worktree_has_own_commit() {
+fn build_script_finds_the_commit_of_a_git_worktree() {
     let (clone, _) = repository();
     git(clone.path(), &["worktree", "add", "other"]);
     let worktree = clone.path().join("other");
@@ -108,7 +108,7 @@ fn worktree_has_own_commit() {
 }
 
 #[test]
-fn archive_has_commit() {
+fn build_script_finds_the_commit_of_a_git_archive() {
     let (clone, commit) = repository();
     git(clone.path(), &["archive", "--prefix=source/", "--output=source.tar", "HEAD"]);
     assert!(Command::new("tar").current_dir(clone.path()).args(["-xf", "source.tar"]).status().unwrap().success());
@@ -117,7 +117,7 @@ fn archive_has_commit() {
 }
 
 #[test]
-fn enclosing_repository_is_ignored() {
+fn build_script_ignores_an_enclosing_git_repository() {
     let (outer, _) = repository();
     let source = outer.path().join("source");
     fs::create_dir(&source).unwrap();
@@ -126,7 +126,7 @@ fn enclosing_repository_is_ignored() {
 }
 
 #[test]
-fn new_commit_changes_watched_file() {
+fn new_commit_changes_a_file_that_the_build_script_watches() {
     for preparation in [&["status"][..], &["pack-refs", "--all"], &["checkout", "--detach"]] {
         let (clone, _) = repository();
         git(clone.path(), preparation);
@@ -138,7 +138,7 @@ fn new_commit_changes_watched_file() {
 }
 
 #[test]
-fn commit_in_other_worktree_changes_no_watched_file() {
+fn commit_in_another_worktree_triggers_no_rebuild() {
     let (clone, _) = repository();
     git(clone.path(), &["worktree", "add", "other"]);
     let watched = build_script::watched_paths(clone.path());

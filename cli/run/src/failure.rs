@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn caret_follows_unfinished_formula() {
+    fn caret_points_past_the_end_of_an_unfinished_formula() {
         assert_eq!(Excerpt::around(&position("1 +", 1, 4)), Some(Excerpt { line: "1 +".into(), caret: 3 }));
         assert_eq!(Excerpt::around(&position("1 +", 1, 5)), None);
         assert_eq!(Excerpt::around(&position("1 +", 2, 1)), None);

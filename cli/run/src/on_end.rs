@@ -48,7 +48,7 @@ mod tests {
     use quipu_test_master::TestMaster;
 
     #[tokio::test]
-    async fn end_command_gets_job_in_environment() {
+    async fn on_end_hook_gets_job_details_in_environment_variables() {
         let master = TestMaster::start().await;
         let (_interrupt, session) = session(&master.spy);
         let mut job = JobView { name: Some("$(x) 'y'".into()), state: JobState::Running, ..view(JobId(7)) };

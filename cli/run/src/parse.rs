@@ -474,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_have_units() {
+    fn durations_are_parsed_with_their_units() {
         for (text, ms) in [
             ("90", 90_000),
             ("90s", 90_000),
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_have_one_value() {
+    fn label_key_cannot_have_two_different_values() {
         assert_eq!(label("k=v=w"), Ok(("k".into(), "v=w".into())));
         assert_eq!(label("k="), Ok(("k".into(), String::new())));
         assert!(label("k").is_err() && label("=v").is_err());
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_allow_separators_or_exponents() {
+    fn row_counts_may_have_digit_separators_or_exponents() {
         assert_eq!(count("1_000_000"), Ok(1_000_000));
         assert_eq!(count("2.5e6"), Ok(2_500_000));
         for text in ["0", "", "-1", "1e-1", "-1e3", "1.5", "99999999999999999999"] {
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn vars_only_takes_types() {
+    fn vars_only_option_parses_names_with_optional_types() {
         let list = vars_only("a, b:float").unwrap();
         assert_eq!(&list[..], [("a".into(), None), ("b".into(), Some(ColumnType::Float))]);
         assert_eq!(vars_only("").unwrap().len(), 0);

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn resolve_one_requires_exactly_one_job() {
+    async fn single_job_selection_must_match_exactly_one_job() {
         let master = with_jobs(3).await;
         let (_interrupt, session) = session(&master.spy);
         let one = async |text: &str| resolve_one(&session, &selectors(text).unwrap()).await.map_err(|f| f.exit);

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn signal_during_commit_keeps_outcome() {
+    async fn signal_during_commit_lets_the_command_finish() {
         let (interrupt, signals) = Signals::silent();
         let command = async {
             signals.await_outcome();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn first_sees_signal_before_wakeup() {
+    fn polling_detects_a_signal_before_the_task_is_woken() {
         let (interrupt, signals) = Signals::silent();
         let (mut first, mut context) =
             (pin!(signals.first()), std::task::Context::from_waker(std::task::Waker::noop()));

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_wait_fails_immediately() {
+    async fn no_wait_option_fails_at_once_when_the_cluster_is_busy() {
         let master = TestMaster::start().await;
         master.spy.set_busy(9);
         let (_interrupt, session) = session(&master.spy);

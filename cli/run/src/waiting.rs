@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_back_off_after_second_miss() {
+    fn missing_worker_warning_starts_at_second_check_and_backs_off() {
         let mut checks = CheckSchedule::default();
         let seen = [false, true, true, true, true, false, true].map(|is_without_workers| {
             let warns = checks.take(is_without_workers);

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trim_releases_memory_between_live_blocks() {
+    fn heap_trim_releases_free_memory_between_live_allocations() {
         let mut blocks: Vec<Vec<u8>> = (0..4_000).map(|_| vec![1; 64 << 10]).collect();
         let mut number = 0;
         blocks.retain(|_| {

@@ -172,7 +172,7 @@ mod tests {
     use super::{Cli, CommandFactory, GROUPS};
 
     #[test]
-    fn each_command_is_in_exactly_one_group() {
+    fn each_command_is_in_exactly_one_help_section() {
         let root = Cli::command();
         let mut commands: Vec<&str> = root.get_subcommands().map(|command| command.get_name()).collect();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();

@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn only_formula_positions_are_marked() {
+    fn leading_minus_is_escaped_only_where_a_formula_is_expected() {
         assert_eq!(marked(&["quipu", "eval", "--", "-2"]), [false; 4]);
         assert_eq!(marked(&["quipu", "job", "show", "-2"]), [false; 4]);
         assert_eq!(marked(&["quipu", "-2"]), [false; 2]);
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn command_line_is_consistent() {
+    fn command_definitions_pass_the_assertions_of_clap() {
         Cli::command().debug_assert();
     }
 

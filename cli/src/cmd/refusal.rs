@@ -66,7 +66,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn usage_error_has_same_code_as_query() {
+    fn invalid_option_gets_the_same_error_code_as_in_the_query_api() {
         for (line, code) in [
             ("sweep x", "bad_axis"),
             ("sweep x --over x=3:1", "bad_axis"),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn value_follows_blank_or_equals_sign() {
+    fn option_value_is_found_after_a_space_or_an_equals_sign() {
         let arguments = ["--a=1", "--ab", "2", "--", "--c", "3"].map(OsString::from);
         assert_eq!(["--a", "--ab", "--c"].map(|option| value_of(&arguments, option)), [Some("1"), Some("2"), None]);
     }

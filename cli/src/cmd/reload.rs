@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_config_applies_only_live_keys() {
+    fn config_reload_applies_only_keys_that_need_no_restart() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("quipu.toml");
         let mut reloader = reloader(dir.path());

@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn edit_changes_only_given_fields() {
+    fn editing_a_schedule_changes_only_the_given_fields() {
         let before = view().spec;
         let edited = |changes: Changes| {
             let mut spec = before.clone();
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_renders_as_row_or_details() {
+    fn schedule_is_printed_as_a_table_row_or_in_detail() {
         assert_eq!(
             cells(&view()),
             ["3", "@daily", "Asia/Tokyo", "2027-01-15T08:00:00Z", "17", "succeeded", "2", "n", "default"]

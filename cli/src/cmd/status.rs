@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn status_names_leader_of_several_masters() {
+    fn status_shows_which_of_several_masters_is_the_leader() {
         let printed = |leader: Option<&str>| {
             let nodes = ["m1", "m2", "m3"].map(|id| master(id, leader == Some(id)));
             let mut out = Vec::new();

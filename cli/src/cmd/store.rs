@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn report_renders_as_lines() {
+    fn store_report_lists_job_counts_and_problems() {
         let mut report = StoreReport { store: "s".into(), problem_count: 3, ..StoreReport::default() };
         report.jobs.insert("succeeded", 2);
         report.problems.push("job 1 has no spec".into());

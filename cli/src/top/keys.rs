@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modifiers_or_releases_are_not_plain_keys() {
+    fn ctrl_alt_and_key_release_events_are_not_plain_key_presses() {
         assert_eq!(key_of(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)), Some(Key::Interrupt));
         assert_eq!(key_of(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::NONE)), Some(Key::Char('c')));
         assert_eq!(key_of(KeyEvent::new(KeyCode::Char('x'), KeyModifiers::ALT)), None);

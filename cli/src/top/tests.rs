@@ -245,7 +245,7 @@ fn drain_requires_confirmation() {
 }
 
 #[test]
-fn filter_requires_every_word() {
+fn filter_shows_only_jobs_that_match_every_word() {
     let mut user = User::at(80, 24);
     user.press(Key::Char('/'));
     user.type_text("q FAIL");
@@ -265,7 +265,7 @@ fn filter_requires_every_word() {
 }
 
 #[test]
-fn details_describe_selected_item() {
+fn details_view_describes_the_selected_item() {
     let mut user = User::at(80, 24);
     user.press(Key::Char('j'));
     user.press(Key::Char('j'));
@@ -291,7 +291,7 @@ fn details_describe_selected_item() {
 }
 
 #[test]
-fn unreachable_master_shows_reconnecting() {
+fn screen_says_reconnecting_while_the_master_is_unreachable() {
     let mut user = User::at(80, 24);
     user.later(AppInput::Error("connection refused".into()));
     assert!(user.sees("reconnecting to http://127.0.0.1:7402: connection refused"));

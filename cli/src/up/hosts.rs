@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn host_lines_parse_with_optional_parts() {
+    fn host_line_is_parsed_with_or_without_its_optional_fields() {
         let text = "# ours\n\n  a.example  # the first\ncrunch@10.0.0.1 slots=4 zone=rack-1 port=2222\n[fd00::1]\tadvertise=fd00::1\n";
         let hosts = parse(text).unwrap();
         let plain = Host {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_line_with_fix() {
+    fn hosts_file_error_gives_the_line_number_and_the_problem() {
         assert_eq!(problem("a\nb slots=0").0, 2);
         assert_eq!(problem("a slots=0").1, "slots=\"0\" is not a number from 1 to 1024");
         assert_eq!(problem("a slots=2 slots=3").1, "slots appears twice");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn host_limit_reports_first_excess_line() {
+    fn error_for_too_many_hosts_gives_the_first_line_over_the_limit() {
         let text: String = (0..=HOSTS_MAX).map(|n| format!("h{n}\n")).collect();
         assert_eq!(parse(&text).unwrap_err(), HostsError { line: HOSTS_MAX + 1, problem: HostsProblem::TooMany });
     }

@@ -139,14 +139,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_lines_are_prefixed_after_escaping() {
+    fn text_log_lines_are_escaped_and_prefixed_with_the_node_name() {
         let format = NodeLogFormat::Text { width: 8 };
         assert_eq!(decorate(format, "master", "hello"), "master   | hello\n");
         assert_eq!(decorate(format, "worker-12", "\x1b[2J"), "worker-12 | \\u{1b}[2J\n");
     }
 
     #[test]
-    fn json_lines_stay_json() {
+    fn forwarded_json_log_lines_are_still_valid_json() {
         assert_eq!(decorate(NodeLogFormat::Json, "m", r#"{"level":"INFO"}"#), "{\"node\":\"m\",\"level\":\"INFO\"}\n");
         assert_eq!(
             decorate(NodeLogFormat::Json, "m", "thread \"x\" panicked"),

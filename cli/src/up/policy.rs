@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_double_up_to_maximum() {
+    fn restart_delay_doubles_up_to_its_maximum() {
         let mut restarts = Restarts::new(RestartPolicy::default());
         let delays: Vec<u128> = (0..10)
             .map(|second| match restarts.died(seconds(second), 1.0) {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn old_deaths_are_forgotten() {
+    fn old_crashes_do_not_count_towards_the_restart_limit() {
         let mut restarts = Restarts::new(RestartPolicy { restarts_max: 1, ..RestartPolicy::default() });
         assert_eq!(restarts.died(seconds(0), 0.0), Verdict::RestartAfter(Duration::from_millis(100)));
         assert_eq!(restarts.died(seconds(60), 0.0), Verdict::GiveUp);
@@ -178,13 +178,13 @@ mod tests {
     }
 
     #[test]
-    fn zero_restart_limit_gives_up_at_once() {
+    fn node_is_never_restarted_when_the_restart_limit_is_zero() {
         let mut restarts = Restarts::new(RestartPolicy { restarts_max: 0, ..RestartPolicy::default() });
         assert_eq!(restarts.died(seconds(0), 0.5), Verdict::GiveUp);
     }
 
     #[test]
-    fn crash_loop_gives_up_within_window() {
+    fn crash_loop_reaches_the_restart_limit_within_the_time_window() {
         for chance in [0.0, 0.5, 1.0] {
             let policy = RestartPolicy::default();
             let mut restarts = Restarts::new(policy);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn clean_exit_is_final_only_for_workers() {
+    fn clean_exit_prevents_the_restart_of_a_worker_but_not_a_master() {
         assert_eq!(classify_exit(&Death::Exited(0), WORKER), ExitClass::Requested);
         let master = ExitContext { role: Role::Master, ..WORKER };
         assert_eq!(classify_exit(&Death::Exited(0), master), ExitClass::Transient(None));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_is_fatal_only_before_first_ready() {
+    fn exit_is_fatal_only_if_the_node_has_never_been_ready() {
         let first = ExitContext { was_ready: false, ever_ready: false, ..WORKER };
         let later = ExitContext { was_ready: false, ..WORKER };
         for code in [0, 2, 66, 70, 77, 78, 101] {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn death_displays_signal_or_exit_code() {
+    fn process_exit_message_shows_the_signal_or_exit_code() {
         assert_eq!(Death::Signalled(9).to_string(), "signal 9 (SIGKILL)");
         assert_eq!(Death::Exited(70).to_string(), "exit code 70");
     }

@@ -40,7 +40,7 @@ mod tests {
     use super::Ready;
 
     #[test]
-    fn only_ready_lines_parse() {
+    fn only_a_json_ready_event_is_parsed_as_a_ready_line() {
         let line = br#"{"event":"ready","role":"master","node_id":"master","http":"https://[::1]:7402","rpc":"[::1]:7401","gossip":"[::1]:7400","pid":7,"new":1}"#;
         let ready = Ready::parse(line).unwrap();
         assert_eq!((ready.http_port(), ready.gossip.port(), ready.pid), (Some(7402), 7400, 7));

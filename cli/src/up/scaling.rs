@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn number_or_range_is_parsed() {
+    fn worker_count_is_parsed_as_a_number_or_a_range() {
         assert_eq!("3".parse(), Ok(WorkerRange { min: 3, max: 3 }));
         assert_eq!("0..8".parse(), Ok(WorkerRange { min: 0, max: 8 }));
         for bad in ["8..1", "1..", "..2", "1025", "1-8", ""] {

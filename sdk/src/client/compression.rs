@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn unprofitable_compression_is_only_probed() {
+    fn few_chunks_are_compressed_when_compression_saves_no_time() {
         assert_eq!(compressed_chunks(1e9, 600_000), 10);
         assert_eq!(compressed_chunks(12e6, 1_000), 10);
     }

@@ -392,7 +392,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn builder_options_reach_spec() {
+    fn builder_options_are_copied_into_the_job_spec() {
         let spec = Sweep::new("a * x")
             .over("x=0:3:1")
             .over("y=1.5,2.5")

@@ -134,28 +134,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn sorted_limit_works_with_totals() {
+    async fn sort_and_limit_work_on_a_formula_with_a_column_total() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let map = sales().set("rest", "max(price) - price").sort("rest").limit(2);
         assert_eq!(column(&map.run(&cluster).await.unwrap(), "rest"), json!([0.0, 9.0]));
     }
 
     #[tokio::test]
-    async fn submitted_query_binds_totals() {
+    async fn submitted_query_can_filter_by_a_column_total() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let running = sales().filter("price == max(price)").submit(&cluster).await.unwrap();
         assert_eq!(column(&running.output().await.unwrap(), "price"), json!([25.0]));
     }
 
     #[tokio::test]
-    async fn row_past_limit_cannot_fail_job() {
+    async fn error_in_a_row_beyond_the_limit_does_not_fail_the_job() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let output = Sweep::new("6 % x").over("x=4,5,0").limit(2).run(&cluster).await.unwrap();
         assert_eq!(column(&output, "result"), json!([2, 1]));
     }
 
     #[tokio::test]
-    async fn unknown_column_is_unknown_variable() {
+    async fn misspelt_column_gives_an_unknown_variable_error() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let outcome = sales().formula("prise").run(&cluster).await;
         assert!(matches!(outcome, Err(Error::Service(error)) if error.code == "unknown_variable"));

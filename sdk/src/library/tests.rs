@@ -112,7 +112,7 @@ impl EvalRunner for Recorder {
 }
 
 #[tokio::test]
-async fn unrequested_pass_is_not_delivered() {
+async fn workbook_returns_only_the_requested_results() {
     let mut recorder = Recorder::new().await;
     assert_eq!(recorder.run_workbook(shares(&["rows"])).await.unwrap(), ["rows"]);
     assert_eq!(recorder.calls, ["collect reduce", "run rows"]);
@@ -148,21 +148,21 @@ async fn large_batch_runs_as_job() {
 }
 
 #[tokio::test]
-async fn runner_can_require_job() {
+async fn single_formula_runs_as_a_job_if_the_runner_requires_it() {
     let mut recorder = Recorder { needs_job: true, ..Recorder::new().await };
     recorder.evaluate(sums(1)).await.unwrap();
     assert_eq!(recorder.calls, ["job"]);
 }
 
 #[tokio::test]
-async fn interrupt_submits_no_job() {
+async fn interrupted_evaluation_submits_no_job() {
     let mut recorder = Recorder { is_interrupted: true, ..Recorder::new().await };
     assert_eq!(recorder.evaluate(sums(1)).await.unwrap_err().to_string(), "read results: interrupted");
     assert_eq!(recorder.calls, [""; 0]);
 }
 
 #[tokio::test]
-async fn refused_reservation_stops_read() {
+async fn collecting_results_fails_when_memory_cannot_be_reserved() {
     let cluster = Cluster::embedded(1).await.unwrap();
     let job = cluster.submit(sums(1)).await.unwrap().id();
     let refusal = ServiceError::new(Code::RequestTooLarge, "no memory");
@@ -192,7 +192,7 @@ async fn workbook_sorts_windowed_rows() {
 }
 
 #[tokio::test]
-async fn job_outcomes_match_synchronous_ones() {
+async fn formulas_give_the_same_values_in_a_job_as_synchronously() {
     let cluster = Cluster::embedded(1).await.unwrap();
     for count in [1, SYNCHRONOUS_FORMULAS_MAX + 1] {
         let cluster = cluster.clone();

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn request_files_shadow_directory_files() {
+    async fn files_in_the_request_override_files_in_the_directory() {
         let files = [("rates.csv".into(), "currency,rate\nEUR,2.0\nGBP,2.5\n".into())].into();
         let doubled = WorkbookRequest { files, ..request("include = 'sales.toml'") };
         assert_eq!(revenues(doubled).await, json!([25.0, 125.0, 100.0, 250.0]));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_path_is_opened_without_directory() {
+    async fn workbook_without_a_directory_cannot_open_local_files() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let outcome = cluster.run_workbook(request(&format!("input.paths = '{EXAMPLE}/sales.csv'"))).await;
         let error = outcome.err().unwrap().to_string();

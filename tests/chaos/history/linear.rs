@@ -99,7 +99,7 @@ pub(super) fn check(events: &[Event]) -> Vec<String> {
 }
 
 #[test]
-fn stale_reads_differ_from_slow_reads() {
+fn slow_reads_are_linearizable_but_stale_reads_are_not() {
     use JobState::{Cancelled, Queued, Succeeded};
     let seen = |asked, state| {
         let sight = super::events::JobObservation { key: "k".into(), state, code: None, failed: Default::default() };

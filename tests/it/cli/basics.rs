@@ -50,7 +50,7 @@ fn invalid_command_lines_exit_with_2() {
 }
 
 #[test]
-fn secret_derives_client_credentials() {
+fn client_token_and_ca_are_derived_from_the_secret() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cluster.secret");
     let secret = run(&["secret", "new"]).ok();

@@ -38,7 +38,7 @@ fn write_part(dir: &Path, name: &str, rows: u32) {
 }
 
 #[test]
-fn grown_table_runs_only_new_shards() {
+fn only_new_shards_run_after_rows_are_appended_to_a_table() {
     // Shards of a grouped job have four times as many rows.
     let jobs = [("x*0.1 t --reduce sum,variance", 1), ("t --reduce mean(x) --by k", 4), ("7/k t --on-error null", 1)];
     for (job, scale) in jobs {
@@ -86,7 +86,7 @@ fn changed_inputs_invalidate_cache() {
 }
 
 #[test]
-fn full_cache_evicts_least_recently_used() {
+fn full_cache_evicts_the_least_recently_used_entries() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     fs::write(dir.join("small.toml"), "worker.cache_bytes_max = 10000").unwrap();

@@ -9,7 +9,7 @@ fn svg(args: &[&str]) -> String {
 }
 
 #[test]
-fn sweeps_draw_lines_or_heat_maps() {
+fn sweeps_are_plotted_as_lines_or_heat_maps() {
     let one = svg(&["1.0 / x", "--over", "x=-2.0:2.0/5"]);
     assert_eq!(one.matches('M').count(), 2, "a gap at 0: {one}");
     assert!(one.contains("<title>x = 2.0\nresult: 0.5</title>") && one.contains("\n−1\n</text>"), "{one}");
@@ -29,7 +29,7 @@ fn heat_map_has_round_tick_labels() {
 }
 
 #[test]
-fn reductions_draw_bars() {
+fn groups_and_histograms_are_plotted_as_bars() {
     let dir = tempfile::tempdir().unwrap();
     let groups = ["plot", "sweep", "-x", "--over", "x=0:9:1", "--reduce", "sum,count", "--by", "x % 2", "-o", "a.svg"];
     run_in(dir.path(), &groups).ok();
@@ -40,7 +40,7 @@ fn reductions_draw_bars() {
 }
 
 #[test]
-fn undrawable_result_is_usage_error() {
+fn result_that_cannot_be_plotted_is_a_usage_error() {
     for (args, part) in [
         (&["x", "--over", "x=1,2", "--over", "y=1,2", "--over", "z=1,2"][..], "one or two axes"),
         (&["\"a\"", "--over", "x=1,2"], "nothing to draw"),
@@ -54,7 +54,7 @@ fn undrawable_result_is_usage_error() {
 }
 
 #[test]
-fn hostile_cells_draw_safe_charts() {
+fn charts_escape_markup_and_tolerate_extreme_numbers() {
     let cells =
         ["", "0", "1", "1.0000000002", "5e-324", "1e-299", "-1.7e308", "1.7e308", "inf", "2024-02-29", "<b>\x1b"];
     let mut drawn = 0;

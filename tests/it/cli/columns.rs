@@ -44,7 +44,7 @@ fn columnar_files_round_trip() {
 }
 
 #[test]
-fn columnar_output_ignores_slot_count() {
+fn columnar_output_is_the_same_for_any_slot_count() {
     let dir = dir(300_000);
     let sweep = ["sweep", "math::sin(x) * y", "--over", "y=1,2", "--over", "x=0.0:1.0/200001"];
     let sample = ["sample", "u > 0.5", "-n", "150000", "--seed", "3", "--draw", "u=uniform(0,1)"];

@@ -69,7 +69,7 @@ fn gzip(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn split_table_matches_single_file() {
+fn table_split_into_files_gives_the_same_result_as_one_file() {
     let files = Files::new(&[("all.csv", &rows(0..21_000))]);
     // Files end inside a block, at its boundary, and one row past it.
     for (number, ends) in [0, 1, 4096, 4097, 4097, 17_000, 21_000].windows(2).enumerate() {
@@ -143,7 +143,7 @@ fn partition_columns_lose_no_values() {
 }
 
 #[test]
-fn lossy_inference_warns_without_terminal() {
+fn lossy_type_inference_warns_even_when_stderr_is_not_a_terminal() {
     let files = Files::new(&[("t.csv", "at,id,x\n2024-02-29T10:00:00,9007199254740993,1\n,0.5,2\n")]);
     files.write("latin.csv", b"name,x\nG\xf6del,1\n");
     says(files.run("map 'hour(at)' t.csv").ends(0).1, &["taken as UTC"]);
@@ -162,7 +162,7 @@ fn lossy_inference_warns_without_terminal() {
 }
 
 #[test]
-fn parquet_range_ends_may_all_be_null() {
+fn range_lookup_accepts_parquet_upper_bounds_that_are_all_null() {
     let files = Files::new(&[("t.csv", "x\n1\n5\n")]);
     let int = |value| -> ArrayRef { Arc::new(Int64Array::from(vec![value])) };
     files.write_parquet("l.parquet", vec![("lo", int(3)), ("hi", Arc::new(NullArray::new(1))), ("v", int(7))]);
@@ -170,7 +170,7 @@ fn parquet_range_ends_may_all_be_null() {
 }
 
 #[test]
-fn late_range_end_without_offset_is_reported() {
+fn range_bound_without_utc_offset_deep_in_a_lookup_is_reported() {
     let files = Files::new(&[("t.csv", "x\n2024-02-01T00:00:00Z\n")]);
     let open: String = (0..10_100).map(|key| format!("{key},2024-01-01T00:00:00+01:00,,7\n")).collect();
     files.write("l.csv", format!("k,lo,hi,v\n{open}-1,2024-01-01T00:00:00+01:00,2025-01-01T00:00:00,8\n"));
@@ -186,7 +186,7 @@ fn null_markers_apply_to_csv_lookups() {
 }
 
 #[test]
-fn estimated_quantile_warns() {
+fn estimated_quantile_prints_a_warning() {
     let files = Files::new(&[]);
     let line =
         |rest: &str| format!("sample z --draw 'z=normal(1000,0.01)' --seed 1 --reduce 'median(estimate)' {rest}");
@@ -346,7 +346,7 @@ fn rows_of_other_types_are_not_appended() {
 
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
-fn damaged_parts_never_panic() {
+fn readers_of_corrupt_dataset_files_never_panic() {
     use crate::support::tables::read_dataset;
     for format in ["csv", "json", "parquet", "arrow", "codecs", "stream"] {
         let seed = fs::read(format!("{}/fuzz/seeds/dataset/{format}", env!("CARGO_MANIFEST_DIR"))).unwrap();
@@ -361,7 +361,7 @@ fn damaged_parts_never_panic() {
 }
 
 #[test]
-fn total_of_column_e_reads_every_partition() {
+fn total_of_a_column_named_like_a_constant_reads_every_partition() {
     let dir = tempfile::tempdir().unwrap();
     for (year, rows) in [(1, "e\n0\n0\n"), (2, "e\n4\n8\n")] {
         let partition = dir.path().join(format!("t/year={year}"));

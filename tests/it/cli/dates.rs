@@ -109,7 +109,7 @@ fn variables_can_be_dates() {
 }
 
 #[test]
-fn late_timestamp_without_offset_fails_row() {
+fn timestamp_without_utc_offset_after_type_inference_fails_its_row() {
     let text = format!("at\n{}2024-02-29T10:00:00\n", "2024-02-29T10:00:00+01:00\n".repeat(10_001));
     let files = Files::new(&[("t/a.csv", &text), ("t/b.csv", "at\n2024-02-29T09:00:00Z\n")]);
     for table in ["t/a.csv", "t"] {

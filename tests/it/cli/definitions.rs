@@ -6,7 +6,7 @@ use std::fs;
 const BMI: [&str; 2] = ["--define", "bmi(kg, m) = kg / (m * m)"];
 
 #[test]
-fn formula_commands_accept_definitions() {
+fn commands_that_take_formulas_accept_function_definitions() {
     let with = |args: &[&str]| run(&[args, &BMI, &["--division", "int"]].concat()).ok();
     assert_eq!(with(&["eval", "bmi(81.0, 1.8)", "bmi(9, 3)"]), "25\n1\n");
     assert_eq!(with(&["eval", "bmi(81.0, 1.8)", "--name", "job"]), "25\n");
@@ -19,7 +19,7 @@ fn formula_commands_accept_definitions() {
 }
 
 #[test]
-fn definitions_follow_source_precedence() {
+fn function_definitions_in_flags_override_files_and_configuration() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("written");
     write(
@@ -39,7 +39,7 @@ fn definitions_follow_source_precedence() {
 }
 
 #[test]
-fn errors_point_into_called_function() {
+fn error_shows_its_position_inside_the_called_function() {
     let error = run(&["eval", "1 + inverse(0)", "--define", "inverse(x) = 1 / x"]).fails(1);
     assert!(
         error.contains("in the function inverse (at character 16)") && error.contains(" | 1 + inverse(0)\n"),

@@ -33,7 +33,7 @@ fn syntax_error_shows_its_position() {
 }
 
 #[test]
-fn declared_types_apply_with_or_without_job() {
+fn declared_variable_types_apply_to_direct_evaluation_and_to_jobs() {
     let price = ["eval", "price / 2", "-v", "price=7", "--vars-only", "price:float"];
     assert_eq!(run(&price).ok(), "3.5\n");
     assert_eq!(run(&[&price[..], &["--name", "job"]].concat()).ok(), "3.5\n");
@@ -103,7 +103,7 @@ fn every_format_includes_failed_formulas() {
 }
 
 #[test]
-fn unreadable_lines_fail_alone() {
+fn unreadable_line_does_not_fail_the_other_formulas() {
     let dir = tempfile::tempdir().unwrap();
     let mut text = b"\xef\xbb\xbf1\n\xff\xfe\n2\n".to_vec();
     text.extend(std::iter::repeat_n(b'1', 2 << 20));
@@ -189,7 +189,7 @@ fn hostile_formulas_fail_in_isolation() {
 }
 
 #[test]
-fn formulas_warn_without_terminal() {
+fn formula_warnings_are_printed_even_when_stderr_is_not_a_terminal() {
     for (command, word) in [
         (&["eval", "7 * 2", "x = 5"][..], "=="),
         (&["sweep", "max(x, 1,000)", "--over", "x=1,2"][..], "comma"),

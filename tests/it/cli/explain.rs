@@ -20,7 +20,7 @@ fn explain_shows_plan_of_typed_formula() {
 }
 
 #[test]
-fn explain_gives_reason_for_evalexpr_tier() {
+fn explain_says_why_a_formula_falls_back_to_evalexpr() {
     assert_eq!(explained(&["x * len(name)", "--types", "name=string"])["tier"], "interpreter");
     let shown = explained(&["x * len((x, 2))"]);
     assert_eq!(shown["tier"], "evalexpr");

@@ -77,7 +77,7 @@ fn grouped_results_are_reproducible() {
 }
 
 #[test]
-fn decimals_work_as_group_values_or_keys() {
+fn decimals_can_be_aggregated_and_used_as_group_keys() {
     let sums = ["--types", "price=decimal", "--reduce", "s=sum(price),m=max(price),f=first(region)", "--by"];
     assert_eq!(map(&[&sums[..], &["month"]].concat()).ok(), "month,s,m,f\n1,6.5,3.0,north\n2,8.0,7.0,north\n");
     let keys = map(&["--types", "price=decimal", "--reduce", "count", "--by", "price - 2"]).ok();
@@ -85,7 +85,7 @@ fn decimals_work_as_group_values_or_keys() {
 }
 
 #[test]
-fn top_rows_include_selected_columns() {
+fn top_reduction_returns_rows_with_the_selected_columns() {
     let out = map(&["--reduce", "top(1,price)", "--select", "region", "-O", "table"]).ok();
     assert!(
         out.lines().any(|line| line.starts_with("top(1,price).1.inputs.region") && line.ends_with("north")),

@@ -34,7 +34,7 @@ fn values(out: &str) -> String {
 }
 
 #[test]
-fn lookups_match_by_key_order_or_range() {
+fn lookups_support_equality_as_of_and_range_joins() {
     for (options, expected) in [
         ("--set v=price*rate --lookup rate=rates.csv:currency", "20.0 398.0 200.0 null null"),
         ("--set v=coalesce(currency.rate,1.0) --lookup currency=rates.csv:currency", "2.0 4.0 2.0 1.0 1.0"),

@@ -91,7 +91,7 @@ fn positions(found: &[Value]) -> Vec<(&str, u64, u64, u64)> {
 }
 
 #[test]
-fn server_supports_editing_rules_file() {
+fn language_server_checks_a_file_of_formulas_as_it_is_edited() {
     let mut editor = Editor::start();
     let rules = "file:///rules/order.rules";
     let found = editor.open(rules, "total <= 500.0\n\n\"😀\" == country && average(total) > 1\ntotal > \n\"a\" * 2\n");
@@ -118,7 +118,7 @@ fn server_supports_editing_rules_file() {
 }
 
 #[test]
-fn definitions_are_checked_together() {
+fn function_definitions_in_one_file_are_checked_together() {
     let mut editor = Editor::start();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let module = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/modules/steps.wasm");

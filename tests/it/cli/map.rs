@@ -90,7 +90,7 @@ fn mistyped_cell_fails_its_row() {
 }
 
 #[test]
-fn types_can_be_set() {
+fn types_option_overrides_the_inferred_column_type() {
     assert_eq!(map("x\n1\n2\n", "x / 2", &["-O", "plain", "--division", "int"]), "0\n1\n");
     assert_eq!(map("x\n1\n2\n", "x / 2", &["-O", "plain", "--types", "x=float"]), "0.5\n1\n");
     let dir = dir(&[("in.csv", "x\n1\n")]);
@@ -99,7 +99,7 @@ fn types_can_be_set() {
 }
 
 #[test]
-fn other_text_formats_are_read() {
+fn tsv_ndjson_and_custom_delimiters_are_read() {
     let dir = dir(&[
         ("a.tsv", "x\ty\n1\t2\n"),
         ("b.txt", "x;y\n1;2\n"),
@@ -119,7 +119,7 @@ fn table_is_read_from_stdin() {
 }
 
 #[test]
-fn output_may_replace_input() {
+fn output_file_may_overwrite_the_input_file() {
     let dir = dir(&[("t.csv", "x\n1\n2\n")]);
     run_in(dir.path(), &["map", "x + 1", "t.csv", "-o", "t.csv"]).ok();
     assert_eq!(fs::read_to_string(dir.path().join("t.csv")).unwrap(), "x,result\n1,2\n2,3\n");
@@ -127,7 +127,7 @@ fn output_may_replace_input() {
 }
 
 #[test]
-fn wrong_inputs_have_their_exit_codes() {
+fn each_kind_of_invalid_input_has_its_exit_code() {
     let dir = dir(&[("in.csv", "x,y\n1,2\n"), ("p.parquet", "PAR1"), ("d.json", "[]")]);
     let run = |args: &[&str]| run_in(dir.path(), args);
     assert!(run(&["map", "x", "missing.csv"]).fails(66).contains("missing.csv"));
@@ -142,7 +142,7 @@ fn wrong_inputs_have_their_exit_codes() {
 }
 
 #[test]
-fn verbose_prints_column_types() {
+fn verbose_flag_prints_the_column_types() {
     let dir = dir(&[("in.csv", "x,y z\n1,2.5\n")]);
     let (out, err) = run_in(dir.path(), &["map", "x", "in.csv", "-O", "plain", "--verbose"]).ends(0);
     assert_eq!(out, "1\n");
@@ -150,7 +150,7 @@ fn verbose_prints_column_types() {
 }
 
 #[test]
-fn row_order_ignores_slot_count() {
+fn row_order_is_the_same_for_any_slot_count() {
     let table = (0..200_000).fold(String::from("x\n"), |mut table, i| {
         let _ = writeln!(table, "{i}");
         table
@@ -190,7 +190,7 @@ fn dialect_options_read_messy_tables() {
 }
 
 #[test]
-fn lossy_cells_fail_instead_of_changing() {
+fn cell_that_cannot_be_read_exactly_fails_its_row() {
     let ids = *b"id\n3266119658877827603\n11898508762506083287\n";
     let refused = run_with(&["map", "id", "-", "-O", "plain"], ids).fails(1);
     assert!(refused.contains("row 2") && refused.contains("--types id=string keeps it"), "{refused}");

@@ -60,7 +60,7 @@ fn answer(mut stream: TcpStream, files: &Files, behaviour: ServerBehaviour, numb
 }
 
 #[test]
-fn object_reads_never_mix_versions() {
+fn reading_a_remote_object_fails_if_the_object_changes() {
     let files = Arc::new(Files::new(&[("a.csv", &rows(0..40_000))]));
     files.run("map id a.csv --as y -o a.parquet").ok();
     let (expected, (port, behaviour)) = (files.run("map x a.csv --reduce sum").ok(), serve(&files));

@@ -30,7 +30,7 @@ fn dir(rows: u64) -> TempDir {
 }
 
 #[test]
-fn filter_pushdown_keeps_results() {
+fn filter_pushdown_does_not_change_results() {
     let dir = dir(20_000);
     let conditions = [
         "day >= date(\"2024-03-01\") && k < 7 && day < date(\"2024-09-01\") && rate > dec(\"0.002\")",
@@ -63,7 +63,7 @@ fn filter_pushdown_keeps_results() {
 }
 
 #[test]
-fn dense_keys_match_sparse_keys() {
+fn dense_and_sparse_integer_keys_give_the_same_groups_and_joins() {
     let dir = dir(20_000);
     let run = |args: &[&str]| run_in(dir.path(), args).ok();
     let scattered = "k * 1000000007000";
@@ -119,7 +119,7 @@ fn rows_after_failure_are_never_written() {
 }
 
 #[test]
-fn job_started_while_unpacking_sees_all_rows() {
+fn job_that_starts_during_decompression_reads_all_rows() {
     let dir = tempfile::tempdir().unwrap();
     // 60 MB of rows, in gzip members of 1,000 rows each.
     let member = |text: String| {
@@ -140,7 +140,7 @@ fn job_started_while_unpacking_sees_all_rows() {
 }
 
 #[test]
-fn copied_column_chunks_keep_input_rows() {
+fn column_chunks_copied_to_parquet_output_keep_their_values() {
     let dir = dir(150_000);
     let run = |args: &[&str]| run_in(dir.path(), args).ok();
     let text = |file: &str| run(&["map", file, "--set", "two=2", "-O", "csv"]);
@@ -156,7 +156,7 @@ fn copied_column_chunks_keep_input_rows() {
 }
 
 #[test]
-fn filter_passes_oversized_texts_through() {
+fn filtered_output_keeps_very_long_strings_intact() {
     let (dir, long) = (tempfile::tempdir().unwrap(), "x".repeat(40_000));
     let run = |args: &[&str]| run_in(dir.path(), args).ok();
     // The text is a single dictionary entry. Expanded, a block's selected rows are too large for one part.

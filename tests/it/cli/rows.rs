@@ -27,7 +27,7 @@ fn rows_render_in_every_format() {
 }
 
 #[test]
-fn piped_reductions_print_versioned_json() {
+fn reductions_are_printed_as_versioned_json_to_a_pipe() {
     let out = run(&["sweep", "x * x", "--over", "x=0:10:1", "--reduce", "sum,count", "--reduce", "argmax"]).ok();
     assert_eq!(
         json_of(&out),
@@ -67,7 +67,7 @@ fn failed_job_leaves_no_file() {
 }
 
 #[test]
-fn on_error_nulls_or_skips_failed_rows() {
+fn on_error_option_turns_failed_rows_into_nulls_or_skips_them() {
     let args = ["sweep", "10 / (x - 3)", "--over", "x=2:5:1", "--on-error"];
     let (out, err) = run(&[&args[..], &["null"]].concat()).ends(0);
     assert_eq!(out, "x,result\n2,-10\n3,\n4,10\n");
@@ -121,7 +121,7 @@ fn samples_depend_only_on_seed() {
 }
 
 #[test]
-fn draws_may_depend_on_draws() {
+fn random_variable_may_depend_on_another_random_variable() {
     let sample = |formula: &str, draws: &[&str], more: &[&str]| {
         let draws = draws.iter().flat_map(|draw| ["--draw", draw]).collect::<Vec<_>>();
         run(&[&["sample", formula, "-n", "9000", "--seed", "5"], &draws[..], more].concat())

@@ -12,7 +12,7 @@ fn map(options: &[&str]) -> crate::support::command::Ran {
 }
 
 #[test]
-fn columns_read_each_other_in_any_order() {
+fn computed_columns_can_refer_to_each_other_in_any_order() {
     let formulas =
         ["--set", "revenue=price * float(qty)", "--set", "margin = revenue - spent", "--let", "spent=cost * 1.0"];
     let expected = "item,price,qty,cost,note,margin,revenue\npen,1.5,4,5.0,a,1.0,6.0\ncup,3.0,2,,b,,6.0\nhat,7.00,1,2.5,\"c,d\",4.5,7.0\n";
@@ -27,7 +27,7 @@ fn columns_read_each_other_in_any_order() {
 }
 
 #[test]
-fn generated_rows_take_several_formulas() {
+fn sweep_and_sample_accept_several_formulas() {
     let args = ["sweep", "--over", "x=1,2", "--over", "y=3,4", "--set", "area=x * y", "--set", "twice=area * 2"];
     assert_eq!(run(&args).ok(), "x,y,area,twice\n1,3,3,6\n1,4,4,8\n2,3,6,12\n2,4,8,16\n");
     let json = run(&[&args[..], &["--select", "twice,x", "-O", "ndjson"]].concat()).ok();
@@ -80,7 +80,7 @@ fn formulas_are_read_from_files() {
 }
 
 #[test]
-fn draws_match_across_row_sources() {
+fn same_seed_gives_the_same_draws_in_samples_grids_and_tables() {
     let run = |line: &str| run(&line.split(' ').collect::<Vec<_>>()).ok();
     for method in ["random", "sobol", "latin"] {
         let sample = format!("sample x -n 3001 --seed 5 --draw x=normal(m,2) -O plain --method {method}");

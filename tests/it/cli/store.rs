@@ -188,7 +188,7 @@ fn verify_reports_damaged_results() {
 }
 
 #[test]
-fn truncated_journal_needs_accept_loss() {
+fn store_with_a_truncated_journal_requires_the_accept_loss_flag() {
     let mut cluster = Cluster::master();
     for formula in ["1", "2", "3", "4"] {
         submit(&cluster, &["eval", formula]);

@@ -57,14 +57,14 @@ fn aggregates_keep_types_across_passes() {
 }
 
 #[test]
-fn ints_among_floats_are_floats_in_groups() {
+fn ints_mixed_with_floats_become_floats_in_grouped_results() {
     let desk = Desk::new("group.k.all = 'sum(coalesce(x, 1))'\nset.twice = 'k.all * 2'\noutput.select = ['twice']");
     assert_eq!(desk.run("run b.toml --show k").ok(), "k,all\na,4.0\nb,1.0\n,12.0\n");
     assert!(desk.run("run b.toml").ok().starts_with("twice\n8.0\n"));
 }
 
 #[test]
-fn aggregate_reuses_existing_pass() {
+fn workbook_computes_aggregates_in_no_more_passes_than_needed() {
     let book = "reduce = { all = 'sum(x)', unread = 'max(x)' }\ngroup.k = { n = 'count', part = 'sum(x / all)' }\n";
     assert_eq!(Desk::new(&format!("{book}set.y = 'k.part / k.n'")).passes(), "[all][k.n,k.part][y]");
     assert_eq!(Desk::new(&format!("{book}set.y = 'x'")).passes(), "[y]");
@@ -74,7 +74,7 @@ fn aggregate_reuses_existing_pass() {
 }
 
 #[test]
-fn outputs_appear_together_or_not_at_all() {
+fn workbook_writes_all_of_its_output_files_or_none() {
     let desk = Desk::new(
         "vars.less = 0\nset.y = 'floor_div(n, k.n - less)'\nreduce.n = 'count'\ngroup.k.n = 'count'
          output = { rows = 'rows.csv', reduce = 'all.csv', k = 'k.csv' }",
@@ -89,7 +89,7 @@ fn outputs_appear_together_or_not_at_all() {
 }
 
 #[test]
-fn check_reports_query_code_too() {
+fn workbook_check_also_reports_the_error_code_of_the_query_api() {
     let desk = Desk::new("[reduce]\nu = 'mode(x)'\n");
     let found: Value = serde_json::from_str(&desk.run("check b.toml -O json").ends(65).0).unwrap();
     assert_eq!(found["errors"][0]["code"], "bad_reduction");
@@ -121,7 +121,7 @@ fn check_reports_all_errors_with_positions() {
 }
 
 #[test]
-fn failed_test_names_differing_cell() {
+fn failed_workbook_test_reports_the_cell_that_differs() {
     let test =
         |name: &str, rest: &str| format!("[test.{name}]\ninput = \"k,x\\na,1.0\"\nlookup.l = \"k,v\\na,3\"\n{rest}\n");
     let tests = [
@@ -140,7 +140,7 @@ fn failed_test_names_differing_cell() {
 }
 
 #[test]
-fn tests_compare_timestamps_as_instants() {
+fn workbook_tests_compare_timestamps_as_instants() {
     let test = |name: &str, at: &str| format!("[test.{name}]\ninput = \"x\\n1\"\nexpect.rows = \"t\\n{at}\"\n");
     let tests = [test("a", "2024-02-29T10:00:00+01:00"), test("b", "2024-02-29T10:00:00Z")].concat();
     let desk = Desk::new(&format!("set.t = 'timestamp(\"2024-02-29T09:00:00Z\")'\n{tests}"));
@@ -211,7 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn output_ignores_entry_order(entries in Just(ENTRIES.to_vec()).prop_shuffle(), cut in 0..6_usize) {
+    fn order_of_entries_does_not_affect_output(entries in Just(ENTRIES.to_vec()).prop_shuffle(), cut in 0..6_usize) {
         let run = |own: &[&str], included: &[&str]| {
             let desk = Desk::new(&format!("include = 'i.toml'\nreduce.all = 'sum(a)'\n[set]\n{}", own.join("\n")));
             desk.with("i.toml", &format!("[set]\n{}", included.join("\n"))).run("run b.toml").ok()
@@ -256,7 +256,7 @@ fn output_is_identical_on_every_cluster() {
 }
 
 #[test]
-fn schema_lists_accepted_keys() {
+fn workbook_json_schema_lists_exactly_the_accepted_keys() {
     let schema: Value = serde_json::from_str(&Desk::new("").run("check --schema").ok()).unwrap();
     let each = |name: &str| &schema["properties"][name]["additionalProperties"];
     let input = &schema["properties"]["input"];

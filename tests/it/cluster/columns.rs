@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::fs;
 
 #[test]
-fn columnar_output_matches_embedded() {
+fn columnar_output_is_the_same_on_remote_and_embedded_clusters() {
     let cluster = Cluster::start(2);
     let dir = cluster.dir.path();
     let mut table = String::from("id,price,note\n");

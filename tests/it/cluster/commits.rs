@@ -159,7 +159,7 @@ fn paused_worker_leaves_no_file_after_cancel() {
 }
 
 #[test]
-fn cancel_during_commit_waits_for_fence() {
+fn job_cancelled_during_its_commit_cannot_commit_later() {
     let mut site = OutputCluster::start(1);
     site.append(&format!("{SMALL} --direct"));
     let lock = File::open(site.out.join("_quipu/lock")).expect("the dataset's lock");
@@ -186,7 +186,7 @@ fn cancel_during_commit_waits_for_fence() {
 }
 
 #[test]
-fn job_that_fills_disk_frees_its_files() {
+fn files_of_a_job_that_fills_the_disk_are_deleted() {
     let mut site = OutputCluster::start(1);
     let Some(disk) = SmallDisk::mount(site.root.path(), "512k") else { return };
     site.out = disk.path.join("a");
@@ -196,7 +196,7 @@ fn job_that_fills_disk_frees_its_files() {
 }
 
 #[test]
-fn idempotent_append_outlives_forgotten_job() {
+fn append_stays_idempotent_after_its_job_is_deleted() {
     let site = OutputCluster::start(1);
     let job = format!("{SMALL} --idempotency-key k");
     site.kill_client_of(&job);
@@ -211,7 +211,7 @@ fn idempotent_append_outlives_forgotten_job() {
 }
 
 #[test]
-fn concurrent_runs_with_one_key_append_once() {
+fn concurrent_runs_with_the_same_idempotency_key_append_once() {
     let site = OutputCluster::start(1);
     let line = site.line(&format!("{SMALL} --idempotency-key k -q"));
     let direct = format!("{line} --direct");
@@ -244,7 +244,7 @@ fn missing_staged_files_are_rewritten() {
 }
 
 #[test]
-fn write_into_partition_creates_nothing() {
+fn write_into_a_partition_directory_fails_and_creates_no_files() {
     let mut site = OutputCluster::start(1);
     assert_eq!(site.append(&format!("{SMALL} --as y --partition-by x")), Some(0));
     site.out.push("x=9");

@@ -56,7 +56,7 @@ fn refusal(cluster: &Cluster, line: &str, code: i32) -> String {
 }
 
 #[test]
-fn workers_index_shared_file() {
+fn workers_build_the_index_of_a_shared_file() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, path) = (cluster_in(root.path()), root.path().join("in/t.csv"));
     let note = |id: usize| format!("\"{}\n{id},1.5,\"\"x\"\"\"", "a".repeat(id % 500));
@@ -71,7 +71,7 @@ fn workers_index_shared_file() {
 }
 
 #[test]
-fn workers_index_dataset_files() {
+fn workers_build_the_index_of_dataset_files() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, input) = (cluster_in(root.path()), root.path().join("in"));
     let note = format!("\"{}\n1,2\"", "a".repeat(300));
@@ -141,7 +141,7 @@ fn each_copied_row_group_gets_one_shard() {
 }
 
 #[test]
-fn master_indexes_unsplittable_file() {
+fn master_builds_the_index_of_a_file_that_cannot_be_split() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, path) = (cluster_in(root.path()), root.path().join("in/t.csv"));
     // The long cell holds lines that look like records, and spans the end of the first range.
@@ -153,7 +153,7 @@ fn master_indexes_unsplittable_file() {
 }
 
 #[test]
-fn direct_output_matches_client_output() {
+fn workers_write_the_same_output_as_the_client() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, out) = (cluster_in(root.path()), root.path().join("out"));
     let table = root.path().join("t.csv");
@@ -236,7 +236,7 @@ fn refused_or_failed_jobs_commit_nothing() {
 }
 
 #[test]
-fn output_survives_worker_without_space() {
+fn output_is_complete_when_one_worker_has_no_disk_space() {
     let root = tempfile::tempdir().expect("a directory");
     // Only a shard's third attempt waits for another worker, so this needs the default number of attempts.
     let mut cluster = cluster_with(root.path(), "");
@@ -264,7 +264,7 @@ fn values(dataset: &Path) -> String {
 }
 
 #[test]
-fn submitted_rewrite_conflicts_with_append() {
+fn queued_overwrite_of_its_own_input_fails_after_an_append() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, out) = (cluster_in(root.path()), root.path().join("out/a"));
     let to = format!("-o {}/", out.display());

@@ -90,7 +90,7 @@ fn until_held(cluster: &Cluster, job: &str) {
 }
 
 #[test]
-fn only_job_that_fills_disk_is_held() {
+fn only_the_job_that_fills_the_disk_waits_for_space() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(dir.path(), "120m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
@@ -129,7 +129,7 @@ fn only_job_that_fills_disk_is_held() {
 }
 
 #[test]
-fn held_job_resumes_or_times_out() {
+fn job_waiting_for_disk_space_resumes_or_times_out() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(dir.path(), "80m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
@@ -185,7 +185,7 @@ fn job_log_waits_for_disk_space() {
 }
 
 #[test]
-fn result_quota_fails_only_its_own_job() {
+fn exceeded_result_quota_does_not_fail_jobs_of_other_namespaces() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let config = dir.path().join("quipu.toml");
     fs::write(&config, "[namespaces.small]\nresult_bytes_max = 1000000\n").expect("written");
@@ -252,7 +252,7 @@ fn read_only_data_directory_is_refused() {
 }
 
 #[test]
-fn job_retries_outlast_result_write_errors() {
+fn job_with_retries_survives_temporary_errors_in_writing_results() {
     const SWEEP: [&str; 4] = ["sweep", "x * 2.0", "--over", "x=0.0:1.0/200000"];
     let cluster = Cluster::start(1);
     let results = cluster.dir.path().join("data/results");

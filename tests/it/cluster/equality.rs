@@ -26,7 +26,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn hostile_formulas_fail_alike_on_cluster() {
+fn hostile_formulas_fail_the_same_way_locally_and_on_a_cluster() {
     let cluster = Cluster::start(2);
     let mut batch = String::new();
     for (_, formula) in hostile::cases() {
@@ -170,7 +170,7 @@ fn interrupted_client_cancels_its_job() {
 }
 
 #[test]
-fn worker_rejoins_with_worker_as_seed() {
+fn worker_rejoins_when_its_gossip_seed_is_another_worker() {
     let mut cluster = Cluster::start(1);
     let seed = cluster.workers[0].address("gossip");
     let start = |cluster: &Cluster, log: &str| {

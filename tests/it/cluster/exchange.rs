@@ -98,7 +98,7 @@ fn direct_exchange_matches_embedded_run() {
 }
 
 #[test]
-fn master_relays_for_unreachable_workers() {
+fn master_relays_data_between_workers_that_cannot_connect() {
     let mut own = ExchangeCluster::start();
     // The workers advertise an IPv6 address, but listen only on IPv4.
     let masters = own.cluster.master.address("rpc");
@@ -114,7 +114,7 @@ fn master_relays_for_unreachable_workers() {
 }
 
 #[test]
-fn portless_workers_relay_only_windows() {
+fn workers_without_ports_need_the_relay_only_for_window_functions() {
     let mut own = ExchangeCluster::start();
     own.add_workers(2, &[("QUIPU_WORKER__MASTERS", &own.cluster.master.address("rpc"))]);
     own.check(GROUPS);
@@ -124,7 +124,7 @@ fn portless_workers_relay_only_windows() {
 }
 
 #[test]
-fn losing_only_worker_repeats_every_stage() {
+fn every_stage_is_repeated_when_the_only_worker_is_lost() {
     let (mut own, job) = (ExchangeCluster::start(), format!("{WINDOWS} {SORT}"));
     own.add_workers(1, &[]);
     let client = own.begin(&job);
@@ -140,7 +140,7 @@ fn losing_only_worker_repeats_every_stage() {
 }
 
 #[test]
-fn spilled_runs_outlive_master_but_not_job() {
+fn spill_files_survive_a_master_restart_and_are_deleted_at_job_end() {
     let (mut own, spill) = (ExchangeCluster::start(), tempfile::tempdir().expect("a directory"));
     own.add_workers(1, &[LEAST_MEMORY, ("QUIPU_WORKER__SPILL_DIR", &spill.path().to_string_lossy())]);
     let client = own.begin(WIDE);
@@ -158,7 +158,7 @@ fn spilled_runs_outlive_master_but_not_job() {
 }
 
 #[test]
-fn output_survives_full_spill_disk() {
+fn output_is_complete_when_the_spill_disk_is_full() {
     let mut own = ExchangeCluster::start();
     let Some(disk) = SmallDisk::mount(own.out.path(), "64k") else { return };
     own.add_workers(1, &[LEAST_MEMORY, ("QUIPU_WORKER__SPILL_DIR", &disk.path.to_string_lossy())]);
@@ -169,7 +169,7 @@ fn output_survives_full_spill_disk() {
 }
 
 #[test]
-fn windows_over_uploads_are_correct() {
+fn window_functions_over_uploaded_tables_are_correct() {
     let mut own = ExchangeCluster::start();
     own.add_workers(2, &[]);
     for name in ["t.csv", "t.parquet"] {

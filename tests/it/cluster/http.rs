@@ -32,7 +32,7 @@ fn sweep(client: &mut Client, format: &str) -> String {
 }
 
 #[test]
-fn results_are_served_only_in_job_format() {
+fn results_are_served_only_in_the_format_of_their_job() {
     let cluster = Cluster::start(1);
     let mut client = client(&cluster);
     let stream = "application/vnd.apache.arrow.stream";
@@ -122,7 +122,7 @@ fn synchronous_evaluation_matches_job() {
 
 /// `quipu explain`, `/v1/check` and a job's detail describe a formula identically.
 #[test]
-fn formula_descriptions_agree_everywhere() {
+fn cli_api_and_job_detail_describe_a_formula_identically() {
     let cluster = Cluster::start(1);
     let mut client = client(&cluster);
     let json = [("content-type", "application/json")];
@@ -248,7 +248,7 @@ fn workbook_run_is_idempotent() {
 }
 
 #[test]
-fn lookup_cannot_read_foreign_files() {
+fn lookup_cannot_read_server_files_or_uploads_of_other_namespaces() {
     use serde_json::{Value, json};
     let cluster = Cluster::master();
     let mut client = client(&cluster);

@@ -133,7 +133,7 @@ impl Site {
 }
 
 #[test]
-fn worker_is_bypassed_until_mount_returns() {
+fn worker_is_avoided_until_its_missing_mount_is_restored() {
     let Some(mut site) = Site::start(HEALTHY, &[("bad", NO_OUTPUT), ("good", HEALTHY)]) else { return };
     site.assert_bypasses_bad_worker();
     let warning = format!("worker bad cannot use {}: it sees other storage", site.path("out/team/d/"));
@@ -151,7 +151,7 @@ fn worker_is_bypassed_until_mount_returns() {
 }
 
 #[test]
-fn broken_outputs_are_bypassed() {
+fn worker_with_a_broken_output_mount_is_avoided() {
     let overlay = "mkdir layers && mount -t tmpfs none layers && mkdir layers/up layers/work \
                    && mount -t overlay none -o lowerdir=out,upperdir=layers/up,workdir=layers/work out";
     let unconfigured = "export QUIPU_CONFIG=$PWD/other.toml && grep -v output_paths quipu.toml > other.toml";
@@ -162,7 +162,7 @@ fn broken_outputs_are_bypassed() {
 }
 
 #[test]
-fn broken_inputs_are_bypassed() {
+fn worker_with_a_broken_input_mount_is_avoided() {
     let stale = "cp -a in old && echo 2 >> old/t.csv && mount --bind old in";
     let unconfigured = "export QUIPU_CONFIG=$PWD/other.toml && grep -v shared_paths quipu.toml > other.toml";
     let read_only = "mount --bind in in && mount -o remount,bind,ro in";
@@ -174,7 +174,7 @@ fn broken_inputs_are_bypassed() {
 }
 
 #[test]
-fn stale_file_is_read_by_another_worker() {
+fn file_that_is_stale_on_one_worker_is_read_by_another() {
     let Some(mut site) = Site::start(HEALTHY, &[]) else { return };
     for number in 0..40 {
         fs::write(site.path(&format!("in/{number:02}.csv")), "x\n1\n").expect("written");
@@ -212,7 +212,7 @@ fn storage_error_names_each_unusable_worker() {
 }
 
 #[test]
-fn lone_broken_worker_writes_nothing() {
+fn job_waits_while_the_only_worker_has_a_broken_output_mount() {
     let Some(mut site) = Site::start(NO_OUTPUT, &[("good", HEALTHY)]) else { return };
     site.append(1);
     site.cluster.workers.clear();
@@ -246,7 +246,7 @@ fn mount_lost_mid_job_loses_no_rows() {
 }
 
 #[test]
-fn recreated_directory_needs_no_setup() {
+fn output_directory_is_still_usable_after_it_is_recreated() {
     let Some(site) = Site::start(NO_OUTPUT, &[("only", HEALTHY)]) else { return };
     site.append(1);
     for change in ["rm -r out/*", "mv out before && mkdir out"] {

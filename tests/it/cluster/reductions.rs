@@ -13,7 +13,7 @@ const LARGE_GROUPS: [&str; 4] = ["--reduce", "median(y,exact),geomean,slope(x,y)
 const MANY_GROUPS: [&str; 4] = ["--reduce", "sum(y),first", "--by", "i * i % 100003"];
 
 #[test]
-fn reductions_ignore_worker_count() {
+fn reductions_are_the_same_for_any_worker_count() {
     let jobs = [&PASSES[..], &LARGE_GROUPS, &MANY_GROUPS].map(|reduce| [&ROWS, reduce].concat());
     let expected = jobs.each_ref().map(|job| run(job).ok());
     assert_eq!(expected.each_ref().map(|out| out.lines().count()), [1, 4, 50_003]);
@@ -43,7 +43,7 @@ fn multi_pass_job_survives_killed_nodes() {
 }
 
 #[test]
-fn oversized_top_rows_fail_only_their_job() {
+fn oversized_top_reduction_fails_its_job_but_not_the_cluster() {
     let cluster = Cluster::start(1);
     let texts = ["p", "q", "r", "s", "t"].map(|name| format!("--over={name}=\"{}\"", "a".repeat(8_000)));
     let job = ["sweep", "i", "--over=i=0:900:1", "--reduce", "top(900)"];

@@ -109,12 +109,12 @@ fn row_stream_resumes_after_restart() {
 }
 
 #[test]
-fn reduction_is_awaited_across_restart() {
+fn client_keeps_waiting_for_a_reduction_across_a_master_restart() {
     follows_over_a_restart(&["sweep", &formula(), "--over", ROWS, "--reduce", "mean", "--reduce", "sum"]);
 }
 
 #[test]
-fn interrupt_ends_wait_for_master() {
+fn interrupt_stops_a_client_that_is_waiting_for_the_master() {
     let mut cluster = slow_cluster();
     let out = cluster.dir.path().join("out.csv");
     let endless = ["sweep", &formula(), "--over", "x=0.0:1.0/100000000", "-o", out.to_str().expect("a path")];
@@ -145,7 +145,7 @@ fn quiet_command_waits_silently() {
 }
 
 #[test]
-fn inactive_job_shows_recorded_progress() {
+fn paused_job_shows_its_progress_after_a_master_restart() {
     let mut cluster = Cluster::start(1);
     cluster.output(&["submit", "sweep", "x % 7", "--over", "x=0:1000000000000", "--reduce", "sum"]);
     let shards_done = |cluster: &Cluster| cluster.jobs()[0]["shards"]["done"].as_u64().expect("a count");

@@ -34,7 +34,7 @@ fn sum_of(table: &str, namespace: &str) -> Vec<u8> {
 }
 
 #[test]
-fn pipelined_job_needs_matching_upload() {
+fn job_started_during_an_upload_fails_if_the_upload_does_not_match() {
     let cluster = Cluster::start(1);
     let mut client = client(&cluster);
     let (named, other) = (table(100_000..200_000), table(200_000..300_000));
@@ -68,7 +68,7 @@ fn pipelined_job_needs_matching_upload() {
 }
 
 #[test]
-fn restart_fails_job_with_unverified_upload() {
+fn master_restart_fails_a_job_whose_upload_is_unfinished() {
     let mut cluster = Cluster::start(1);
     let (mut before, named) = (client(&cluster), table(100_000..200_000));
     let _upload = begin_upload(&cluster, &table(200_000..300_000), &named);
@@ -96,7 +96,7 @@ fn pipelined_map_matches_embedded_run() {
 }
 
 #[test]
-fn reduction_uploads_only_its_columns() {
+fn reduction_uploads_only_the_columns_that_it_reads() {
     let cluster = Cluster::start(1);
     let path = |name: &str| cluster.dir.path().join(name).display().to_string();
     let row = |n: u32| {
@@ -139,7 +139,7 @@ fn reduction_uploads_only_its_columns() {
 }
 
 #[test]
-fn row_groups_are_copied_across_shards() {
+fn row_groups_that_span_shards_are_copied_as_in_an_embedded_run() {
     use arrow_array::{ArrayRef, Int64Array, RecordBatch};
     use parquet::basic::Compression;
     let cluster = Cluster::start(2);

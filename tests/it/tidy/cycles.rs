@@ -76,7 +76,7 @@ fn reachable<'a>(start: &Module, imports: &'a BTreeMap<&Module, BTreeSet<Module>
 }
 
 #[test]
-fn use_groups_are_expanded() {
+fn nested_imports_are_expanded_into_full_paths() {
     let found = paths("use a::{b::{c, d}, e}; fn f() { g::h(\"i::j\") }");
     assert_eq!(found, [vec!["a", "b", "c"], vec!["a", "b", "d"], vec!["a", "e"], vec!["g", "h"]]);
 }

@@ -107,7 +107,7 @@ fn source_has_no_banned_words_or_idioms() {
 }
 
 #[test]
-fn banned_text_is_found() {
+fn vocabulary_check_detects_banned_text() {
     for text in [
         "struct SharedFolders;",
         "const PIECE_BYTES: u8 = 0;",
@@ -123,7 +123,7 @@ fn banned_text_is_found() {
 }
 
 #[test]
-fn exceptions_are_allowed() {
+fn vocabulary_check_accepts_the_listed_exceptions() {
     for (file, text) in [
         ("src/lib.rs", "struct LastOld;"),
         ("src/lib.rs", r#"#[serde(rename = "folder")]"#),

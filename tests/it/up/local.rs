@@ -89,7 +89,7 @@ impl Up {
 }
 
 #[test]
-fn local_context_exists_while_up_runs() {
+fn local_context_exists_while_quipu_up_is_running() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut command = up_command(dir.path(), &["--workers", "1"]);
@@ -229,7 +229,7 @@ fn second_interrupt_kills_hung_worker() {
 }
 
 #[test]
-fn nodes_leave_when_up_itself_is_killed() {
+fn nodes_exit_when_the_quipu_up_process_is_killed() {
     let mut up = Up::start(&["--workers", "2"]);
     up.node.kill();
     up.assert_all_gone();
@@ -307,7 +307,7 @@ fn signal_during_start_exits_with_130() {
 }
 
 #[test]
-fn invalid_hosts_options_start_no_node() {
+fn no_node_starts_when_the_hosts_options_are_invalid() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     fs::write(dir.path().join("hosts"), "# ours\n127.0.0.1 slots=none\n").expect("hosts file");
     let run = |args: &[&str]| {
@@ -328,7 +328,7 @@ fn invalid_hosts_options_start_no_node() {
 }
 
 #[test]
-fn worker_range_scales_with_backlog() {
+fn worker_count_scales_with_the_backlog_within_its_range() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut command = up_command(dir.path(), &["--workers", "0..2"]);
     command.env("QUIPU_SCALE__DOWN_AFTER_MS", "1000");

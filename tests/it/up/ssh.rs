@@ -182,7 +182,7 @@ fn worker_over_ssh_is_supervised() {
 }
 
 #[test]
-fn worker_over_ssh_leaves_when_up_is_killed() {
+fn ssh_worker_exits_when_the_quipu_up_process_is_killed() {
     let Some(sshd) = Sshd::start() else { return };
     let mut up = Node::start(sshd.up_command(&format!("127.0.0.1 port={}", sshd.port), QUIPU), sshd.path("up.log"));
     let pids = [starts(&up, "master"), starts(&up, WORKER)].concat();

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_parsers_remove_mark() {
+    fn value_parsers_strip_the_prefix_that_escapes_a_minus_sign() {
         assert_eq!(formula("\u{1}-2").unwrap(), "-2");
         assert_eq!(formula("2").unwrap(), "2");
         assert_eq!(priority("\u{1}-5"), Ok(-5));

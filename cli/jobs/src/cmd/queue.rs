@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_absolute_or_relative() {
+    fn start_time_can_be_absolute_or_relative() {
         let at = |args: &[&str]| parsed(args).unwrap().not_before(1_000_000).map_err(|failure| failure.exit);
         assert_eq!(at(&["--after", "10m"]), Ok(Some(1_600_000)));
         assert_eq!(at(&["--at", "1970-01-02 00:00", "--tz", "UTC"]), Ok(Some(86_400_000)));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn scheduled_upload_requires_frozen() {
+    fn scheduling_a_job_over_a_local_file_requires_the_frozen_flag() {
         let check = |args: &[&str], file: &str| {
             let checked = parsed(args).unwrap().check_file(Some(Path::new(file)), "read it anew; ");
             checked.map_err(|failure| (failure.exit, failure.hint.unwrap_or_default()))

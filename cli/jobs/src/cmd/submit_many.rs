@@ -314,7 +314,7 @@ mod tests {
     const JOB: &str = r#"{"spec":{"kind":{"eval":{"formulas":["1"]}}}}"#;
 
     #[test]
-    fn batched_lines_keep_their_numbers() {
+    fn lines_read_in_batches_keep_their_line_numbers() {
         let text = format!("{JOB}\n\n \r\n{JOB}\r\nnonsense\n{JOB}");
         let mut reader = BufReader::with_capacity(3, text.as_bytes());
         let read = read_lines(&mut reader, 10).unwrap();
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn batch_submits_valid_jobs_with_keys() {
+    async fn batch_submits_its_valid_jobs_with_idempotency_keys() {
         let master = TestMaster::start().await;
         let (_interrupt, session) = session(&master.spy);
         let mut many = BatchSubmitter::new(&session, false, AnswerFormat::Json);

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rows_give_empty_array() {
+    fn result_without_rows_is_an_empty_json_array() {
         assert_eq!(encoded(Format::Json, "", 1), "[]\n");
         assert_eq!(encoded(Format::Table, "", 1), "");
     }
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn rendered_text_passes_unchanged() {
+    fn csv_ndjson_and_plain_rows_are_written_unchanged() {
         for format in [Format::Csv, Format::Ndjson, Format::Plain] {
             assert_eq!(encoded(format, ROWS, 5), ROWS);
         }

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_leaves_blank_line_for_failure() {
+    fn plain_format_prints_a_blank_line_for_a_failed_formula() {
         let (out, errors, verdict) = three(Format::Plain);
         assert_eq!(out, "16\n\na,\"b\"\n");
         assert_eq!(errors, "error: formula 1: it ends\n  1:4 | 1 +\n      |    ^\n");
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn ndjson_passes_lines_unchanged() {
+    fn ndjson_format_writes_result_lines_unchanged() {
         let (out, errors, verdict) = three(Format::Ndjson);
         assert_eq!(out, format!("{GOOD}\n{BAD}\n{TEXT}\n"));
         assert_eq!(errors, "");
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn structured_formats_hold_every_outcome() {
+    fn json_csv_and_table_formats_list_both_values_and_errors() {
         assert_eq!(three(Format::Json).0, format!("[\n{GOOD},\n{BAD},\n{TEXT}\n]\n"));
         assert_eq!(
             three(Format::Csv).0,
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_continue_across_jobs() {
+    fn formula_indexes_continue_from_one_job_to_the_next() {
         let unreadable = Item::Unreadable(EvalFailure {
             code: Code::InvalidUtf8.into(),
             message: "the line is not UTF-8".into(),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn single_formula_exit_code_follows_error() {
+    fn exit_code_of_a_single_formula_depends_on_its_error() {
         let line = BAD.replace("\"index\":1", "\"index\":0");
         let (out, errors, verdict) = written(Format::Plain, true, vec![(formulas(&["1 +"]), line)]);
         assert_eq!((out.as_str(), errors.as_str()), ("", ""));
@@ -200,14 +200,14 @@ mod tests {
     }
 
     #[test]
-    fn no_formulas_give_empty_document() {
+    fn empty_list_of_formulas_gives_an_empty_document() {
         assert_eq!(written(Format::Json, false, Vec::new()).0, "[]\n");
         assert_eq!(written(Format::Plain, false, Vec::new()).0, "");
         assert_eq!(written(Format::Csv, false, Vec::new()).0, "index,type,value,code,message\n");
     }
 
     #[test]
-    fn wrong_outcome_count_is_error() {
+    fn more_or_fewer_results_than_formulas_is_an_error() {
         let mut writer = EvalWriter::new(Format::Plain, false, Box::new(io::sink()), false);
         writer.expect(formulas(&["1"]));
         assert!(LineEncoder::finish(&mut writer, &mut io::sink()).is_err());

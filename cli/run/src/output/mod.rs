@@ -113,7 +113,7 @@ mod tests {
     use crate::failure::Exit;
 
     #[test]
-    fn extension_selects_format() {
+    fn file_extension_selects_the_output_format() {
         for (name, format) in [
             ("out.csv", Format::Csv),
             ("a.b/OUT.NDJSON", Format::Ndjson),

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn auto_progress_never_mixes_with_output() {
+    fn automatic_progress_bar_is_off_when_rows_go_to_the_terminal() {
         assert!(ProgressDisplay::new(ProgressMode::Auto, false, true, false).is_on());
         assert!(!ProgressDisplay::new(ProgressMode::Auto, false, true, true).is_on());
         assert!(!ProgressDisplay::new(ProgressMode::Auto, true, true, false).is_on());
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_names_current_stage() {
+    fn progress_shows_the_name_of_the_current_stage() {
         let progress =
             quipu_api::service::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
         let job = JobView { progress: Some(progress), ..crate::harness::view(quipu_spec::ids::JobId(1)) };
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_parse() {
+    fn progress_bar_templates_are_valid() {
         for known in [true, false] {
             let _ = style(known, false);
         }

@@ -40,7 +40,7 @@ async fn embedded() -> (Embedded, Arc<ServiceSpy>) {
 }
 
 #[tokio::test]
-async fn run_writes_results_of_traced_submission() {
+async fn runner_submits_job_with_a_trace_and_writes_its_results() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("out.csv");
     let (_cluster, spy) = embedded().await;
@@ -54,7 +54,7 @@ async fn run_writes_results_of_traced_submission() {
 }
 
 #[tokio::test]
-async fn failed_job_leaves_old_output() {
+async fn failed_job_leaves_the_existing_output_file_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("out.csv");
     std::fs::write(&path, "old").unwrap();
@@ -69,7 +69,7 @@ async fn failed_job_leaves_old_output() {
 }
 
 #[tokio::test]
-async fn refusal_kind_sets_exit_code() {
+async fn exit_code_depends_on_why_the_job_was_refused() {
     let master = TestMaster::start().await;
     let (_interrupt, session) = session(&master.spy);
     for (kind, exit) in [
@@ -86,7 +86,7 @@ async fn refusal_kind_sets_exit_code() {
 }
 
 #[tokio::test]
-async fn interrupt_cancels_own_job() {
+async fn interrupt_cancels_the_job_that_the_command_submitted() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("out.csv");
     let master = TestMaster::start().await;
@@ -127,7 +127,7 @@ async fn broken_pipe_cancels_job() {
 }
 
 #[tokio::test]
-async fn interrupt_leaves_foreign_job_running() {
+async fn interrupt_does_not_cancel_a_job_of_another_command() {
     let master = TestMaster::start().await;
     let job = master.add_running(&spec()).await;
     let (interrupt, session) = session(&master.spy);
@@ -140,7 +140,7 @@ async fn interrupt_leaves_foreign_job_running() {
 }
 
 #[tokio::test]
-async fn exit_code_follows_state_not_failed_rows() {
+async fn exit_code_depends_on_job_state_and_not_on_failed_rows() {
     let master = TestMaster::start().await;
     let (_interrupt, session) = session(&master.spy);
     let mut job = view(JobId(1));

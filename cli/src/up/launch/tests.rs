@@ -61,7 +61,7 @@ fn words(invocation: &Invocation) -> Vec<String> {
 }
 
 #[test]
-fn master_args_reflect_plan() {
+fn master_command_line_contains_its_planned_settings() {
     let args: Vec<_> = master().args(&common()).into_iter().map(|arg| arg.into_string().unwrap()).collect();
     let expected = [
         "master",
@@ -99,7 +99,7 @@ fn restarted_master_keeps_its_ports() {
 }
 
 #[test]
-fn seed_prefers_advertised_address() {
+fn gossip_seed_is_the_advertised_address_if_there_is_one() {
     let mut plan = master();
     assert_eq!(plan.seed(&ready()).unwrap().to_string(), "127.0.0.1:43");
     plan.advertise = "10.0.0.1".parse().ok();
@@ -120,7 +120,7 @@ fn only_remote_workers_bind_all_addresses() {
 }
 
 #[test]
-fn ssh_gets_user_options_first() {
+fn ssh_options_of_the_user_come_before_the_default_options() {
     let ssh = split_ssh("ssh -i 'my key' -o BatchMode=no").unwrap();
     let invocation = over_ssh(&ssh, &host(), "quipu", &["worker".into(), "--zone=a b".into()]).unwrap();
     assert_eq!(invocation.program, "ssh");

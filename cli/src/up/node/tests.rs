@@ -92,7 +92,7 @@ async fn secret_arrives_on_standard_input() {
 }
 
 #[tokio::test]
-async fn fatal_exit_is_not_restarted() {
+async fn node_is_not_restarted_after_a_fatal_exit_code() {
     let mut node = supervise("echo no such option >&2; exit 2", false, quick(10), TIMEOUT);
     assert!(matches!(node.event().await, NodeEvent::GaveUp { why, .. } if why.starts_with("ended with exit code 2")));
     assert_eq!(node.log.tail(), ["no such option"]);
@@ -100,7 +100,7 @@ async fn fatal_exit_is_not_restarted() {
 }
 
 #[tokio::test]
-async fn missing_program_counts_as_death() {
+async fn missing_executable_counts_as_a_node_failure() {
     let log = Arc::new(NodeLog::to_stderr("w", SharedStderr::new(), NodeLogFormat::Text { width: 1 }));
     let invocation = Invocation { program: "/nowhere/ssh".into(), args: Vec::new() };
     let launch = Launch::Worker { invocation, over_ssh: true };
@@ -167,7 +167,7 @@ async fn process_is_killed_after_stop_timeout() {
 }
 
 #[tokio::test]
-async fn kill_order_interrupts_draining() {
+async fn draining_node_can_be_killed_without_waiting() {
     let script = format!("trap '' TERM; {READY} while :; do sleep 0.01; done");
     let mut node = supervise(&script, false, quick(0), Duration::from_secs(3600));
     let pid = node.pid().await;

@@ -46,7 +46,7 @@ async fn failover_creates_no_duplicate_job() {
 }
 
 #[tokio::test]
-async fn failover_outlasts_retry_deadline() {
+async fn next_master_is_tried_even_after_the_retry_deadline() {
     let server = start(|_| {}).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let timeouts =
@@ -67,7 +67,7 @@ async fn each_master_gets_full_retry_count() {
 }
 
 #[tokio::test]
-async fn election_is_awaited_silently() {
+async fn client_waits_for_a_leader_election_without_a_warning() {
     let (one, other) = (start(|_| {}).await, start(|_| {}).await);
     for server in [&one, &other] {
         let error = ServiceError::new(Code::NoLeader, "no master leads now").retry_after(1);
@@ -98,7 +98,7 @@ async fn election_is_awaited_silently() {
 }
 
 #[tokio::test]
-async fn first_ready_master_is_asked_first() {
+async fn client_prefers_the_first_master_that_reports_ready() {
     let (unready, ready) = (start(|config| config.ready = Arc::new(|| false)).await, start(|_| {}).await);
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for first in [unready.address, silent.local_addr().unwrap()] {
@@ -109,7 +109,7 @@ async fn first_ready_master_is_asked_first() {
 }
 
 #[tokio::test]
-async fn missing_leader_outranks_dead_master() {
+async fn no_leader_error_is_reported_in_preference_to_connection_error() {
     let server = start(|_| {}).await;
     server.master.spy.set_error(Some(ServiceError::new(Code::NoLeader, "there is no leader")));
     let failed = client([server.address, closed_port()], timeouts()).submit(submit_request()).await.unwrap_err();

@@ -131,7 +131,7 @@ fn closed_port() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn every_method_round_trips() {
+async fn every_service_method_works_over_http() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     let mut request = submit_request();
@@ -274,7 +274,7 @@ async fn silent_server_times_out() {
 }
 
 #[tokio::test]
-async fn foreign_response_errors_name_url() {
+async fn error_for_a_response_from_a_non_quipu_server_includes_the_url() {
     for (answer, kind) in [
         ("HTTP/1.1 502 Bad Gateway\r\nContent-Length: 4\r\n\r\n<p/>", ErrorKind::Unreachable),
         ("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", ErrorKind::NotFound),
@@ -294,7 +294,7 @@ async fn foreign_response_errors_name_url() {
 }
 
 #[tokio::test]
-async fn broken_results_report_job_error() {
+async fn result_stream_that_ends_early_reports_the_error_of_its_job() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     for (state, kind) in [
@@ -382,7 +382,7 @@ async fn oversized_upload_fails_while_streaming() {
 }
 
 #[tokio::test]
-async fn compressed_upload_counts_as_plain_bytes() {
+async fn upload_digest_and_size_limit_use_the_uncompressed_bytes() {
     let server = start(|config| config.limits.upload_bytes_max = 1 << 20).await;
     let client = client(server.address);
     let chunks = |count, rows| stream::repeat_with(move || Ok(b"1,2\n".repeat(rows).into())).take(count).boxed();
@@ -394,7 +394,7 @@ async fn compressed_upload_counts_as_plain_bytes() {
 }
 
 #[tokio::test]
-async fn upload_reports_source_error() {
+async fn upload_reports_an_error_from_its_input_stream() {
     let server = start(|_| {}).await;
     let chunks = [Ok(Bytes::from_static(b"a\n")), Err(std::io::Error::other("disk on fire"))];
     let failed = client(server.address).upload(&Namespace::default(), stream::iter(chunks).boxed()).await.unwrap_err();
@@ -492,7 +492,7 @@ async fn tls_failures_suggest_fix() {
 }
 
 #[tokio::test]
-async fn node_id_round_trips_in_path() {
+async fn node_id_round_trips_through_a_url_path() {
     let server = start(|_| {}).await;
     let unknown = NodeId::try_from("unknown".to_owned()).unwrap();
     assert_eq!(client(server.address).drain(unknown).await.unwrap_err().code, "unknown_node");

@@ -64,7 +64,7 @@ async fn invalid_job_does_not_fail_batch() {
 }
 
 #[tokio::test]
-async fn lost_batch_creates_no_duplicate_jobs() {
+async fn batch_retried_after_a_lost_connection_creates_no_duplicate_jobs() {
     for lose in [Lose::Request, Lose::Answer] {
         let server = start(|_| {}).await;
         let (proxy, connections) = lossy_proxy(server.address, 2, lose).await;
@@ -105,7 +105,7 @@ async fn malformed_batch_response_is_rejected() {
 }
 
 #[tokio::test]
-async fn busy_master_is_retried_except_on_submit() {
+async fn requests_to_a_busy_master_are_retried_except_submissions() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     let job = client.submit(submit_request()).await.unwrap().id;
@@ -148,7 +148,7 @@ async fn job_filters_reach_service_intact() {
 }
 
 #[tokio::test]
-async fn finished_job_operations_round_trip() {
+async fn finished_job_can_be_explained_retried_and_forgotten_over_http() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     let job = client.submit(submit_request()).await.unwrap().id;

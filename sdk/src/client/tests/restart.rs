@@ -59,7 +59,7 @@ async fn results_resume_at_last_offset() {
 }
 
 #[tokio::test]
-async fn failed_job_ends_results_immediately() {
+async fn result_stream_ends_immediately_when_its_job_fails() {
     let server = start(begin_at_once).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "1\n").await;
@@ -73,7 +73,7 @@ async fn failed_job_ends_results_immediately() {
 }
 
 #[tokio::test]
-async fn repeatedly_broken_results_time_out() {
+async fn result_stream_that_keeps_disconnecting_times_out() {
     let server = start(begin_at_once).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "1\n").await;
@@ -89,7 +89,7 @@ async fn repeatedly_broken_results_time_out() {
 }
 
 #[tokio::test]
-async fn reached_master_is_awaited() {
+async fn client_waits_for_a_master_that_has_answered_before() {
     for lose in [Lose::Request, Lose::Answer] {
         let server = start(|_| {}).await;
         let (proxy, connections) = lossy_proxy(server.address, 7, lose).await;
@@ -103,7 +103,7 @@ async fn reached_master_is_awaited() {
 }
 
 #[tokio::test]
-async fn unreachable_master_is_not_awaited() {
+async fn client_does_not_wait_for_a_master_that_has_never_answered() {
     let server = start(|_| {}).await;
     let (proxy, connections) = lossy_proxy(server.address, 100, Lose::Request).await;
     let (client, reports) = waiting_client(proxy, DEADLINE);
@@ -117,7 +117,7 @@ async fn unreachable_master_is_not_awaited() {
 }
 
 #[tokio::test]
-async fn stopped_master_is_awaited_until_timeout() {
+async fn client_waits_for_a_stopped_master_until_the_timeout() {
     let problem = r#"{"type":"urn:quipu:problem:master_stopped","title":"t","status":503,"detail":"the master stopped",
         "code":"master_stopped","kind":"unreachable"}"#;
     let head = "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/problem+json\r\nConnection: close\r\n";
@@ -130,7 +130,7 @@ async fn stopped_master_is_awaited_until_timeout() {
 }
 
 #[tokio::test]
-async fn watch_outlasts_retry_limit() {
+async fn job_watch_keeps_reconnecting_beyond_the_retry_limit() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&submit_request().spec).await;
     let (proxy, connections) = lossy_proxy(server.address, 9, Lose::Rest).await;
@@ -149,7 +149,7 @@ async fn watch_outlasts_retry_limit() {
 }
 
 #[tokio::test]
-async fn on_away_reports_that_job_continues() {
+async fn callback_for_an_unreachable_master_learns_that_the_job_continues() {
     let server = start(|_| {}).await;
     let (proxy, _) = lossy_proxy(server.address, 3, Lose::Request).await;
     let job = server.master.add_running(&submit_request().spec).await;
@@ -160,7 +160,7 @@ async fn on_away_reports_that_job_continues() {
 }
 
 #[tokio::test]
-async fn results_offset_counts_bytes() {
+async fn offset_into_results_is_counted_in_bytes() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&submit_request().spec).await;
     server.master.emit(job, "abcd").await;

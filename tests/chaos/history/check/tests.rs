@@ -106,7 +106,7 @@ fn and(mut events: Vec<Event>, more: &[Event]) -> Vec<Event> {
 }
 
 #[test]
-fn good_histories_pass() {
+fn checker_accepts_valid_histories() {
     assert_good(&good());
     let killed = [
         submitted("a"),
@@ -159,7 +159,7 @@ fn lost_jobs_are_caught() {
 }
 
 #[test]
-fn mismatched_keys_are_caught() {
+fn checker_detects_idempotency_key_violations() {
     let twice = and(good(), &[acknowledged("a", 2), seen(2, "a", Succeeded), result(2, b"5")]);
     assert!(wrong(&twice).iter().any(|what| what.contains("a is job 2, and was job 1")));
     // A duplicate job is a violation even if it was never acknowledged.
@@ -187,7 +187,7 @@ fn illegal_transitions_are_caught() {
 }
 
 #[test]
-fn changed_outcomes_are_caught() {
+fn checker_detects_a_finished_job_whose_outcome_changes() {
     assert!(wrong(&and(good(), &[seen(1, "a", Running)])).iter().any(|what| what.contains("was succeeded")));
     assert!(wrong(&and(good(), &[seen(1, "a", Failed)])).iter().any(|what| what.contains("ended twice")));
     let fails = vec![submitted("c"), acknowledged("c", 1), seen(1, "c", Failed)];
@@ -228,7 +228,7 @@ fn wrong_results_are_caught() {
 }
 
 #[test]
-fn ignored_dependencies_are_caught() {
+fn checker_detects_a_job_that_ignores_its_dependencies() {
     let both = [submitted("a"), acknowledged("a", 1), submitted("d"), acknowledged("d", 2)];
     let ends = [seen(1, "a", Succeeded), result(1, b"5"), seen(2, "d", Succeeded), result(2, b"5")];
     assert_good(&and(and(both.to_vec(), &[seen(2, "d", Waiting)]), &ends));

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn list_cells_match_header() {
+    fn job_list_has_one_cell_for_each_header_column() {
         assert_eq!(list_cells(&view(JobId(17))).len(), HEADER.len());
     }
 }

@@ -64,7 +64,7 @@ async fn run_on(master: &TestMaster, command: JobCommand) -> (Vec<String>, Resul
 }
 
 #[tokio::test]
-async fn ranges_select_only_applicable_jobs() {
+async fn job_range_selects_only_jobs_that_the_command_applies_to() {
     assert_eq!(run(JobCommand::Cancel(some("all"))).await, (vec!["cancel 5".into(), "cancel 6".into()], Ok(())));
     assert_eq!(run(retry("1-6")).await, (vec!["retry 3".into(), "retry 4".into()], Ok(())));
     let forgotten = ["forget 1", "forget 2", "forget 3", "forget 4"].map(String::from).to_vec();
@@ -88,7 +88,7 @@ async fn refused_job_does_not_stop_others() {
 }
 
 #[tokio::test]
-async fn with_dependents_skips_succeeded_jobs() {
+async fn retry_with_dependents_skips_jobs_that_succeeded() {
     let master = TestMaster::start().await;
     let dependent = after(master.add_failed(&eval_spec(), Code::RowFailed).await, DependencyEnd::Any);
     master.add_succeeded(&dependent).await;
@@ -113,7 +113,7 @@ async fn job_is_retried_after_its_dependencies() {
 }
 
 #[tokio::test]
-async fn wait_exits_with_highest_code() {
+async fn job_wait_exits_with_the_highest_code_of_its_jobs() {
     for (jobs, exit) in
         [("1,2", Ok(())), ("1,3", Err(Exit::Deadline)), ("3,4,1", Err(Exit::Interrupted)), ("99", Err(Exit::NoInput))]
     {
