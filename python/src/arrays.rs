@@ -19,7 +19,7 @@ use std::ops::Range;
 fn is_ndarray(value: &Bound<'_, PyAny>) -> bool {
     static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let py = value.py();
-    // SAFETY: the object is alive, and this thread is attached.
+    // SAFETY: the object is alive, and this thread is attached to the Python interpreter.
     let has_buffer = unsafe { pyo3::ffi::PyObject_CheckBuffer(value.as_ptr()) } != 0;
     has_buffer && NDARRAY.import(py, "numpy", "ndarray").is_ok_and(|ndarray| value.get_type().is(ndarray))
 }
@@ -63,7 +63,7 @@ impl PlainArray {
     }
 
     pub(crate) fn values(&self) -> InputSlice<'_> {
-        // SAFETY: the export keeps these contiguous bytes alive, and `as_output` lends none of them.
+        // SAFETY: the exported buffer keeps these contiguous bytes alive, and `as_output` never borrows them mutably.
         let bytes: &[u8] = unsafe { std::slice::from_raw_parts(self.buffer.buf_ptr().cast(), self.buffer.len_bytes()) };
         match (self.ty, self.buffer.item_size()) {
             (ColumnType::Boolean, _) => InputSlice::Boolean(bytes),
@@ -79,7 +79,7 @@ impl PlainArray {
         let is_apart = |other: Range<usize>| other.end <= own.start || own.end <= other.start;
         let fits = self.ty == ty && self.buffer.item_size() != 4 && !self.buffer.readonly();
         let fits = fits && inputs.iter().all(|input| input.shape() == self.shape() && is_apart(input.addresses()));
-        // SAFETY: the export keeps these contiguous, writable bytes alive, and no input refers to them.
+        // SAFETY: the exported buffer keeps these contiguous, writable bytes alive, and no input refers to them.
         fits.then(|| unsafe { std::slice::from_raw_parts_mut(self.buffer.buf_ptr().cast(), own.len()) })
     }
 }

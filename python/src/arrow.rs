@@ -43,14 +43,15 @@ impl ArrowStream {
         py: Python<'py>,
         requested_schema: Option<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyCapsule>> {
-        // The interface lets a producer ignore the request.
+        // The Arrow PyCapsule interface allows a producer to ignore the requested schema.
         drop(requested_schema);
         let reader = RecordBatchIterator::new(self.batches.clone().into_iter().map(Ok), Arc::clone(&self.types));
         PyCapsule::new_with_value(py, FFI_ArrowArrayStream::new(Box::new(reader)), STREAM)
     }
 }
 
-/// Gives a table a path until `close`. With `in_place`, the rows stay in memory, where only this process can read them.
+/// Makes an Arrow table readable at a temporary path until `close` is called. With `in_place`, the rows stay in memory,
+/// where only this process can read them.
 #[pyclass(frozen, module = "quipu._native")]
 pub(crate) struct TablePath {
     #[pyo3(get)]

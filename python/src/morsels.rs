@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Estimated work that pays for waking one more thread, or for one more morsel.
+/// Minimum estimated work that justifies waking another thread, or splitting off another morsel.
 const MORSEL_NS_MIN: f64 = 25_000.0;
 const THREAD_MORSELS_MAX: usize = 16;
 /// A morsel's row count is a multiple of this, so that vector loops have no remainder.
@@ -18,7 +18,7 @@ const MORSEL_NS_MAX: f64 = 4_000_000.0;
 /// Maximum rows of a morsel: 16 MiB of results, so that threads seldom wait for each other's huge-page faults.
 const MORSEL_ROWS_MAX: usize = 2 << 20;
 const SIGNAL_PERIOD: Duration = Duration::from_millis(25);
-/// Maximum number of threads, which equals that of `--slots`.
+/// Maximum number of threads. It equals the maximum of `--slots`.
 const THREADS_MAX: usize = 1024;
 
 static THREADS: AtomicUsize = AtomicUsize::new(0);

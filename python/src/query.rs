@@ -160,7 +160,7 @@ fn lookups(typed: Vec<(String, PathBuf, String)>, keywords: &mut Keywords) -> BT
         }
         let mut own = Keywords::new(own);
         let mut table = table(vec![file], &mut own);
-        // The command line accepts `verbose` among the options of a table.
+        // Accept and ignore `verbose`, because the command line accepts it among the options of a table.
         own.flag("verbose");
         keywords.check(own.finish());
         let own_types = types.extract_if(.., |(column, _)| column.starts_with(&prefix));
@@ -212,7 +212,7 @@ fn read_results(query: &mut Query, keywords: &mut Keywords) {
         |name: Option<&str>, text: &str| QueryFormula { name: name.map(str::to_owned), formula: text.to_owned() };
     let results = |name: Option<&str>, text: &str| {
         let parts = parse::formulas(text)?;
-        // The name belongs to the first result of a list.
+        // If the text lists several results, `name` applies to the first of them.
         let named = |(index, part): (usize, &String)| match (name, split_name(part)) {
             (Some(name), _) if index == 0 => formula(Some(name.trim()), part),
             (_, (name, text)) => formula(name, text),

@@ -1,4 +1,5 @@
-//! An in-process cluster: the master and worker actors of a real one, without listeners or configuration files.
+//! An in-process cluster: the same master and worker actors as in a real cluster, without listeners or configuration
+//! files.
 
 use quipu_api::service::{Code, JobService, ServiceError};
 use quipu_dataset::SharedStorage;
@@ -80,7 +81,7 @@ impl Embedded {
         admission.stores = Arc::clone(&storage.stores);
         admission.limits.jobs_kept_max = JOBS_KEPT_MAX;
         let mut master = LocalMasterArgs::in_memory(admission);
-        // Within one process, a shard costs no round trip.
+        // Allow shorter shards, because dispatching a shard within one process needs no network round trip.
         master.tunables.scheduler.short_job_shard_min_ms = 2;
         let (master, service) = LocalMaster::start(master).await?;
         let master = Arc::new(master);
@@ -98,7 +99,8 @@ impl Embedded {
             weight: 1,
             tier: worker.tier,
         };
-        // The default memory budget assumes the default lookup limit, so it grows with that limit.
+        // The default memory budget assumes the default lookup limit, so raise the budget by as much as that limit was
+        // raised.
         let lookups = limits.formula.effective().lookup_bytes_max;
         let more = lookups.saturating_sub(FormulaLimits::default().lookup_bytes_max);
         let memory_bytes_max =

@@ -44,8 +44,8 @@ pub async fn open(settings: &Config, ui: Terminal, trace: TraceParent) -> Result
     }
 }
 
-/// Returns the configured secret file, or else that of this user's nodes. The latter is used only for loopback URLs, so
-/// that its token never goes to another machine implicitly.
+/// Returns the configured secret file, or else the secret file that this user's nodes generated. The generated file is
+/// used only for loopback URLs, so that the token derived from it is never sent to another machine implicitly.
 fn secret_file(settings: &Config) -> Option<PathBuf> {
     let is_loopback = |host: &str| host == "localhost" || parse_ip(host).is_some_and(|ip| ip.is_loopback());
     let is_here = |url: &str| reqwest::Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(is_loopback));
@@ -73,7 +73,7 @@ pub fn with_secret(settings: &Config, urls: &str, secret_file: &Path) -> Result<
     Ok(HttpClient::new(config)?)
 }
 
-/// Reads token and CA from their files, and derives missing ones from the secret.
+/// Reads the token and the CA from their files. If either has no file, it is derived from the cluster secret.
 fn trust(settings: &Config, config: &mut ClientConfig) -> Result<(), Failure> {
     if let Some(path) = &secret_file(settings) {
         let secret = ClusterSecret::read(path).map_err(|error| secret_file::failure(&error))?;

@@ -18,7 +18,7 @@ pub enum Exit {
     Evaluation = 1,
     /// The command line is wrong.
     Usage = 2,
-    /// The only formula does not parse or is rejected, or the data does not have the declared format.
+    /// The command's single formula does not parse or is rejected, or the data does not have the declared format.
     Data = 65,
     /// An input is missing or unreadable.
     NoInput = 66,
@@ -85,7 +85,8 @@ impl Failure {
         self
     }
 
-    /// Gives the failure of a client's own check the code that a master gives the same error.
+    /// Sets the error code of a failure that the client detected itself. `code` is the code that a master returns for
+    /// the same error.
     pub fn with_code(self, code: impl Into<CodeText>) -> Self {
         Self { code: Some(code.into()), is_from_client: true, ..self }
     }
@@ -187,7 +188,7 @@ pub fn print(failure: &Failure, out: &mut dyn Write, colour: bool) {
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
-/// The line of a formula with an error, cut to a width, and the column of its caret.
+/// The line of a formula that contains an error, truncated for display, and the column at which the caret points.
 #[derive(Debug, PartialEq, Eq)]
 struct Excerpt {
     line: String,

@@ -23,7 +23,8 @@ pub struct HostOptions {
     /// Whether the job may run on a remote cluster. If false, it runs in this process regardless of the configuration.
     pub is_remote: bool,
     pub token: Option<String>,
-    /// Whether the host has the input in memory, and so wants a [`RowLayout`] instead of copies of its columns.
+    /// Whether the host program has the input in memory. If so, it gets a [`RowLayout`] instead of copies of the input
+    /// columns.
     pub keeps_input: bool,
     /// Whether the input is one partition of a table.
     pub is_partition: bool,
@@ -32,7 +33,8 @@ pub struct HostOptions {
     pub caveats: Vec<ColumnCaveat>,
 }
 
-/// How the output is assembled from the input and a result that begins with the computed columns.
+/// Describes how the host program assembles the output from its input table and the job's result, whose first columns
+/// are the computed columns.
 #[derive(Clone, Debug)]
 pub struct RowLayout {
     /// For each column of the output, its index in the input, or `None` for the next computed column.
@@ -92,7 +94,7 @@ impl CommandHost {
         }
     }
 
-    /// Applies the options to a `map` job.
+    /// Adjusts the spec of a `map` job to the host program's options.
     pub(crate) fn adapt(&self, spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<(), Failure> {
         if self.options.is_partition {
             check_partitionable(spec, has_limit)?;
@@ -122,7 +124,8 @@ fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> R
     let variable = |input: usize| schema.columns[input].variable.clone();
     let mut select = Vec::from_iter(layout.names().iter().map(|name| spec.old_name(name).to_owned()));
     if spec.unique.as_ref().is_some_and(Vec::is_empty) {
-        // "The whole row" means the output's columns, which `select` will no longer list.
+        // An empty `unique` compares all output columns. List them explicitly, because `select` will no longer include
+        // the input columns.
         spec.unique = Some(inputs().map(variable).chain(select.iter().cloned()).collect());
     }
     let sorted = spec.sort.iter().filter_map(|key| columns[sort_column(key, &names).ok()?]);
@@ -141,7 +144,7 @@ fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> R
     Ok(Some(RowLayout { columns, new_names, has_row_numbers }))
 }
 
-/// Refuses a job whose result would depend on the partitioning.
+/// Refuses a job whose result would depend on how its input table is partitioned.
 pub(crate) fn check_partitionable(spec: &JobSpec, has_limit: bool) -> Result<(), Failure> {
     use Reduction::{Argmax, Argmin, Bottom, First, Last, Top};
     let spec = &*quipu_calc::result_list::with_complete_groups(spec);

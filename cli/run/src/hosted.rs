@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// A command from a host program.
 pub enum HostedCommand {
     Run(Box<QueryRun>),
-    /// The partial of the aggregates of one partition.
+    /// Aggregates one partition of a table, and returns the partial result.
     Partial(Box<Query>),
     Workbook(Box<WorkbookCommand>),
     /// Submits a job. With an [`EndCommand`], also waits for the job to end.
@@ -38,10 +38,10 @@ pub enum HostedCommand {
 pub enum HostedOutput {
     /// The command wrote its output to files.
     Written,
-    /// Output in the format that the command's options name, or a partial.
+    /// The output in the format that the command's options select, or the partial result of one partition.
     Bytes(Vec<u8>),
     Rows(SchemaRef, Vec<RecordBatch>, Option<RowLayout>),
-    /// The JSON document of aggregates, and the types of those that have a column type.
+    /// The aggregates as a JSON document, and the column type of each aggregate that has such a type.
     Aggregates(Vec<u8>, Vec<TableColumn>),
     Job(Box<JobView>),
 }

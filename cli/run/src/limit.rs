@@ -17,7 +17,8 @@ use quipu_spec::job::{JobSpec, OnError};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
-/// Runs a job until `window` is full, and writes its rows through `encoder`.
+/// Runs a job until it has produced the rows that `window` (the sort order and row limit) selects, and writes them
+/// through `encoder`.
 pub(crate) async fn run(
     session: &Session,
     (mut spec, window, args): (JobSpec, &SortLimit, &JobOptions),
@@ -25,13 +26,13 @@ pub(crate) async fn run(
     out: &mut Destination,
 ) -> Result<JobView, Failure> {
     warnings::review_sort(session, &spec, &window.sort);
-    // Only the sortable spec contains the formulas of the sort keys.
+    // Check the sortable spec for warnings, because only that spec contains the formulas of the sort keys.
     let mut reviewed = if window.sort.is_empty() { spec.clone() } else { spec.sortable_by(&window.sort) };
     warnings::review(session, &mut reviewed)?;
     spec.warnings = reviewed.warnings;
     let first = Attempt::run(session, &spec, window, args.key(1), args).await;
     let mut attempt = first.map_err(|failure| attribute_sort_key(session, &spec, failure))?;
-    // The first failed row may be past the limit, so rerun the job on the rows before it.
+    // The first failed row may lie beyond the row limit. To find out, rerun the job on the rows before that row.
     let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
     let may_be_past_limit = has_stopped && window.sort.is_empty();
     if may_be_past_limit && let Some(error) = attempt.job.row_errors.first() {
@@ -51,12 +52,13 @@ pub(crate) async fn run(
         return Err(runner::interrupted());
     }
     replayed.map_err(|error| out.failure(&error))?;
-    // The encoder may have warned.
+    // Check `--strict` again, because the encoder may have printed a warning.
     session.ui.check_strict().map(|()| job)
 }
 
-/// Attributes an unknown sort key to the client, which sorts the rows. `spec` is the job without its order. The keys of a
-/// host's own table are part of the job's columns, so their errors stay those of the compiler.
+/// Marks the error for an unknown sort key as a client error, because the client sorts the rows. `spec` is the job
+/// without its sort order. If a host program keeps the input table, the sort keys are among the job's columns, so their
+/// errors remain compiler errors.
 fn attribute_sort_key(session: &Session, spec: &JobSpec, failure: Failure) -> Failure {
     let is_sort_key_error = failure.code.as_deref() == Some("bad_name")
         && session.ui.host.as_ref().is_none_or(|host| host.layout.get().is_none())
@@ -120,12 +122,12 @@ async fn submit(session: &Session, spec: JobSpec, key: String, args: &JobOptions
     if stored.keyed_text == spec.keyed_text && stored.sort_columns == spec.sort_columns {
         return Ok(id);
     }
-    // The key names the job of an older client, whose rows lack their sort keys and their text. The job writes nothing, so
-    // it can run again.
+    // The idempotency key belongs to a job that an older client submitted, whose result rows lack the sort keys and the
+    // keyed text. That job writes no files, so it is safe to run it again under a new key.
     Ok(retry.submit(request(spec, format!("{key}-keyed"))).await?.id)
 }
 
-/// One run of a job, and the rows of the window that it produced.
+/// One run of a job, and the rows that it produced after sorting and limiting.
 struct Attempt {
     job: JobView,
     failure: Option<Failure>,
@@ -160,13 +162,15 @@ impl Attempt {
     }
 }
 
-/// Writes a window to a file. Fails once the window is full, which makes the runner cancel the job.
+/// Writes the sorted and limited rows to a temporary file. Fails once the row limit is reached, which makes the runner
+/// cancel the job.
 struct Spooled {
     window: Box<dyn Encoder>,
     full: LimitReached,
     spool: Spool,
     is_full: bool,
-    /// An error that the runner would wrongly attribute to the results or the output.
+    /// An error of this encoder. It is kept here because the runner would misreport it as an error of the results or
+    /// the output.
     failure: Option<Failure>,
 }
 

@@ -84,7 +84,8 @@ impl OutputOptions {
         self.output.as_deref().filter(|p| *p != Path::new("-"))
     }
 
-    /// Returns the format in which a host program gets values, unless the options ask for a file or a format.
+    /// Returns the format in which results are passed to a host program in memory. Returns `None` if there is no host
+    /// program, or if the options ask for a file or a format.
     pub(crate) fn format_of_values(&self, has_rows: bool) -> Option<Format> {
         let is_wanted = self.capture.is_some() && self.file().is_none() && self.format.is_none();
         is_wanted.then_some(if has_rows { Format::Arrow } else { Format::Json })
@@ -147,7 +148,7 @@ impl OutputOptions {
         })
     }
 
-    /// Returns whether CSV has to be parsed on its way to the output.
+    /// Returns whether CSV results must be parsed and rewritten before they are written to the output.
     pub(crate) fn rewrites_csv(&self, format: Format) -> bool {
         format == Format::Tsv || (format == Format::Csv && self.formula_cells() != FormulaCells::Keep)
     }

@@ -34,7 +34,7 @@ pub enum ValueError {
     BadVariable(String),
     #[error("{0} is named twice")]
     Repeated(String),
-    /// The message of the parser or the file operation that the value was passed to.
+    /// A parser or a file operation rejected the value. Holds its error message.
     #[error("{0}")]
     Refused(String),
     /// An error in a file that the value names.
@@ -61,7 +61,7 @@ impl From<&'static str> for ValueError {
 /// The function definitions in one file.
 pub type Definitions = Arc<[String]>;
 
-/// The list of `--vars-only`.
+/// The parsed value of `--vars-only`: variable names, each with an optional type.
 pub type VarsOnly = Arc<[(String, Option<ColumnType>)]>;
 
 /// The value of one `--reduce`.
@@ -94,7 +94,7 @@ pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, Val
         .ok_or_else(|| ValueError::UnknownChoice(names()))
 }
 
-/// One `--rename`, as one value for clap.
+/// The old and new names in one `--rename` option, which clap treats as a single value.
 pub type Renames = Arc<[(String, String)]>;
 
 /// Parses `name=literal`.
@@ -154,8 +154,8 @@ pub fn formula_file(path: &str) -> Result<FormulaFile, ValueError> {
 /// Formulas by name.
 pub type Named = BTreeMap<String, String>;
 
-/// Returns the formulas of columns and the intermediate formulas, including those in `files`. `unnamed` names the
-/// column of an unnamed formula.
+/// Returns the formulas of output columns and the intermediate formulas, including those in `files`. `unnamed` is the
+/// column name for a formula that has no name.
 pub fn named_formulas(
     mut set: Vec<(String, String)>,
     mut lets: Vec<(String, String)>,
@@ -291,7 +291,7 @@ pub fn vars_only(text: &str) -> Result<VarsOnly, ValueError> {
     Ok(list.into())
 }
 
-/// The list of `--types`.
+/// The parsed value of `--types`: column names with their types.
 pub type Types = Arc<[(String, ColumnType)]>;
 
 /// Parses the types of variables: `a=float,b=int`.
@@ -371,7 +371,7 @@ pub fn labels(pairs: &[(String, String)]) -> Result<BTreeMap<String, String>, Fa
 #[derive(Clone, Debug)]
 pub enum SubmitLimit {
     Rows(u64),
-    /// The number of concurrent jobs with this name.
+    /// A named concurrency limit: its name, and the maximum number of jobs that may run at once.
     Jobs(String, u32),
 }
 

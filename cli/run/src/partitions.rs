@@ -56,7 +56,7 @@ pub(crate) async fn partial(query: Query, context: &Context) -> Result<Vec<u8>, 
     Ok([&line[..], b"\n", &merged.to_bytes()].concat())
 }
 
-/// Merges at least one partial into the job's result.
+/// Merges the partial results of the partitions into the job's result. `partials` must not be empty.
 pub fn merge<'p>(partials: &[&'p [u8]]) -> Result<HostedOutput, Failure> {
     let damaged = || Failure::from(ServiceError::new(Code::BadPartial, "a partial is missing or damaged"));
     let split = |partial: &'p [u8]| Some(partial.split_at(partial.iter().position(|byte| *byte == b'\n')? + 1));

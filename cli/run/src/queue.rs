@@ -93,7 +93,7 @@ impl QueueRequest {
             return Ok(zone.clone());
         }
         match jiff::tz::TimeZone::system().iana_name() {
-            // A machine without a time zone shows UTC everywhere else, too.
+            // If the machine has no time zone configured, use UTC, as its other programs do.
             Some("Etc/Unknown") => Ok("UTC".into()),
             Some(name) => Ok(name.into()),
             None => Err(Failure::new(Exit::Config, "the time zone of this machine has no name")

@@ -65,7 +65,8 @@ impl RejectOptions {
         if let Some(mut out) = out {
             let (table, limits) = (table.local(&session.planner.config), session.formula_limits.clone());
             let lookups = session.planner.opener.load_lookups(&spec, tables)?;
-            // The cells of sort keys can fail their rows too. Rejected rows are in input order.
+            // Keep the columns of the sort keys, which can also fail a row, but do not sort: rejected rows are written
+            // in input order.
             let spec = JobSpec { sort: Vec::new(), ..spec.shard_spec().into_owned() };
             let write = move || {
                 let first_failed = job.row_errors.first().map(|error| error.row);
@@ -78,7 +79,7 @@ impl RejectOptions {
     }
 }
 
-/// Adds to a failure what only the client knows about the table: the file's name, and why a column has its type.
+/// Adds details that only the client knows to a failure: the name of the table's file, and why a column has its type.
 async fn explained(session: &Session, mut failure: Failure, spec: &JobSpec, table: &OpenTable) -> Failure {
     if failure.position.is_some() {
         failure.hint = failure.hint.or_else(|| table.advice.clone());

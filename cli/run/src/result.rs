@@ -37,7 +37,8 @@ impl OutputOptions {
         runner::verdict(session, &job)
     }
 
-    /// Returns the encoder of results in the format `stored`. They fit `spec`, or else the job's own spec.
+    /// Returns the encoder that converts a job's results from the format `stored` to `format`. `spec` describes the
+    /// results; if it is `None`, the job's own spec is used.
     async fn result_encoder(
         &self,
         session: &Session,
@@ -71,7 +72,8 @@ impl OutputOptions {
         let encoder = self.encoder(session, format, results)?;
         let convert = |to| encode::convert(&spec, to, &session.formula_limits).map_err(|error| Failure::from(&error));
         Ok(match spec.kind {
-            // Each outcome has its own type, which a column of Arrow cannot express.
+            // The formulas of an `eval` job can have different types, which one Arrow column cannot hold, so convert
+            // through CSV.
             JobKind::Eval { .. } if format == Format::Xlsx => {
                 encode::chain(convert(RowFormat::Csv)?, encode::xlsx_of_csv(OUTCOME_CELLS, self.warn(&session.ui)))
             }
@@ -81,8 +83,8 @@ impl OutputOptions {
     }
 }
 
-/// Returns an encoder that sorts and limits the rows of a stored job as its client does, and the spec that describes
-/// the encoder's output.
+/// Returns an encoder that sorts and limits the rows of a stored job as the submitting client would, and the spec that
+/// describes the encoder's output.
 fn client_selection(stored: JobSpec) -> (Box<dyn Encoder>, JobSpec) {
     let limit = stored.client_limit.unwrap_or(u64::MAX);
     let window = SortLimit { limit, sort: stored.row_sort_keys().to_vec() };

@@ -69,7 +69,8 @@ impl QueryRun {
         } else if session.remote && !rejects.reads_table() {
             JobStart::AfterColumns
         } else if !session.remote && limit.is_none() && !session.ui.is_strict() {
-            // `--limit` and `--strict` must see the end of the file before anything is written.
+            // With `--limit` or `--strict`, the whole input file must be read before any output is written, so the job
+            // cannot start this early.
             JobStart::DuringCopy
         } else {
             JobStart::AfterInput
@@ -126,13 +127,13 @@ impl RowsPlan {
         Ok(Self { format, output, has_rows: !reduced, staged: None, limit: None, namespace })
     }
 
-    /// Stages the output if it is a directory or in object storage.
+    /// If the output is a directory or in object storage, arranges for it to be staged and then committed.
     pub(crate) fn staged(self, context: &Context, args: DatasetOptions) -> Result<Self, Failure> {
         let rows = self.has_rows.then_some(self.format);
         Ok(Self { staged: StagedOutput::for_output(self.output.file(), args, rows, &context.config().limits)?, ..self })
     }
 
-    /// Keeps only the first rows.
+    /// Limits the output to its first `limit` rows.
     pub(crate) fn limited(self, limit: Option<u64>) -> Self {
         Self { limit, ..self }
     }
@@ -153,7 +154,8 @@ impl RowsPlan {
     }
 
     fn encoder(&self, session: &Session, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
-        // A spreadsheet and the values of a host program pass through Arrow, but are read without its metadata.
+        // Results for a spreadsheet or a host program are transferred as Arrow, but the Arrow metadata is then
+        // discarded.
         let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
         warnings::warn_of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
         if self.staged.is_none() {

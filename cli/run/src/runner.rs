@@ -58,7 +58,8 @@ impl Submission {
     }
 }
 
-/// Result size from which `--direct` is suggested. The master takes seconds to store and forward this much.
+/// Result size above which the command suggests `--direct`. The master takes seconds to store and forward a result of
+/// this size.
 const DIRECT_HINT_BYTES_MIN: u64 = 200_000_000;
 
 /// Submits a job, writes its results through `encoder` and returns its final view.
@@ -98,12 +99,12 @@ pub async fn run(
     }
     warn_of_estimates(session, &view);
     warn_of_failed_rows(session, &view);
-    // Check now, before the caller commits the output.
+    // Check `--strict` now, before the caller commits the output.
     session.ui.check_strict().map(|()| view)
 }
 
-/// Returns the view of an interrupted job that had already committed, so that the exit code shows whether the rows were
-/// written.
+/// Returns the view of an interrupted job if the job had already committed its rows, and fails otherwise. The exit code
+/// thus shows whether the rows were written.
 async fn unless_committed(session: &Session, job: JobId, interrupted: Failure) -> Result<JobView, Failure> {
     let Ok(Ok(view)) = tokio::time::timeout(CANCEL_TIMEOUT, session.service.job(job)).await else {
         return Err(interrupted);
@@ -134,7 +135,7 @@ pub(crate) async fn collect(
         .await
 }
 
-/// Keeps a copy of the results, passes them on to an encoder, or both.
+/// An encoder that keeps a copy of the results, passes them on to another encoder, or does both.
 struct Copying<'a> {
     copy: Option<&'a mut Vec<u8>>,
     encoder: Option<&'a mut dyn Encoder>,
@@ -154,7 +155,7 @@ impl Encoder for Copying<'_> {
     }
 }
 
-/// What happens to a job after an interrupt, or when the reader of the output has gone.
+/// What happens to a job after an interrupt, or when the output pipe is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnInterrupt {
     /// This command has started the job: cancel it.
@@ -253,7 +254,7 @@ async fn copy(
     }
 }
 
-/// Cancels the job of an interrupted command. An error means that there is nothing more to wait for.
+/// Cancels the job of an interrupted command. If this returns an error, the caller must stop waiting for the job.
 async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> Result<(), FollowError> {
     if on_interrupt == OnInterrupt::Leave {
         return Err(FollowError::Job(interrupted()));

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 /// Name of the secret file in the state directory.
 pub const SECRET: &str = "secret";
 
-/// Returns the secret file that this user's nodes generated for lack of a configured one, if it exists.
+/// Returns the secret file that this user's nodes generate when no secret is configured, if that file exists.
 pub fn local_secret(config: &ClusterConfig) -> Option<PathBuf> {
     Some(state_dir(config).ok()?.join(SECRET)).filter(|path| !config.strict && path.is_file())
 }

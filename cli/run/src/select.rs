@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Number of jobs fetched per request.
 const PAGE: usize = 1_000;
-/// A list of selectors, as one value for clap.
+/// A list of job selectors, which clap treats as a single value.
 pub type Selectors = Arc<[JobChoice]>;
 
 /// A selector as written on the command line, which may be a name.
@@ -108,7 +108,7 @@ impl JobFilter {
         self.states.is_empty() && self.labels.is_empty() && self.name.is_none() && self.schedule.is_none()
     }
 
-    /// Returns the filter with `states`, unless the user has chosen states.
+    /// Returns the filter restricted to `states`, unless the user has already chosen states.
     pub fn or_states(mut self, states: &[JobState]) -> Self {
         if self.states.is_empty() {
             self.states = states.to_vec();
@@ -149,7 +149,7 @@ pub async fn resolve(session: &Session, selections: &[Selectors], filter: &JobFi
     if found.is_empty() { none_found(&selectors, filter).map(|()| found) } else { Ok(found) }
 }
 
-/// Returns the error for an empty selection. `all` may select nothing without an error.
+/// Returns the error for a selection that matches no job. It is not an error if `all` matches no job.
 pub fn none_found(selectors: &[Selector], filter: &JobFilter) -> Result<(), Failure> {
     if selectors.contains(&Selector::All) {
         return Ok(());

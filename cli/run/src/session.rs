@@ -71,7 +71,7 @@ impl Context {
     }
 }
 
-/// A running command: its cluster, its terminal, its interrupts.
+/// The state of a running command: its cluster connection, its terminal and its signal handlers.
 pub struct Session {
     pub service: Arc<dyn JobService>,
     /// Keeps an embedded cluster alive.
@@ -119,7 +119,7 @@ impl Session {
 
     pub async fn open(context: &Context) -> Result<Self, Failure> {
         let signals = match context.ui.host {
-            // Signal handlers belong to the host program.
+            // Install no signal handlers inside a host program, which has its own.
             Some(_) => context.signals.clone(),
             None => context.signals.listen()?,
         };

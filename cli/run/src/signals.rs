@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// Signals within this interval count as one request to stop: `timeout` signals both its command and their process
-/// group.
+/// Signals within this interval count as one request to stop, because the `timeout` utility signals both its child and
+/// the whole process group.
 const ONE_REQUEST: Duration = Duration::from_millis(100);
 
 /// A stream of stop requests: SIGINT, SIGTERM and optionally SIGHUP.
@@ -62,7 +62,8 @@ impl StopRequests {
 #[derive(Clone, Default)]
 pub struct Signals {
     interrupted: watch::Sender<bool>,
-    /// Set once the first signal must not drop the command: it is cleaning up, or may have committed its output.
+    /// Whether the command must keep running after the first signal, because it is cleaning up or may have committed
+    /// its output.
     is_handled: Arc<AtomicBool>,
     pub(crate) cancel: Cancel,
 }
@@ -77,7 +78,8 @@ impl Signals {
             loop {
                 requests.next().await;
                 if own.interrupted.send_replace(true) {
-                    // The command's task may be blocked on a write to a stalled reader, so exit from here.
+                    // This is the second signal. Exit from this task, because the command's task may be blocked on a
+                    // write to a stalled reader.
                     own.cancel.cancel();
                     std::process::exit(i32::from(Exit::Interrupted as u8));
                 }
@@ -91,13 +93,14 @@ impl Signals {
         self.interrupted.send_replace(true);
     }
 
-    /// Returns a sender and signals that only it triggers, for tests.
+    /// Returns `Signals` for tests, and the sender that triggers them. Real signals do not trigger them.
     pub(crate) fn silent() -> (watch::Sender<bool>, Self) {
         let signals = Self::default();
         (signals.interrupted.clone(), signals)
     }
 
-    /// Runs a command. The first signal drops it, unless it is waiting in [`Self::first`] in order to clean up.
+    /// Runs a command. The first signal drops the command's future, unless the command is waiting in [`Self::first`] in
+    /// order to clean up.
     pub async fn supervise(&self, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
         let is_unhandled = async {
             self.arrival().await;
@@ -114,14 +117,15 @@ impl Signals {
 
     /// Waits for the first signal. The caller must then end the command.
     pub async fn first(&self) {
-        // The channel wakes its receivers one by one, so `supervise` may poll this before it is woken.
+        // The channel wakes its receivers one by one, so `supervise` may poll this future before its wakeup. Therefore
+        // check the flag directly on each poll.
         let mut arrival = pin!(self.arrival());
         poll_fn(|context| if self.has_arrived() { Poll::Ready(()) } else { arrival.as_mut().poll(context) }).await;
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
-    /// Lets the command run to its end after a first signal, because its output may be committed from now on, and its exit
-    /// code must say whether it is. [`Self::first`] still returns.
+    /// Lets the command run to its end after a first signal. From now on its output may be committed, and the exit code
+    /// must show whether that happened. [`Self::first`] still returns on a signal.
     pub(crate) fn await_outcome(&self) {
         self.is_handled.store(true, Ordering::Relaxed);
     }
@@ -132,7 +136,7 @@ impl Signals {
     }
 
     async fn arrival(&self) {
-        // This fails only without a sender, and `self` holds one.
+        // Waiting fails only if the channel has no sender, and `self` holds a sender.
         let _ = self.interrupted.subscribe().wait_for(|came| *came).await;
     }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-/// How long an interrupted command waits for the check of its output.
+/// How long an interrupted command waits for the check that its output is writable to finish.
 const CHECK_END_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How rows are written to a directory.
@@ -150,7 +150,8 @@ impl StagedOutput {
         Ok(Some(Self(args.target(target, limits)?)))
     }
 
-    /// Records the tables that the job reads, so that the commit cannot overwrite another version of them.
+    /// Records the versions of the tables that the job reads, so that the commit cannot overwrite a table that has
+    /// changed since.
     pub(crate) fn note_read(&mut self, tables: &JobTables) {
         self.0.note_read(&Vec::from_iter(tables.versions().cloned()));
     }
@@ -179,7 +180,8 @@ impl StagedOutput {
         if !self.takes_results() {
             return Ok((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results)))));
         }
-        // An embedded job dies with this process, so the process holds a lock from which other writers can detect that.
+        // An embedded job dies with this process. The process therefore holds a lock, so that other writers can detect
+        // its death.
         let claims = self.is_direct() && !session.remote;
         let (job, target) = (spec.clone(), self.0.with_key(key));
         let begin = move || {
@@ -194,7 +196,7 @@ impl StagedOutput {
             biased;
             writer = &mut begun => writer?,
             () = session.signals.first() => {
-                // Wait for the check of an object store, which removes its probe object when it finishes.
+                // Let the write check of an object store finish, so that it removes its probe object.
                 if let Ok(writer) = timeout(CHECK_END_TIMEOUT, begun).await {
                     let _ = spawn_blocking(move || drop(writer)).await;
                 }
@@ -221,7 +223,7 @@ impl Staging {
                 session.signals.await_outcome();
                 ended(spawn_blocking(move || staged.commit())).await.map(|()| ran)
             }
-            // The pipe breaks when the thread has failed.
+            // A broken pipe means that the staging thread has failed, so prefer that thread's error.
             Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),
             Err(failure) => Err(failure),
         }

@@ -7,7 +7,7 @@ use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Retry delay in seconds, if the cluster names none.
+/// Retry delay in seconds, if the cluster does not specify a delay.
 const PAUSE_S: u64 = 1;
 /// Minimum retry delay, even if the cluster asks for 0.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -63,7 +63,8 @@ impl<'a> SubmitRetry<'a> {
     /// Submits a job. The request must have an idempotency key.
     pub async fn submit(&mut self, request: SubmitRequest) -> Result<JobView, Failure> {
         if let Some(upload) = self.session.upload.get() {
-            // The outer result holds retryable errors. The upload can't be retried, so its error goes in the inner one.
+            // The outer `Result` holds retryable errors. The upload can't be retried, so its error goes in the inner
+            // `Result`.
             let early = self.call(async |service| match service.submit(request.clone()).await {
                 // This cluster accepts the job only once its upload has finished.
                 Err(error) if error.known_code() == Some(Code::UnknownUpload) => Ok(upload.clone().await.map(|_| None)),

@@ -7,14 +7,15 @@ use quipu_api::driver::bind_totals_with;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::JobSpec;
 
-/// Binds the totals of `spec`, whose tables the cluster can read.
+/// Computes the column totals that `spec` uses, and binds their values in `spec`. The cluster must be able to read the
+/// job's tables.
 pub(crate) async fn bind(session: &Session, spec: &mut JobSpec, no_wait: bool) -> Result<(), Failure> {
     bind_totals_with(&*session.service, spec, &session.formula_limits, |job| run(session, job, no_wait)).await
 }
 
 /// Runs a job that computes totals, and returns its id and its output.
 pub(crate) async fn run(session: &Session, spec: JobSpec, no_wait: bool) -> Result<(JobId, Vec<u8>), Failure> {
-    // Review this job too, because only it contains the formulas inside the totals.
+    // Check this job for warnings too, because no other job contains the formulas inside the totals.
     warnings::review(session, &mut spec.clone())?;
     let (submission, mut output) = (Submission { spec, key: uuid::Uuid::new_v4().to_string(), no_wait }, Vec::new());
     let job = runner::collect(session, submission, &mut output).await?;

@@ -7,9 +7,9 @@ use quipu_spec::ids::JobId;
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// Delay before the first check. Most jobs have ended by then.
+/// Delay before the first check for connected workers. Most jobs have ended by then.
 const FIRST_CHECK: Duration = Duration::from_secs(1);
-/// Delay before the check that confirms a warning: workers need a moment to connect to a new leader.
+/// Delay before a second check confirms that no worker is connected. Workers need a moment to connect to a new leader.
 const SECOND_CHECK: Duration = Duration::from_secs(2);
 /// Maximum interval between checks while there are workers.
 const CHECK_EVERY_MAX: Duration = Duration::from_secs(60);
@@ -39,12 +39,12 @@ pub async fn warn_without_workers(session: &Session, job: JobId) -> Infallible {
     }
 }
 
-/// The schedule of the checks.
+/// Decides when to check for connected workers next, and when to warn.
 struct CheckSchedule {
     pause: Duration,
     /// Consecutive checks that found no worker.
     misses: u32,
-    /// Consecutive checks that found a worker, not counting the first one after a miss.
+    /// Consecutive checks that found a worker, not counting the first success after a check that found no worker.
     hits: u32,
 }
 

@@ -1,5 +1,5 @@
-//! Warnings: reasons why a result may not be what the user means. They are printed once, travel with the job, and are errors
-//! under `--strict`.
+//! Warnings: reasons why a result may not be what the user intended. They are printed once, stored in the job's spec,
+//! and are errors under `--strict`.
 
 use crate::failure::{Exit, Failure};
 use crate::{Session, Terminal};
@@ -11,7 +11,7 @@ use quipu_spec::job::{JobKind, JobSpec, RowFormat, SortKey};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The maximum number of columns listed.
+/// Maximum number of columns that are listed when a table's columns are printed.
 const COLUMNS_SHOWN_MAX: usize = 30;
 
 /// The warnings of one command.
@@ -111,7 +111,8 @@ fn record(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
     session.ui.check_strict()
 }
 
-/// Reports the column caveats that apply to a job. `keeps_types` says whether the output has Arrow's types.
+/// Prints the warnings about input columns that apply to a job. `keeps_types` means that the output format preserves
+/// Arrow types.
 pub(crate) fn warn_of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
     let known = session.ui.host.as_ref().map_or(&[][..], |host| &host.options.caveats);
     let warnings = column_warnings(spec, known, keeps_types, &session.formula_limits)?;

@@ -48,7 +48,7 @@ impl CompletionsArgs {
 /// Prints the completions and exits, if a completion script started this process. Must be called before any other
 /// thread starts.
 pub(super) fn answer_shell() {
-    // `complete` checks this too, but only after work that would slow every start.
+    // `complete` also checks this variable, but only after setup work that would slow down every command.
     if std::env::var_os(VARIABLE).is_some() {
         CompleteEnv::with_factory(|| with_candidates(Cli::command(), "")).var(VARIABLE).complete();
     }

@@ -42,7 +42,8 @@ impl FmtArgs {
                 text
             }
         };
-        // Input that may have been cut off is not trimmed, which could make it fit.
+        // Do not trim input that the read limit may have truncated: trimming could bring an oversized formula under the
+        // size limit.
         let trimmed = if text.len() > limits.formula_bytes_max + 1 { &text } else { text.trim_end() };
         let formula = Formula::parse(trimmed, limits).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
         let layout = formula.layout(self.width);

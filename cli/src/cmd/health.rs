@@ -18,7 +18,7 @@ static HAS_STARTED: AtomicBool = AtomicBool::new(false);
 /// The readiness check, which returns whether this node can work now.
 static IS_READY: OnceLock<Box<dyn Fn() -> bool + Send + Sync>> = OnceLock::new();
 
-/// A node's answer to a probe. Each state implies the earlier ones.
+/// A node's answer to a health probe. Each state implies the states listed before it.
 #[derive(Clone, Copy, Debug)]
 enum ProbeState {
     Live,

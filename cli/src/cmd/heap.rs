@@ -19,7 +19,8 @@ pub(crate) const WORKER_TRIM_PERIOD: Duration = Duration::from_secs(60);
 /// Approximate size of the chunks that an upload or a shard's input holds in memory at once.
 const TRANSFER_BYTES: usize = 2 << 20;
 
-/// Keeps freed buffers for the next shard: new pages from the system cost more than the work that fills them.
+/// Makes the allocator keep freed buffers for the next shard, because getting new pages from the system costs more than
+/// computing their contents.
 pub(crate) fn keep_freed_buffers() {
     #[cfg(target_env = "gnu")]
     #[allow(unsafe_code, reason = "a function of the C library")]
@@ -32,7 +33,8 @@ pub(crate) fn keep_freed_buffers() {
 
 /// Starts a thread that returns freed memory to the system for the life of the process.
 pub(crate) fn keep_trimmed(trim_period: Duration) {
-    // Freeing a block raises glibc's dynamic thresholds to its size, so that it keeps such buffers: see mallopt(3).
+    // Freeing a block raises glibc's dynamic thresholds to that block's size, so glibc then reuses buffers of this size
+    // instead of unmapping them. See mallopt(3).
     drop(std::hint::black_box(Vec::<u8>::with_capacity(TRANSFER_BYTES)));
     let work = move || {
         let mut period = BUSY_PERIOD;

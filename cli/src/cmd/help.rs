@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 const EXAMPLES: &str = "Examples:\n";
 /// Placeholder for a space while clap wraps the help, because clap breaks lines only at ordinary spaces.
 const UNBREAKABLE: &str = "\u{2007}";
-/// Length from which a line of prose counts as wrapped by hand.
+/// Minimum length at which a line of prose is assumed to be hard-wrapped in the source.
 const WRAPPED_CHARS_MIN: usize = 80;
 const SHORT_EXAMPLES_MAX: usize = 3;
-/// The sections of `quipu --help`. Every command is in exactly one.
+/// The sections of `quipu --help`. Every command is in exactly one section.
 const GROUPS: [(&str, &[&str]); 4] = [
     ("Compute", &["eval", "map", "sweep", "sample", "run", "plot", "describe", "dataset"]),
     ("Jobs", &["submit", "job", "schedule", "queue", "function"]),

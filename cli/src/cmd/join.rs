@@ -15,7 +15,7 @@ use std::time::SystemTime;
 /// Name of the file in the state directory that holds the worker's key and certificate.
 const CREDENTIALS_FILE: &str = "worker.pem";
 
-/// A worker's pending join, by a token or with a stored certificate.
+/// A worker's pending request to join a cluster, with either a join token or a stored certificate.
 pub(crate) struct Joining {
     /// The file that stores the certificate.
     file: PathBuf,
@@ -38,7 +38,7 @@ impl Joining {
         let dir = state_dir(&config.cluster)?;
         let file = dir.join(CREDENTIALS_FILE);
         if file.exists() {
-            // Kubernetes gives the group access to a volume's files at each mount.
+            // Make the file private again: Kubernetes grants group access to a volume's files at each mount.
             own_dir(&dir, |name| name == CREDENTIALS_FILE)
                 .map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         }

@@ -326,7 +326,7 @@ impl MasterArgs {
             () = shutdown.clone() => {}
         }
         node.run(shutdown).await.map_err(|error| match &error {
-            // After a restart, this master joins the other job log.
+            // This error is temporary: after a restart, this master joins the job log of the other masters.
             MasterNodeError::OtherStore { contents: None, .. } if config.master.expect.is_some() => {
                 Failure::new(Exit::TryAgain, error.to_string())
             }

@@ -383,7 +383,8 @@ fn log_failure(failure: &Failure) {
     tracing::error!(code, exit_code, error = failure.message.as_str(), "command failed");
 }
 
-// The command's future takes tens of kilobytes of stack, which a direct `eval` would otherwise fault in.
+// Not inlined: the command's future takes tens of kilobytes of stack, and an `eval` that needs no runtime would pay the
+// page faults for it.
 #[inline(never)]
 fn run_async(cli: Cli, mut context: Context, ui: &Terminal) -> Result<(), Failure> {
     if cli.command.may_have_lookups() {

@@ -1,4 +1,4 @@
-//! Gives a command line that clap refuses the error code that the same mistake has in a query.
+//! Assigns an error code to a command line that clap rejects. The code is the same as for that mistake in a query.
 
 use super::{log_failure, parse, start_log};
 use crate::failure::Failure;
@@ -30,7 +30,8 @@ pub(super) fn log(arguments: &[OsString], error: &clap::Error) {
     }
 }
 
-/// Returns the value of an option. clap stops at the first error, so it does not have the options after it.
+/// Finds the value of an option in the raw arguments. clap cannot supply it, because clap stops parsing at the first
+/// error.
 fn value_of<'a>(arguments: &'a [OsString], option: &str) -> Option<&'a str> {
     let mut words = arguments.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
     let found = words.find(|word| word.split('=').next() == Some(option))?;
@@ -53,7 +54,7 @@ fn code_of(error: &clap::Error) -> Code {
             cause.map_or(Code::BadReduction, |cause| cause.code())
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => parse::option_code(first),
-        // If `--by` is missing, the error belongs to the option that requires it.
+        // A missing `--by` is an error of the option that requires `--by`, so it does not get the code of `--by`.
         ErrorKind::MissingRequiredArgument if !options.iter().any(|option| option == "by") => parse::option_code(first),
         _ => Code::BadField,
     }

@@ -18,7 +18,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Polling interval for the files: cheap, yet short enough for an operator who waits.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// A file's modification time and size. Every editor changes at least one of them.
+/// A file's modification time and size. Saving the file in any editor changes at least one of the two.
 type FileStamp = Option<(SystemTime, u64)>;
 
 fn stamp(file: &Path) -> FileStamp {

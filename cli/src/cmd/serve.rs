@@ -124,8 +124,8 @@ async fn resolved(host_port: &str) -> Option<Vec<SocketAddr>> {
     timeout(RESOLVE_TIMEOUT, lookup_host(host_port)).await.ok()?.ok().map(Iterator::collect)
 }
 
-/// Waits until the name of a seed resolves, if there are seeds. Before that, a master that would found a job log cannot
-/// learn of an existing one.
+/// Waits until the name of a seed resolves, if there are seeds. Until then, a master that is about to bootstrap a job
+/// log cannot discover that a log already exists.
 pub(crate) async fn until_a_seed_resolves(seeds: &[String]) {
     let mut is_logged = false;
     while !seeds.is_empty() && join_all(seeds.iter().map(|seed| resolved(seed))).await.iter().all(Option::is_none) {
@@ -139,7 +139,8 @@ pub(crate) async fn until_a_seed_resolves(seeds: &[String]) {
     }
 }
 
-/// Fails if the gossip socket can reach none of its seeds. Succeeds if any seed does not resolve yet.
+/// Fails if the gossip socket's address can reach none of the seeds. The check is skipped if any seed's name does not
+/// resolve yet.
 pub(crate) async fn check_reach(gossip: &GossipConfig) -> Result<(), Failure> {
     let (bind, mut known) = (gossip.bind, Vec::new());
     for seed in &gossip.seeds {
@@ -300,7 +301,7 @@ pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> +
         std::process::exit(i32::from(Exit::Interrupted as u8));
     });
     Ok(async move {
-        // An error would mean that the task above has ended; then there is nothing to wait for.
+        // An error means that the task that waits for signals has ended, so there is nothing left to wait for.
         let _ = stopped.await;
     })
 }

@@ -6,7 +6,8 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Sends the states. A leading `@` names an abstract socket, which `sd_notify::notify` would take for a path.
+/// Sends `states` to the service manager. A socket address with a leading `@` is an abstract socket, which
+/// `sd_notify::notify` would mistake for a path.
 fn notify(states: &[NotifyState<'_>]) -> io::Result<()> {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let address = match socket.as_encoded_bytes().strip_prefix(b"@") {
@@ -23,12 +24,12 @@ fn report(states: &[NotifyState<'_>]) {
     }
 }
 
-/// Reports the status of a node that does not serve yet.
+/// Reports the status of a node that is still starting.
 pub(crate) fn starting(status: &str) {
     report(&[NotifyState::Status(status)]);
 }
 
-/// Reports that the node serves, and starts the watchdog pings if the service manager wants them.
+/// Reports that the node is ready, and starts the watchdog pings if the service manager wants them.
 pub(crate) fn ready(status: &str) {
     super::health::started();
     report(&[NotifyState::Ready, NotifyState::Status(status)]);
@@ -47,7 +48,7 @@ pub(crate) fn stopping() {
     report(&[NotifyState::Stopping, NotifyState::Status("stopping: finishing work in progress first")]);
 }
 
-/// Runs `read`, and reports a reload for its duration.
+/// Runs `read`, and reports the state "reloading" to the service manager while it runs.
 pub(crate) fn reload(read: impl FnOnce()) {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => report(&[NotifyState::Reloading, now]),

@@ -207,7 +207,8 @@ impl WorkerArgs {
             weight: config.worker.weight,
             memory_bytes_max,
             runs: RunStore::new(&config.worker, memory_bytes_max, true),
-            // The certificate of a worker without the secret is only valid for a client.
+            // A worker without the cluster secret has only a client certificate, so it cannot accept connections from
+            // other workers.
             exchange: if trust.holds_secret() { config.worker.exchange } else { None },
             advertise,
             storage: SharedStorage {
@@ -249,7 +250,7 @@ fn failure(error: WorkerNodeError) -> Failure {
     Failure::new(exit, error.to_string())
 }
 
-/// Resolves with an error if every seed turns out not to be a gossip port. Otherwise never resolves.
+/// Returns an error if every seed turns out to be a port that does not speak gossip. Otherwise never returns.
 async fn wrong_ports(seeds: &[String]) -> Failure {
     for seed in seeds {
         if probe_seed(seed).await != SeedFinding::NotGossip {

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Timeout after which the master counts as unreachable. The client's own timeout is longer.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum number of newest jobs to fetch, and separately of unfinished jobs.
+/// Maximum number of jobs to fetch. It applies separately to the newest jobs and to the unfinished jobs.
 const JOBS_MAX: usize = 200;
 
 pub(super) async fn fetch(service: &dyn JobService) -> Result<ClusterSnapshot, ServiceError> {
@@ -50,7 +50,7 @@ pub(super) async fn carry_out(service: Arc<dyn JobService>, order: Request, inpu
         },
         Request::Quit => return,
     };
-    // Without a receiver the outcome does not matter.
+    // Sending fails only if the UI has exited, and then the outcome does not matter.
     let _ = inputs.send(input).await;
 }
 

@@ -26,11 +26,13 @@ impl RateMeter {
             let mut sum = 0.0;
             let mut rates = BTreeMap::new();
             for job in jobs {
-                // A job missing from the last snapshot started after it. Progress can decrease when a master restarts.
+                // A job that is missing from the previous snapshot counts from 0 rows. A job's progress can decrease
+                // when a master restarts.
                 let before = self.rows.get(&job.id).copied().unwrap_or(0);
                 let known = self.rows.contains_key(&job.id);
                 let newest = job.rows_done.saturating_sub(before) as f64 / elapsed_s;
-                // A job that was not in the last snapshot and has ended may have done its rows at any time.
+                // Ignore a finished job that was not in the previous snapshot, because it is unknown when its rows were
+                // computed.
                 let newest = if known || !job.state.is_final() { newest } else { 0.0 };
                 sum += newest;
                 if !job.state.is_final() {

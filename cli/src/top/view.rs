@@ -1,5 +1,5 @@
-//! Draws the state of [`App`]. Below 40 columns or 10 lines, some of it is left out. Colour never carries information
-//! that the text lacks.
+//! Draws the state of [`App`]. On a screen of fewer than 40 columns or 10 lines, some information is left out. Colour
+//! never carries information that the text lacks.
 
 use super::app::{App, Overlay, Pane, Request};
 use crate::failure::sanitise;

@@ -25,7 +25,7 @@ pub(crate) enum WorkerLocation {
     Host {
         host: Host,
         ssh: Vec<String>,
-        /// The path of quipu on that machine.
+        /// The path of the `quipu` binary on the remote host.
         remote_quipu: String,
     },
 }
@@ -147,7 +147,8 @@ struct Fleet {
     master_orders: watch::Sender<NodeOrder>,
     workers: JoinSet<()>,
     worker_orders: watch::Sender<NodeOrder>,
-    /// The order channel of each spare worker. A channel without a receiver means that the worker is not running.
+    /// The channel for commands to each spare worker. A channel without a receiver means that the worker is not
+    /// running.
     spare_orders: Vec<watch::Sender<NodeOrder>>,
 }
 
@@ -222,7 +223,7 @@ impl Fleet {
                 () = interrupted(interrupts) => return Ok(FleetEnd::Clean),
                 event = self.events.recv() => self.take(event)?,
                 Ok(()) = wanted.changed() => {}
-                // A spare worker that is wanted again restarts once it has drained.
+                // A spare worker has finished draining. If autoscaling wants it again, it can now be restarted.
                 Some(_) = self.workers.join_next() => {}
             }
             let spares = wanted.borrow().saturating_sub(plan.workers.len());
@@ -302,10 +303,10 @@ impl Fleet {
         Ok(())
     }
 
-    /// Drains the workers, then the masters; kills the remaining nodes after another interrupt, and returns whether
-    /// there was one.
+    /// Drains the workers, then the masters. If another interrupt arrives, kills the remaining nodes and returns
+    /// `true`.
     async fn take_down(mut self, interrupts: &mut watch::Receiver<u32>) -> bool {
-        // A full channel must not block the nodes' last events.
+        // Close the event channel, so that nodes cannot block on sending their last events to a full channel.
         self.events.close();
         tracing::info!("draining the workers, then stopping the masters");
         let mut killed = false;

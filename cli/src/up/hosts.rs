@@ -31,7 +31,7 @@ pub(crate) struct Host {
     /// Number of slots. Defaults to one per core.
     pub(crate) slots: Option<u32>,
     pub(crate) zone: Option<String>,
-    /// Address at which other nodes reach the host, if its name resolves to another one.
+    /// Address at which other nodes reach the host, if that differs from the address that its name resolves to.
     pub(crate) advertise: Option<IpAddr>,
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct Invocation {
 pub(crate) struct Common {
     pub(crate) cluster_id: String,
     pub(crate) log_level: String,
-    /// `text` or `json`.
+    /// The nodes' log format: `text` or `json`.
     pub(crate) log_format: String,
     /// The configuration file for nodes on this machine; by default they search for one.
     pub(crate) config_file: Option<PathBuf>,

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, Stderr};
 
-/// Longer lines are split, which bounds memory use.
+/// Maximum length of a log line. Longer lines are split, which bounds memory use.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 /// Number of lines kept per node: enough for its last error and some context.
 const TAIL_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeLogFormat {
-    /// `worker-1 | text`, padded to this width.
+    /// Lines of the form `worker-1 | text`, with the node's name padded to `width`.
     Text { width: usize },
     /// One JSON object on each line, with the node's name as `node`.
     Json,

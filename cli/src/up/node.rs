@@ -1,5 +1,6 @@
-//! Supervises one node, which is one process at a time, across restarts. The fleet owns it, receives its [`NodeEvent`]s
-//! and sends it [`NodeOrder`]s. [`policy`](crate::up::policy) decides whether a dead process is restarted.
+//! Supervises one node across restarts, with one process at a time. The fleet owns the supervisor, receives its
+//! [`NodeEvent`]s and sends it [`NodeOrder`]s. [`policy`](crate::up::policy) decides whether a dead process is
+//! restarted.
 
 use crate::up::launch::{Common, Invocation, MasterPlan};
 use crate::up::logs::NodeLog;
@@ -22,17 +23,18 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
 
-/// Timeout after which a start counts as failed: ten times what it takes on a busy machine, or over a slow ssh
-/// connection.
+/// Timeout after which a node's start counts as failed. It is ten times the start-up time on a busy machine, or over a
+/// slow ssh connection.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the last output of a dead process. Another process that it has started may keep its pipes open.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a process may take to die of SIGKILL; one that takes longer hangs in the kernel, and nothing more helps.
+/// How long to wait for a process to exit after SIGKILL. A process that takes longer is stuck in the kernel, and cannot
+/// be stopped.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NodeOrder {
-    /// Run, and restart after a death.
+    /// Run the node, and restart it if its process dies.
     Run,
     /// Finish the running work and exit.
     Drain,
@@ -45,7 +47,7 @@ pub(crate) enum NodeEvent {
     Ready { node: usize, ready: Ready },
     /// The node died, and will be started again.
     Died { node: usize, how: String },
-    /// The node exited on an outside request, and is not restarted.
+    /// The node exited because a user or another program asked it to, and is not restarted.
     Left { node: usize },
     /// The node failed, and is not restarted.
     GaveUp { node: usize, why: String },
@@ -127,7 +129,8 @@ impl SupervisedNode {
         }
     }
 
-    /// Classifies a death. Returns the event for the fleet, and the delay before the restart if there is one.
+    /// Classifies the exit of the node's process. Returns the event for the fleet and, if the node is to be restarted,
+    /// the delay before the restart.
     fn judge(
         &self,
         death: &Death,
@@ -187,7 +190,7 @@ impl SupervisedNode {
         };
         let mut child = Command::new(&invocation.program)
             .args(&invocation.args)
-            // The service manager follows this process, and not its nodes.
+            // Only `quipu up` reports to the service manager; its nodes must not.
             .env_remove("NOTIFY_SOCKET")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -213,7 +216,7 @@ impl SupervisedNode {
         let log = Arc::clone(&self.log);
         let out = tasks::spawn(async move {
             let hear = |line: &[u8]| match Ready::parse(line) {
-                // The receiver is gone while the process is being stopped.
+                // Sending fails if the process is already being stopped, because the receiver has then been dropped.
                 Some(ready) => said.take().is_none_or(|said| said.send(ready).is_ok()),
                 None => false,
             };
@@ -313,7 +316,8 @@ impl Process {
     }
 }
 
-/// Waits for an order of at least `least`, or for the fleet to be dropped: a node must not outlive it.
+/// Waits until the fleet orders `least` or a stronger action, or until the fleet is dropped: a node must not outlive
+/// its fleet.
 async fn at_least(orders: &mut watch::Receiver<NodeOrder>, least: NodeOrder) {
     let _ = orders.wait_for(|order| *order >= least).await;
 }

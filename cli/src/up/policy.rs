@@ -11,16 +11,17 @@ use std::time::Duration;
 pub(crate) struct RestartPolicy {
     pub(crate) delay_min: Duration,
     pub(crate) delay_max: Duration,
-    /// Restarts of one node within [`Self::window`]; after one more death `up` gives up.
+    /// Maximum number of restarts of one node within [`Self::window`]. If the node dies once more, `quipu up` gives up.
     pub(crate) restarts_max: u32,
-    /// How long a restart is remembered.
+    /// How long a restart counts towards `restarts_max`.
     pub(crate) window: Duration,
 }
 
 impl Default for RestartPolicy {
     fn default() -> Self {
         Self {
-            // Short enough to replace a killed node promptly, and long enough that a crash loop does not occupy a core.
+            // The first delay is short enough to replace a killed node promptly, and long enough that a crash loop does
+            // not occupy a core.
             delay_min: Duration::from_millis(100),
             // A host that was unreachable for an hour rejoins the cluster seconds after it returns.
             delay_max: Duration::from_secs(10),
@@ -99,9 +100,9 @@ impl fmt::Display for Death {
 pub(crate) struct ExitContext {
     pub(crate) role: Role,
     pub(crate) over_ssh: bool,
-    /// Whether this start had become ready.
+    /// Whether the process that exited had become ready.
     pub(crate) was_ready: bool,
-    /// Whether any start had become ready.
+    /// Whether any process of this node has ever become ready.
     pub(crate) ever_ready: bool,
 }
 

@@ -52,8 +52,8 @@ enum Argument {
     OtherColumn,
 }
 
-/// How a variant binds a variable. A variant has one binding per variable, followed by one per unread word that the
-/// call gives.
+/// How a compiled variant of the formula binds a variable. A variant has one binding per variable, followed by one
+/// binding per [`UnreadWord`] that the call passes as a variable.
 enum Binding {
     BuiltIn,
     Column(ColumnType),
@@ -102,7 +102,7 @@ impl Variable {
         Ok(Argument::Single(value))
     }
 
-    /// Returns the type as which a column stored as `stored` is read. Arrow's null type is read as `untyped`.
+    /// Returns the formula type of a column whose Arrow type is `stored`. Arrow's null type is read as `untyped`.
     fn column_type(&self, stored: &DataType, untyped: ColumnType) -> PyResult<ColumnType> {
         let own = match stored {
             DataType::Dictionary(_, values) => default_type(values),
@@ -289,7 +289,7 @@ impl NativeFormula {
         is_option && self.variables.iter().all(|variable| variable.name != "division")
     }
 
-    /// Returns the indexes of the unread words that name a variable of this call.
+    /// Returns the indexes of the [`UnreadWord`]s that this call passes or declares as variables.
     fn given_unread(&self, values: &Bound<'_, PyDict>) -> impl Iterator<Item = usize> {
         let is_given = |own: &UnreadWord| own.is_declared || values.contains(&own.key).unwrap_or(false);
         self.unread.iter().enumerate().filter(move |(_, own)| is_given(own)).map(|(index, _)| index)
@@ -302,7 +302,8 @@ impl NativeFormula {
         columns.map(|(variable, _)| variable.name.as_str())
     }
 
-    /// Rejects a total over this call's columns, which may be one batch of many, as in a DuckDB function.
+    /// Rejects a formula with a column total, such as `sum(x)`, because the call's columns may be only one batch of a
+    /// larger table, as in a DuckDB function.
     fn refuse_total(&self, arguments: &[Argument]) -> PyResult<()> {
         if !self.may_have_total || self.columns(arguments).next().is_none() {
             return Ok(());
@@ -329,8 +330,8 @@ impl NativeFormula {
             .map_err(|mut refused| formula_error(&self.text, refused.errors.swap_remove(0), Exit::Data))
     }
 
-    /// Evaluates a call with built-in scalars by a cached variant for their types. Returns `None` for any other call,
-    /// and if there is a warning or an error.
+    /// The fast path for a call whose arguments are all built-in Python scalars: evaluates it with the variant cached
+    /// for their types. Returns `None` for any other call, and if there is a warning or an error.
     fn repeat_row(&self, values: &Bound<'_, PyDict>) -> Option<Scalar> {
         let mut given: SmallVec<[_; 8]> = SmallVec::new();
         for variable in &self.variables {
@@ -380,7 +381,7 @@ impl NativeFormula {
             .map_err(|errors| formula_error(&self.text, errors.errors()[0].clone(), Exit::Data))?;
         let mut notes = expression.notes();
         if bindings.len() > self.variables.len() {
-            // Unread variables affect only the warnings.
+            // Variables that are passed but that the formula does not read affect only the warnings.
             let with_unread = self
                 .given_unread(values)
                 .fold(compiler, |compiler, index| compiler.constant(&self.unread[index].word, Scalar::Empty));
@@ -460,7 +461,7 @@ impl NativeFormula {
         if !variant.evaluate_slices(py, &columns, shape.iter().product(), bytes)? {
             return Ok(None);
         }
-        // Warn only now, because a call that falls back to Arrow warns there.
+        // Emit warnings only after success, because a call that falls back to Arrow emits them on that path.
         variant.warn(py).map(|()| Some(result))
     }
 }

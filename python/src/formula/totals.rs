@@ -5,7 +5,8 @@ use quipu_calc::totals::unbound_call;
 use quipu_calc::{ColumnType, FormulaLimits, Scalar, SymbolPolicy};
 use quipu_spec::job::{JobKind, JobSpec, TableColumn, TableFormat, TableInput, TableSchema};
 
-/// Returns the text of a call that `map` would compute as a total, over a table with these columns.
+/// Returns the text of a function call in the formula that `map` would compute as a column total, given a table with
+/// these columns.
 pub(super) fn find<'a>(
     text: &str,
     columns: impl Iterator<Item = &'a str>,

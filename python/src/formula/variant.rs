@@ -77,7 +77,8 @@ impl FormulaVariant {
         })
     }
 
-    /// Returns a table of one column. With `tolerates_errors`, failed rows are null and give a warning.
+    /// Evaluates the formula over `table`, and returns the results as a table with one column. With `tolerates_errors`,
+    /// failed rows are null and give a warning.
     pub(super) fn evaluate_table(
         &self,
         py: Python<'_>,

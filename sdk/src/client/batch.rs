@@ -53,7 +53,7 @@ pub(super) async fn submit(
 }
 
 /// Reports `error` for each of the `left` remaining jobs, so that the earlier answers are not lost. Fails with `error`
-/// if there are none.
+/// if there are no earlier answers.
 fn fail_remaining(mut answers: Answers, left: usize, error: ServiceError) -> Result<Answers, ServiceError> {
     if answers.is_empty() {
         return Err(error);

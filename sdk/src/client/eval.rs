@@ -33,7 +33,7 @@ pub(super) async fn evaluate(client: &HttpClient, mut request: EvalRequest) -> R
     // The type of a column must not depend on where the request is split.
     request.declare();
     let mut done = Evaluated::default();
-    // A stack: the last request is sent next.
+    // The pending requests form a stack: the last element is sent next.
     let mut parts = vec![in_list(request)];
     while let Some(part) = parts.pop() {
         let evaluations = part.evaluations();
@@ -61,7 +61,7 @@ fn append(done: &mut Evaluated, answer: Answer, subject: &EvalSubject) -> Result
     for NotedOutcome { outcome, notes } in answer.results {
         let outcome =
             outcome.into_result().ok_or_else(|| ServiceError::new(Code::BadAnswer, "a value does not fit its type"))?;
-        // The master has applied strict mode.
+        // The master has already applied strict mode, so do not apply it again.
         done.push(done.outcomes.len(), outcome, &notes, false);
     }
     Ok(())

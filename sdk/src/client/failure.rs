@@ -51,7 +51,8 @@ impl RequestFailure {
 fn tls_fix(error: &rustls::Error) -> &'static str {
     match error {
         rustls::Error::InvalidCertificate(problem) => match problem {
-            // A derived CA is named after its cluster, so another cluster ID gives an unknown issuer.
+            // A CA that is derived from the secret is named after its cluster, so a wrong cluster ID shows up as an
+            // unknown issuer.
             CertificateError::UnknownIssuer => {
                 "its certificate is not of a known authority: give the cluster's with --ca-file, or with --secret-file and \
                  the --cluster-id of the cluster"
@@ -75,7 +76,7 @@ fn tls_fix(error: &rustls::Error) -> &'static str {
 
 fn chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
-        // The source of an io error is the source of the wrapped error, which would leave out the wrapped error itself.
+        // `io::Error::source` skips the error that it wraps, so use `get_ref` to include that error in the chain.
         Some(io) => io.get_ref().map(|inner| inner as &(dyn Error + 'static)),
         None => error.source(),
     })

@@ -16,8 +16,8 @@ use zeroize::Zeroize;
 /// How long an idle connection is kept. It is shorter than the server's idle timeout, so that no request races with the
 /// server's close.
 const POOL_IDLE: Duration = Duration::from_secs(10);
-/// Interval of probes on a silent connection; after three without an answer it is closed. Streams have no other
-/// timeout.
+/// Interval of TCP keepalive probes on an idle connection. The connection is closed after three unanswered probes.
+/// Streams have no other timeout.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 const TCP_KEEPALIVE_RETRIES: u32 = 3;
 /// Timeout of the readiness probes. If no master is ready by then, the masters are tried in the given order.
@@ -115,7 +115,7 @@ impl Master {
             http = http.no_proxy();
         }
         http = match ca_pem {
-            // Reading the system's authorities takes time, and fails where there are none.
+            // Plain HTTP needs no CA certificates. Loading those of the system takes time, and fails if it has none.
             _ if base.scheme() == "http" => http.tls_certs_only([]),
             Some(pem) => http.tls_backend_preconfigured(
                 trust::http_client_config(pem).map_err(|e| ServiceError::new(Code::BadCa, e.to_string()))?,
@@ -131,7 +131,7 @@ impl Master {
 }
 
 fn parse_url(text: &str) -> Result<Url, ServiceError> {
-    // A URL may contain a password, so an invalid one is not quoted.
+    // A URL may contain a password, so the error message does not quote an invalid URL.
     let bad = |what: &str| ServiceError::new(Code::BadUrl, format!("the cluster's URL {what}; give https://HOST:PORT"));
     let mut url = Url::parse(text).map_err(|error| bad(&format!("does not parse ({error})")))?;
     if !url.username().is_empty() || url.password().is_some() {

@@ -82,7 +82,7 @@ pub struct ClientConfig {
     pub namespace: Option<Namespace>,
     /// Called while the client waits for the master.
     pub on_away: Option<OnAway>,
-    /// The trace of requests that do not name one.
+    /// The trace context for requests that do not specify their own.
     pub trace: Option<TraceParent>,
 }
 
@@ -122,7 +122,8 @@ pub struct ClientTimeouts {
     pub request: Duration,
     /// Longest silence on an event stream. The server sends a comment every 15 s.
     pub event_idle: Duration,
-    /// Maximum number of tries of a request at each master, including the first, and of a lost watch.
+    /// Maximum number of tries of a request at each master, including the first try. It also limits the reconnections
+    /// of a job watch.
     pub tries_max: u32,
     /// Delay before the second try of a master. It doubles with each further try, and has 50 % jitter.
     pub backoff: Duration,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quipu_api::api::{JOBS_PATH, check_idempotency_key};
 use quipu_api::service::{Code, JobQuery, ServiceError};
 
-/// Returns the idempotency key for all tries of a request: the given one, or a new one.
+/// Returns the idempotency key for all tries of a request: `key` if it is given, or else a new key.
 pub(super) fn chosen(key: Option<String>) -> Result<String, ServiceError> {
     let key = key.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
     check_idempotency_key(&key)?;

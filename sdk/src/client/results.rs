@@ -98,7 +98,8 @@ impl Results {
             match self.client.job(job).await {
                 Err(error) => return error,
                 Ok(view) if view.has_results() => break,
-                // A job that waits for a retry keeps the error that caused it, but has not failed.
+                // A job that is waiting for a retry still shows its last error but has not failed, so check the state
+                // too.
                 Ok(JobView { error: Some(error), state, .. }) if state.is_final() || state == JobState::Running => {
                     return error;
                 }

@@ -108,7 +108,7 @@ impl Cluster {
     }
 }
 
-/// Runs the jobs of the driver, and keeps their output in memory.
+/// Runs the jobs that evaluate a list of formulas, and keeps their outcomes in memory.
 struct InMemory<'a>(&'a Cluster);
 
 impl EvalRunner for InMemory<'_> {
@@ -146,7 +146,7 @@ impl Running {
         self.id
     }
 
-    /// Returns the job's current state, with the warnings from its submission and about its estimates.
+    /// Returns the job's current state, including the warnings from its submission and those about estimated results.
     pub async fn view(&self) -> Result<JobView, Error> {
         let view = self.service.job(self.id).await?;
         let warnings = self.warnings.iter().cloned().chain(estimate_warnings(&view.estimates)).collect();

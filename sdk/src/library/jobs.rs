@@ -89,7 +89,7 @@ impl Sweep {
         Self::new("")
     }
 
-    /// The released name of [`Self::without_formula`].
+    /// An alias of [`Self::without_formula`], kept for compatibility with earlier releases.
     #[doc(hidden)]
     pub fn of_columns() -> Self {
         Self::without_formula()
@@ -118,7 +118,7 @@ impl Sample {
         Self::new("", rows)
     }
 
-    /// The released name of [`Self::without_formula`].
+    /// An alias of [`Self::without_formula`], kept for compatibility with earlier releases.
     #[doc(hidden)]
     pub fn of_columns(rows: u64) -> Self {
         Self::without_formula(rows)
@@ -301,7 +301,8 @@ impl<R> Job<R> {
         self
     }
 
-    /// Allows formulas to read a variable, of one type or of any, as `--vars-only` does. They may then read no other.
+    /// Allows formulas to read the variable `name`, as `--vars-only` does. `ty` optionally fixes its type. Once this is
+    /// called, formulas may read only the allowed variables.
     pub fn allow_var(mut self, name: impl Into<String>, ty: Option<ColumnType>) -> Self {
         self.query.vars_only.get_or_insert_default().push((name.into(), ty));
         self
@@ -355,7 +356,7 @@ impl<R> Job<R> {
         self.join(name, QueryLookup { table: TableSource::new(path), keys, ..QueryLookup::default() })
     }
 
-    /// Like [`Self::lookup`], with any dialect and keys.
+    /// Like [`Self::lookup`], but `lookup` can specify the table's dialect and any kind of join key.
     pub fn join(mut self, name: impl Into<String>, lookup: QueryLookup) -> Self {
         self.query.lookups.insert(name.into(), lookup);
         self

@@ -70,7 +70,8 @@ impl Cluster {
         Ok(job)
     }
 
-    /// Runs a job until `window` is full. Unless the rows are sorted, a row past the limit cannot fail the job.
+    /// Runs a job until it has produced the rows that `window` (the sort order and row limit) selects. Unless the rows
+    /// are sorted, a row past the limit cannot fail the job.
     pub(super) async fn run_window(&self, mut spec: JobSpec, window: &SortLimit) -> Result<Output, Error> {
         let mut attempt = self.fill_window(spec.clone(), window).await?;
         let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
@@ -111,7 +112,7 @@ impl Cluster {
     }
 }
 
-/// One run of a job, and the rows of the window that it produced.
+/// One run of a job, and the rows that it produced after sorting and limiting.
 struct WindowAttempt {
     job: JobView,
     failure: Option<ServiceError>,

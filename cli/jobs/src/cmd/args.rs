@@ -166,7 +166,7 @@ impl JobArgs {
         })
     }
 
-    /// Returns whether no option requires a job, so that the formula can be evaluated without one.
+    /// Returns whether the formula can be evaluated without a job, because none of these options requires a job.
     pub(crate) fn needs_no_job(&self) -> bool {
         let Self { deadline, name, labels, priority, idempotency_key, cache: _, no_wait: _ } = self;
         (deadline.is_none() && name.is_none() && labels.is_empty() && *priority == 0) && idempotency_key.is_none()
@@ -301,12 +301,14 @@ pub(crate) struct ColumnArgs {
 }
 
 impl ColumnArgs {
-    /// Returns the formulas of columns and the intermediate formulas. `unnamed` names the column of an unnamed formula.
+    /// Returns the formulas of output columns and the intermediate formulas. `unnamed` is the column name for a formula
+    /// that has no name.
     fn named(&self, unnamed: &str) -> Result<(Named, Named), Failure> {
         parse::named_formulas(self.set.clone(), self.lets.clone(), &self.file, unnamed)
     }
 
-    /// Returns whether these options make FORMULA optional. `has_none` means that no argument could be the formula.
+    /// Returns whether these options make the FORMULA argument optional. `has_none` means that none of the positional
+    /// arguments could be a formula.
     pub(crate) fn may_stand_alone(&self, has_none: bool) -> bool {
         !self.file.is_empty() || (has_none && !self.select.is_empty())
     }

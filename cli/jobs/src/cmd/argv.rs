@@ -7,11 +7,11 @@
 use quipu_run::parse::ValueError;
 use std::ffi::OsString;
 
-/// The prefix of a marked argument: a control character that users do not type.
+/// The prefix that hides an argument's leading hyphen from clap. It is a control character, which users do not type.
 const MARK: char = '\u{1}';
 const COMMANDS: [&str; 6] = ["eval", "map", "sweep", "sample", "explain", "fmt"];
 
-/// Marks the arguments that begin with a hyphen but are not options of the command.
+/// Prefixes [`MARK`] to the arguments that begin with a hyphen but are not options of the command.
 pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap::Command) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let Some(at) = arguments.iter().position(|a| COMMANDS.iter().any(|c| a == c)) else { return arguments };
@@ -30,11 +30,12 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
     for argument in arguments[at + 1..].iter_mut().take_while(|a| *a != "--") {
         let Some(text) = argument.to_str() else { continue };
         let option = match text.strip_prefix('-') {
-            // A hyphen alone is a file name.
+            // A lone `-` is a file name, and not a formula.
             None | Some("") => true,
             Some(rest) => match rest.strip_prefix('-') {
                 Some(long) => long.starts_with(|c: char| c.is_ascii_lowercase()),
-                // `submit` may lack the option `-o`, but the user hardly means the formula `-o`.
+                // Some `submit` commands have no option `-o`. Treat it as an option anyway: it is unlikely to be a
+                // formula.
                 None => (rest.starts_with(is_short) && !is_call(rest)) || (rest == "o" && outer.is_some()),
             },
         };
@@ -57,7 +58,8 @@ pub fn refuses_submit_output(arguments: &[OsString], error: &clap::Error) -> boo
     matches!(unknown.as_deref(), Some("-o" | "--output")) && arguments.iter().any(|argument| argument == "submit")
 }
 
-/// Returns the argument without its mark, if it has one. Where no formula is allowed, it is an unknown option.
+/// Returns the argument without its [`MARK`] prefix, or `None` if it has no such prefix. Where no formula is allowed, a
+/// prefixed argument is an unknown option.
 pub fn misplaced(argument: &str) -> Option<&str> {
     argument.strip_prefix(MARK)
 }
@@ -71,7 +73,8 @@ pub(crate) fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, ValueE
     quipu_run::parse::formulas(misplaced(text).unwrap_or(text))
 }
 
-/// Parses a priority. A negative priority has been marked like a formula.
+/// Parses a priority. A negative priority arrives with the [`MARK`] prefix, like a formula that begins with a minus
+/// sign.
 pub fn priority(text: &str) -> Result<i8, ValueError> {
     let Ok(text) = formula(text);
     quipu_run::parse::priority(&text)

@@ -45,7 +45,8 @@ impl DatasetCommand {
         let Self::Clean(CleanArgs { dir, older_than, without_manifest, dry_run }) = self;
         let dir = DatasetDir::new(&dir, &context.config().limits)?;
         if !without_manifest && !dir.has_manifest()? {
-            // The directory may be a part or a copy of a dataset, whose files would all look abandoned.
+            // Without a manifest, the directory may be a subdirectory or a copy of a dataset, and all its files would
+            // look abandoned.
             return Err(Failure::new(
                 Exit::NoInput,
                 format!("{} has no manifest that lists its committed files", dir.root),

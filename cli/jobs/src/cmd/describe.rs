@@ -27,7 +27,7 @@ const SHOWN_CHARS_MAX: usize = 24;
 const SHOWN_DIGITS: usize = 6;
 const HEADER: [&str; 11] =
     ["column", "type", "nulls", "min", "max", "examples", "distinct", "mean", "q1", "median", "q3"];
-/// The index of the examples in [`HEADER`]. The human-readable table moves them to the end.
+/// The index of the column of example values in [`HEADER`]. The human-readable table shows that column last.
 const EXAMPLES: usize = 5;
 /// The types of the cells under [`HEADER`].
 const HEADER_TYPES: &[CellType] = &[

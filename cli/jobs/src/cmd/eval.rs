@@ -144,7 +144,7 @@ impl EvalArgs {
                 .collect();
             writer.inner_mut().expect(items);
             if formulas.is_empty() {
-                // None of these lines could be read; each has its own error.
+                // No line of this batch could be read, so there is nothing to evaluate. Each line gets its own error.
                 writer.finish(&mut out).map_err(|error| out.failure(&error))?;
                 continue;
             }

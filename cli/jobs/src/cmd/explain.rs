@@ -69,7 +69,8 @@ enum ExplainedJob {
     Sample(SampleArgs),
 }
 
-/// Prints the stages of a command. `-O json` is the format of the plan, and any other format is that of the job's output.
+/// Prints the stages of a command's plan. `-O json` prints the plan as JSON; any other `-O` value is taken as the
+/// output format of the planned job.
 async fn print_plan(mut command: QueryRun, context: &Context) -> Result<(), Failure> {
     let is_json = command.output.format.take_if(|format| *format == Format::Json).is_some();
     let stages = command.explain(context).await?;

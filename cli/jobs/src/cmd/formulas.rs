@@ -10,8 +10,8 @@ use std::io::{self, BufRead};
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of formulas per job.
 const JOB_FORMULAS_MAX: usize = 250_000;
-/// Size at which a job takes no more formulas. As JSON they stay below the default `limits.request_bytes_max` of 16
-/// MiB, even if every other character is a quote.
+/// Total size of formulas at which a job is full. Encoded as JSON, the formulas stay below the default
+/// `limits.request_bytes_max` of 16 MiB, even if every other character is a quote.
 const JOB_BYTES_MAX: usize = 6 << 20;
 
 pub(crate) struct FormulaReader<R> {

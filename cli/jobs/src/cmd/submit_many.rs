@@ -23,7 +23,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Maximum number of jobs per batch: two requests of the client.
+/// Maximum number of jobs per batch. The client sends a full batch as two requests.
 const BATCH_JOBS_MAX: usize = 10_000;
 /// Input size at which a batch takes no more lines.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -31,7 +31,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of refusals printed to standard error. `-O json` lists all of them.
 const REFUSALS_REPORTED_MAX: u64 = 10;
-/// Time between lines of progress.
+/// Interval between progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// Submit jobs from a file, one JSON document per line
@@ -225,7 +225,7 @@ impl<'a> BatchSubmitter<'a> {
         for job in jobs {
             match job {
                 Ok(mut request) => {
-                    // Choose the key here, so that every retry uses the same one.
+                    // Choose the idempotency key here, so that every retry uses the same key.
                     request.idempotency_key.get_or_insert_with(|| uuid::Uuid::new_v4().to_string());
                     request.traceparent.get_or_insert_with(|| self.session.traceparent.clone());
                     requests.push(request);

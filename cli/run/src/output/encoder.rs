@@ -1,4 +1,4 @@
-//! Converts the service's rendering into the output format, chunk by chunk.
+//! Converts the results that the service sends into the output format, chunk by chunk.
 
 pub use quipu_dataset::encode::{ByLine, Encoder};
 pub(crate) use quipu_dataset::encode::{LineEncoder, Verbatim};

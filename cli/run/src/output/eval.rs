@@ -37,12 +37,12 @@ impl EvalWriter {
         Self { outcomes: OutcomeEncoder::new(format, alone, Box::new(report)), alone }
     }
 
-    /// Announces the items to which the next outcomes belong.
+    /// Registers the formulas whose outcomes will be written next.
     pub fn expect(&mut self, items: Vec<Item>) {
         self.outcomes.expect(items);
     }
 
-    /// Ends the document after the last job.
+    /// Ends the output document, after the last job has finished.
     pub fn end(&mut self, out: &mut dyn Write) -> io::Result<()> {
         self.outcomes.end(out)
     }

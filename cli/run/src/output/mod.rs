@@ -95,7 +95,8 @@ impl Format {
         matches!(self, Self::Chart | Self::Svg)
     }
 
-    /// Refuses formats that exist for rows only.
+    /// Refuses the columnar and chart formats, which only the results of `map`, `sweep` and `sample` support. `what`
+    /// names the output in the error.
     pub fn for_text(self, what: &str) -> Result<Self, Failure> {
         match self {
             Self::Parquet | Self::Arrow => Err(Failure::usage(format!("{what} can't be written in a columnar format"))

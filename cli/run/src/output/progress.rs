@@ -16,7 +16,7 @@ pub enum ProgressMode {
 }
 
 impl ProgressMode {
-    /// Each value with its name and its description.
+    /// The progress modes, each with its name and description.
     pub const CHOICES: &[(&str, Self, &str)] = &[
         ("auto", Self::Auto, "On a terminal, unless it would mix with the output"),
         ("always", Self::Always, "Always; as separate lines if standard error is not a terminal"),
@@ -26,10 +26,11 @@ impl ProgressMode {
 
 /// The delay before the bar appears, so that a short job shows none.
 const QUIET: Duration = Duration::from_millis(400);
-/// Time between lines.
+/// Interval between progress lines.
 const LINE_EVERY: Duration = Duration::from_secs(2);
 
-/// The amount done, the total if known, and the current stage. Amounts are rows, or thousandths if there is a stage.
+/// The work done, the total work if known, and the current stage. Work is counted in rows, or in thousandths if there
+/// is a stage.
 pub type ReportedProgress = (u64, Option<u64>, Option<String>);
 
 fn reported(job: &JobView) -> ReportedProgress {
@@ -52,7 +53,8 @@ pub enum ProgressDisplay {
 }
 
 impl ProgressDisplay {
-    /// Chooses the display. `terminal` says that standard error is a terminal, and `mixes` that rows go to it too.
+    /// Chooses how progress is displayed. `terminal` means that standard error is a terminal, and `mixes` means that
+    /// the result rows are printed to the terminal too.
     pub fn new(mode: ProgressMode, quiet: bool, terminal: bool, mixes: bool) -> Self {
         let wanted = match mode {
             ProgressMode::Always => true,

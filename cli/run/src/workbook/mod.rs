@@ -116,7 +116,7 @@ impl OpenBook {
     }
 }
 
-/// Prints the errors of a plan, one per line, and fails with the query code of the first.
+/// Prints the errors of a plan, one per line, and fails with the `query_code` of the first error.
 pub fn require_valid(session: &Session, plan: &BookPlan) -> Result<(), Failure> {
     plan.errors.iter().for_each(|error| session.ui.say(format_args!("{error}")));
     plan.errors.first().map_or(Ok(()), |first| Err(Failure::silent(Exit::Data).with_code(first.query_code.clone())))

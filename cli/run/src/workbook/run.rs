@@ -146,7 +146,7 @@ impl PassRunner for ResultWriter<'_> {
         if pass.number < self.passes {
             return self.write(pass, spec, &output).await.map(Some);
         }
-        // No later pass can fail, so the last one runs and commits as `map` does.
+        // This is the last pass, so no later failure can invalidate its output. Run and commit it as `map` does.
         let spec = self.jobs.with_options(JobSpec { format: output.rows(), ..spec });
         let options = JobOptions { idempotency_key: Some(self.jobs.next_key()), ..self.jobs.args.job.clone() };
         let output = output.limited(pass.limit).reading(self.tables);
@@ -191,7 +191,7 @@ impl BookJobs<'_> {
         totals::run(self.session, self.with_options(spec), self.args.job.no_wait).await
     }
 
-    /// Runs the job of a pass whose output is small enough for a lookup.
+    /// Runs the job of a pass and collects its output in memory. The output must fit the size limit of a lookup table.
     pub(super) async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
         let bytes_max = self.session.formula_limits.effective().lookup_bytes_max;
         let mut collected = CollectedOutput { bytes: Vec::new(), bytes_max };

@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Longer documents are treated as empty. Real formula files are far smaller.
+/// Maximum size of a document; a larger document is treated as empty. Real formula files are far smaller.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of errors of each kind reported per formula.
 const ERRORS_EACH_MAX: usize = 16;

@@ -262,7 +262,7 @@ fn write(text: &str) -> Result<(), Failure> {
         .map_err(|error| Failure::write(&error, &"standard output"))
 }
 
-/// Applies `change` to all selected jobs. A job that refuses the change does not stop the others.
+/// Applies `change` to all selected jobs. If the change is refused for one job, the other jobs are still changed.
 async fn change(session: &Session, args: &SelectArgs, change: JobChange, done: &str) -> Result<(), Failure> {
     let selectors = select::numbered(session, &args.jobs, &args.filter).await?;
     let several = !matches!(selectors[..], [Selector::One(_)]);
@@ -307,8 +307,8 @@ async fn lost(session: &Session, jobs: Vec<JobId>) -> Result<Vec<JobId>, Failure
     Ok(lost)
 }
 
-/// Resubmits jobs. A job that depends on another of them is refused until that one is resubmitted, so refused jobs are
-/// tried again in a further round. ID order usually makes that unnecessary.
+/// Resubmits jobs. The master refuses a job until the selected jobs that it depends on have been resubmitted, so
+/// refused jobs are tried again in another round. Submitting in ID order usually makes that unnecessary.
 async fn retry(session: &Session, selected: Selected) -> Result<(), Failure> {
     let Selected { mut jobs, several } = selected;
     jobs.sort_unstable();
@@ -404,7 +404,7 @@ async fn wait(session: &Session, id: JobId) -> Result<JobView, Failure> {
     loop {
         let view = tokio::select! {
             biased;
-            // This command did not start the job, so it does not cancel it.
+            // This command did not start the job, so an interrupt does not cancel the job.
             () = session.signals.first() => {
                 progress.clear();
                 return Err(runner::interrupted());
