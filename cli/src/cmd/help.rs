@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 const EXAMPLES: &str = "Examples:\n";
 /// Placeholder for a space while clap wraps the help, because clap breaks lines only at ordinary spaces.
 const UNBREAKABLE: &str = "\u{2007}";
-/// Length from which a line of prose counts as wrapped by hand.
+/// Minimum length at which a line of prose is assumed to be hard-wrapped in the source.
 const WRAPPED_CHARS_MIN: usize = 80;
 const SHORT_EXAMPLES_MAX: usize = 3;
-/// The sections of `quipu --help`. Every command is in exactly one.
+/// The sections of `quipu --help`. Every command is in exactly one section.
 const GROUPS: [(&str, &[&str]); 4] = [
     ("Compute", &["eval", "map", "sweep", "sample", "run", "plot", "describe", "dataset"]),
     ("Jobs", &["submit", "job", "schedule", "queue", "function"]),
@@ -172,7 +172,7 @@ mod tests {
     use super::{Cli, CommandFactory, GROUPS};
 
     #[test]
-    fn each_command_is_in_exactly_one_group() {
+    fn each_command_is_in_exactly_one_help_section() {
         let root = Cli::command();
         let mut commands: Vec<&str> = root.get_subcommands().map(|command| command.get_name()).collect();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();

@@ -383,7 +383,8 @@ fn log_failure(failure: &Failure) {
     tracing::error!(code, exit_code, error = failure.message.as_str(), "command failed");
 }
 
-// The command's future takes tens of kilobytes of stack, which a direct `eval` would otherwise fault in.
+// Not inlined: the command's future takes tens of kilobytes of stack, and an `eval` that needs no runtime would pay the
+// page faults for it.
 #[inline(never)]
 fn run_async(cli: Cli, mut context: Context, ui: &Terminal) -> Result<(), Failure> {
     if cli.command.may_have_lookups() {
@@ -468,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn only_formula_positions_are_marked() {
+    fn leading_minus_is_escaped_only_where_a_formula_is_expected() {
         assert_eq!(marked(&["quipu", "eval", "--", "-2"]), [false; 4]);
         assert_eq!(marked(&["quipu", "job", "show", "-2"]), [false; 4]);
         assert_eq!(marked(&["quipu", "-2"]), [false; 2]);
@@ -476,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn command_line_is_consistent() {
+    fn command_definitions_pass_the_assertions_of_clap() {
         Cli::command().debug_assert();
     }
 

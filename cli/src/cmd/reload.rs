@@ -18,7 +18,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Polling interval for the files: cheap, yet short enough for an operator who waits.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// A file's modification time and size. Every editor changes at least one of them.
+/// A file's modification time and size. Saving the file in any editor changes at least one of the two.
 type FileStamp = Option<(SystemTime, u64)>;
 
 fn stamp(file: &Path) -> FileStamp {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_config_applies_only_live_keys() {
+    fn config_reload_applies_only_keys_that_need_no_restart() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("quipu.toml");
         let mut reloader = reloader(dir.path());

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, Stderr};
 
-/// Longer lines are split, which bounds memory use.
+/// Maximum length of a log line. Longer lines are split, which bounds memory use.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 /// Number of lines kept per node: enough for its last error and some context.
 const TAIL_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeLogFormat {
-    /// `worker-1 | text`, padded to this width.
+    /// Lines of the form `worker-1 | text`, with the node's name padded to `width`.
     Text { width: usize },
     /// One JSON object on each line, with the node's name as `node`.
     Json,
@@ -139,14 +139,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_lines_are_prefixed_after_escaping() {
+    fn text_log_lines_are_escaped_and_prefixed_with_the_node_name() {
         let format = NodeLogFormat::Text { width: 8 };
         assert_eq!(decorate(format, "master", "hello"), "master   | hello\n");
         assert_eq!(decorate(format, "worker-12", "\x1b[2J"), "worker-12 | \\u{1b}[2J\n");
     }
 
     #[test]
-    fn json_lines_stay_json() {
+    fn forwarded_json_log_lines_are_still_valid_json() {
         assert_eq!(decorate(NodeLogFormat::Json, "m", r#"{"level":"INFO"}"#), "{\"node\":\"m\",\"level\":\"INFO\"}\n");
         assert_eq!(
             decorate(NodeLogFormat::Json, "m", "thread \"x\" panicked"),

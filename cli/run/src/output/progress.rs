@@ -16,7 +16,7 @@ pub enum ProgressMode {
 }
 
 impl ProgressMode {
-    /// Each value with its name and its description.
+    /// The progress modes, each with its name and description.
     pub const CHOICES: &[(&str, Self, &str)] = &[
         ("auto", Self::Auto, "On a terminal, unless it would mix with the output"),
         ("always", Self::Always, "Always; as separate lines if standard error is not a terminal"),
@@ -26,10 +26,11 @@ impl ProgressMode {
 
 /// The delay before the bar appears, so that a short job shows none.
 const QUIET: Duration = Duration::from_millis(400);
-/// Time between lines.
+/// Interval between progress lines.
 const LINE_EVERY: Duration = Duration::from_secs(2);
 
-/// The amount done, the total if known, and the current stage. Amounts are rows, or thousandths if there is a stage.
+/// The work done, the total work if known, and the current stage. Work is counted in rows, or in thousandths if there
+/// is a stage.
 pub type ReportedProgress = (u64, Option<u64>, Option<String>);
 
 fn reported(job: &JobView) -> ReportedProgress {
@@ -52,7 +53,8 @@ pub enum ProgressDisplay {
 }
 
 impl ProgressDisplay {
-    /// Chooses the display. `terminal` says that standard error is a terminal, and `mixes` that rows go to it too.
+    /// Chooses how progress is displayed. `terminal` means that standard error is a terminal, and `mixes` means that
+    /// the result rows are printed to the terminal too.
     pub fn new(mode: ProgressMode, quiet: bool, terminal: bool, mixes: bool) -> Self {
         let wanted = match mode {
             ProgressMode::Always => true,
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn auto_progress_never_mixes_with_output() {
+    fn automatic_progress_bar_is_off_when_rows_go_to_the_terminal() {
         assert!(ProgressDisplay::new(ProgressMode::Auto, false, true, false).is_on());
         assert!(!ProgressDisplay::new(ProgressMode::Auto, false, true, true).is_on());
         assert!(!ProgressDisplay::new(ProgressMode::Auto, true, true, false).is_on());
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_names_current_stage() {
+    fn progress_shows_the_name_of_the_current_stage() {
         let progress =
             quipu_api::service::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
         let job = JobView { progress: Some(progress), ..crate::harness::view(quipu_spec::ids::JobId(1)) };
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_parse() {
+    fn progress_bar_templates_are_valid() {
         for known in [true, false] {
             let _ = style(known, false);
         }
