@@ -47,11 +47,13 @@ pub fn charts_of(result: &[u8], format: ResultFormat, keys: &ChartKeys) -> Resul
     if charts.is_empty() { Err(ChartError::NoNumbers) } else { Ok(charts) }
 }
 
-/// Charts each histogram of a result document, with marks for its quantiles. Without a histogram, each number is a bar.
+/// Charts each histogram of a result document, with a marker at each quantile. If the document has no histogram, each
+/// number is drawn as a bar.
 fn document_charts(document: &Value) -> Vec<Chart> {
     let results = || document["result"].as_object().into_iter().flatten();
-    // `histogram(x)` gets marks for `median(x)` and `quantile(x,0.9)`, and plain `histogram` for quantiles without a
-    // formula.
+    // Returns the formula that an aggregate's name refers to, if any. A histogram shows the quantiles of the same
+    // formula: `histogram(x)` shows `median(x)` and `quantile(x,0.9)`, and a plain `histogram` shows the quantiles that
+    // name no formula.
     let subject = |name: &str| {
         let arguments = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or_default();
         let first = quipu_calc::reduce::split_list(arguments).ok()?.first()?.to_string();
@@ -93,7 +95,7 @@ fn bar_chart(name: &str, over: &str, bars: Vec<(String, ChartValue)>) -> Option<
     Some(Chart { name: name.into(), over: over.into(), shape: ChartShape::Bars { axis, bars } })
 }
 
-/// A column of a result; a null is empty.
+/// A column of a result, as text. A null is an empty string.
 struct TextColumn {
     name: String,
     cells: Vec<String>,
@@ -200,7 +202,7 @@ fn column_charts(columns: &[TextColumn], wanted: &ChartKeys) -> Result<Vec<Chart
     match keys[..] {
         _ if is_few => bars(&keys, series),
         [key] => match key.along() {
-            // Reductions, such as a count and a mean, have no common scale.
+            // Each aggregate gets its own chart, because aggregates such as a count and a mean have no common scale.
             Some(x) => Ok(series
                 .chunks(if wanted.are_groups { 1 } else { SERIES_MAX })
                 .filter_map(|series| lines(key, &x, series))
@@ -248,7 +250,7 @@ fn lines(over: &TextColumn, (x, along): &(ChartAxis, Vec<ChartValue>), series: &
     line_chart(name, over, *x, series.iter().map(line).collect())
 }
 
-/// Returns one chart per series, with a line for each value of `by`, if it has few enough values.
+/// Returns one chart per series, with a line for each value of `by`, unless `by` has too many distinct values.
 fn lines_by(by: &TextColumn, over: &TextColumn, series: &[Series]) -> Option<Vec<Chart>> {
     let (levels, indices) = by.levels();
     if levels.len() > SERIES_MAX {

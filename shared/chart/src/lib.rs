@@ -52,7 +52,7 @@ enum ChartShape {
         counts: Vec<u64>,
         marks: Vec<(String, f64)>,
     },
-    /// A heat map. Each cell has its column, row and value.
+    /// A heat map. Each entry of `cells` holds a column index, a row index and a value.
     Heat {
         axis: ChartAxis,
         down: String,
@@ -65,12 +65,12 @@ enum ChartShape {
 #[derive(Debug)]
 struct ChartLine {
     name: String,
-    /// The name in the legend, where a long number is rounded.
+    /// The line's name in the legend. A name that is a long number is rounded.
     label: String,
     points: Vec<[ChartValue; 2]>,
 }
 
-/// A value as text from the result, and as a number, which is NaN for a null.
+/// A value of the result, both as its original text and as a number. The number is NaN for a null.
 #[derive(Clone, Debug)]
 struct ChartValue {
     text: String,

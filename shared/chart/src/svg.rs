@@ -13,7 +13,7 @@ const XMLNS: &str = "http://www.w3.org/2000/svg";
 const WIDTH: f64 = 960.0;
 const AREA_HEIGHT: f64 = 300.0;
 const HEAT_HEIGHT: f64 = 450.0;
-/// Margins around the plot area. The top one holds the chart's name and legend.
+/// Margins around the plot area. The top margin holds the chart's name and legend.
 const RIGHT: f64 = 44.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 52.0;
@@ -23,7 +23,7 @@ const LEGEND_WIDTH: f64 = 720.0;
 const LEGEND_ENTRY_WIDTH_MAX: f64 = 180.0;
 /// Maximum number of tooltips along a line.
 const HOVERS_MAX: usize = 300;
-/// The colour and dash pattern of each line. Either alone distinguishes the lines.
+/// The colour and dash pattern of each line. Lines can be told apart by colour alone, or by pattern alone.
 const STROKES: [(&str, &str); SERIES_MAX] = [
     ("#0d656d", "none"),
     ("#b3411f", "7 3"),
@@ -272,7 +272,7 @@ impl MarkArea {
         }
     }
 
-    /// Puts the label of each mark on the lowest line where it overlaps no other.
+    /// Places each quantile's label on the lowest line of text where it overlaps no other label.
     fn mark_labels(&self, x: &ChartAxis, marks: &[(String, f64)]) -> Vec<MarkLabel> {
         let mut labels: Vec<MarkLabel> = Vec::new();
         for (name, value) in marks {

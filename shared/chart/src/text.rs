@@ -11,7 +11,7 @@ const LABEL_CHARS_MAX: usize = 24;
 const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
 const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
 const SYMBOLS: [char; SERIES_MAX] = ['•', '+', 'o', 'x', '#', '~'];
-/// The dot bits of a Braille character, from the bottom row up, as left and right.
+/// The bits of the left and the right dot in each row of a Braille character, from the bottom row up.
 const DOTS: [[u32; 2]; 4] = [[0x40, 0x80], [0x04, 0x20], [0x02, 0x10], [0x01, 0x08]];
 const BRAILLE: u32 = 0x2800;
 
@@ -50,7 +50,7 @@ impl Display for Chart {
     }
 }
 
-/// Returns which of `steps` equal intervals contains `share`.
+/// Returns the index of the interval that contains `share`, when 0 to 1 is divided into `steps` equal intervals.
 fn step(share: f64, steps: usize) -> usize {
     ((share * steps as f64) as usize).min(steps - 1)
 }

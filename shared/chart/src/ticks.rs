@@ -42,13 +42,15 @@ impl Ruler {
         times.or_else(|| number_ticks(axis).find(|ticks| self.fits(ticks))).unwrap_or_default()
     }
 
-    /// Returns the ticks of a heat map's axis, which has one cell of equal size for each level.
+    /// Returns the ticks of a heat map's axis, which has one cell of equal size for each distinct key value in
+    /// `levels`.
     ///
-    /// Evenly spaced numbers get round ticks. Other levels are labelled at their cells, as many as fit.
+    /// Evenly spaced numbers get ticks at round numbers. Otherwise the cells are labelled, as many of them as fit.
     pub(crate) fn level_ticks(self, levels: &[String]) -> Vec<Tick> {
         if let Some(axis) = even_axis(levels) {
             let ticks = self.ticks(&axis);
-            // Levels such as 1, 2, 3 have nothing between them to label.
+            // Use the round ticks only if there are fewer ticks than cells: keys such as 1, 2, 3 need no ticks between
+            // them.
             if ticks.len() < levels.len() {
                 return ticks;
             }
@@ -108,7 +110,7 @@ fn even_axis(levels: &[String]) -> Option<ChartAxis> {
     ChartAxis::around([low, high].into_iter()).filter(|axis| is_even && axis.low == low)
 }
 
-/// Yields the multiples of 1, 2 and 5 times a power of ten, from the finest step to the coarsest.
+/// Yields candidate sets of ticks, from the finest step to the coarsest. Each step is 1, 2 or 5 times a power of ten.
 fn number_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
     // Parsing gives the float nearest to a decimal; multiplying would give 0.30000000000000004.
     let decimal = |digits: i64, exponent: i32| format!("{digits}e{exponent}").parse().unwrap_or(f64::NAN);
@@ -121,7 +123,8 @@ fn number_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
     })
 }
 
-/// Yields whole seconds, minutes, hours, days, months and years in UTC, from the finest step to the coarsest.
+/// Yields candidate sets of ticks at whole seconds, minutes, hours, days, months and years in UTC, from the finest step
+/// to the coarsest.
 fn time_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
     let tick =
         |time: Timestamp, format: &str| (time.as_second() as f64 / DAY_SECONDS, time.strftime(format).to_string());

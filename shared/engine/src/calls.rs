@@ -1,7 +1,7 @@
 //! Runs calls that consume fuel over a chunk of rows.
 //!
 //! Each call in a formula gets an equal share of the row's fuel. A row that stays within these shares has enough fuel
-//! on every tier. Any other row is marked, and evalexpr evaluates it with the full budget.
+//! on every tier. Any other row is marked as failed, and evalexpr evaluates it with the full budget.
 
 use super::lanes::Lanes;
 use super::texts::TextLimits;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// Most rows passed to a module in one call. A decimal register of this length is 24 KiB, so a few fit in L2.
 pub(super) const CHUNK_ROWS: usize = 1024;
-/// Rows between two checks for the end of the run. A row takes at most a millisecond.
+/// Rows between two checks for cancellation or a passed deadline. A row takes at most a millisecond.
 const ROWS_UNCHECKED: usize = 32;
 
 /// Functions and limits shared by the calls of one engine.
@@ -28,7 +28,7 @@ pub(super) struct CallContext {
     pub(super) control: Option<Arc<RunControl>>,
 }
 
-/// Returns one word per row, which is nonzero if the row is marked or does not take the call.
+/// Returns one word per row, which is nonzero if the row is marked as failed or its branch does not reach the call.
 pub(super) fn skipped_rows(marks: &[u64], taken: Lanes<'_>) -> Vec<u64> {
     match taken {
         Lanes::All(taken) => marks.iter().map(|mark| mark | (taken ^ 1)).collect(),
@@ -37,13 +37,15 @@ pub(super) fn skipped_rows(marks: &[u64], taken: Lanes<'_>) -> Vec<u64> {
 }
 
 impl CallContext {
-    /// Returns the limits of a string operation. Calls share half of the fuel; the rest pays for copying strings.
+    /// Returns the limits of a string operation. Calls share half of the fuel; the other half is reserved for copying
+    /// strings.
     pub(super) fn text_limits(&self, block_bytes: usize) -> TextLimits<'_> {
         let control = self.control.as_deref();
         TextLimits { fuel: self.units / 2, text_bytes: self.text_bytes_max, block_bytes, control }
     }
 
-    /// Calls a function in the rows that are `taken` and not marked, and marks the rows in which it fails.
+    /// Calls a function for each `taken` row that is not yet marked as failed, and marks the rows for which the call
+    /// fails.
     pub(super) fn call(
         &self,
         function: ExpensiveFunction,

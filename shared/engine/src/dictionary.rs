@@ -6,7 +6,8 @@ use quipu_spec::block::{Block, Column, RowState, Texts, Values};
 use quipu_spec::job::OnError;
 use std::sync::Arc;
 
-/// Returns `None` if the block has to be evaluated row by row: few rows share an entry, or a row fails.
+/// Evaluates the formula once per dictionary entry. Returns `None` if the block has to be evaluated row by row, because
+/// few rows share an entry or a row fails.
 pub(super) fn evaluate(
     plan: &Plan,
     evaluator: &mut Evaluator,
@@ -26,7 +27,7 @@ pub(super) fn evaluate(
     let mut is_used = vec![false; null_code + 1];
     (0..block.len).filter(|row| is_selected(*row)).for_each(|row| is_used[codes[row] as usize] = true);
 
-    // One row for each entry, and a last one for null.
+    // Build a block with one row for each dictionary entry, and a last row for null.
     let mut entries = Block { len: is_used.len(), nulls: vec![None; index], ..Block::default() };
     entries.columns.resize_with(index, no_column);
     let own = (0..null_code as u32).chain([0]).collect();

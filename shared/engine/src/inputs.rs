@@ -10,7 +10,7 @@ use quipu_spec::decimal::Decimal;
 /// Inputs converted from the block's representation to the interpreter's, indexed by input.
 #[derive(Default)]
 pub(super) struct Widened {
-    /// Booleans, null flags and the results of tests, as 64 bits for each row.
+    /// Booleans, null flags and the results of text predicates, as 64 bits for each row.
     bits: Vec<Vec<u64>>,
     decimals: Vec<Vec<Decimal>>,
 }
@@ -72,8 +72,8 @@ impl Widened {
     }
 }
 
-/// Returns whether the block's columns have the types that the formula was lowered for. Very long strings do not fit:
-/// their rows may fail, and only the tree evaluator detects that.
+/// Returns whether the block's columns have the types that the formula was lowered for. Also returns false for very
+/// long strings, whose rows may fail in a way that only the tree evaluator detects.
 pub(super) fn fits(plan: &Plan, typed: &TypedFormula, block: &Block) -> bool {
     let has_type = |input: &Input| match (input.ty, block.columns.get(input.column)) {
         (_, column) if column.is_none_or(|column| column.len() < block.len) => false,

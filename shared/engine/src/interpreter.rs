@@ -36,11 +36,11 @@ enum StepOperand {
     Register(usize),
 }
 
-/// The registers of a thread that runs programs; they only grow.
+/// The interpreter's registers for one thread. They grow as needed and never shrink.
 #[derive(Debug, Default)]
 pub(crate) struct Registers {
     values: Vec<Box<Chunk>>,
-    /// Swapped with the target register while a step writes it.
+    /// A spare buffer, which is swapped with the target register while a step writes that register.
     spare: Box<Chunk>,
     /// The registers of programs with decimals or strings.
     pub(super) wide: WideRegisters,

@@ -41,8 +41,8 @@ impl RowChecks<'_> {
     }
 }
 
-/// Ints with at most this many bits of magnitude can be divided as floats: the quotient is at least 2^-52 away from an
-/// integer that it does not reach, and rounding moves it by at most 2^-53 of itself.
+/// Ints with at most this many bits of magnitude can be divided as floats: a quotient that is not an integer is at
+/// least 2^-52 away from one, and rounding changes the quotient by a relative error of at most 2^-53.
 const FLOAT_DIVISION_BITS: u32 = 52;
 
 #[inline(always)]
@@ -464,7 +464,7 @@ fn int_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut [u
     let (a_bits, b_bits) = (a.magnitude_bits(), b.magnitude_bits());
     if operation == B::MulInt {
         return if a_bits <= 31 && b_bits <= 31 {
-            // 32-bit halves multiply in one instruction on every processor.
+            // Both operands fit in 32 bits, and every processor multiplies such values in one instruction.
             pairs(a, b, out, |a, b| i64::from(a as i32).wrapping_mul(i64::from(b as i32)) as u64);
             false
         } else if a_bits + b_bits <= 62 || matches!(checks, RowChecks::Proven) {

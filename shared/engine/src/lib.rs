@@ -57,12 +57,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wide::{Interpreted, ResultSlots};
 
-/// Most failing rows that get an error message. Later ones are only counted, since a shard reports just its first few.
+/// The maximum number of failing rows that get an error message. Later failures are only counted, since a shard reports
+/// just its first few errors.
 const EXPLAINED_ROWS_MAX: usize = 1_000;
-/// Blocks that an engine times to learn whether proving that no row fails is cheaper than checking each operation. The
-/// proof wins when the columns are in cache, and loses when they come from main memory.
+/// The number of blocks that an engine times to learn whether proving that no row fails is cheaper than checking each
+/// operation. The proof is faster when the columns are in cache, and slower when they come from main memory.
 const TRIAL_BLOCKS: u32 = 16;
-/// Blocks of fewer rows go to evalexpr, which needs no set-up.
+/// Blocks with fewer rows than this run on evalexpr, which needs no set-up.
 const FEW_ROWS: usize = 8;
 /// After this many consecutive blocks overflow 64 bits, an engine stops computing decimals as scaled ints.
 const SCALED_MISSES_MAX: u32 = 8;
@@ -90,7 +91,8 @@ pub struct Engine {
     tier_rows: [u64; EvalTier::ALL.len()],
 }
 
-/// The best time of a block with checks and with a proof, used to choose between them. The choice affects only speed.
+/// The shortest measured times of a block with per-operation checks and with range analysis, which decide between the
+/// two methods. The choice affects only speed.
 #[derive(Debug, Default)]
 struct Trial {
     blocks: u32,
@@ -99,7 +101,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// Returns whether to try a proof for the next block.
+    /// Returns whether to try range analysis instead of per-operation checks for the next block.
     fn wants_proof(&self) -> bool {
         if self.blocks < TRIAL_BLOCKS { self.blocks.is_multiple_of(2) } else { self.with_proof <= self.with_checks }
     }
@@ -138,7 +140,8 @@ impl Engine {
         }
     }
 
-    /// Charges the strings and tuples of blocks to `memory`, and stops evaluating a block when `control` ends the run.
+    /// Charges the strings and tuples of blocks to `memory`, and stops evaluating a block once `control` is cancelled
+    /// or past its deadline.
     pub fn for_run(mut self, memory: &Arc<RunMemory>, control: &Arc<RunControl>) -> Result<Self, OverBudget> {
         self.evaluator.charge_values(ValueCharge::new(memory)?);
         self.evaluator.end_with(control);
@@ -184,7 +187,7 @@ impl Engine {
         self.tier_rows[by.unwrap_or(EvalTier::Evalexpr) as usize] += block.len as u64;
     }
 
-    /// Returns the tier that computed the block, or `None` if the whole block must run on the tree.
+    /// Returns the tier that computed the block, or `None` if the whole block must run on the tree evaluator.
     #[allow(clippy::too_many_arguments, reason = "the only caller passes its own arguments through")]
     fn evaluate_typed(
         &mut self,
@@ -252,7 +255,7 @@ impl Engine {
         values: &mut Values,
     ) -> bool {
         let (rows, column) = (block.len, &mut values.column);
-        // Reductions count their rows with the formula `true`.
+        // A constant boolean has a fast path, because reductions count their rows with the formula `true`.
         if let Some(constant) = typed.constant_boolean() {
             booleans(column, rows).fill(constant);
             return false;
@@ -260,7 +263,7 @@ impl Engine {
         let plan = plan.for_block(block);
         let typed = plan.vectorised().unwrap_or(typed);
         if typed.defers() {
-            // Calls skip marked rows, so mark every row that is not valid.
+            // Function calls skip the rows that are set in `marks`, so set it for every row whose state is not valid.
             self.marks.clear();
             self.marks.extend(values.states.iter().map(|state| u64::from(*state != RowState::Valid)));
         }
@@ -294,7 +297,7 @@ impl Engine {
         failed
     }
 
-    /// Finds the rows that are null although the formula could be computed.
+    /// Runs the formula's null-mask program, and sets the state of the rows that it finds to be null.
     fn mark_nulls(&mut self, typed: &TypedFormula, program: &Interpreted, block: &Block, values: &mut Values) {
         let has_nulls = |input: &Input| input.nulls && matches!(block.nulls.get(input.column), Some(Some(_)));
         if !typed.makes_nulls() && !typed.inputs().iter().any(has_nulls) {
@@ -303,11 +306,11 @@ impl Engine {
         self.widened.fill(typed, block);
         self.wide.resize(block.len, 0);
         let inputs = self.widened.inputs(typed, block);
-        // Any row whose operations would fail here has already failed.
+        // A row that would fail in the null-mask program has already failed while its value was computed.
         let checks = if typed.defers() { RowChecks::Mark(&mut self.marks) } else { RowChecks::Proven };
         program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), checks);
         if typed.defers() {
-            // Marked rows already have their final state from evalexpr.
+            // Rows that were marked as failed already have their final state from evalexpr.
             self.wide.iter_mut().zip(&self.marks).for_each(|(null, mark)| *null &= u64::from(*mark == 0));
         }
         for (state, null) in values.states.iter_mut().zip(&self.wide) {
@@ -378,8 +381,8 @@ impl Engine {
         }
     }
 
-    /// Re-evaluates the marked valid rows on evalexpr, which supplies the error or, if the formula `defers` to
-    /// evalexpr, the value. Returns `None` if the column cannot hold such a value.
+    /// Re-evaluates the valid rows that are marked as failed on evalexpr, which supplies the error or, if the formula
+    /// `defers` to evalexpr, the value. Returns `None` if the column cannot hold such a value.
     fn explain_failed(
         &mut self,
         block: &Block,

@@ -10,7 +10,8 @@ pub(super) fn is_int_or_decimal(typed: &TypedFormula) -> bool {
     typed.is_mixed() && typed.result_type() == RegisterType::Decimal
 }
 
-/// Writes a mixed column. `others` are floats or, with a `scale`, the units of decimals.
+/// Writes a column that mixes ints with another numeric type. `others` holds floats or, if there is a `scale`, decimals
+/// as scaled ints.
 pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &[u64], column: &mut Column) {
     let other = |bits: u64| match scale {
         Some(scale) => Scalar::Decimal(Decimal::new(bits.cast_signed().into(), scale).expect("64 bits fit")),
@@ -23,7 +24,7 @@ pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &
         let bits = std::hint::select_unpredictable(*is_int == 0, *bits, *int);
         let value = if *is_int == 0 { other(bits) } else { Scalar::Int(bits.cast_signed()) };
         if matches!(slot, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_)) {
-            // A number owns no memory, and dropping a `Scalar` costs a call.
+            // The old value is a number and owns no memory, so skip the call that dropping a `Scalar` would cost.
             std::mem::forget(std::mem::replace(slot, value));
         } else {
             *slot = value;

@@ -18,8 +18,8 @@ use std::sync::{Arc, LazyLock};
 
 /// A process interprets at least this many rows of a formula before compiling the formula.
 const JIT_ROWS_MIN: u64 = 100_000;
-/// The further operations to interpret before compiling, unless the job is known to exceed this count. In a short job,
-/// compiling costs more than it saves.
+/// The number of operations that a process interprets after `JIT_ROWS_MIN` rows before it compiles, unless the job is
+/// known to exceed this count. In a short job, compiling costs more than it saves.
 const JIT_OPERATIONS_MIN: u64 = 40_000_000;
 
 /// Facts about a formula that are known before it is evaluated.
@@ -56,7 +56,7 @@ pub struct Plan {
     rows: AtomicU64,
     /// The job's row count, or 0 if it is unknown.
     job_rows: u64,
-    /// The checked and the unchecked code, in that order.
+    /// The compiled code with failure checks, then the compiled code without them.
     #[cfg(feature = "jit")]
     compiled: [OnceLock<Option<Compiled>>; 2],
 }
@@ -72,9 +72,10 @@ impl Plan {
     ) -> Self {
         let typed = TypedFormula::new(formula, variables, bindings);
         let symbols = || Symbols::new(variables, bindings, &SymbolPolicy::default());
-        // A function's body may return a different type than its signature declares.
+        // The lowered type is not exact for a formula with strings: a function's body may return a different type than
+        // its signature declares.
         let exact = typed.as_ref().ok().filter(|typed| !typed.has_texts());
-        // Type inference on the tree does not track scales.
+        // Take the decimal places from the lowered formula, because type inference on the tree does not track scales.
         let places = || {
             let from_branches = |_| TypedFormula::places_of_branches(formula, variables, bindings);
             typed.as_ref().map_or_else(from_branches, TypedFormula::places)
@@ -99,7 +100,7 @@ impl Plan {
         });
         let nulls = typed.as_ref().ok().and_then(TypedFormula::nulls).map(Interpreted::new);
         let interpreter = match nulls {
-            // Without the null program, only evalexpr can determine which rows are null.
+            // If the null-mask program cannot be interpreted, only evalexpr can determine which rows are null.
             Some(None) => None,
             _ => typed.as_ref().ok().and_then(Interpreted::new),
         };
@@ -134,8 +135,8 @@ impl Plan {
         self
     }
 
-    /// Plans formulas that were joined into one intermediate representation. `like` is the plan of one of them. Returns
-    /// `None` if they need too many registers.
+    /// Plans formulas that were joined into one intermediate representation. `like` is the plan of one of those
+    /// formulas. Returns `None` if the joined formula needs too many registers.
     pub fn joined(typed: TypedFormula, like: &Self) -> Option<Self> {
         Self::from_typed(if typed.has_decimals() { typed.scaled()? } else { typed }, like)
     }
@@ -193,7 +194,7 @@ impl Plan {
         dense.as_deref().unwrap_or(self)
     }
 
-    /// Returns the plan that computes most blocks.
+    /// Returns the plan that evaluates the majority of blocks: the scaled plan if there is one.
     fn fastest(&self) -> &Self {
         self.scaled().unwrap_or(self)
     }
@@ -275,13 +276,14 @@ impl Plan {
     pub(super) fn text_bytes_max(&self) -> Option<usize> {
         /// An upper bound on the fuel that one token costs, apart from its strings.
         const TOKEN_COST: usize = 64;
-        /// An upper bound on how often one token is charged for a string, as a value and as an argument.
+        /// An upper bound on how many times the evaluator charges fuel for one token's string, counting its uses as a
+        /// value and as an argument.
         const PAYMENTS: usize = 4;
         let limits = self.limits.effective();
         let tokens = self.formula.token_count().max(1);
         let tests = self.typed.as_ref().map_or(&[][..], TypedFormula::tests);
         let constants = TOKEN_COST * tokens + tests.iter().map(TextTest::bytes).sum::<usize>();
-        // Calls share the other half of the fuel.
+        // A formula with strings gets half of the fuel here, because the other half is reserved for its function calls.
         let has_texts = self.vectorised().is_some_and(TypedFormula::has_texts);
         let fuel = usize::try_from(limits.fuel_max >> u8::from(has_texts)).unwrap_or(usize::MAX);
         if constants > limits.value_bytes_max {
@@ -295,10 +297,10 @@ impl Plan {
         self.vectorised().and_then(|typed| typed.texts().iter().map(String::len).max()).unwrap_or(0)
     }
 
-    /// Returns the length of input strings up to which no operation that [`TypedFormula::can_fail_with_short_texts`]
-    /// accepts fails for lack of fuel or space. Returns `None` if there is no such length.
+    /// Returns the input string length up to which the formula has enough fuel and space for every operation that
+    /// [`TypedFormula::can_fail_with_short_texts`] treats as infallible. Returns `None` if there is no such length.
     pub fn short_text_bytes(&self) -> Option<usize> {
-        /// A change of case makes a string at most three times as long, and so does a change back.
+        /// The maximum growth of a string by two case conversions, each of which at most triples its length.
         const GROWTH: usize = 9;
         let typed = self.vectorised()?;
         if !typed.has_texts() && typed.tests().is_empty() {
@@ -359,7 +361,7 @@ impl Plan {
         if self.compiled(false).is_some() { EvalTier::Jit } else { EvalTier::Interpreter }
     }
 
-    /// Returns the machine code, compiling it on first use. The code has no checks if `proven`.
+    /// Returns the machine code, compiling it on first use. The code has no checks if `proven` is true.
     #[cfg(feature = "jit")]
     pub(super) fn compiled(&self, proven: bool) -> Option<&Compiled> {
         let typed = self

@@ -39,8 +39,8 @@ pub(super) fn set_states(
     }
 }
 
-/// Sets a row of a column. Returns `None` for a value of another type, and for a string, whose memory only the tree
-/// charges.
+/// Sets one row of a column. Returns `None` for a value of another type, and for a string, because only the tree
+/// evaluator charges strings to the memory budget.
 pub(super) fn set_value(column: &mut Column, index: usize, value: &Scalar) -> Option<()> {
     match (column, value) {
         (Column::Int(all), Scalar::Int(value))
@@ -55,7 +55,7 @@ pub(super) fn set_value(column: &mut Column, index: usize, value: &Scalar) -> Op
     Some(())
 }
 
-/// Converts `column` to a 64-bit type and returns its bits. With a `scale`, ints are the units of decimals.
+/// Converts `column` to a 64-bit type and returns its bits. With a `scale`, the column holds decimals as scaled ints.
 pub(super) fn words(column: &mut Column, ty: RegisterType, scale: Option<u8>, rows: usize) -> &mut [u64] {
     become_type(column, scale.map_or(ty.column_type(), |_| ColumnType::Decimal(scale)));
     match column {

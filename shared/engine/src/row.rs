@@ -30,7 +30,7 @@ pub struct ColumnRead {
     pub column: usize,
     /// The column's type. For decimals and strings, only the null flag is read.
     ty: RegisterType,
-    /// Whether a null makes the row null.
+    /// Whether a null in this column makes the row null.
     is_strict: bool,
     /// The register of the value. It exists even if no step reads it, because evalexpr needs it when the row fails.
     value: usize,
@@ -64,7 +64,7 @@ impl RowProgram {
             Self { reads, steps: Vec::new(), result: 0, result_type: typed.result_type(), null: None, registers };
         let mut known = HashMap::new();
         program.result = program.append(typed, &mut known);
-        // The null flag's steps follow the value's, so any step that would fail there has already failed.
+        // The steps of the null flag run after those of the value, so a row that would fail in them has already failed.
         program.null = typed.nulls().map(|nulls| program.append(nulls, &mut known));
         Some(program)
     }
@@ -140,7 +140,8 @@ impl RowProgram {
 }
 
 impl ColumnRead {
-    /// Sets the column's registers. Returns false if a null makes the row null, or the value has another type.
+    /// Sets the column's registers. Returns false if `value` is a null that makes the row null, or does not have the
+    /// column's type.
     #[inline]
     pub fn set(&self, registers: &mut [u64], value: ValueRef<'_>) -> bool {
         let bits = match (self.ty, value) {

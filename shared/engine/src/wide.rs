@@ -34,7 +34,7 @@ pub(super) struct WideProgram {
     results: Vec<Register>,
 }
 
-/// One register for each instruction. The registers only grow.
+/// One register for each instruction. The registers grow as needed and never shrink.
 #[derive(Debug, Default)]
 pub(super) struct WideRegisters {
     bits: Vec<Vec<u64>>,
@@ -42,19 +42,21 @@ pub(super) struct WideRegisters {
     texts: Vec<Texts>,
     /// The total size in bytes of the strings built for the last block.
     pub(super) text_bytes: usize,
-    /// Whether an operation that cannot fail has run out of space for strings. The block must then run on the tree.
+    /// Whether an operation that cannot fail has run out of space for strings. The block must then run on the tree
+    /// evaluator.
     pub(super) is_incomplete: bool,
     pub(super) calls: CallContext,
 }
 
-/// The inputs of a formula. Each input has an entry in all three lists, but only the one of its type holds values.
+/// The inputs of a formula. Each input has an entry in all three lists, but only the list of its type holds values.
 pub(super) struct BlockInputs<'a> {
     pub(super) bits: Vec<&'a [u64]>,
     pub(super) decimals: Vec<&'a [Decimal]>,
     pub(super) texts: Vec<TextLanes<'a>>,
 }
 
-/// The output buffers of a block. If their type differs from the result's, only failures are reported.
+/// The output buffers of a block. If their type differs from the result type, no values are written and only failures
+/// are reported.
 pub(super) enum ResultSlots<'a, 'b> {
     /// One slice per result. Joined formulas have several.
     Bits(&'a mut [&'b mut [u64]]),
@@ -122,7 +124,7 @@ impl WideProgram {
         registers.texts.resize_with(registers.texts.len().max(count), Texts::default);
         registers.text_bytes = 0;
         let mut any = false;
-        // A dictionary is evaluated once for each chunk, so a block with strings is one chunk.
+        // Each chunk would evaluate a string dictionary again, so a block with strings is processed as one chunk.
         let chunk_rows = if self.has_texts { len.max(1) } else { CHUNK_ROWS };
         for start in (0..len).step_by(chunk_rows) {
             let rows = start..len.min(start + chunk_rows);
@@ -268,7 +270,7 @@ impl WideProgram {
             operation,
             Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Text(_) | ExpensiveFunction::Body(_)), ..)
         );
-        // The target is taken out, so that the operands can be read while it is written.
+        // Move the target register out, so that the operands can be borrowed while the target is written.
         match ty {
             RegisterType::Text => {
                 let mut to = std::mem::take(&mut registers.texts[index]);
@@ -395,7 +397,8 @@ fn mark(failed: &[usize], checks: RowChecks<'_>) -> bool {
     !failed.is_empty()
 }
 
-/// Writes the value of each row. A row for which `compute` returns `None` has failed. Returns whether any has.
+/// Writes the value of each row. A row for which `compute` returns `None` has failed. Returns whether any row has
+/// failed.
 #[inline(always)]
 fn each<T>(out: &mut [T], mut checks: RowChecks<'_>, compute: impl Fn(usize) -> Option<T>) -> bool {
     let mut any = false;

@@ -8,13 +8,13 @@ use std::ops::Range;
 /// A call whose arguments are in parentheses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallSite {
-    /// The function.
+    /// The name of the called function.
     pub name: String,
-    /// The bytes of the whole call.
+    /// The byte range of the whole call in the formula's text.
     pub range: Range<usize>,
 }
 
-/// Returns the first and last token of each call, ordered by the first.
+/// Returns the indices of the first and last token of each call, sorted by the first index.
 fn spans(tokens: &[FormulaToken]) -> Vec<(usize, usize)> {
     let (mut open, mut spans) = (Vec::new(), Vec::new());
     for (index, token) in tokens.iter().enumerate() {
@@ -28,7 +28,8 @@ fn spans(tokens: &[FormulaToken]) -> Vec<(usize, usize)> {
     spans
 }
 
-/// Returns the calls in `text`, each before those in its arguments. A text that cannot be tokenised has none.
+/// Returns the calls in `text`, with each call before the calls in its arguments. Returns no calls if `text` cannot be
+/// tokenised.
 pub fn call_sites(text: &str, limits: &FormulaLimits) -> Vec<CallSite> {
     let tokens = scan::scan(text, &limits.effective()).unwrap_or_default();
     let site = |(first, last): (usize, usize)| CallSite {

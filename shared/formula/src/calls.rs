@@ -1,7 +1,7 @@
 //! Bodies of the built-in functions that are not a plain operation on floats or ints.
 //!
-//! Each takes evalexpr's argument, and charges the row's budget before it copies a value. Types are checked in the same
-//! order as in evalexpr.
+//! Each body takes evalexpr's argument, and charges the row's budget before it copies a value. Types are checked in the
+//! same order as in evalexpr.
 
 use super::dates;
 use super::decimals;
@@ -252,7 +252,8 @@ fn holds(elements: &[Value], wanted: &Value) -> Result<bool, ValueFailure> {
     Ok(false)
 }
 
-/// Charges no fuel: the search costs no more than reading the elements, which is already charged.
+/// Returns whether a tuple contains a value. This charges no fuel, because the search costs no more than reading the
+/// elements, which is already charged.
 pub(super) fn contains(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [haystack, wanted] = exactly(info, argument)?;
     let haystack = tuple(info, haystack)?;

@@ -78,7 +78,7 @@ fn as_decimal(value: &Scalar, places: Option<u8>) -> Option<Decimal> {
     places.map_or(Some(found), |places| decimal::with_places(found, places))
 }
 
-/// Returns the distinct types of the elements of a tuple. Nulls and nested tuples have none.
+/// Returns the distinct types of the elements of a tuple. Nulls and nested tuples contribute no type.
 pub fn element_types(elements: &[Scalar]) -> Vec<ColumnType> {
     let mut types = Vec::new();
     for ty in elements.iter().filter_map(Scalar::column_type) {
@@ -105,7 +105,7 @@ impl Symbols {
         symbols
     }
 
-    /// Adds a variable with the type of its value. An earlier variable of the same name hides it.
+    /// Adds a variable with the type of its value. An earlier variable of the same name takes precedence.
     pub fn add_constant(&mut self, name: &str, value: &Scalar) {
         if let Scalar::Tuple(elements) = value
             && self.variables.iter().all(|(known, _)| known != name)
@@ -319,7 +319,7 @@ fn arguments(call: &Node) -> Option<usize> {
 
 /// Returns the known name most similar to `name`, if it is similar enough.
 pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
-    // The edit distance takes time proportional to the product of both lengths.
+    // Skip long names, because the edit distance takes time proportional to the product of both lengths.
     if name.len() > 64 {
         return None;
     }

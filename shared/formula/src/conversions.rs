@@ -83,7 +83,7 @@ struct NumberStyle {
     groups: &'static [char],
     /// The decimal separator.
     point: char,
-    /// Whether the groups above the last one may have 2 digits, as in India.
+    /// Whether digit groups other than the last may have 2 digits, as in India.
     short_groups: bool,
 }
 

@@ -241,7 +241,7 @@ pub enum ValueRef<'a> {
     Timestamp(i64),
     /// A decimal.
     Decimal(Decimal),
-    /// Null. A row whose formula reads it is null too.
+    /// A null. If a formula reads it, the row's result is null.
     Null,
 }
 

@@ -22,7 +22,8 @@ const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of parameters of a function.
 const PARAMETERS_MAX: usize = 64;
 
-/// The context in which formulas are parsed: user-defined functions, the meaning of `/`, and the names of the job.
+/// The context in which formulas are parsed: user-defined functions, the meaning of `/`, and the job's column and
+/// variable names.
 #[derive(Clone, Debug, Default)]
 pub struct Definitions {
     pub(super) all: Vec<Definition>,
@@ -341,7 +342,7 @@ pub(super) fn elements(argument: &[FormulaToken]) -> Vec<&[FormulaToken]> {
         match token.kind {
             Kind::Open => open += 1,
             Kind::Close => open = open.saturating_sub(1),
-            // The value of several statements is one argument.
+            // A sequence of statements has one value, and so is a single argument.
             Kind::Semicolon if open == 0 => return vec![argument],
             Kind::Comma if open == 0 => {
                 elements.push(&inner[begin..at]);

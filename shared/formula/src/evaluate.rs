@@ -133,14 +133,16 @@ impl Evaluator {
         self.charge = Some(charge);
     }
 
-    /// Charges the strings of a block that another tier has evaluated. [`Self::check_memory`] reports a refusal.
+    /// Charges the strings of a block that another tier has evaluated. [`Self::check_memory`] fails if they did not fit
+    /// the budget.
     pub fn charge_texts(&mut self, bytes: usize) {
         if let Some(ValueCharge { memory, charge, refused, .. }) = &mut self.charge {
             *refused = memory.grow(charge, (bytes as u64).saturating_sub(charge.bytes())).err();
         }
     }
 
-    /// Makes evaluation skip the rest of a block once `control` ends the run, since the values are then discarded.
+    /// Makes evaluation skip the rest of a block once `control` is cancelled or past its deadline, since the values are
+    /// then discarded.
     pub fn end_with(&mut self, control: &Arc<RunControl>) {
         self.row.meter.control = Some(Arc::clone(control));
     }
@@ -288,7 +290,8 @@ impl Evaluator {
                 Ok(Some(value)) if self.charge.as_mut().is_none_or(|charge| charge.admits(&value)) => {
                     results.valid(value);
                 }
-                // The caller drops these values when `check_memory` fails.
+                // The value exceeds the memory budget, so skip the remaining rows. `check_memory` then fails, and the
+                // caller discards the block's values.
                 Ok(Some(_)) => {
                     results.leave_out(block.len - index);
                     break;
@@ -465,7 +468,8 @@ impl Results {
         self.states.push(RowState::Valid);
     }
 
-    /// The first valid value fixes the type of the column; the first of another type makes it mixed.
+    /// Appends the first value of its type. The first valid value sets the column's type, and a value of another type
+    /// makes the column mixed.
     fn first_of_type(&mut self, value: Value) {
         let missing = self.states.len();
         let column = self.column.take();

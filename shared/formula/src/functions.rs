@@ -16,9 +16,9 @@ use std::sync::LazyLock;
 /// How many arguments a function takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arguments {
-    /// One value; a tuple counts as several.
+    /// Exactly one argument. A tuple counts as several arguments.
     One,
-    /// One value of any type: several arguments are one tuple.
+    /// One argument of any type. Several arguments are passed as one tuple.
     Any,
     /// Exactly this number of arguments.
     Exactly(usize),
@@ -248,7 +248,7 @@ impl Arguments {
             Self::Between(low, high) => format!("{low} to {high} arguments"),
             Self::AtLeast(low) => format!("{low} or more arguments"),
         };
-        // Other tools have a logarithm of one argument, with different bases.
+        // Suggest alternatives to `log(x)`, whose base differs between other tools.
         let is_log = given == 1 && matches!(name, "log" | "math::log");
         let hint = if is_log { ": write ln(x), log10(x) or log(x, base)" } else { "" };
         format!("{name} takes {wanted}, not {given}{hint}")
@@ -265,7 +265,7 @@ impl FunctionInfo {
         }
     }
 
-    /// Returns the type of the parameters, if all have the same. An int is accepted for a float.
+    /// Returns the type of the parameters, if all have the same type. An int is accepted for a float.
     pub(super) fn takes(&self) -> Option<ColumnType> {
         match self.body {
             FunctionBody::Float(_)

@@ -147,7 +147,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// An assignment needs a bare name on its left, at the beginning of an expression; only `=` chains.
+    /// Validates an assignment. Its left side must be a bare name at the beginning of an expression, and only `=` may
+    /// be chained.
     fn assignment(&mut self, at: usize) -> Result<(), FormulaError> {
         let target = at.checked_sub(1).map(|name| self.tokens[name].kind);
         let before = at.checked_sub(2).map(|name| self.tokens[name].kind);

@@ -52,7 +52,7 @@ impl FunctionInfo {
     }
 }
 
-/// Our functions, each with its names in Excel, SQL, Python, numexpr and C.
+/// The built-in functions, each with its names in Excel, SQL, Python, numexpr and C.
 const ELSEWHERE: &[(&str, &[&str])] = &[
     ("mean", &["average", "avg", "nanmean"]),
     ("min", &["least", "minimum", "fmin"]),
@@ -127,7 +127,7 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ("typeof", &["type"]),
 ];
 
-/// Maps other languages' operators to ours.
+/// Maps other languages' operators to their equivalents in formulas.
 const SIGNS: &[(&str, &str)] = &[
     ("and", "&&"),
     ("or", "||"),
@@ -143,7 +143,7 @@ const SIGNS: &[(&str, &str)] = &[
     ("<>", "!="),
 ];
 
-/// Returns our equivalent of another language's function, ignoring case.
+/// Returns the built-in equivalent of another language's function, ignoring case.
 pub(super) fn for_function(name: &str) -> Option<&'static str> {
     let has_name = |names: &[&str]| names.iter().any(|known| known.eq_ignore_ascii_case(name));
     ELSEWHERE.iter().find(|(_, names)| has_name(names)).map(|(ours, _)| *ours)
@@ -155,7 +155,7 @@ pub(super) fn for_window_function(name: &str) -> Option<String> {
         .map(|_| format!("{name} is a window function, which only the row formulas of map, sweep and sample can call"))
 }
 
-/// Returns the names of our window functions, if `name` looks like a window function of another tool.
+/// Returns the names of the supported window functions, if `name` looks like a window function of another tool.
 pub(super) fn window_functions_for(name: &str) -> Option<String> {
     let ours = || crate::WINDOW_FUNCTIONS.iter().map(|info| info.name);
     let others = ["cumprod", "cumcount", "shift", "ffill", "fill_down", "first_value", "last_value", "percent_rank"];
@@ -164,7 +164,7 @@ pub(super) fn window_functions_for(name: &str) -> Option<String> {
     is_similar.then(|| Vec::from_iter(ours()).join(", "))
 }
 
-/// Returns our equivalent of another language's operator.
+/// Returns the equivalent in formulas of another language's operator.
 pub(super) fn for_sign(sign: &str) -> Option<&'static str> {
     SIGNS.iter().find(|(known, _)| known.eq_ignore_ascii_case(sign)).map(|(_, ours)| *ours)
 }

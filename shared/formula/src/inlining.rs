@@ -90,7 +90,7 @@ struct Writer<'a> {
     calls: usize,
     /// The number of open parentheses.
     open: usize,
-    /// Bytes written so far, each token counted at no more than its length in the source.
+    /// The number of bytes written so far. A token counts at most its length in the source.
     bytes: usize,
     written: InlinedFormula,
 }

@@ -1,4 +1,4 @@
-//! Libraries of definitions as text, and the choice of those that a job's formulas need.
+//! Function libraries: texts of definitions, from which a job imports the definitions that its formulas need.
 
 use super::modules::is_module;
 use std::collections::{HashMap, HashSet};
@@ -26,7 +26,7 @@ pub fn defined_name(definition: &str) -> &str {
     definition.split(['(', '=']).next().unwrap_or(definition).trim()
 }
 
-/// Definitions by name. A formula imports only those that it calls.
+/// Definitions by name. A formula imports only the definitions that it calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FunctionLibrary(HashMap<String, String>);
 

@@ -13,7 +13,7 @@ use quipu_kernel::math::{DistributionFunction, Function1, Function2, IntFunction
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lowering {
     /// The engine calls the function's body for each row. If the signature names no single result type, a formula that
-    /// calls the function is evaluated on the tree.
+    /// calls the function is evaluated by the tree evaluator.
     Body,
     /// A column kernel for strings.
     Text(TextKernel),
@@ -25,7 +25,7 @@ pub(super) enum Lowering {
     MathPair(Function2),
     /// A kernel of two ints.
     IntPair(IntFunction),
-    /// A call that consumes fuel.
+    /// A call of a distribution function, which consumes fuel.
     Distribution(DistributionFunction),
     /// A field of a date or timestamp.
     DateField(DateField),

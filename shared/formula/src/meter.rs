@@ -27,7 +27,8 @@ impl ValueFailure {
         Self::new(ErrorCode::TooMuchWork, format!("{function} needs more work units than a row has (fuel_max)"))
     }
 
-    /// Returns whether other values of the same types and sizes might succeed. `try` catches only such failures.
+    /// Returns whether the operation might succeed with other values of the same types and sizes. `try` catches only
+    /// such failures.
     pub(super) fn depends_on_values(&self) -> bool {
         !matches!(self.code, ErrorCode::WrongType | ErrorCode::WrongArgumentCount | ErrorCode::TooMuchWork)
     }
@@ -102,7 +103,8 @@ impl Meter {
         Err(ValueFailure::new(ErrorCode::ValueTooLarge, message))
     }
 
-    /// Charges fuel for the arguments of a call. Each is limited separately, because the argument list is not a value.
+    /// Charges fuel for the arguments of a call. The size limit applies to each argument separately, because the
+    /// argument list is not a value.
     pub(super) fn pay_for_call(&self, argument: &Value) -> Result<(), ValueFailure> {
         match argument {
             Value::Tuple(arguments) => arguments

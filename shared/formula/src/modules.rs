@@ -34,7 +34,8 @@ pub fn module_file(definition: &str) -> Option<&str> {
     parts(definition)?.1.strip_prefix('"')?.strip_suffix('"')
 }
 
-/// Returns `definition` with `module` embedded. Neither is validated until the result is parsed.
+/// Returns `definition` with `module` embedded. The definition and the module are not validated until the result is
+/// parsed.
 pub fn define_module(definition: &str, module: &[u8]) -> String {
     let signature = parts(definition).map_or(definition, |(signature, _)| signature);
     format!("{signature} = {MARK} {}", STANDARD.encode(module))

@@ -21,18 +21,19 @@ pub struct NamedColumn {
     pub is_float32: bool,
 }
 
-/// The names of a job. A name that is not in the table is left as it is written.
+/// The column and variable names of a job. A name that is not in this table is left as it is written.
 #[derive(Clone, Debug, Default)]
 pub struct NameTable {
     columns: Vec<NamedColumn>,
     by_variable: HashMap<String, usize>,
     by_header: HashMap<String, usize>,
-    /// Column indices by case-folded name; `None` where several columns share one.
+    /// Column indices by case-folded name; `None` where several columns have the same folded name.
     by_folded: HashMap<String, Option<usize>>,
     others: HashSet<String>,
     /// The names in `others` that are the text of a call, such as `sum(qty)`.
     calls: HashSet<String>,
-    /// The constants that decide how a column is compared with them: floats, strings and tuples.
+    /// The float, string and tuple constants. Their values determine how a column is read when it is compared with
+    /// them.
     constants: HashMap<String, Scalar>,
 }
 
@@ -63,7 +64,8 @@ impl NameTable {
         self.columns.push(column);
     }
 
-    /// Adds a variable that is not a column. If its name is a call, such as `sum(qty)`, that call reads it.
+    /// Adds a variable that is not a column. If its name is the text of a call, such as `sum(qty)`, that call in a
+    /// formula reads the variable.
     pub fn add_variable(&mut self, name: &str) {
         if name.ends_with(')') {
             self.calls.insert(name.to_owned());
@@ -71,10 +73,10 @@ impl NameTable {
         self.others.insert(name.to_owned());
     }
 
-    /// Adds a constant. One that has the name of a column replaces that column's nulls.
+    /// Adds a constant. A constant that has the name of a column replaces that column's nulls.
     pub fn add_binding(&mut self, name: &str, value: &Scalar) {
         if let Some(index) = self.by_variable.get(name) {
-            // The replacement has the column's type, so it cannot stand for a cell's original text.
+            // The value that replaces nulls has the column's type, so it cannot stand for a cell's original text.
             self.columns[*index].has_text = false;
             return;
         }
@@ -123,7 +125,7 @@ impl NameTable {
         self.columns.iter().find(starts)
     }
 
-    /// Whether `name` is a variable other than a column. It hides a column of that name.
+    /// Whether `name` is a variable other than a column. Such a variable shadows a column of that name.
     pub(super) fn is_other(&self, name: &str) -> bool {
         self.others.contains(name)
     }

@@ -46,7 +46,7 @@ struct Source<'a> {
     tokens: &'a [FormulaToken],
 }
 
-/// The whole text, or a pair of parentheses.
+/// One level of nesting: the whole text, or the contents of a pair of parentheses.
 #[derive(Default)]
 struct Level {
     /// The index of the opening parenthesis.
@@ -172,7 +172,7 @@ impl Source<'_> {
         level.commas.iter().copied().filter(|comma| self.is_within_digits(*comma)).find_map(|comma| {
             let (left, right) = (self.spelling(comma - 1), self.spelling(comma + 1));
             let whole = right.split('.').next().unwrap_or_default();
-            // The parts of `date(2024,03,01)` are padded too.
+            // A leading zero suggests a single number, except in `date(2024,03,01)`, whose arguments are zero-padded.
             let is_padded = whole.len() > 1
                 && whole.starts_with('0')
                 && function.is_none_or(|info| info.lowering != Lowering::Date);
@@ -187,7 +187,7 @@ impl Source<'_> {
             }
             let is_grouped = left.split_once('.').is_some_and(|(high, low)| high.len() <= 3 && low.len() == 3);
             self.digits(comma + 1)?;
-            // An int has no places to round, and a float has no more than 15 digits.
+            // Rounding has no effect on an int literal, or beyond the 15 digits of a float.
             let is_idle_round = rounds
                 && is_int
                 && (level.open == comma.checked_sub(2)

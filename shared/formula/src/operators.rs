@@ -100,7 +100,8 @@ fn subtract(a: &Value, b: &Value) -> Outcome {
     }
 }
 
-/// Returns the error of a failed int operation. If `b` is 0, it can only be a division by zero.
+/// Returns the error of a failed int operation. If `b` is 0, the error is a division by zero, and otherwise an
+/// overflow.
 #[cold]
 fn no_int(a: i64, sign: &str, b: i64) -> ValueFailure {
     if b != 0 {

@@ -35,7 +35,7 @@ pub(super) struct ParsedFormula {
     given: Option<Vec<FormulaToken>>,
     tree: Tree,
     names: Names,
-    /// Warnings about columns that the formula seems to mean but does not read.
+    /// Warnings about columns that the formula probably intends to read but does not read.
     name_warnings: Vec<String>,
     functions: Arc<[CustomFunction]>,
     definitions: Arc<Definitions>,
@@ -67,7 +67,8 @@ impl Formula {
         Self::parse_all(text, limits, functions, definitions, None)
     }
 
-    /// Parses the formula of the variable `name`. If that replaces a column, the formula itself still reads the column.
+    /// Parses the formula of the variable `name`. If the variable replaces a column, the formula itself still reads the
+    /// column.
     pub fn parse_named(
         name: &str,
         text: &str,

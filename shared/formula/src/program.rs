@@ -20,7 +20,7 @@ pub(super) enum Part {
     Null,
     /// Reads a variable's slot.
     Read(usize),
-    /// Assigns a slot, after applying an operator to its value and the new one.
+    /// Assigns to a slot. A compound assignment first applies its operator to the old and the new value.
     Assign(usize, Option<BinaryBody>, PartId, TokenIndex),
     Negate(PartId, TokenIndex),
     Not(PartId, TokenIndex),
@@ -34,9 +34,9 @@ pub(super) enum Part {
     IsNull(PartId),
     Coalesce(Box<[PartId]>),
     NullIf([PartId; 2]),
-    /// The value, its fallback on failure, and the slots that the value assigns.
+    /// A `try`: the expression, its fallback on failure, and the slots that the expression assigns.
     Try([PartId; 2], Box<[usize]>),
-    /// Calls a function with one value: several arguments are a tuple.
+    /// Calls a function. Several arguments are passed as one tuple.
     Call(Callee, PartId, TokenIndex),
     /// The arguments of a call.
     Arguments(Box<[PartId]>),

@@ -18,7 +18,7 @@ pub struct Conjuncts {
 }
 
 impl Conjuncts {
-    /// Splits a condition. One that does not parse has no conjuncts; its job reports the error.
+    /// Splits a condition into its conjuncts. A condition that does not parse has none; the job reports its error.
     pub fn new(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
         let Ok(definitions) = Definitions::from_policy(symbols, limits, &[]) else { return Self::default() };
         let condition = Formula::parse_with(condition, limits, &definitions).ok();
@@ -54,8 +54,8 @@ impl Formula {
         Some(conjuncts)
     }
 
-    /// Returns the variables of each test in a condition: of each operand of its outermost `&&`, `||` and `!`
-    /// operators.
+    /// Returns the variables that each predicate of a condition reads. A predicate is an operand of the outermost `&&`,
+    /// `||` and `!` operators.
     pub fn variables_by_test(&self) -> Vec<Vec<&str>> {
         let (mut pending, mut tests) = (vec![self.tree().root()], Vec::new());
         while let Some(node) = pending.pop().map(unwrapped) {

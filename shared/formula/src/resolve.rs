@@ -16,7 +16,8 @@ use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{HashMap, HashSet};
 use std::{ptr, slice};
 
-/// Shorter numbers are too common in formulas to be mistaken for headers.
+/// The minimum length of a numeric literal that is reported for matching a column header. Shorter numbers are too
+/// common in formulas.
 const NUMERIC_HEADER_BYTES_MIN: usize = 3;
 
 /// A node that names a variable or function, with the index of its token.
@@ -27,7 +28,8 @@ struct NamedNode {
 
 struct Resolver<'a> {
     table: &'a NameTable,
-    /// The column that the formula replaces. Only this formula still reads it from the table.
+    /// The column that the formula replaces. This formula still reads the original column, unlike the job's other
+    /// formulas.
     replaced: Option<&'a str>,
     /// The variables that the formula assigns.
     assigned: HashSet<String>,
@@ -37,8 +39,8 @@ struct Resolver<'a> {
     warnings: Vec<String>,
 }
 
-/// Rewrites the names in `tree` and `tokens`. Returns warnings about columns that the formula seems to mean and does
-/// not read.
+/// Rewrites the names in `tree` and `tokens`. Returns warnings about columns that the formula probably intends to read
+/// but does not.
 pub(super) fn resolve(
     text: &str,
     tree: &mut Tree,
@@ -113,7 +115,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Warns about numbers that are spelled like a header, and about such strings where no variable is involved.
+    /// Warns about number literals that equal a column header, and about such string literals if they are the whole
+    /// formula or are compared with another literal.
     fn warn_about_literals(&mut self, text: &str, tree: &Tree, tokens: &[FormulaToken]) {
         let table = self.table;
         for token in tokens.iter().filter(|token| token.kind == Kind::Literal && token.inside.is_none()) {
@@ -205,7 +208,8 @@ impl<'a> Resolver<'a> {
         literal_text(node).or_else(|| scalar_text(self.constant_of(node)?))
     }
 
-    /// Adapts the search for `read`, if it is a column, in a constant tuple.
+    /// If `read` is a column that is searched for in a constant tuple of strings, makes it read the column's original
+    /// text.
     fn adapt_search(&mut self, read: &Node, tuple: &Node) {
         if let (Some(column), Some(Scalar::Tuple(elements))) = (self.column_of(read), self.constant_of(tuple))
             && are_only_texts(column.ty, elements.iter().map(scalar_text))
@@ -214,7 +218,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Adapts the comparison of `read`, if it is a column, with each of `others`.
+    /// If `read` is a column, adapts its comparison with each of `others` to how the column is stored: as text, or as
+    /// 32-bit floats.
     fn adapt_comparison(&mut self, read: &Node, others: &[&Node], is_equality: bool) {
         let Some(column) = self.column_of(read) else { return };
         let values = others.iter().filter(|node| !is_null(unwrapped(node).operator()));
@@ -244,7 +249,7 @@ impl<'a> Resolver<'a> {
         loop {
             node = unwrapped(node);
             match (node.operator(), node.children()) {
-                // The right operand decides, unless it is a column that is about to be read as text.
+                // The right operand determines the type, unless it is a column that is about to be read as text.
                 (Operator::Add, [left, right]) => node = if self.column_of(right).is_some() { left } else { right },
                 (Operator::FunctionIdentifier { identifier }, _) => {
                     return functions::find(identifier).is_some_and(|info| info.result == Some(ColumnType::String));

@@ -10,7 +10,7 @@ use quipu_spec::evaluation::FormulaLimits;
 /// Prefix of an escaped backtick name. Source text cannot contain it outside a string.
 const QUOTED_MARK: char = '\u{2}';
 
-/// Returns an identifier that stands for any name, until [`resolve`](super::resolve) puts the name back.
+/// Encodes any name as a valid identifier. [`resolve`](super::resolve) later restores the original name.
 pub(super) fn escaped_name(name: &str) -> String {
     std::iter::once(QUOTED_MARK.to_string())
         .chain(name.chars().map(|letter| format!("{}_", u32::from(letter))))
@@ -108,8 +108,8 @@ pub(super) struct FormulaToken {
     pub(super) kind: Kind,
     pub(super) start: usize,
     pub(super) end: usize,
-    /// The name of a variable or function; empty for other tokens. It differs from the source if a comment interrupts
-    /// it.
+    /// The name of a variable or function; empty for other tokens. It differs from the source text if there is a
+    /// comment inside the name.
     pub(super) name: String,
     /// For an inlined token, its span in the function. `start` and `end` are then the span of the call.
     pub(super) inside: Option<InlinedSpan>,

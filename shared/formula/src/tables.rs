@@ -39,7 +39,8 @@ pub(super) fn call_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, me
     match info.lowering {
         Lowering::Lookup | Lowering::Step => info.call(&Value::Tuple(arguments), meter),
         Lowering::Interpolate => interpolate_with_nulls(info, arguments, meter),
-        // As with `IN` in SQL, a null element might be the one that is searched for.
+        // As with `IN` in SQL, a null element might equal the searched value, so the result is null unless another
+        // element matches.
         _ => {
             for argument in &mut arguments {
                 if let Value::Tuple(elements) = argument {
@@ -111,7 +112,7 @@ pub(super) fn interpolate(info: &FunctionInfo, argument: &Value, _: &Meter) -> O
         let [(from, low), (to, high)] = [pair[0], pair[1]];
         if x >= from {
             let (slope, share) = ((high - low) / (to - from), (x - from) / (to - from));
-            // The slope between large values overflows, and their weighted mean does not.
+            // The slope between large values can overflow. In that case use their weighted mean, which cannot.
             value = if slope.is_finite() { low + (x - from) * slope } else { low * (1.0 - share) + high * share };
         }
     }

@@ -154,14 +154,14 @@ pub(super) fn code(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
         .ok_or_else(|| out_of_range(info, "takes a string that is not empty"))
 }
 
-/// Charges the product of both lengths as fuel.
+/// Returns the edit distance of two strings, and charges the product of their lengths as fuel.
 pub(super) fn levenshtein(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let [a, b] = strings(info, argument)?;
     meter.charge(a.len().saturating_mul(b.len()))?;
     Ok(length(strsim::levenshtein(a, b)))
 }
 
-/// Matches a SQL `LIKE` pattern: `%` matches any text, `_` one character, and a backslash escapes the next one.
+/// Matches a SQL `LIKE` pattern: `%` matches any text, `_` one character, and a backslash escapes the next character.
 pub(super) fn like(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let [text, pattern] = strings(info, argument)?;
     // In the worst case, each character is compared with each character of the pattern.

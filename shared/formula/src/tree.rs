@@ -7,7 +7,7 @@ use evalexpr::{Node, Operator};
 use quipu_kernel::compare::Comparison;
 use std::{mem, slice};
 
-/// A tree whose drop is iterative: a deep one may be dropped on any stack.
+/// A tree whose drop is iterative: a deep tree may be dropped on any stack.
 pub(super) struct Tree {
     root: Node,
     depth: usize,

@@ -111,7 +111,7 @@ impl Types {
         self != Self::NONE && others != Self::NONE && self & others == Self::NONE
     }
 
-    /// Whether no value of these types equals one of the others.
+    /// Returns whether a value with a type in `self` can never equal a value with a type in `others`.
     fn is_never_equal(self, others: Self) -> bool {
         // Numbers are equal by value, whatever their types.
         let comparable = if self & Self::NUMBER == Self::NONE { self } else { self | Self::NUMBER };
@@ -149,8 +149,8 @@ impl Formula {
         self.notes_among(symbols, &|name| is_column(name) || self.has_variable(symbols, name))
     }
 
-    /// Returns warnings like [`Self::notes`], for `symbols` that may lack variables that the formula does not read. Any
-    /// name after `//` may then be a divisor.
+    /// Returns warnings like [`Self::notes`], for a `symbols` that may omit the variables that the formula does not
+    /// read. Any name after `//` is then treated as a possible divisor.
     pub fn notes_with_unknown_variables(&self, symbols: &Symbols) -> Vec<String> {
         self.notes_among(symbols, &|_| true)
     }
@@ -166,7 +166,8 @@ impl Formula {
         self.name_warnings().iter().for_each(|warning| findings.note(warning.clone()));
         for literal in self.given_tokens().iter().filter(|token| token.kind == scan::Kind::Literal) {
             let name = self.text().get(literal.start..literal.end).unwrap_or_default();
-            // A constant that is compared with a 32-bit float has become a literal token, but is spelled as a name.
+            // Check the spelling too: a named constant that is compared with a 32-bit float has also become a literal
+            // token.
             if scan::is_literal(name) && self.has_variable(symbols, name) {
                 let name = echo(name);
                 findings
@@ -181,7 +182,7 @@ impl Formula {
         findings.notes
     }
 
-    /// Returns the likely mistake in a formula that has no value.
+    /// Returns a warning about the likely mistake in a formula that yields no value.
     fn why_empty(&self) -> Option<&'static str> {
         match self.given_tokens().last().map(|token| token.kind) {
             Some(scan::Kind::Semicolon) => Some(SEMICOLON_NOTE),
@@ -566,7 +567,8 @@ impl<'a> Findings<'a> {
                 _ => None,
             };
             found = Types::NONE;
-            // The types that a search compares: those of its first argument, and those of the others.
+            // The types that a search function compares: the types of its first argument, and the types of its other
+            // arguments.
             let mut compared = [Vec::new(), Vec::new()];
             let search = info.filter(|info| info.takes_null_entries);
             let count = argument.children().len();
@@ -593,7 +595,8 @@ impl<'a> Findings<'a> {
                 first.get_or_insert(types);
                 given = given | types;
             }
-            // `step` and `interpolate` order their keys, which already fails for such types.
+            // `step` and `interpolate` need no warning: they order their keys, which already fails for incomparable
+            // types.
             if info.is_some_and(|info| !matches!(info.lowering, Lowering::Step | Lowering::Interpolate)) {
                 self.note_never_equal(name, compared, token);
             }
@@ -645,7 +648,7 @@ impl<'a> Findings<'a> {
         self.note(format!("{name}{position} compares {left} with {right}, which are never equal{hint}"));
     }
 
-    /// Returns the types of an argument that should be a tuple, and adds those of its `elements`.
+    /// Returns the types of an argument that should be a tuple, and adds the types of its elements to `elements`.
     fn set(&mut self, node: &'a Node, elements: &mut Vec<Types>) -> Types {
         let set = unwrapped(node);
         match set.operator() {
@@ -662,7 +665,7 @@ impl<'a> Findings<'a> {
         self.visit(node)
     }
 
-    /// Returns the types of an entry of a table and of its value, and adds those of its key to `keys`.
+    /// Returns the types of a table entry and of the entry's value, and adds the types of the entry's key to `keys`.
     fn entry(&mut self, node: &'a Node, keys: &mut Vec<Types>) -> (Types, Types) {
         let pair = unwrapped(node);
         match (pair.operator(), pair.children()) {

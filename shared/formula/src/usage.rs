@@ -37,14 +37,15 @@ impl Names {
             /// Starts an expression that may be null without making the row null.
             BeginNullable,
             EndNullable,
-            /// Follows both branches of an `if`, of which one was evaluated.
+            /// Merges the assignments after both branches of an `if`, of which exactly one is evaluated.
             JoinBoth,
-            /// Follows the right side of `&&` or `||`, which may not have been evaluated.
+            /// Marks the end of the right side of `&&` or `||`, which may not have been evaluated.
             DropOne,
             /// Starts an operand of `&&` or `||`.
             BeginOperand,
             EndOperand,
-            /// Follows both operands. The result is certainly null only if both are.
+            /// Marks the end of both operands of `&&` or `||`. The result is certainly null only if both operands are
+            /// null.
             JoinOperands,
         }
         let mut names = Self::default();
@@ -116,7 +117,8 @@ impl Names {
                                 }
                             }
                         }
-                        // An assigned value or inlined argument is strict only where its variable is read strictly.
+                        // A null in an assigned value or inlined argument makes the row null only where a null in its
+                        // variable would.
                         (_, [name, value], _) if target(node).is_some_and(|name| asks || is_inlined_local(name)) => {
                             steps.extend(nullable(value));
                             steps.push(Step::Enter(name));
@@ -205,8 +207,8 @@ impl Names {
     }
 }
 
-/// Follows nulls through assignments: an input that is assigned to a variable makes the row null only if that variable
-/// does.
+/// Tracks nulls through assignments: a null input that is assigned to a variable makes the row null only if a null in
+/// that variable does.
 #[derive(Default)]
 struct NullFlow<'t> {
     /// The inputs whose null makes the row null.

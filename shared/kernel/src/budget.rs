@@ -15,7 +15,7 @@ pub struct ByteBudget {
     parent: Option<Arc<ByteBudget>>,
 }
 
-/// The error for a charge that does not fit its budget. Nothing was taken.
+/// The error for a charge that does not fit its budget. No bytes were reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{wanted} more bytes do not fit: {used} of {max} are in use ({limit})")]
 pub struct OverBudget {

@@ -22,8 +22,8 @@ pub fn become_type(column: &mut Column, ty: ColumnType) {
 /// Replaces every NaN with the canonical NaN.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub fn make_canonical(values: &mut [u64]) {
-    // NaNs are rare. The check only reads, so the common case writes nothing.
-    // One instruction tests two vectors, and masks as wide as the values need no packing.
+    // NaNs are rare, so scan for them first, and write nothing in the common case. The scan pairs up values because one
+    // instruction tests two vectors, and uses 64-bit masks because those need no packing.
     let is_nan = |bits: &u64| f64::from_bits(*bits).is_nan();
     let pairs = values.iter().zip(&values[values.len() / 2..]);
     if pairs.fold(0, |any, (a, b)| any | -i64::from(is_nan(a) | is_nan(b))) != 0 {

@@ -57,7 +57,7 @@ pub fn order(first: &Scalar, second: &Scalar) -> Option<Ordering> {
         (Int(a), Float(b)) => math::order(*a, *b),
         (Decimal(a), Decimal(b)) => Some(decimal::order(*a, *b)),
         (Decimal(a), Int(b)) => Some(decimal::order(*a, (*b).into())),
-        // A bound of 0.1 that was parsed as a float is meant as the decimal 0.1.
+        // Compare as floats, so that a bound of 0.1 that was parsed as a float equals the decimal 0.1.
         (Decimal(a), Float(b)) => decimal::to_float(*a).partial_cmp(b),
         (Float(_), Int(_)) | (Int(_) | Float(_), Decimal(_)) => order(second, first).map(Ordering::reverse),
         _ => None,

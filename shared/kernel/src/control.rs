@@ -29,7 +29,7 @@ impl RunControl {
         Self { deadline, ..Self::default() }
     }
 
-    /// Sets the run's namespace, whose WebAssembly modules are compiled alongside those of other namespaces.
+    /// Sets the run's namespace. WebAssembly modules of different namespaces are compiled concurrently.
     #[must_use]
     pub fn with_namespace(self, namespace: Namespace) -> Self {
         Self { namespace: Some(namespace), ..self }

@@ -1,8 +1,8 @@
 //! The memory that the runs of one process share.
 //!
 //! A run charges bytes before it allocates them: decoded pages, indexes of lookups, a block's strings, rendered rows.
-//! If other runs have taken the budget, it restarts alone after they have ended. If it does not fit even then, its job
-//! fails.
+//! If other runs have taken the budget, the run waits for them to end, and restarts with exclusive use of it. If the
+//! run does not fit even then, its job fails.
 
 use crate::budget::{ByteBudget, Charge, OverBudget};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -31,7 +31,8 @@ pub struct RunMemory {
     kept: Mutex<Vec<Weak<dyn KeptMemory>>>,
 }
 
-// A panic cannot leave the locked data inconsistent. The library's evaluators inherit these traits.
+// A panic cannot leave the locked data inconsistent. The Rust library's evaluators are unwind-safe only if this type
+// is.
 impl UnwindSafe for RunMemory {}
 impl RefUnwindSafe for RunMemory {}
 

@@ -33,7 +33,7 @@ impl BlockPrefetcher {
         self.bytes_per_row = size_of::<u64>().div_ceil(kernels.max(1));
     }
 
-    /// Prefetches one kernel's share of `rows` rows.
+    /// Prefetches the part of `rows` rows of each column that is assigned to one kernel.
     #[inline(always)]
     pub(crate) fn advance(&mut self, rows: usize) {
         for column in &mut self.columns {

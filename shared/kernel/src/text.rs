@@ -23,7 +23,7 @@ pub fn right(text: &str, count: usize) -> &str {
 pub fn part<'t>(text: &'t str, separator: &str, number: i64) -> Option<&'t str> {
     let steps = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX).checked_sub(1)?;
     let mut characters = separator.chars();
-    // A search for a character needs no set-up.
+    // Search for a single character as a `char`, which needs no set-up, unlike a string search.
     let found = match (characters.next(), characters.next()) {
         (Some(only), None) if number > 0 => text.split(only).nth(steps),
         (Some(only), None) => text.rsplit(only).nth(steps),
@@ -33,15 +33,16 @@ pub fn part<'t>(text: &'t str, separator: &str, number: i64) -> Option<&'t str> 
     Some(found.unwrap_or_default())
 }
 
-/// A compiled pattern of SQL's `LIKE`: `%` stands for any characters, `_` for one, and a backslash escapes the next one.
+/// A compiled pattern of SQL's `LIKE`: `%` stands for any characters, `_` for one character, and a backslash escapes
+/// the next character.
 #[derive(Debug)]
 pub struct LikePattern(LikeMatcher);
 
 #[derive(Debug)]
 enum LikeMatcher {
-    /// No wildcard.
+    /// A pattern without wildcards.
     Equal(String),
-    /// Literals between `%`.
+    /// A pattern of literals that are separated by `%`.
     Literals {
         prefix: String,
         inner: Vec<Finder<'static>>,
@@ -57,11 +58,12 @@ enum LikeToken {
     Exactly(char),
 }
 
-/// A searcher takes some 300 bytes, so a pattern with more literals is matched character by character.
+/// The maximum number of literals that get a substring searcher, which takes some 300 bytes each. A pattern with more
+/// literals is matched character by character.
 const LITERALS_MAX: usize = 16;
 
 impl LikePattern {
-    /// Compiles a pattern. Every string is a valid one.
+    /// Compiles a pattern. Every string is a valid pattern.
     pub fn new(pattern: &str) -> Self {
         let tokens = like_tokens(pattern);
         let parts = || tokens.split(|token| *token == LikeToken::Any);
@@ -116,7 +118,8 @@ fn like_tokens(pattern: &str) -> Vec<LikeToken> {
     tokens
 }
 
-/// Lets each `%` take as little as possible, and backtracks to the last one where the rest does not match.
+/// Matches `text` against the pattern. Each `%` consumes as little as possible, and a mismatch backtracks to the last
+/// `%`.
 fn matches_tokens(text: &str, pattern: &[LikeToken]) -> bool {
     let (mut rest, mut token) = (text.chars(), 0);
     // The token after the last `%`, and the text at which it was tried.

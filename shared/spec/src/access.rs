@@ -29,7 +29,7 @@ pub enum AccessRole {
 crate::named!(AccessRole { Read = "read", Submit = "submit", Operate = "operate" });
 
 impl FromStr for AccessRole {
-    // The error type is part of the released interface.
+    // The error type stays `String` for backward compatibility of the public API.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -86,7 +86,7 @@ impl TryFrom<String> for Namespace {
 }
 
 impl FromStr for Namespace {
-    // The error type is part of the released interface.
+    // The error type stays `String` for backward compatibility of the public API.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {

@@ -1,4 +1,4 @@
-//! A table in many files: a dataset, its parts, and how workers write one.
+//! A table in many files: a dataset, its parts, and how workers write a dataset.
 
 use crate::job::{FileVersion, JobKind, JobSpec, TableInput};
 use serde::{Deserialize, Serialize};
@@ -201,7 +201,7 @@ pub fn run_id(unix_ms: u64, random: u128) -> String {
     format!("{unix_ms:012x}{:020x}", random >> 48)
 }
 
-/// The files that a worker has written of one shard: a line of the results of a job with a [`DatasetSink`].
+/// The files that a worker has written for one shard. This is one line of the result of a job with a [`DatasetSink`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardFiles {
     /// The files, in row order within each partition.
@@ -243,7 +243,7 @@ pub trait ByteRanges: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns the error of a failed read, if any. Decoders report such a failure as a damaged file.
+    /// Returns the error of a failed read, if any. Decoders would misreport such a failure as a damaged file.
     fn failure(&self) -> Option<io::Error> {
         None
     }

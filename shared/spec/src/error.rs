@@ -416,7 +416,7 @@ impl Code {
         )
     }
 
-    /// The released name of [`Self::is_transient`].
+    /// An alias of [`Self::is_transient`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn is_passing(self) -> bool {
         self.is_transient()
@@ -534,7 +534,7 @@ impl ServiceError {
         Self { kind, ..self }
     }
 
-    /// The released name of [`Self::with_kind`].
+    /// An alias of [`Self::with_kind`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn of_kind(self, kind: ErrorKind) -> Self {
         self.with_kind(kind)

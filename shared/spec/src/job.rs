@@ -267,7 +267,7 @@ impl JobSpec {
         !self.sort.is_empty() && !self.reduces()
     }
 
-    /// Returns whether the job sorts or limits rows, which takes a step after its shards.
+    /// Returns whether the job sorts or limits rows, which needs an extra step after its shards have run.
     pub fn selects_rows(&self) -> bool {
         (!self.sort.is_empty() || self.limit.is_some()) && !self.reduces()
     }
@@ -278,7 +278,8 @@ impl JobSpec {
         is_selected && !self.reduces() && !self.selects_rows() && self.sink.is_none()
     }
 
-    /// Returns whether, with a `sink`, one shard must see all rows or groups to apply the limit or to sort the groups.
+    /// Returns whether a job with a `sink` must merge all rows or groups in one shard, to apply the limit or to sort
+    /// the groups.
     pub fn merges_serially(&self) -> bool {
         self.limit.is_some() || (self.reduces() && !self.sort.is_empty())
     }
@@ -292,13 +293,14 @@ impl JobSpec {
         }
     }
 
-    /// The released name of [`Self::shard_spec`].
+    /// An alias of [`Self::shard_spec`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn of_shards(&self) -> Cow<'_, Self> {
         self.shard_spec()
     }
 
-    /// Returns this job with Arrow output that can be sorted by `keys`. Rows of text keep their bytes.
+    /// Returns this job with Arrow output that can be sorted by `keys`. If the job's format is text, each row's
+    /// rendered text is carried unchanged.
     pub fn sortable_by(&self, keys: &[SortKey]) -> Self {
         let keyed_text = (!self.format.is_columnar()).then(|| KeyedText { format: self.format, keys: keys.to_vec() });
         let sort_columns = if keyed_text.is_none() { keys.to_vec() } else { Vec::new() };
@@ -346,7 +348,7 @@ impl JobSpec {
         let results = self.results.iter().filter_map(|result| result.formula.as_ref());
         let reduced = self.aggregates.iter().flat_map(Aggregate::formulas).chain(results);
         let sort = if self.reduces() { &self.sort[..] } else { self.row_sort_keys() };
-        // A plain name sorts by a column as it is, and so is not a formula.
+        // A sort key that is a plain name refers to a column directly, and so is not a formula.
         let is_formula = |key: &&SortKey| key.column.contains(|c| "(+-*/%^<>=!&|.".contains(c));
         let ordered = sort.iter().filter(is_formula).chain(&self.order_by).map(|key| &key.column);
         let filters = self.having.iter().chain(self.unique.iter().flatten());

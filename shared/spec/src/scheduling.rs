@@ -16,7 +16,7 @@ pub struct Lease {
     pub attempt: AttemptId,
 }
 
-/// An attempt that a worker has, and may offer to a restarted master.
+/// An attempt that a worker still holds, and may offer to a restarted master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldShard {
     /// The lease under which the worker ran the shard.

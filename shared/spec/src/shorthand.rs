@@ -82,7 +82,7 @@ pub(super) fn list<'de, T: FromShort + Deserialize<'de>, D: Deserializer<'de>>(d
     Ok(Vec::<Short<T>>::deserialize(d)?.into_iter().map(|short| short.0).collect())
 }
 
-/// Serialises named values as an object. Order and repeated names are kept, so that the planner can report them.
+/// Serialises named values as an object. The order is kept, and so are repeated names, which the planner reports.
 pub(super) mod pairs {
     use super::{Deserialize, Deserializer, MapAccess, PhantomData, Serialize, Serializer, Visitor, fmt};
 

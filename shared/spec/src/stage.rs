@@ -8,9 +8,9 @@ const STAGE_SHIFT: u32 = 56;
 /// Maximum nesting depth of window functions.
 pub const WINDOW_LEVELS_MAX: u8 = 16;
 
-/// An auxiliary stage of a job. The scheduler and the workers treat it as a separate job, whose id derives from its
-/// owner's. Its progress is not recorded: a new leader runs it again. A stage reads only the outputs of stages that
-/// sort before it.
+/// An auxiliary stage of a job. The scheduler and the workers treat it as a separate job, whose id derives from the id
+/// of the job that owns it. A stage's progress is not recorded, so a new leader runs the stage again. A stage reads
+/// only the outputs of stages that sort before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Stage {
     /// Finds the records of text files. Its units are byte ranges.
@@ -100,7 +100,7 @@ pub struct KeyRange {
     pub start: Vec<u8>,
     /// The exclusive upper bound; `None` for the last range.
     pub end: Option<Vec<u8>>,
-    /// The first rows of the runs that may have keys in the range.
+    /// The runs that may have keys in the range, each identified by its first row.
     pub runs: Vec<u64>,
 }
 

@@ -11,7 +11,8 @@ const FILES_SAMPLED_MAX: usize = 16;
 /// Maximum number of objects that a worker checks before its first shard. Each check costs a request.
 const OBJECTS_SAMPLED_MAX: usize = 1;
 
-/// The file, relative to a dataset, with which an operator confirms that its storage is the right one.
+/// The path, relative to a dataset, of the file that an operator creates to confirm that the dataset is on the intended
+/// storage.
 pub const ACCEPT_FILE: &str = "_quipu/accept-storage";
 
 /// The shared storage that workers must reach to run a job.
@@ -24,7 +25,7 @@ pub struct StorageNeeds {
 }
 
 impl StorageNeeds {
-    /// Returns the needs of a job.
+    /// Returns the shared storage that a job needs.
     pub fn from_spec(spec: &JobSpec) -> Self {
         let inputs = match &spec.kind {
             JobKind::Map { input: TableInput::Shared { path, version }, .. } => {
@@ -92,8 +93,9 @@ impl PinnedInput {
 pub struct Mount {
     /// The mount point, which is a prefix of the path, or the URL of the bucket, with a trailing slash.
     pub point: String,
-    /// Identifies what is mounted: the server and export, the file system and its directory, or the endpoint. It does not
-    /// depend on any file, so a copy has another source and an emptied directory the same one.
+    /// Identifies what is mounted: the server and export, the file system and its directory, or the endpoint. It does
+    /// not depend on any file, so a copy of a directory has a different source, and an emptied directory keeps its
+    /// source.
     pub source: String,
     /// Whether the storage is of a kind that several machines share.
     pub is_network: bool,
@@ -108,17 +110,17 @@ pub struct UsedMount {
     pub mount: Mount,
 }
 
-/// Identifies one round of probes among those of all masters.
+/// Identifies one round of storage probes, uniquely across all masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProbeId(pub u64);
 
-/// An empty file that one worker creates for one round, so that other nodes can look for it.
+/// An empty marker file that one worker creates in one round of probes, so that other nodes can look for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProbeMark {
-    /// The number of directory levels above the dataset's `_quipu/` at which the mark lies. A probe creates no
-    /// directory.
+    /// The number of directory levels between the dataset's `_quipu/` and the ancestor that holds the marker file. A
+    /// probe creates no directory.
     pub levels_up: u32,
-    /// The number of the worker's connection.
+    /// The connection number of the worker that created the marker file.
     pub number: u64,
 }
 
@@ -131,21 +133,21 @@ pub enum ProbeRequest {
     Mark {
         /// The directory or URL of the dataset.
         dir: String,
-        /// The number of the mark.
+        /// The number that identifies the marker file.
         number: u64,
     },
-    /// Look for marks in this order. Stop at the first that exists, unless it is the node's own.
+    /// Look for the marker files in the given order. Stop at the first that exists, unless this node created it.
     Look {
         /// The directory or URL of the dataset.
         dir: String,
-        /// The marks of the round.
+        /// The marker files of this round of probes.
         marks: Vec<ProbeMark>,
-        /// The node's own mark.
+        /// The marker file that this node created, if any.
         own: Option<ProbeMark>,
     },
-    /// End the round and remove the node's own mark. This request has no answer.
+    /// End the round of probes, and remove this node's marker file. This request has no answer.
     Clean {
-        /// The numbers of lost workers, whose marks may be in the same directory.
+        /// The connection numbers of lost workers, whose marker files may be in the same directory.
         orphans: Vec<u64>,
         /// Whether to remove the [`ACCEPT_FILE`] too.
         is_accepted: bool,
@@ -157,16 +159,16 @@ pub enum ProbeRequest {
 pub enum ProbeAnswer {
     /// The first input whose pinned version cannot be read, if any.
     Read(Option<(PinnedInput, StorageProblem)>),
-    /// The `levels_up` of the mark, and the mount that it is on.
+    /// The `levels_up` of the created marker file, and the mount that the file is on.
     Mark(Result<(u32, Mount), StorageProblem>),
-    /// The marks, mount and datasets that the node has found.
+    /// The marker files, mount and datasets that the node has found.
     Look(Result<ProbeFindings, StorageProblem>),
 }
 
 /// What one node finds at the path of a dataset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeFindings {
-    /// The marks that the node has found, in the order of the request.
+    /// The marker files that the node has found, in the order of the request.
     pub seen: Vec<ProbeMark>,
     /// The mount that holds or will hold the dataset.
     pub mount: Mount,
@@ -182,7 +184,7 @@ pub enum StorageContent {
     /// No dataset was found.
     #[default]
     Nothing,
-    /// Only the parent directory has other datasets.
+    /// The dataset does not exist, but its parent directory has other datasets.
     Neighbours,
     /// The dataset exists.
     Dataset,
@@ -218,13 +220,13 @@ pub enum StorageProblem {
     Unresponsive,
     /// The mount has changed since the probe.
     Remounted,
-    /// The worker does not share the storage of these nodes.
+    /// The worker sees different storage at the path than other nodes do. Holds the names of those nodes.
     Separate(String),
     /// The mount that earlier jobs wrote to is missing. Holds its mount point.
     Unmounted(String),
     /// The mount differs from the one that earlier jobs wrote to, and only one node sees it.
     Replaced,
-    /// Only this worker has answered, and nothing shows that its storage is the shared one.
+    /// Only this worker has answered, and nothing shows that its storage is shared with other nodes.
     Unconfirmed,
 }
 

@@ -121,7 +121,7 @@ pub struct JobSources {
 }
 
 impl JobSources {
-    /// Returns the table and those of the lookups.
+    /// Returns the job's input table and the tables of its lookups.
     pub fn tables(&self) -> impl Iterator<Item = &TableSource> {
         self.table.iter().chain(self.lookups.values())
     }

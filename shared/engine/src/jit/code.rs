@@ -19,7 +19,8 @@ pub(super) struct MachineCode {
     module: Mutex<Option<JITModule>>,
 }
 
-// Compiled code is immutable. The library's `Expression` contains this type, and inherits these traits.
+// Compiled code is immutable, so it is unwind-safe. The Rust library's `Expression` contains this type, and is
+// unwind-safe only if this type is.
 impl UnwindSafe for MachineCode {}
 impl RefUnwindSafe for MachineCode {}
 

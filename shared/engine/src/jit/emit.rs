@@ -24,11 +24,11 @@ pub(super) const VALUE_BYTES: usize = 8;
 /// Vectors on the stack start at multiples of 16 bytes.
 const VECTOR_ALIGNMENT_SHIFT: u8 = 4;
 
-/// Formulas up to this many instructions process four vectors per pass, to amortise the loop's overhead.
+/// Formulas up to this many instructions process four vectors per loop iteration, to amortise the loop's overhead.
 const QUAD_INSTRUCTIONS_MAX: usize = 16;
 
-/// Formulas up to this many instructions process two vectors per pass. In longer ones, unrolling only adds compile
-/// time.
+/// Formulas up to this many instructions process two vectors per loop iteration. In longer formulas, unrolling only
+/// adds compile time.
 const DOUBLE_INSTRUCTIONS_MAX: usize = 64;
 
 /// Returns the number of rows per loop iteration.
@@ -49,7 +49,7 @@ fn copies(formula: &TypedFormula) -> usize {
     }
 }
 
-/// The positions of addresses in the table that a segment gets: inputs, results, slots.
+/// The layout of the address table that is passed to a segment: inputs, then results, then slots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AddressTable {
     inputs: usize,
@@ -129,8 +129,8 @@ pub(super) fn signature(module: &JITModule) -> Signature {
     signature
 }
 
-/// Builds the function of one segment, which expects at least one pass of rows. Returns whether the function is safe to
-/// run; `false` indicates a bug.
+/// Builds the function of one segment, which expects enough rows for at least one loop iteration. Returns whether the
+/// function is safe to run; `false` indicates a bug.
 pub(super) fn segment(
     shape: &Shape<'_>,
     segment: &Segment,

@@ -18,7 +18,7 @@ use quipu_kernel::math::CANONICAL_NAN;
 /// Flags of loads and stores, which need only 8-byte alignment and never trap.
 const ACCESS: MemFlagsData = MemFlagsData::new().with_notrap();
 
-/// Most failure flags that may occupy separate registers before they are combined.
+/// The maximum number of failure flags that are kept in separate registers before they are combined.
 const FAILURES_APART_MAX: usize = 8;
 
 #[derive(Clone, Copy)]
@@ -31,7 +31,8 @@ pub(super) enum LaneRows {
 struct Lanes {
     vector: Option<Value>,
     pair: Option<[Value; VECTOR_ROWS]>,
-    /// Whether this code computed the value as scalars. `None` for values from memory.
+    /// Whether the generated code computed the value as scalars rather than as a vector. `None` for a value that was
+    /// loaded from memory.
     computed_by_one: Option<bool>,
 }
 
@@ -50,17 +51,18 @@ pub(super) struct Body<'a, 'f> {
     /// The stack slot to which failure flags are periodically stored. See [`Self::anchor`].
     anchor: StackSlot,
     noted: usize,
-    /// Whether a required value had no location. That is a bug, and the code must not run.
+    /// Whether code generation needed an address that the address table does not have. That is a bug, and the code must
+    /// not run.
     lacks_location: bool,
 }
 
 /// The failure flags of a [`Body`], which the enclosing loop accumulates.
 pub(super) struct LaneOutcome {
-    /// A vector whose lanes' signs say whether a row failed.
+    /// A vector in which a lane's sign bit is set if that lane's row failed.
     pub signs: Option<Value>,
     /// An `I8` that is 1 if a row failed.
     pub failed: Option<Value>,
-    /// Whether every required value had a location.
+    /// Whether the address table had every address that code generation needed.
     pub is_sound: bool,
 }
 

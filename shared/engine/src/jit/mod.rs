@@ -24,9 +24,9 @@ use quipu_kernel::math::Argument;
 use quipu_kernel::prefetch::{BlockPrefetcher, LINE_BYTES};
 use std::ops::Range;
 
-/// Most work in a formula that is compiled. An operation counts 1, and a checked operation 5. Compiling takes 4 us per
-/// operation in short formulas and grows superlinearly, above all for checked ints, so this limit takes about 30 to 60
-/// ms. Longer formulas run on the interpreter.
+/// The maximum size of a formula that is compiled, in work units: an operation counts 1, and a checked operation 5.
+/// Compiling takes 4 us per operation in short formulas and grows superlinearly, above all for checked ints, so a
+/// formula at this limit takes about 30 to 60 ms. Longer formulas run on the interpreter.
 const COMPILED_WORK_MAX: usize = 2048;
 
 /// Cost of checking an operation, as a multiple of the operation itself.
@@ -36,7 +36,7 @@ const CHECK_WORK: usize = 4;
 /// negligible.
 const CHUNK_ROWS: usize = 1024;
 
-/// Fewest rows per chunk, however many buffers a formula needs.
+/// The minimum number of rows per chunk, even for a formula that needs many buffers.
 const CHUNK_ROWS_MIN: usize = 64;
 
 /// Values in all buffers of a chunk together: 1 MiB, the size of a core's L2 cache.
@@ -60,7 +60,7 @@ pub(crate) struct Compiled {
 pub(crate) enum Checks {
     /// The code detects failing rows.
     Checked,
-    /// The caller has proven that no row fails: nothing is checked, ints wrap.
+    /// The caller has proven that no row fails: the code has no checks, and int arithmetic wraps.
     Proven,
 }
 
@@ -73,7 +73,7 @@ pub(crate) enum JitError {
          on ints that may overflow counts {})", 1 + CHECK_WORK
     )]
     TooLong {
-        /// The formula's work.
+        /// The formula's size, in the work units of the compilation limit.
         work: usize,
     },
     /// The formula calls an int function, which takes many steps in any tier.
@@ -96,13 +96,14 @@ pub(crate) struct Scratch {
     slots: Vec<SlotBuffer>,
     /// The address table of columns, results and slots that is passed to the compiled code.
     table: Vec<usize>,
-    /// The last rows of each column, padded to a whole pass.
+    /// The last rows of each column, padded to a whole loop iteration.
     padded: Vec<u64>,
     padded_out: Vec<u64>,
     prefetcher: BlockPrefetcher,
 }
 
-/// One chunk of a value. It starts at a cache line, so that no vector of a kernel spans two lines.
+/// A buffer for one chunk of an intermediate value. It is aligned to a cache line, so that no vector of a kernel spans
+/// two lines.
 #[derive(Debug, Default)]
 struct SlotBuffer {
     values: Vec<f64>,
@@ -141,7 +142,7 @@ impl Compiled {
         let pass_rows = emit::pass_rows(formula);
         let chunk_rows = match plan.slots {
             0 => usize::MAX - usize::MAX % pass_rows,
-            // Every chunk size is a multiple of every pass size.
+            // Every chunk size is a multiple of every possible number of rows per loop iteration.
             slots => (CHUNK_VALUES / slots).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS) / CHUNK_ROWS_MIN * CHUNK_ROWS_MIN,
         };
         let code = MachineCode::compile(formula, &plan, checks)?;
@@ -181,7 +182,8 @@ impl Compiled {
         scratch.prefetcher.start(columns, self.plan.steps.iter().filter(prefetches).count());
     }
 
-    /// Evaluates the rows after the last whole pass. The padding repeats the last row, so it adds no new failure.
+    /// Evaluates the rows after the last whole loop iteration. The padding repeats the last row, so it adds no new
+    /// failure.
     fn tail(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], rows: Range<usize>) -> bool {
         let mut padded = std::mem::take(&mut scratch.padded);
         let mut padded_out = std::mem::take(&mut scratch.padded_out);
@@ -201,8 +203,8 @@ impl Compiled {
         failed
     }
 
-    /// Evaluates one chunk of whole passes into `range` of `outs`. `column` returns exactly the chunk's rows of an
-    /// input.
+    /// Evaluates one chunk of whole loop iterations into `range` of `outs`. `column` returns exactly the chunk's rows
+    /// of an input.
     fn chunk<'a>(
         &self,
         scratch: &mut Scratch,
@@ -257,7 +259,7 @@ impl Compiled {
     }
 }
 
-/// Returns the work of compiling a formula, in the units of [`COMPILED_WORK_MAX`].
+/// Returns the estimated cost of compiling a formula, in the units of [`COMPILED_WORK_MAX`].
 fn work(formula: &TypedFormula, checks: Checks) -> usize {
     let instructions = formula.instructions();
     let checked = match checks {

@@ -5,7 +5,8 @@ use cranelift_codegen::ir::{InstBuilder, Value, condcodes::FloatCC, condcodes::I
 use quipu_formula::typed::{BinaryOperation, Comparison, Operation, Register, RegisterType, UnaryOperation};
 use quipu_kernel::math::TWO_63;
 
-/// The greatest float below one half. Adding it before truncation rounds halves away from 0, and nothing smaller up.
+/// The greatest float below one half. Adding it before truncation rounds halves away from 0, without rounding up any
+/// smaller fraction.
 const BELOW_HALF: f64 = 0.499_999_999_999_999_94;
 
 /// Computes one register of a segment.
@@ -301,7 +302,7 @@ fn compare_mixed(body: &mut Body<'_, '_>, comparison: Comparison, int: Register,
     let lost = [0, 1].map(|row| {
         let whole = body.ins().fcvt_to_sint_sat(types::I64, nearest[row]);
         let lost = body.ins().isub(ints[row], whole);
-        // 2^63 saturated to `i64::MAX`, which is one less.
+        // Correct for saturation: the float 2^63 was converted to `i64::MAX`, which is one less.
         let above = body.ins().f64const(TWO_63);
         let is_cut = body.ins().fcmp(FloatCC::GreaterThanOrEqual, nearest[row], above);
         let is_cut = body.ins().uextend(types::I64, is_cut);
@@ -320,7 +321,7 @@ fn compare_mixed(body: &mut Body<'_, '_>, comparison: Comparison, int: Register,
 fn extreme_float(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value) -> Value {
     let is_min = operation == BinaryOperation::MinFloat;
     let condition = if is_min { FloatCC::LessThan } else { FloatCC::GreaterThan };
-    // This selects `b` if `a` is NaN or both are equal.
+    // This selects `b` if `a` is NaN or `a` equals `b`.
     let wins = body.ins().fcmp(condition, a, b);
     let value = body.blend(wins, a, b);
     let second_is_nan = body.ins().fcmp(FloatCC::Unordered, b, b);

@@ -12,7 +12,7 @@ use quipu_kernel::math::{Function1, Function2};
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct CodePlan {
     pub steps: Vec<CodeStep>,
-    /// The slot of each register that is stored in one.
+    /// For each register, the slot that stores it, if any.
     pub slot_of: Vec<Option<usize>>,
     /// The peak number of live slots.
     pub slots: usize,

@@ -12,7 +12,7 @@ use quipu_spec::job::{Axis, AxisValues, ColumnType, Scalar};
 /// Most points of one axis. This is the row limit of a job, and small enough that every index is an exact float.
 const AXIS_POINTS_MAX: u64 = ROWS_MAX;
 
-/// Largest integer to which a decimal is scaled. With 15 digits, no two such decimals round to the same float.
+/// Largest integer to which a decimal is scaled. No two decimals of up to 15 digits round to the same float.
 const WHOLE_MAX: i64 = 1_000_000_000_000_000;
 
 /// Parses one axis.
@@ -68,7 +68,8 @@ fn values(text: &str) -> Result<AxisValues, String> {
     }
 }
 
-/// Returns `count` points with equal ratios, including both ends. Whole powers of ten are exactly their literals.
+/// Returns `count` logarithmically spaced points, including both ends. A point at a whole power of ten equals its
+/// literal exactly.
 fn logarithmic(start: f64, stop: f64, count: u64) -> Result<AxisValues, String> {
     if start <= 0.0 || stop <= 0.0 {
         return Err("both ends of a logarithmic axis must be above 0".into());
@@ -123,7 +124,7 @@ pub(super) struct Points {
 
 #[derive(Clone, Debug)]
 pub(super) enum PointsKind {
-    /// start + i * step.
+    /// The points `start + i * step`.
     Ints {
         start: i64,
         step: i64,

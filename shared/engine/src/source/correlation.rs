@@ -12,7 +12,7 @@ use quipu_kernel::math::{Function1, normal};
 use quipu_spec::job::{Correlation, Scalar};
 use std::collections::BTreeMap;
 
-/// Most correlated variables. The cost of the Cholesky factorisation grows with their cube.
+/// Most correlated variables. The cost of the Cholesky factorisation grows with the cube of their number.
 const CORRELATED_MAX: usize = 64;
 /// Smallest variance of a variable conditional on the others. Below it, rounding errors would dominate.
 const VARIANCE_MIN: f64 = 1e-9;
@@ -59,7 +59,7 @@ fn check(correlation: &Correlation) -> Result<(), String> {
 pub(super) struct Mixture {
     /// Indexes of the correlated variables, in the order of the factor's rows.
     indexes: Vec<usize>,
-    /// The Cholesky factor. Each row has a variable's coefficients for the variables up to itself.
+    /// The Cholesky factor. It is lower triangular, with one row of coefficients per variable.
     factor: Vec<Vec<f64>>,
 }
 
@@ -111,8 +111,8 @@ impl Mixture {
         self.indexes.iter().zip(&self.factor).filter(move |(_, parts)| is_mixed(parts)).map(|(index, _)| *index)
     }
 
-    /// Returns the latent normal values of each variable that depends on others, by index. The first variable of each
-    /// correlated group depends on none.
+    /// Returns the latent normal values of each variable that depends on other variables, keyed by its index. The first
+    /// variable of each correlated group is independent, and so is omitted.
     pub(super) fn scores(&self, spreads: &[Spread], first_row: u64, len: usize) -> BTreeMap<usize, Vec<f64>> {
         if self.indexes.is_empty() {
             return BTreeMap::new();

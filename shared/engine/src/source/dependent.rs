@@ -9,7 +9,7 @@ use quipu_spec::job::{ColumnType, DependentDistribution, DrawFamily, Scalar};
 
 /// After this many consecutive rows with equal parameters, probabilities are cached.
 const REPEATS_MIN: usize = 32;
-/// Nanoseconds of a draw in closed form, and of one by numerical inversion.
+/// The cost in nanoseconds of a draw in closed form, and of a draw by numerical inversion.
 const CLOSED_FORM_NS: f64 = 15.0;
 const INVERSION_NS: f64 = 500.0;
 
@@ -18,7 +18,8 @@ const INVERSION_NS: f64 = 500.0;
 pub struct DependentSampler {
     family: DrawFamily,
     ty: ColumnType,
-    /// Whether there is a lower and an upper bound. Their values follow those of the parameters.
+    /// Whether the distribution has a lower bound, and whether it has an upper bound. The bounds' values come after the
+    /// parameters' values.
     has_bounds: [bool; 2],
     /// One entry per formula: its value if it is constant, and otherwise a placeholder.
     constants: Vec<DrawNumber>,
@@ -26,7 +27,7 @@ pub struct DependentSampler {
     varying: Vec<usize>,
     /// The precomputed inversion, if all formulas are constant.
     folded: Option<Inversion>,
-    /// Whether words are complemented before they are inverted.
+    /// Whether the random words are bitwise complemented before they are transformed into draws.
     is_reversed: bool,
 }
 
@@ -51,8 +52,8 @@ impl DependentSampler {
             constants: constants.iter().map(number).collect::<Result<_, _>>().map_err(fail)?,
             varying: (0..constants.len()).filter(|index| constants[*index].is_none()).collect(),
             folded: None,
-            // A copula needs draws that rise with their words. An independent Bernoulli draw is true for the least words,
-            // and must keep its seeded values.
+            // A copula needs draws that increase with their random word. An independent Bernoulli draw is true for the
+            // smallest words, and must stay so to keep seeded samples unchanged.
             is_reversed: is_correlated && dependent.family == DrawFamily::Bernoulli,
         };
         if sampler.varying.is_empty() {
@@ -82,8 +83,8 @@ impl DependentSampler {
         )
     }
 
-    /// Returns a draw for each row whose state is valid, and the index and problem of each row that has none because its
-    /// parameters are out of range. `varying` has the values of the formulas that are not constant.
+    /// Returns a draw for each row whose state is valid. Rows whose parameters are out of range get no draw, and are
+    /// returned with their index and error. `varying` has the values of the formulas that are not constant.
     ///
     /// # Panics
     /// If `variates` is not the column that a [`SampleSource`](super::SampleSource) yields for the distribution.

@@ -8,25 +8,25 @@ pub enum SourceError {
     /// An axis that cannot be parsed, or has no valid points.
     #[error("axis {input:?}: {problem}")]
     Axis {
-        /// The text, or the variable's name.
+        /// The text of the axis, or the name of its variable.
         input: String,
-        /// The problem and its solution.
+        /// A description of the problem, and how to fix it.
         problem: String,
     },
     /// A draw that cannot be parsed, or has invalid parameters.
     #[error("draw {input:?}: {problem}")]
     Draw {
-        /// The text, or the variable's name.
+        /// The text of the draw, or the name of its variable.
         input: String,
-        /// The problem and its solution.
+        /// A description of the problem, and how to fix it.
         problem: String,
     },
     /// A correlation that cannot be parsed, or does not fit the draws.
     #[error("correlation {input:?}: {problem}")]
     Correlation {
-        /// The text.
+        /// The text of the correlation.
         input: String,
-        /// The problem and its solution.
+        /// A description of the problem, and how to fix it.
         problem: String,
     },
     /// Correlations that are jointly impossible.
@@ -37,21 +37,21 @@ pub enum SourceError {
     Contradiction {
         /// The first variable, in alphabetical order, whose correlations are impossible.
         name: String,
-        /// The earlier variables that it is correlated with.
+        /// The alphabetically earlier variables that `name` is correlated with.
         others: String,
     },
     /// A name that a formula can't use.
     #[error("{name:?} can't be a variable: {problem}")]
     Name {
-        /// The text as it was given.
+        /// The name as the user wrote it.
         name: String,
-        /// The reason.
+        /// The reason why formulas cannot use the name.
         problem: String,
     },
     /// Two axes or draws with the same name.
     #[error("variable {0} is given twice; rename one of the two")]
     Repeated(String),
-    /// No axis or draw.
+    /// A sweep has no axis, or a sample has no draw.
     #[error("no {0} is given; at least one is needed")]
     Missing(&'static str),
     /// A count exceeds its limit.

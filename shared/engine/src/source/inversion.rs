@@ -11,11 +11,11 @@ use quipu_spec::job::{ColumnType, Distribution};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The value that replaces a probability of 0, whose quantile may be infinite.
+/// The value that replaces a probability of 0, because the quantile of 0 may be infinite.
 const PROBABILITY_MIN: f64 = SPACING_53 / 2.0;
-/// A fraction of 53 bits can choose among this many integers.
+/// The maximum number of integers that a 53-bit random fraction can choose among.
 const SPAN_MAX: u64 = 1 << 53;
-/// Widths whose squares are far from overflow and underflow.
+/// The range of interval widths whose squares are far from overflow and underflow.
 const WIDTHS: std::ops::Range<f64> = 1e-140..1e140;
 /// The cache covers the counts within `CACHED_SIGMAS` standard deviations plus `CACHED_MARGIN` of the mean.
 const CACHED_SIGMAS: f64 = 7.0;
@@ -27,7 +27,7 @@ const UNKNOWN: u64 = u64::MAX;
 #[derive(Clone, Copy)]
 pub(super) enum Variate {
     Word(u64),
-    /// A standard normal value, for a normal or lognormal distribution without bounds.
+    /// A standard normal value, which is used for a normal or lognormal distribution without bounds.
     Score(f64),
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Inversion {
 #[derive(Debug)]
 enum Method {
     Untruncated,
-    /// The probability is scaled to the interval of length `kept` above `below`.
+    /// Truncates by rescaling the probability to the interval from `below` to `below + kept`.
     Rescaled {
         below: f64,
         kept: f64,
@@ -86,7 +86,7 @@ impl Inversion {
         Ok(Self { distribution, method, cache: OnceLock::new() })
     }
 
-    /// Returns one draw; a boolean is 0 or 1. `is_reused` says that many rows have these parameters.
+    /// Returns one draw; a boolean is 0 or 1. `is_reused` is true if many rows have the same parameters.
     #[inline(always)]
     pub(super) fn draw(&self, variate: Variate, is_reused: bool) -> DrawNumber {
         use Distribution::{Exponential, Geometric, LogNormal, Normal, Weibull};
@@ -153,7 +153,7 @@ impl Inversion {
         })
     }
 
-    /// Returns the quantile of a Poisson or binomial distribution. The cache changes only the speed.
+    /// Returns the quantile of a Poisson or binomial distribution. The result is the same with or without the cache.
     fn count(&self, family: DistributionFamily, p: f64, [a, b]: [f64; 2], is_reused: bool) -> DrawNumber {
         let cache = is_reused.then(|| self.cache.get_or_init(|| CountCache::new(family.count_moments(a, b))));
         let cdf = |count: f64| {
@@ -177,7 +177,7 @@ impl Method {
                 ColumnType::Int => (lo.map(f64::ceil), hi.map(f64::floor), 1.0),
                 _ => (lo, hi, 0.0),
             };
-            // Without `range`, the bounds exclude nothing, even if they touch a value that has all the probability.
+            // If `range` is `None`, the bounds exclude nothing, even if a bound equals a value that has probability 1.
             let (below, at_most) = if range.is_some() {
                 (lo.map_or(0.0, |lo| cdf(distribution, lo - step)), hi.map_or(1.0, |hi| cdf(distribution, hi)))
             } else {
@@ -219,7 +219,7 @@ fn pert_shapes(lo: f64, mode: f64, hi: f64) -> [f64; 2] {
     [mode - lo, hi - mode].map(|side| 1.0 + 4.0 * side / (hi - lo))
 }
 
-/// Returns the probability of a value up to `at`, which is whole for a distribution of ints.
+/// Returns the cumulative probability at `at`, which must be an integer for a distribution of ints.
 fn cdf(distribution: &Distribution, at: f64) -> f64 {
     use {Distribution as D, DistributionFamily as F, Function1 as F1};
     let family_cdf = |family, x, a, b| DistributionFunction::Cdf(family).apply([x, a, b]);

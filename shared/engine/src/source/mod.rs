@@ -36,7 +36,7 @@ use quipu_spec::block::{Block, Column, Texts};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::sync::Arc;
 
-/// Most rows of one job. At 10^9 rows per second, they take one executor eleven days.
+/// The maximum number of rows in one job. At 10^9 rows per second, that many rows take one executor eleven days.
 pub const ROWS_MAX: u64 = 1_000_000_000_000_000;
 /// Most axes of a sweep. A block has a column for each.
 const AXES_MAX: usize = 64;

@@ -4,9 +4,9 @@ use super::quantile::Tail;
 use quipu_kernel::math::odds::LogOdds;
 use std::sync::{Arc, OnceLock};
 
-/// Octaves (powers of two) down to the smallest probability of a draw.
+/// The number of octaves (powers of two) that a table needs to reach the smallest probability of a draw.
 pub(super) const OCTAVES: usize = 52;
-/// Octaves down to the smallest probability of a truncated distribution.
+/// The number of octaves that a table needs to reach the smallest probability of a truncated distribution.
 pub(super) const OCTAVES_MAX: usize = 970;
 /// Intervals per octave, each with its own polynomial.
 const PARTS: usize = 8;
@@ -63,7 +63,7 @@ impl OddsTable {
         let polynomial = |part: usize| {
             let middle = 1.0 + (part as f64 + 0.5) / PARTS as f64;
             let mut terms = NODES.map(|x| self.log_odds.quantile(least * (middle + x / (2 * PARTS) as f64), above));
-            // Divided differences.
+            // Compute Newton's divided differences in place.
             for order in 1..terms.len() {
                 for k in (order..terms.len()).rev() {
                     terms[k] = (terms[k] - terms[k - 1]) / (NODES[k] - NODES[k - order]);

@@ -10,11 +10,12 @@ use quipu_spec::job::{ColumnType, DependentDistribution, Distribution, DrawFamil
 
 /// Most values of a list that an error shows.
 const VALUES_SHOWN_MAX: usize = 8;
-/// The least probability of a geometric distribution: the greatest draw is 37 times its inverse, and an exact float.
+/// The minimum success probability of a geometric distribution. The greatest draw is 37 divided by this probability,
+/// which a float holds exactly.
 const GEOMETRIC_MIN: f64 = 1e-14;
 /// Below this scale, no gamma or Weibull draw with a shape of at least 0.05 overflows.
 const SAFE_SCALE_MAX: f64 = 1e270;
-/// The exponential function is finite below this.
+/// The exponential function is finite for arguments below this value.
 const SAFE_LOG_MAX: f64 = 700.0;
 const SHAPES: &str = "shapes must be from 0.05 to 1e9";
 
@@ -177,7 +178,7 @@ pub(super) fn bounds(
     Ok((kept != support).then_some((kept, support)))
 }
 
-/// Returns the only value of a distribution over an interval of width 0.
+/// Returns the only possible value of a distribution whose interval has width 0, and `None` for other distributions.
 #[inline(always)]
 pub(super) fn only_value(distribution: &Distribution) -> Option<f64> {
     use Distribution::{Pert, Triangular, Uniform};
@@ -236,7 +237,7 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, Distribut
             Ok(ColumnType::Float)
         }
         Distribution::Normal(mean, sd) => {
-            // No draw lies further out than 8.3 standard deviations.
+            // No draw is more than 8.3 standard deviations from the mean.
             if !(*sd >= 0.0 && (mean.abs() + 9.0 * sd).is_finite()) {
                 let problem = "the standard deviation must be 0 or more, and both within range";
                 return Err(DistributionError::OutOfRange { distribution: format!("normal({mean},{sd})"), problem });

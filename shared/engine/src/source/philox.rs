@@ -9,7 +9,7 @@ const ROUNDS: usize = 10;
 const MULTIPLIERS: [u64; 2] = [0xd251_1f53, 0xcd9e_8d57];
 const KEY_STEPS: [u32; 2] = [0x9e37_79b9, 0xbb67_ae85];
 
-/// Two words of 32 bits for each round.
+/// The round keys: two 32-bit words for each round.
 type Keys = [[u64; 2]; ROUNDS];
 
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ impl Stream {
         if i.is_multiple_of(2) { low } else { high }
     }
 
-    /// Writes the first-attempt words of the draws from `first` on.
+    /// Writes the random word of attempt 0 for each draw, starting at draw `first`.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
         // A range with an odd start begins with the second half of a block.
         let odd = usize::from(!first.is_multiple_of(2)).min(out.len());
@@ -73,7 +73,7 @@ fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]
 }
 
 /// Runs the rounds for `LANES` counters. Only the lower half of each word matters. The upper half is deliberately not
-/// cleared: a compiler that knew it to be 0 would choose slower multiplications.
+/// cleared: a compiler that knew that half to be 0 would choose slower multiplications.
 #[inline(always)]
 fn write_lanes(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]; LANES]) {
     let (mut a, mut b, mut c, mut d) = ([0; LANES], [0; LANES], [rest[0]; LANES], [rest[1]; LANES]);

@@ -20,7 +20,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Tails on both sides that are more extreme than any that a random word yields.
+    /// A lower and an upper tail that are more extreme than any tail that a random word yields.
     pub(super) const ENDS: [Self; 2] =
         [Self { p: SPACING / 4.0, above: false }, Self { p: SPACING / 4.0, above: true }];
 
@@ -42,7 +42,7 @@ impl Tail {
         if self.above { self.p } else { 1.0 - self.p }
     }
 
-    /// Returns the smaller of the two tails of a value.
+    /// Returns the smaller of a value's lower and upper tail probabilities.
     #[inline(always)]
     fn shorter([below, above]: [f64; 2]) -> Self {
         if above < below { Self { p: above, above: true } } else { Self { p: below, above: false } }
@@ -89,10 +89,10 @@ pub(super) struct Truncation {
 
 /// The smallest tail probability that can be drawn from. Smaller ones would lose precision.
 const BETWEEN_MIN: f64 = 1e-290;
-/// The smallest fraction of its tail that a truncated range may cover. It leaves enough distinct draws to hide
-/// rounding.
+/// The smallest fraction of a tail's probability that a truncated range may cover. Such a range still has enough
+/// distinct draws for rounding to be unnoticeable.
 const PART_MIN: f64 = 1e-7;
-/// From this probability on, a difference of two cumulative probabilities has enough digits wherever it lies.
+/// The smallest difference of two cumulative probabilities that has enough significant digits anywhere between 0 and 1.
 pub(super) const DIFFERENCE_MIN: f64 = 1e-9;
 
 impl Truncation {
@@ -183,10 +183,10 @@ pub(super) enum Quantile {
 }
 
 impl Quantile {
-    /// Returns the quantile function of a distribution with valid parameters, or `None` if it has none here. A table of
-    /// counts covers only those within `bounds`.
+    /// Returns the quantile function of a distribution with valid parameters, or `None` if this type has no variant for
+    /// it. A table of counts covers only the counts within `bounds`.
     pub(super) fn new(distribution: &Distribution, bounds: Bounds) -> Option<Self> {
-        // With bounds, tables reach as far into the tails as a truncated distribution may.
+        // A truncated distribution needs tables that reach further into the tails.
         Self::with_octaves(distribution, bounds, if bounds == Bounds::NONE { OCTAVES } else { OCTAVES_MAX })
     }
 
@@ -204,7 +204,7 @@ impl Quantile {
             Distribution::LogNormal(mean, sd) => Self::LogNormal { mean, sd },
             Distribution::Triangular(lo, mode, hi) => Self::Triangular { lo, mode, hi },
             Distribution::Pert(lo, mode, hi) => {
-                // A beta variable whose mean gives the mode a weight of four.
+                // PERT is a beta distribution whose mean weights the mode four times as much as each end.
                 let part = 4.0 * ((mode - lo) / (hi - lo));
                 beta(1.0 + part, 5.0 - part, lo, hi)
             }
@@ -236,8 +236,8 @@ impl Quantile {
         if let Self::Steps(steps) = self { steps.len() } else { 0 }
     }
 
-    /// Returns the probabilities below and above `x`, which must be within the support. For a count, `x` itself is on
-    /// the inner side of the bound: below an upper bound, and above a lower one.
+    /// Returns the probabilities below and above `x`, which must be within the support. For a discrete distribution,
+    /// `x` itself counts as below an upper bound, and as above a lower bound.
     fn tails_at(&self, x: f64, is_upper: bool) -> [f64; 2] {
         let normal = |z: f64| [z, -z].map(|z| Function1::NormCdf.apply(z));
         // The tails of an exponential variable of rate 1.
@@ -262,7 +262,7 @@ impl Quantile {
             Self::Gamma { mean, table } => table.log_odds.tails(ln(x) - ln(*mean)),
             Self::Beta { odds, lo, hi, table } => table.log_odds.tails(ln((x - lo) / (hi - x)) - ln(*odds)),
             Self::Student { table } => {
-                // The tails of the square, whose upper tail covers both tails of the variable.
+                // Compute the tails of the variable's square, whose upper tail covers both tails of the variable.
                 let [within, beyond] = table.log_odds.tails(2.0 * ln(x.abs()));
                 let (longer, shorter) = (0.5 + 0.5 * within, 0.5 * beyond);
                 if x < 0.0 { [shorter, longer] } else { [longer, shorter] }
@@ -318,7 +318,8 @@ impl Quantile {
             }
             Self::Student { table } => {
                 each(tails, out, |tail| {
-                    // Twice the tail is the probability that the magnitude is greater.
+                    // By symmetry, the variable's magnitude exceeds that of the quantile with twice the tail
+                    // probability.
                     let (beyond, within) = (2.0 * tail.p, 1.0 - 2.0 * tail.p);
                     let above = beyond <= 0.5;
                     0.5 * table.quantile(Tail { p: if above { beyond } else { within }, above })

@@ -32,7 +32,7 @@ use quipu_spec::job::{ColumnType, Correlation, Distribution, Draw, DrawFamily, S
 const CHUNK: usize = 512;
 /// 2^-53: the spacing of uniform fractions.
 pub(super) const SPACING_53: f64 = 1.0 / 9_007_199_254_740_992.0;
-/// Most entries in the tables of counts and weights of a whole sample: 64 lists of the maximum length.
+/// The maximum total number of entries in a sample's tables of counts and weights: 64 lists of the maximum length.
 const TABLED_MAX: usize = 64 * LIST_LEN_MAX;
 
 /// The draws of a sample.
@@ -49,7 +49,7 @@ pub struct SampleSource {
 
 #[derive(Clone, Debug)]
 struct Variable {
-    /// The variable's index in alphabetical order, so that the order of the draws does not affect them.
+    /// The variable's index in alphabetical order, which makes its values independent of the order of declaration.
     rank: usize,
     stream: Stream,
     sampler: Sampler,
@@ -214,7 +214,7 @@ impl SampleSource {
         Ok(self)
     }
 
-    /// Returns the variables that the copula mixes from several independent ones, in alphabetical order.
+    /// Returns the variables that the copula computes from several independent variables, in alphabetical order.
     pub fn mixed_variables(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.variables.iter().map(String::as_str).collect();
         names.sort_unstable();
@@ -260,7 +260,7 @@ impl RowSource for SampleSource {
     }
 }
 
-/// The words of a variable's draws in a block.
+/// The random words of one variable's draws in a block.
 #[derive(Clone, Copy)]
 struct Words<'a> {
     spread: &'a Spread,
@@ -355,7 +355,7 @@ fn uniform(words: &[u64], out: &mut [f64], a: f64, b: f64) {
     }
 }
 
-/// Writes Bernoulli draws, which are true for the greatest words.
+/// Writes Bernoulli draws, which are true for the largest random words.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn bernoulli(words: &[u64], out: &mut [bool], p: f64) {
     for (slot, word) in out.iter_mut().zip(words) {

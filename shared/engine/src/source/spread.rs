@@ -7,7 +7,8 @@ use super::ROWS_MAX;
 use super::philox::Stream;
 use quipu_spec::job::SampleMethod;
 
-/// The attempt number reserved for words that set up the permutation or scrambling, and are never draws.
+/// The attempt number reserved for random words that set up the permutation or scrambling, and are never used for
+/// draws.
 const SETUP: u32 = u32::MAX;
 
 /// The generator of one variable's random words.
@@ -31,7 +32,7 @@ impl Spread {
         }
     }
 
-    /// Writes the words of the draws from `first` on.
+    /// Writes the random words of consecutive draws, starting at draw `first`.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
         match self {
             Self::Random(stream) => stream.words(first, out),
@@ -109,7 +110,7 @@ type Directions = [u64; ROW_BITS];
 pub(super) struct Sobol {
     shift: u64,
     directions: Directions,
-    /// Prefix XORs of `directions`: the change to the point when the row number flips all bits up to that one.
+    /// Prefix XORs of `directions`. Entry i is the change to the point when bits 0 to i of the row number flip.
     steps: Directions,
 }
 

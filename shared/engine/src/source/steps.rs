@@ -2,7 +2,7 @@
 
 use super::quantile::{Bounds, Tail};
 
-/// Weights below this fraction of the greatest are too unlikely for any random word to select.
+/// A weight below this fraction of the greatest weight is too small for any random word to select.
 const WEIGHT_MIN: f64 = 1e-20;
 
 /// A distribution over consecutive integers.

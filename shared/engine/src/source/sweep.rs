@@ -21,7 +21,7 @@ pub struct SweepSource {
 #[derive(Clone, Debug)]
 struct Walk {
     points: Points,
-    /// Consecutive rows that share a point: the product of the later axes' lengths.
+    /// The number of consecutive rows that share one value of this axis: the product of the later axes' lengths.
     stride: u64,
 }
 

@@ -6,10 +6,10 @@ use super::{AXES_MAX, DRAWS_MAX, RowSource, SampleSource, SourceError, SweepSour
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{Axis, AxisValues, ColumnType};
 
-/// The rows of a sample for each point: the axes, then the draws.
+/// A sample that is repeated at each point of a sweep. Its columns are the axes, then the draws.
 #[derive(Debug)]
 pub struct SweptSample {
-    /// The axes, plus a last one that numbers the draws.
+    /// The sweep's axes, plus a last axis that numbers the draws.
     grid: SweepSource,
     sample: SampleSource,
     variables: Vec<String>,

@@ -36,7 +36,7 @@ pub(super) fn split(text: &str, separator: char) -> Vec<&str> {
     parts
 }
 
-/// Evaluates a formula of constants that gives a float, such as `2*pi`. Its `/` keeps fractions.
+/// Evaluates a formula of constants that gives a float, such as `2*pi`. In the formula, `/` is float division.
 pub(super) fn constant_float(text: &str) -> Option<Scalar> {
     let (limits, policy) =
         (FormulaLimits::default(), SymbolPolicy { division: Some(Division::Float), ..SymbolPolicy::default() });

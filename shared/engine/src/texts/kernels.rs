@@ -1,5 +1,5 @@
-//! The column kernels of string functions. Each computes the same value as the function's body, or leaves the row to
-//! the tree evaluator.
+//! The column kernels of string functions. Each kernel computes the same value as the function's body, or leaves the
+//! row to the tree evaluator.
 
 use super::{CallArgument, CallRows, Target, TextLanes, watch};
 use crate::lanes::Lanes;
@@ -75,7 +75,7 @@ fn like(texts: TextLanes<'_>, patterns: TextLanes<'_>, rows: &mut CallRows<'_>, 
     };
     let pattern = LikePattern::new(source);
     match (texts, pattern.required()) {
-        // One search through the buffer is faster than one for each row, and finds the few rows that can match.
+        // Searching the whole buffer once is faster than searching each row, and finds the few rows that can match.
         (TextLanes::Each(all @ Texts::Plain(list)), Some(finder)) if is_paid(all.longest(), source) => {
             let (buffer, spans) = list.parts();
             // No occurrence of the literal starts in this range.

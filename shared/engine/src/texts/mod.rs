@@ -1,7 +1,7 @@
 //! Runs operations on strings over a block.
 //!
-//! A row in which an operation fails, or builds a long string, is marked, and the tree-walking evaluator decides it. So
-//! nothing here has to give an error, or to count fuel exactly.
+//! If an operation fails or builds a long string, its row is marked as failed, and the tree-walking evaluator computes
+//! that row again. So this module neither reports errors nor counts fuel exactly.
 
 mod kernels;
 
@@ -14,9 +14,9 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 use std::sync::Arc;
 
-/// Most bytes of strings that one formula may build for a block. Rows beyond the limit are marked.
+/// Most bytes of strings that one formula may build for a block. Rows beyond the limit are marked as failed.
 pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
-/// Rows between two checks for the end of the run. A row takes at most a millisecond.
+/// Rows between two checks for cancellation or a passed deadline. A row takes at most a millisecond.
 const ROWS_UNCHECKED: usize = 64;
 
 /// A string operand.
@@ -131,8 +131,8 @@ impl CallRows<'_> {
     }
 }
 
-/// Returns a closure that reports whether the run has ended, polling only every few calls. The values of an ended run
-/// are discarded.
+/// Returns a closure that reports whether the run was cancelled or has passed its deadline. It polls only every few
+/// calls. The values of such a run are discarded.
 fn watch(control: Option<&RunControl>) -> impl FnMut() -> bool {
     let (mut calls, mut is_over) = (0_usize, false);
     move || {
@@ -187,14 +187,15 @@ pub(super) fn call(
 /// Every combination of the dictionary entries of a call's arguments.
 struct Combinations {
     count: usize,
-    /// For each argument that is not constant, its string in each combination.
+    /// For each non-constant argument, a column with that argument's string in each combination.
     columns: Vec<Texts>,
-    /// The combination of each row.
+    /// The index of each row's combination.
     codes: Vec<u32>,
 }
 
 impl Combinations {
-    /// Returns `None` unless all arguments are constant or dictionary-encoded, with fewer combinations than rows.
+    /// Builds the combinations. Returns `None` unless all arguments are constant or dictionary-encoded, with fewer
+    /// combinations than rows.
     fn new(arguments: &[CallArgument<'_>], skipped: &[u64]) -> Option<Self> {
         let mut coded = Vec::new();
         for argument in arguments.iter().filter(|argument| !argument.is_constant()) {
@@ -303,7 +304,7 @@ pub(super) fn select(
     rows.failed
 }
 
-/// Evaluates a string test for the first `len` rows.
+/// Evaluates a text predicate for the first `len` rows.
 pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut Vec<u64>) {
     answers.clear();
     match texts {

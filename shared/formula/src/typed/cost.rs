@@ -17,7 +17,7 @@ const INT_FUNCTION_NS: f64 = 30.0;
 const DATE_NS: f64 = 5.0;
 const DECIMAL_NS: f64 = 4.0;
 const DISTRIBUTION_NS: f64 = 500.0;
-/// A guess, because the cost of a WebAssembly function is unknown.
+/// The assumed nanoseconds per call of a WebAssembly function, whose real cost is unknown.
 const MODULE_NS: f64 = 100.0;
 const TEXT_TEST_NS: f64 = 4.0;
 const TEXT_KERNEL_NS: f64 = 10.0;

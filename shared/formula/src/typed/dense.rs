@@ -1,5 +1,5 @@
-//! Rewrites a formula for blocks without nulls. Three-valued logic reads a null flag for each column, and all are then
-//! false.
+//! Rewrites a formula for blocks without nulls. Three-valued logic reads a null flag for each column, and in such
+//! blocks every flag is false.
 
 use super::{BinaryOperation as B, Instruction, Operation, Register, TypedFormula, UnaryOperation as U};
 

@@ -81,7 +81,8 @@ pub enum Operation {
     Unary(UnaryOperation, Register),
     /// An operation on two registers.
     Binary(BinaryOperation, Register, Register),
-    /// The second register where the first is true, else the third; all are computed.
+    /// Selects the second register where the first is true, and the third elsewhere. All three are computed for every
+    /// row.
     Select(Register, Register, Register),
 }
 
@@ -234,8 +235,8 @@ pub struct Input {
     pub nulls: bool,
     /// For a text column, the index in [`TypedFormula::tests`] of the predicate that gives this input.
     pub test: Option<usize>,
-    /// The scale of a column of decimals, if its type names one. An int with a scale is read from the units of
-    /// decimals.
+    /// The scale of a decimal column, if its type specifies one. An int input with a scale reads the decimals as scaled
+    /// ints.
     pub scale: Option<u8>,
 }
 
@@ -289,12 +290,14 @@ impl TypedFormula {
         &self.reads
     }
 
-    /// Returns the distinct inputs of the instructions. A column that is only overwritten is not among them.
+    /// Returns the distinct inputs of the instructions. A column that the formula assigns but never reads is not an
+    /// input.
     pub fn inputs(&self) -> &[Input] {
         &self.inputs
     }
 
-    /// Returns the instructions, operands before their users. Each is used, gives a result, or can fail.
+    /// Returns the instructions, operands before their users. Each instruction is used by another, is a result, or can
+    /// fail.
     pub fn instructions(&self) -> &[Instruction] {
         &self.instructions
     }
@@ -355,7 +358,7 @@ impl TypedFormula {
         self.has_texts
     }
 
-    /// Returns the scale of the result at `index`, if its ints are the units of decimals.
+    /// Returns the scale of the result at `index`, if the result holds decimals as scaled ints.
     pub fn result_scale(&self, index: usize) -> Option<u8> {
         self.result_scales.get(index).copied().flatten()
     }
@@ -371,8 +374,8 @@ impl TypedFormula {
             || self.nulls().is_some_and(Self::has_decimals)
     }
 
-    /// Returns a boolean formula for the rows that are null without a null in a strict column, if there can be any. Its
-    /// failures are ignored.
+    /// Returns a boolean formula that is true for the rows that are null although no strict column is null, or `None`
+    /// if there can be no such rows. Failures of that formula are ignored.
     pub fn nulls(&self) -> Option<&Self> {
         self.nulls.as_deref()
     }
@@ -409,7 +412,7 @@ impl TypedFormula {
         self.instructions.iter().any(|instruction| instruction.operation.can_fail())
     }
 
-    /// Whether a row can fail although its strings are short.
+    /// Returns whether a row can fail even if its strings are too short to exceed a limit.
     pub fn can_fail_with_short_texts(&self) -> bool {
         use TextKernel as K;
         let operation = |register: Register| self.instructions[register as usize].operation;

@@ -21,7 +21,7 @@ enum Replacement {
     /// A register that is not a decimal.
     Same(Register),
     Units(Units),
-    /// A decimal constant whose value reaches no result. It fits any scale.
+    /// A decimal constant whose value cannot affect a result, and so is valid at any scale.
     Placeholder(Register),
 }
 
@@ -156,13 +156,13 @@ impl Rewriter {
         Some(Units { register: self.binary(operation, a, b), scale })
     }
 
-    /// Returns the units of both values at the larger of their scales, and that scale.
+    /// Converts both values to the larger of their scales. Returns the two scaled ints, and that scale.
     fn aligned(&mut self, a: Units, b: Units) -> Option<([Register; 2], u8)> {
         let scale = a.scale.max(b.scale);
         Some(([self.round(a, scale, Rounding::Down)?, self.round(b, scale, Rounding::Down)?], scale))
     }
 
-    /// Returns the units of a value at another scale.
+    /// Rounds a value to another scale, and returns it as a scaled int.
     fn round(&mut self, a: Units, scale: u8, rounding: Rounding) -> Option<Register> {
         if a.scale == scale {
             return Some(a.register);

@@ -45,9 +45,10 @@ pub(super) const DEPTH_MAX: i32 = 16_384;
 /// compiler may spill.
 const FRAME_SLOTS: u32 = 12;
 const INSTRUCTIONS_PER_SLOT: usize = 8;
-/// Fuel for an instruction that the log can't undo. It pays for the new instance that the next row needs.
+/// Fuel for an instruction whose effect the undo log cannot reverse. It covers the cost of the new instance that the
+/// next row needs.
 const NEW_INSTANCE_UNITS: i64 = 10_000;
-/// Locals that each function gets, to hold operands while something is logged.
+/// Locals that each function gets, to hold operands while a write is recorded in the undo log.
 const TEMPORARIES: [ValType; 6] = [I32, I32, I64, F32, F64, V128];
 
 /// The address of the column of an argument.
@@ -73,7 +74,8 @@ pub(super) fn instrumented(
     ];
     let mut exports = ExportSection::new();
     exports.export(BATCH, ExportKind::Func, first + 2).export(SCRATCH, ExportKind::Memory, scratch);
-    // A reference is valid only to a function that is declared, which an export of the module may have done.
+    // Export each referenced function. A reference is valid only if its function is declared, and one of the module's
+    // original exports may have been that declaration.
     for function in &survey.referenced {
         exports.export(&function.to_string(), ExportKind::Func, *function);
     }
@@ -133,7 +135,7 @@ fn with_locals(declarations: Option<&[u8]>, types: &[ValType]) -> Vec<u8> {
 /// Returns the fuel for entering a function, followed by the fuel per iteration of each of its loops. Each instruction
 /// outside an inner loop costs one unit, whether it is reached or not.
 fn units(function: &FunctionSurvey<'_>) -> Vec<i64> {
-    // For each open block, the index in `units` that pays for it.
+    // For each open block, the index in `units` that its instructions are charged to.
     let (mut units, mut open) = (vec![i64::from(function.locals)], vec![0]);
     for (operator, _) in &function.instructions {
         let payer = open.last().copied().unwrap_or_default();

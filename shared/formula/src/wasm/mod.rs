@@ -135,7 +135,7 @@ impl WasmFunction {
         for (index, ty) in self.parameters.iter().enumerate() {
             let column = instance.words(argument_column(index), rows);
             argument(index, column);
-            // A function can observe the bits of a NaN, which differ between tiers.
+            // Canonicalise NaNs, because a function can observe their bits, which differ between tiers.
             if *ty == ColumnType::Float {
                 column.iter_mut().for_each(|bits| *bits = math::canonical(f64::from_bits(*bits)).to_bits());
             }

@@ -312,9 +312,11 @@ impl ModuleInstance {
     }
 }
 
+/// Returns the trap that `error` holds.
+///
 /// # Panics
-/// If the error is not a trap, such as a lack of memory. That says nothing about a row, and must never become part of a
-/// result.
+/// If the error is not a trap, for example a lack of memory. Such an error says nothing about a row, and must never
+/// become part of a result.
 fn trap_of(error: &wasmtime::Error) -> Trap {
     *error.downcast_ref::<Trap>().unwrap_or_else(|| panic!("run a function in WebAssembly: {error:#}"))
 }

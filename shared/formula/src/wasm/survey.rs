@@ -174,7 +174,8 @@ impl<'a> ModuleSurvey<'a> {
         Ok(())
     }
 
-    /// Estimates the basic blocks that an instruction compiles to. Multiple values that pass through them add weight.
+    /// Estimates the basic blocks that an instruction compiles to. The parameters and results of a multi-value block
+    /// add to the estimate.
     fn branches_of(&self, operator: &Operator<'_>) -> u64 {
         use Operator as O;
         let values = |block: &BlockType| match block {

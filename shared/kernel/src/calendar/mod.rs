@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 /// The error message for a date or timestamp that is out of range.
 pub const NO_DATE: &str = "a date outside of the years 1 to 9999";
 
-/// The unit of a value, and its time zone.
+/// The unit of a date or timestamp, and the time zone in which it is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Precision {
     /// Days: a date.
@@ -34,25 +34,25 @@ pub enum Precision {
 /// A part of a date or timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DateField {
-    /// 1 to 9999.
+    /// The year, from 1 to 9999.
     Year,
-    /// 1 to 4.
+    /// The quarter, from 1 to 4.
     Quarter,
-    /// 1 to 12.
+    /// The month, from 1 to 12.
     Month,
     /// The ISO 8601 week of the year, 1 to 53.
     Week,
     /// Day of the month.
     Day,
-    /// 1 for Monday to 7 for Sunday.
+    /// The day of the week, from 1 for Monday to 7 for Sunday.
     Weekday,
     /// Day of the year, from 1.
     YearDay,
-    /// 0 to 23.
+    /// The hour, from 0 to 23.
     Hour,
-    /// 0 to 59.
+    /// The minute, from 0 to 59.
     Minute,
-    /// 0 to 59, without its fraction.
+    /// The second, from 0 to 59, without its fraction.
     Second,
 }
 
@@ -80,9 +80,9 @@ pub enum DateFunction {
     Field(DateField),
     /// Truncates to the start of a unit.
     Truncate(DateUnit),
-    /// The timestamp where a date begins in UTC, or the date of a timestamp.
+    /// Converts a date to the timestamp of its start in UTC, or a timestamp to its date.
     Convert,
-    /// The timestamp where a date begins in a time zone.
+    /// Converts a date to the timestamp of its start in a time zone.
     BeginIn(Zone),
 }
 
@@ -336,7 +336,7 @@ impl DatePair {
 #[inline(always)]
 fn add(precision: Precision, value: i64, count: i64, unit: DateUnit) -> Option<i64> {
     let value = precision.nearest(value);
-    // Adding 0 must not move an ambiguous local time to its other instant.
+    // Return early for 0, which must not move an ambiguous local time to the other instant with that local time.
     if count == 0 {
         return Some(value);
     }

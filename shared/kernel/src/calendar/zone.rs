@@ -1,6 +1,6 @@
 //! Time zones by their names in the IANA database.
 //!
-//! The database is compiled in. With the system's, results would depend on where a row is computed.
+//! The database is compiled in. With the system's database, results would depend on the machine that computes a row.
 
 use super::Precision;
 use jiff::Timestamp;

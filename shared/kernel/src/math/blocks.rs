@@ -3,14 +3,14 @@
 use crate::prefetch::BlockPrefetcher;
 use multiversion::multiversion;
 
-/// Rows between two checks for hard arguments, few enough to stay in the L1 cache.
+/// The number of rows between two checks for arguments that need the slow path. That many rows fit in the L1 cache.
 const CHUNK_ROWS: usize = 512;
-/// Rows that a staged kernel computes at once.
+/// Rows that a kernel computes at once in [`Kernel1::in_stages`].
 pub(super) const BATCH_ROWS: usize = 128;
 
 pub(super) type Batch = [f64; BATCH_ROWS];
 
-/// The intermediate values of a staged kernel, aligned to the widest vector.
+/// The intermediate values of a kernel that runs in several loops, aligned to the widest vector.
 #[repr(align(64))]
 struct StageBuffers([Batch; 3]);
 
@@ -26,7 +26,7 @@ pub(super) trait Kernel1 {
     /// Whether the kernel implements [`Self::in_stages`].
     const IS_STAGED: bool = false;
 
-    /// Computes the function without branches. Valid for any argument that is not hard.
+    /// Computes the function without branches. Valid unless [`Self::is_hard`] returns true for the argument.
     fn fast(x: f64) -> f64;
 
     /// Returns whether the argument needs [`Self::slow`].
@@ -35,7 +35,7 @@ pub(super) trait Kernel1 {
         false
     }
 
-    /// Computes the function of a hard argument.
+    /// Computes the function for an argument that [`Self::fast`] cannot handle.
     fn slow(x: f64) -> f64 {
         Self::fast(x)
     }
@@ -56,7 +56,7 @@ pub(super) trait Kernel1 {
 
 /// A function of two floats.
 pub(super) trait Kernel2 {
-    /// Computes the function without branches. Valid for any arguments that are not hard.
+    /// Computes the function without branches. Valid unless [`Self::is_hard`] returns true for the arguments.
     fn fast(x: f64, y: f64) -> f64;
 
     /// Returns whether the arguments need [`Self::slow`].
@@ -65,7 +65,7 @@ pub(super) trait Kernel2 {
         false
     }
 
-    /// Computes the function of hard arguments.
+    /// Computes the function for arguments that [`Self::fast`] cannot handle.
     fn slow(x: f64, y: f64) -> f64 {
         Self::fast(x, y)
     }

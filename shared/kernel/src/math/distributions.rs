@@ -15,7 +15,8 @@ pub const TRIALS_MAX: u64 = 1_000_000_000_000;
 /// A call costs `CALL_UNITS + UNITS_A_ROOT * sqrt(smaller shape)`, since continued fractions grow with that root.
 const CALL_UNITS: f64 = 1_000.0;
 const UNITS_A_ROOT: f64 = 8.0;
-/// A bound on the relative error of a count's tail, in ulps. It grows with the standard deviation and the tail's logarithm.
+/// A bound in ulps on the relative error of a discrete distribution's tail probability. The error grows with the
+/// standard deviation and with the logarithm of the probability.
 const STEP_ULPS: f64 = 128.0;
 const STEP_ULPS_GROWTH: f64 = 16.0;
 
@@ -128,7 +129,7 @@ impl DistributionFamily {
             Self::Poisson | Self::Binomial => self.count_tails(x.floor(), a, b)[0],
             _ if x < 0.0 => 0.0,
             Self::Beta => beta_tails(x.min(1.0), a, b)[0],
-            // This far out, the beta variable no longer approximates the gamma variable.
+            // This far in the upper tail, the beta variable no longer approximates the gamma variable.
             Self::Gamma if x > a * SHAPE_MAX => 1.0,
             Self::Gamma => LogOdds::gamma(a).tails(ln(x / a))[0],
         }
@@ -171,7 +172,8 @@ impl DistributionFamily {
                 exp(log_odds(LogOdds::beta(0.5, a / 2.0), 1.0 - beyond, beyond) / 2.0).copysign(p - 0.5)
             }
             Self::Poisson | Self::Binomial => {
-                // `p` may be exactly at a step, so a count within the rounding error of the smaller tail reaches it.
+                // `p` may equal a step of the CDF exactly, so a count qualifies if its cumulative probability is within
+                // the smaller tail's rounding error of `p`.
                 let tail = p.min(1.0 - p);
                 let ulps = STEP_ULPS + STEP_ULPS_GROWTH * (self.count_moments(a, b)[1].sqrt() - ln(tail));
                 let slack = tail * ulps * f64::EPSILON;

@@ -97,7 +97,7 @@ pub(super) fn exp_unscaled(x: f64) -> (Pair, u64) {
 
 #[inline(always)]
 pub(super) fn exp2(x: f64) -> f64 {
-    /// The halves of ln 2.
+    /// ln 2, split into the upper half of its significand and the rest.
     const UPPER: f64 = f64::from_bits(LN_2.to_bits() & !0x7ff_ffff);
     const LOWER: f64 = LN_2 - UPPER;
     let x = select(x > EXP2_MAX, EXP2_MAX, select(x < EXP2_MIN, EXP2_MIN, x));

@@ -12,7 +12,7 @@ const TANH_MAX: f64 = 22.0;
 /// Beyond these arguments e^x - 1 is infinite, or rounds to -1.
 const EXPM1_MAX: f64 = 710.0;
 const EXPM1_MIN: f64 = -40.0;
-/// Bounds up to which polynomials are used.
+/// The argument magnitudes up to which each function uses its polynomial.
 const EXPM1_NEAR: f64 = 0.34;
 const SINH_NEAR: f64 = 1.0;
 const TANH_NEAR: f64 = 0.55;

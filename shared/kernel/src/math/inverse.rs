@@ -8,7 +8,7 @@ const FRAC_PI_2_REST: f64 = 6.123_233_995_736_766e-17;
 /// The tangents of pi/8 and 3 pi/8.
 const TAN_PI_8: f64 = 0.414_213_562_373_095_03;
 const TAN_3_PI_8: f64 = 2.414_213_562_373_095;
-/// Arguments of atan are clamped to this, where the result is pi/2 to within the last bits.
+/// Arguments of atan are clamped to this value, at which the result is pi/2 to within the last bits.
 const TAN_MAX: f64 = 1e300;
 /// Below this ratio an angle and its tangent are the same float.
 const SAME_AS_TANGENT: f64 = 3.725_290_298_461_914e-9;
@@ -99,7 +99,7 @@ pub(super) fn acos(x: f64) -> f64 {
 fn angle(a: f64, b: f64) -> Pair {
     let (low, high) = (a <= TAN_PI_8 * b, a >= TAN_3_PI_8 * b);
     let (difference, total) = (Pair::sum(a, -b), Pair::sum(a, b));
-    // The tangent of the angle minus 0, pi/4 or pi/2.
+    // `above / below` is the tangent of the angle that remains after subtracting 0, pi/4 or pi/2.
     let above =
         Pair { hi: select(low, a, select(high, -b, difference.hi)), lo: select(low || high, 0.0, difference.lo) };
     let below = Pair { hi: select(low, b, select(high, a, total.hi)), lo: select(low || high, 0.0, total.lo) };

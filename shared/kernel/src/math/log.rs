@@ -104,7 +104,7 @@ pub(super) fn ln(x: f64) -> f64 {
 pub(super) fn ln_in_stages(x: &Batch, out: &mut Batch, [e, f, s]: &mut [Batch; 3]) -> bool {
     let mut excess = 0;
     for row in 0..BATCH_ROWS {
-        // For a negative argument, one of the two differences is negative too.
+        // For a negative argument, one of the two results of `exceeds` is negative too.
         excess |= exceeds(f64::MIN_POSITIVE, x[row]) | exceeds(x[row], f64::MAX);
         let (exponent, m) = split_normal(x[row]);
         (e[row], f[row]) = (exponent, m - 1.0);

@@ -126,10 +126,10 @@ impl Probability for u64 {
 /// 2^-52.
 const STEP: f64 = 1.0 / 4_503_599_627_370_496.0;
 
-/// Writes the values of a normal distribution that have these probabilities below them.
+/// Writes the quantiles of a normal distribution at these cumulative probabilities.
 ///
-/// The results have a relative error of at most 1e-11 against [`quantile`], and are several times faster: a wider
-/// central region covers 96 % of all probabilities, and the tails are batched.
+/// The results have a relative error of at most 1e-11 against [`quantile`], and are computed several times faster: a
+/// wider central region covers 96 % of all probabilities, and the tails are batched.
 pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64, sd: f64) {
     let (mut indexes, mut tails) = ([0; BATCH], [0.0; BATCH]);
     for (probabilities, out) in probabilities.chunks(BATCH).zip(out.chunks_mut(BATCH)) {
@@ -198,7 +198,8 @@ fn tail_indexes<'a, P: Probability>(probabilities: &[P], indexes: &'a mut [u16; 
     let mut count = 0;
     for (first, marks) in (0..).step_by(8).zip(marks.as_chunks::<8>().0) {
         let mut marks = u64::from_le_bytes(*marks);
-        // The first index of each eight is written unconditionally, because a branch would be unpredictable.
+        // For each group of eight flags, the first index is written unconditionally, because a branch would be
+        // unpredictable.
         loop {
             indexes[count] = first + (marks.trailing_zeros() / 8) as u16;
             count += usize::from(marks != 0);

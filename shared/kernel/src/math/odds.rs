@@ -13,7 +13,7 @@ use super::log::{ln, log1p};
 use super::normal;
 use super::special::ln_gamma;
 
-/// The second shape that makes a beta variable behave as a gamma variable.
+/// A value of the second shape parameter that is large enough for a beta variable to behave as a gamma variable.
 const GAMMA: f64 = 1.267_650_600_228_229_4e30;
 /// ln(2 pi) / 2.
 const HALF_LN_TAU: f64 = 0.918_938_533_204_672_7;
@@ -68,7 +68,7 @@ impl LogOdds {
     }
 
     /// Returns the logarithm of the density at `d`. The formula based on the smaller shape stays precise when the other
-    /// is huge. Far out, only one of the two formulas stays finite.
+    /// shape is huge. Far in the tails, only one of the two formulas stays finite.
     fn ln_density(self, d: f64) -> f64 {
         let n = self.a + self.b;
         let by_a = if d.abs() < FAR { self.a <= self.b } else { d < 0.0 };
@@ -88,8 +88,8 @@ impl LogOdds {
         let scale = 1.0 / (1.0 + self.x * e);
         let (x, y) = (self.x * exp(d) * scale, self.y * scale);
         let left = -self.a * self.y * e * scale;
-        // The continued fraction converges for one tail, and the other is its complement. The test uses the smaller
-        // shape, for precision.
+        // The continued fraction converges for one tail, and the other is its complement. For precision, the choice
+        // between them is based on the smaller shape.
         let n = self.a + self.b + 2.0;
         let is_left = if self.a <= self.b { x * n < self.a + 1.0 } else { y * n > self.b + 1.0 };
         let tail = if is_left { fraction(self.a, self.b, x, left) } else { fraction(self.b, self.a, y, -left) };

@@ -4,7 +4,7 @@ use super::exp::exp_of_pair;
 use super::log::{ln, ln_pair};
 use super::parts::{Pair, canonicalize_nan, flip_sign, select, sign_bit};
 
-/// 2^52 and 2^53, from which all floats are integers and even integers, respectively.
+/// 2^52, from which on all floats are integers, and 2^53, from which on all floats are even.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
 const EVEN: f64 = 9_007_199_254_740_992.0;
 /// 2^65. Exponents are clamped to this, since a larger one gives 0 or infinity for every base but 1.
@@ -73,7 +73,7 @@ pub(super) fn pow(x: f64, y: f64) -> f64 {
 pub(super) fn log(x: f64, base: f64) -> f64 {
     let (above, below) = (ln_pair(x), ln_pair(base));
     let quotient = above.quotient(below).rounded();
-    // Zeros, infinities, negative numbers and bases of 1 follow the plain quotient.
+    // Zeros, infinities, negative numbers and a base of 1 use the plain quotient of the two logarithms.
     let plain = ln(x) / ln(base);
     let near = x > 0.0 && x < f64::INFINITY && base > 0.0 && base < f64::INFINITY && base != 1.0;
     canonicalize_nan(select(near, quotient, plain))

@@ -18,7 +18,7 @@ const QUOTIENT_MAX: f64 = 33_554_432.0;
 /// decimal midpoint parses as `x`.
 #[inline(always)]
 fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
-    // A NaN becomes 0 here.
+    // If `places` is NaN, the cast turns it into 0.
     let power = FLOAT_POWERS_OF_TEN[(places.abs() as usize).min(PLACES_MAX as usize)];
     let after = places >= 0.0;
     let times = |value: f64, after: bool| if after { value * power } else { value / power };
@@ -28,7 +28,7 @@ fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
     let half = times(whole + 0.5, !after);
     let up = size > half || (size == half && at_half(whole));
     let rounded = times(whole + select(up, 1.0, 0.0), !after);
-    // Larger numbers have no digits at that position, and neither do infinities and NaN.
+    // Large numbers, infinities and NaN have no digits at the rounding position, so they are returned unchanged.
     canonicalize_nan(select(units < INTEGERS, rounded, size).copysign(x))
 }
 
@@ -57,7 +57,7 @@ pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
     select(rest < 0.0, rest + y.abs(), rest).copysign(x)
 }
 
-/// Returns the remainder with the sign of `x`, which is `rest`.
+/// Returns the remainder with the sign of `x`. The caller has already computed it as `rest`.
 #[inline(always)]
 pub(super) fn remainder(_x: f64, _y: f64, rest: f64) -> f64 {
     canonicalize_nan(rest)

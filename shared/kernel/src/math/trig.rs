@@ -70,7 +70,7 @@ fn sin_from_tail(r: Pair, turns: u64, tail: f64) -> f64 {
     let half = 0.5 * z;
     let one_less = Pair::sum_ordered(1.0, -half);
     let series = z * select(odd, z, r.hi) * tail;
-    // The derivative, which accounts for r.lo.
+    // The function's derivative at `r.hi`, which is used to correct for `r.lo`.
     let slope = select(odd, -r.hi, one_less.hi);
     let sum = select(odd, one_less.hi, r.hi) + (select(odd, one_less.lo, 0.0) + (series + r.lo * slope));
     flip_sign(sum, turns >> 1)

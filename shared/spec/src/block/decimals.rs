@@ -79,7 +79,7 @@ impl Decimals {
         (0..self.len()).map(|row| self.get(row))
     }
 
-    /// Appends a value. The first one sets the scale.
+    /// Appends a value. The first value sets the column's scale.
     #[inline]
     pub fn push(&mut self, value: Decimal) {
         if let Self::Scaled { units, scale } = self
@@ -92,7 +92,7 @@ impl Decimals {
         self.widen().push(value);
     }
 
-    /// Appends an arbitrary value, for a row that has none.
+    /// Appends an arbitrary value, as a placeholder for a row without a value.
     #[inline]
     pub fn push_filler(&mut self) {
         match self {

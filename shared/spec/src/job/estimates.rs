@@ -15,7 +15,7 @@ pub struct ResultEstimates {
     pub is_direct: bool,
 }
 
-/// No bound is NaN.
+/// Equality is reflexive, because no error bound is NaN.
 impl Eq for ResultEstimates {}
 
 impl ResultEstimates {

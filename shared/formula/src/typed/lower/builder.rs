@@ -12,8 +12,9 @@ use quipu_kernel::decimal::{DecimalFunction, DecimalPair};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use std::collections::HashMap;
 
-/// Number of placeholder decimal constants, 0 and 1. They appear only where their value reaches no result: for nulls,
-/// and as the harmless operands of guards. So the bits of a harmless operand mean the same for every type.
+/// The number of placeholder decimal constants, which are 0 and 1. They are used only where their value cannot affect a
+/// result: for nulls, and as the safe operands that guards substitute. The bits of a safe operand therefore mean the
+/// same for every type.
 pub(in crate::typed) const PLACEHOLDERS: usize = 2;
 
 /// The instructions emitted so far, and the tables that they index.
@@ -75,7 +76,7 @@ fn intern<T: PartialEq>(table: &mut Vec<T>, value: T) -> usize {
     intern_after(table, 0, value)
 }
 
-/// Returns the index of a value from `first` on, adding the value if it is not there.
+/// Returns the index of `value` in `table`, searching from index `first`. Appends the value if it is not found.
 pub(in crate::typed) fn intern_after<T: PartialEq>(table: &mut Vec<T>, first: usize, value: T) -> usize {
     (first..table.len()).find(|index| table[*index] == value).unwrap_or_else(|| {
         table.push(value);

@@ -35,7 +35,7 @@ impl Lowerer<'_> {
         self.three_valued(is_and, a, b)
     }
 
-    /// Combines the operands of `&&` or `||`. The result is null only where neither operand decides it.
+    /// Combines the operands of `&&` or `||`. The result is null only where neither operand alone determines it.
     pub(super) fn three_valued(&mut self, is_and: bool, a: Term, b: Term) -> Lowered<Term> {
         let operation = if is_and { BinaryOperation::And } else { BinaryOperation::Or };
         let (left, right) = (self.null_as(a, is_and)?, self.null_as(b, is_and)?);
@@ -67,7 +67,8 @@ impl Lowerer<'_> {
         let (value, assigned) = self.branch(always, value)?;
         let mut fails = std::mem::replace(&mut self.guards.caught, outer).unwrap_or(never);
         if self.effects.defers && fails == never {
-            // The tree-walking evaluator may still take the fallback, so its type matters.
+            // The tree-walking evaluator may still evaluate the fallback, so the fallback's type must count towards the
+            // result type.
             fails = self.unfolded_false()?;
         }
         let works = self.not(fails)?;
@@ -118,7 +119,7 @@ impl Lowerer<'_> {
         let names: BTreeSet<&String> = yes.keys().chain(no.keys()).collect();
         for name in names {
             if !(yes.contains_key(name) && no.contains_key(name)) && self.type_of(name)?.is_none() {
-                // The variable is local to the branch.
+                // The variable is new and only one branch assigns it, so whether it is defined depends on the row.
                 self.locals.assign(name, None);
                 continue;
             }

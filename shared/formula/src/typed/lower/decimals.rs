@@ -97,7 +97,8 @@ impl Lowerer<'_> {
         use RegisterType::{Decimal, Float, Int};
         match (self.ty(a), self.ty(b)) {
             (Decimal, Decimal | Int) | (Int, Decimal) => {}
-            // A comparison does not round its float, so only a constant that converts exactly is lowered.
+            // A comparison must not round its float operand, so it is lowered only if the float is a constant that
+            // converts to a decimal exactly.
             (Float, Decimal) | (Decimal, Float) => {
                 let float = self.bits(if self.is_decimal(a) { b } else { a }).map(f64::from_bits);
                 if float.and_then(decimal::from_float).is_none() {

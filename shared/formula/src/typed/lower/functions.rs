@@ -1,7 +1,7 @@
 //! Lowers function calls, by the [`Lowering`] in the function's table entry.
 //!
-//! Calls with tuples, or with strings that must be constant, are recognised on the tree first. Calls of numbers
-//! reach [`Lowerer::builtin`] with their arguments in registers.
+//! Calls with tuples, or with strings that must be constant, are recognised first, in the syntax tree. Calls with
+//! numeric arguments reach [`Lowerer::builtin`] with their arguments in registers.
 
 use super::{Lowered, Lowerer, Term, untyped};
 use crate::lowering::Lowering;
@@ -47,7 +47,7 @@ impl Lowerer<'_> {
 
     /// Lowers a built-in function with a number of arguments that its signature allows. `name` is only for messages.
     ///
-    /// The match names every lowering, so that a new one does not compile until it is handled here.
+    /// The match names every lowering, so that a new variant does not compile until it is handled here.
     pub(super) fn builtin(&mut self, lowering: Lowering, name: &str, arguments: &[Register]) -> Lowered<Register> {
         use BinaryOperation as B;
         use Lowering as L;
@@ -110,7 +110,7 @@ impl Lowerer<'_> {
             L::Date => self.date_from(arguments),
             L::Timestamp => exactly(name, arguments).and_then(|[a]| self.timestamp_from(name, a)),
             L::DateField(field) => exactly(name, arguments).and_then(|[a]| self.utc_field(field, name, a)),
-            // These functions need constant strings or inline tables, which `call` has not found.
+            // These functions are lowered only with constant strings or inline tables, and `call` found none.
             L::DateAdd | L::DateDiff => unsupported(name),
             L::Contains | L::Lookup | L::Step | L::Interpolate => unsupported(name),
             // `value` lowers special forms, and `expensive_call` lowers distributions.

@@ -18,8 +18,8 @@ pub(super) struct Guards {
 }
 
 impl Lowerer<'_> {
-    /// Returns the condition under which an operation gets its real operand, or `None` if it needs no guard. Inside
-    /// `try`, also records the rows in which it would fail.
+    /// Returns the condition under which an operation gets its real operand instead of a safe substitute, or `None` if
+    /// it needs no guard. Inside `try`, also records the rows in which it would fail.
     pub(super) fn guard_of(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Option<Register>> {
         let is_harmless = match operation {
             Operation::Binary(BinaryOperation::DivInt | BinaryOperation::RemInt, _, by) => {
@@ -30,7 +30,8 @@ impl Lowerer<'_> {
             }
             _ => !operation.can_fail(),
         };
-        // If the same operation was emitted unguarded, the row fails there already.
+        // No guard is needed if the same operation was emitted unguarded, because the row already fails at that
+        // instruction.
         if is_harmless || self.builder.contains(Instruction { operation, ty }) {
             return Ok(None);
         }
@@ -86,7 +87,8 @@ impl Lowerer<'_> {
                     (self.both(is_minus, is_least)?, self.comparison(Comparison::Equal, b, zero)?);
                 self.either(overflows, by_zero)
             }
-            // Derive the bounds of `a` from those of the result, on the side where that can't overflow.
+            // Compute the range of `a` for which the result fits. `b` is split by sign, so that computing the bounds
+            // cannot overflow.
             Operation::Binary(sum @ (B::AddInt | B::SubInt), a, b) => {
                 let (below, above) = (self.binary(B::MinInt, b, zero, Int)?, self.binary(B::MaxInt, b, zero, Int)?);
                 let (inverse, for_least, for_greatest) =
@@ -100,7 +102,7 @@ impl Lowerer<'_> {
                 let (is_minus, is_least) =
                     (self.comparison(Comparison::Equal, b, minus_one)?, self.comparison(Comparison::Equal, a, least)?);
                 let overflows = self.both(is_minus, is_least)?;
-                // Avoid dividing by 0 or -1: those factors need no bounds.
+                // Avoid dividing by 0 or -1. Multiplying by those factors needs no range check.
                 let is_other = self.is_outside(b, minus_one, zero)?;
                 let by = self.select(is_other, b, one)?;
                 let (from_least, from_greatest) =
@@ -115,7 +117,7 @@ impl Lowerer<'_> {
         fails.map(Some)
     }
 
-    /// Makes the rows fail in which `condition` holds, by emitting a shift that is out of range there.
+    /// Makes every row fail in which `condition` holds, by emitting a shift whose count is out of range in those rows.
     pub(super) fn fail_where(&mut self, condition: Register) -> Lowered<()> {
         let (zero, far) = (self.constant(0, RegisterType::Int)?, self.constant(64, RegisterType::Int)?);
         let by = self.select(condition, far, zero)?;

@@ -60,7 +60,7 @@ impl<'a> Lowerer<'a> {
         }
     }
 
-    /// Returns the cases of any number, with `None` for a type that it never has.
+    /// Splits any number like [`Self::cases`], with `None` for a type that the number never has.
     fn parts(&mut self, number: Register) -> Lowered<[Option<Register>; 3]> {
         let is_int = self.ty(number) == RegisterType::Int;
         let always = self.constant(is_int.into(), RegisterType::Boolean)?;

@@ -65,7 +65,8 @@ impl TypedFormula {
         Self::lower(formula, variables, bindings, false)
     }
 
-    /// Returns the decimal places of a formula that [`Self::new`] refuses only for the conditions of its `if` calls.
+    /// Returns the decimal places of a formula's result, ignoring the conditions of its `if` calls. This serves
+    /// formulas that [`Self::new`] refuses only because of those conditions.
     pub fn places_of_branches(
         formula: &Formula,
         variables: &[(String, ColumnType)],
@@ -108,7 +109,7 @@ struct Lowerer<'a> {
     formula: &'a Formula,
     /// The names and types of the columns.
     variables: &'a [(String, ColumnType)],
-    /// Constants by name. One that has the name of a column replaces that column's nulls.
+    /// Constants by name. A constant that has the name of a column replaces that column's nulls.
     bindings: &'a [(String, Scalar)],
     /// Finds the token of each node. Nodes must be visited in source order.
     cursor: TokenCursor<'a>,
@@ -116,7 +117,7 @@ struct Lowerer<'a> {
     guards: Guards,
     locals: Locals,
     effects: Effects,
-    /// Whether only the result's type is wanted. The instructions must then not be run.
+    /// Whether conditions are skipped, because only the result's type is needed. The instructions must then not be run.
     skips_conditions: bool,
 }
 
@@ -140,7 +141,7 @@ struct Effects {
 #[derive(Clone, Copy, PartialEq)]
 struct Term {
     register: Register,
-    /// True where the value is null. `None` if it is null only when the whole row is.
+    /// The register that is true where the value is null. `None` if the value is null only when the whole row is null.
     null: Option<Register>,
 }
 

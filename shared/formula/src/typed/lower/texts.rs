@@ -135,7 +135,7 @@ impl Lowerer<'_> {
             self.skip(key);
             let is_match = self.test(column, TextTest::Compare(Comparison::Equal, text.clone()))?;
             entries.push((is_match.register, self.optional(value)?));
-            // Every test of the column has the column's null flag.
+            // All predicates on the column share the column's null flag, so any of them can supply it.
             subject = Some(is_match);
         }
         let otherwise = self.optional(otherwise)?;

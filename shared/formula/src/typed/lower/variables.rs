@@ -8,7 +8,8 @@ use evalexpr::{Node, Operator};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{BTreeMap, HashMap};
 
-/// The value of an assigned variable; `None` if its type, or whether it is assigned at all, depends on the row.
+/// The value of an assigned variable; `None` if its type, or whether the variable is assigned at all, depends on the
+/// row.
 pub(super) type Assigned = Option<Term>;
 
 /// The last value that a branch assigned to each variable.
@@ -141,7 +142,8 @@ impl<'a> Lowerer<'a> {
                 Some(ty) => Ok(Some(RegisterType::from_column(ty))),
                 None => untyped("it reads a tuple"),
             },
-            // A constant's name counts only if it is read first. If it is assigned first, it is an ordinary variable.
+            // A name refers to a built-in constant only if the formula reads it before assigning it. Otherwise it is an
+            // ordinary variable.
             None if functions::constant(name).is_some() && self.formula.variables().iter().any(|read| read == name) => {
                 Ok(Some(RegisterType::Float))
             }
@@ -162,7 +164,7 @@ impl<'a> Lowerer<'a> {
         }
     }
 
-    /// Returns the constant bound to a name. For a column, it replaces nulls.
+    /// Returns the constant bound to a name. If the name is a column's, the constant replaces that column's nulls.
     pub(super) fn binding(&self, name: &str) -> Option<&'a Scalar> {
         self.bindings.iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
     }
