@@ -371,7 +371,7 @@ mod tests {
     use quipu_spec::job::ResultFormat;
 
     #[test]
-    fn close_quantiles_get_separate_lines() {
+    fn labels_of_close_quantiles_are_on_separate_lines() {
         let area = MarkArea { left: 70.0, top: 40.0, height: 300.0 };
         let axis = ChartAxis::around([0.0, 100.0].into_iter()).unwrap();
         let marks = [50.0, 90.0, 91.0, 92.0].map(|value| ("quantile(0.99)".to_owned(), value));
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_rounded_but_tooltips_exact() {
+    fn labels_are_rounded_but_tooltips_are_exact() {
         let charts = charts_of(b"x,y\n0.3333333333333333,1\n", ResultFormat::Csv, &ChartKeys::default()).unwrap();
         let svg = charts[0].svg().into_string();
         assert!(svg.contains(">0.3333</text>"), "{svg}");

@@ -197,17 +197,17 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_round() {
+    fn numeric_ticks_are_round_numbers() {
         assert_eq!(labels(&ACROSS.ticks(&axis(-0.13, 0.47))), "−0.1 | 0 | 0.1 | 0.2 | 0.3 | 0.4");
     }
 
     #[test]
-    fn one_axis_has_one_notation() {
+    fn all_labels_of_an_axis_use_the_same_notation() {
         assert_eq!(labels(&ACROSS.ticks(&axis(0.0, 2.1e7))), "0 | 5e6 | 1e7 | 1.5e7 | 2e7");
     }
 
     #[test]
-    fn labels_never_overlap() {
+    fn tick_labels_never_overlap() {
         for exponent in [-280, -7, -1, 0, 6, 15, 300] {
             for low in [-1.234_567, 0.0, 9.876_543] {
                 for span in [3e-9, 1e-6, 0.07, 1.0, 9.99, 470.0] {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn times_fall_on_calendar_boundaries() {
+    fn time_ticks_fall_on_calendar_boundaries() {
         // Day 19,723 is 2024-01-01.
         for (days, expected) in [
             (0.2, "01-01 00:00 | 01-01 01:00"),
@@ -234,19 +234,19 @@ mod tests {
     }
 
     #[test]
-    fn even_levels_get_round_ticks() {
+    fn evenly_spaced_heat_map_keys_get_ticks_at_round_numbers() {
         let ticks = ACROSS.level_ticks(&levels((0..30).map(|index| -1.0 + f64::from(index) * 2.0 / 29.0)));
         assert_eq!(labels(&ticks), "−1 | −0.5 | 0 | 0.5 | 1");
         assert!((ticks[0].share - 0.5 / 30.0).abs() < 1e-9, "−1 is the centre of the first cell: {ticks:?}");
     }
 
     #[test]
-    fn few_integer_levels_are_not_subdivided() {
+    fn no_ticks_lie_between_a_few_integer_heat_map_keys() {
         assert_eq!(labels(&ACROSS.level_ticks(&levels([1.0, 2.0, 3.0]))), "1 | 2 | 3");
     }
 
     #[test]
-    fn uneven_levels_are_rounded() {
+    fn labels_of_unevenly_spaced_heat_map_keys_are_rounded() {
         let ticks = ACROSS.level_ticks(&levels([1.0 / 3.0, 2.0 / 3.0, 100.0 / 7.0]));
         assert_eq!(labels(&ticks), "0.3333 | 0.6667 | 14.29");
     }
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn long_text_levels_are_thinned() {
+    fn long_category_labels_are_skipped_to_avoid_overlap() {
         let names: Vec<String> = (0..50).map(|index| format!("Warehouse number {index}")).collect();
         assert_apart(&ACROSS.level_ticks(&names));
     }

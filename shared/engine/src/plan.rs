@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_long_job_is_compiled_early() {
+    fn formula_is_compiled_early_when_the_job_is_known_to_be_long() {
         let limits = FormulaLimits::default();
         let (formula, columns) = (Formula::parse("x * x + 1.0", &limits).unwrap(), [("x".into(), ColumnType::Float)]);
         for (rows, expected) in [

@@ -91,7 +91,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn proven_range_contains_every_result(corners in [0_usize..13, 0..13, 0..13, 0..13], picks in [0_usize..13, 0..13]) {
+        fn inferred_range_of_an_operation_contains_every_result(
+            corners in [0_usize..13, 0..13, 0..13, 0..13],
+            picks in [0_usize..13, 0..13],
+        ) {
             let (a, b) = (range(corners[0], corners[1]), range(corners[2], corners[3]));
             let (x, y) = (EDGES[picks[0]], EDGES[picks[1]]);
             if x < a.0 || x > a.1 || y < b.0 || y > b.1 {
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn only_safe_ranges_are_proven() {
+    fn no_range_is_inferred_for_an_operation_that_may_fail() {
         assert_eq!(binary(B::MulInt, (-1000, 1000), (-1000, 1000)), Some((-1_000_000, 1_000_000)));
         assert_eq!(binary(B::AddInt, ANY, (0, 1)), None);
         assert_eq!(binary(B::DivInt, ANY, (0, 9)), None);

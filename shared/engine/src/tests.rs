@@ -353,7 +353,7 @@ fn tiers_agree_on_blocks_without_nulls() {
 }
 
 #[test]
-fn logic_without_nulls_reads_no_null_flags() {
+fn logical_operators_read_no_null_flags_in_a_block_without_nulls() {
     let limits = FormulaLimits::default();
     let plan =
         Plan::new(&Formula::parse("x > 0 && y > 0", &limits).unwrap(), &columns(), &[], &limits, TierChoice::Auto);
@@ -363,7 +363,7 @@ fn logic_without_nulls_reads_no_null_flags() {
 }
 
 #[test]
-fn tiers_agree_with_evalexpr_on_edges() {
+fn tiers_agree_with_evalexpr_on_edge_cases() {
     let blocks = [false, true].map(|small| [1, 9, 1023, 1024, 1025, 4096].map(|rows| block(rows, small)));
     let selected: Vec<bool> = (0..4096).map(|i| i % 5 != 1).collect();
     for text in FORMULAS.into_iter().chain(MIXED_FORMULAS) {
@@ -377,7 +377,7 @@ fn tiers_agree_with_evalexpr_on_edges() {
 }
 
 #[test]
-fn tiers_agree_on_null_replacements() {
+fn tiers_agree_when_bindings_replace_nulls() {
     let bindings = [("y".to_owned(), Scalar::Float(0.25)), ("j".to_owned(), Scalar::Int(0))];
     let block = block(4096, true);
     for text in ["x * y", "i / j", "if(is_null(j), 1, i / (j + 2000))", "coalesce(y, 1.0) + if(b, y, x)", "j"] {
@@ -386,7 +386,7 @@ fn tiers_agree_on_null_replacements() {
 }
 
 #[test]
-fn overlong_string_fails_its_comparison() {
+fn comparison_fails_when_a_string_exceeds_a_limit() {
     let formula = Formula::parse("s == \"DE\"", &FormulaLimits::default()).unwrap();
     let columns = [("s".to_owned(), ColumnType::String)];
     let texts = |long: usize| Column::String((0..100).map(|i| "x".repeat(if i == 50 { long } else { i })).collect());
@@ -408,7 +408,7 @@ fn overlong_string_fails_its_comparison() {
 }
 
 #[test]
-fn errors_beyond_limit_have_no_message() {
+fn only_the_first_row_errors_get_a_message() {
     let formula = Formula::parse("1 / i", &FormulaLimits::default()).unwrap();
     let columns = vec![("i".to_string(), ColumnType::Int)];
     let plan = Arc::new(Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Interpreter));
@@ -421,7 +421,7 @@ fn errors_beyond_limit_have_no_message() {
 }
 
 #[test]
-fn mistyped_column_falls_back_to_evalexpr() {
+fn column_of_an_unexpected_type_falls_back_to_evalexpr() {
     let formula = Formula::parse("i + 1", &FormulaLimits::default()).unwrap();
     let columns = vec![("i".to_string(), ColumnType::Int)];
     let plan = Arc::new(Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Interpreter));

@@ -170,7 +170,7 @@ pub(super) fn for_sign(sign: &str) -> Option<&'static str> {
 }
 
 #[test]
-fn suggestions_name_existing_functions() {
+fn every_suggested_function_exists() {
     use super::functions::find;
     for (ours, names) in ELSEWHERE {
         assert!(find(ours).is_some_and(|info| info.name == *ours), "{ours}");

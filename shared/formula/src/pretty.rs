@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn spacing_is_canonical() {
+    fn formatted_formulas_have_canonical_spacing() {
         for (text, wanted) in [
             ("a+b*  2", "a + b * 2"),
             ("- a--b", "-a - -b"),

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn charges_count_against_all_ancestors() {
+    fn charges_count_against_all_ancestor_budgets() {
         let all = ByteBudget::new("limits.all", 100);
         let (one, other) = (all.part("limits.each", 80), all.part("limits.each", 80));
         let mut first = one.charge(70).expect("within the budget");

@@ -88,7 +88,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn offsets_match_set_flags(flags: Vec<bool>) {
+        fn offsets_are_the_positions_of_the_true_flags(flags: Vec<bool>) {
             let mut offsets = vec![7; 3];
             super::offsets_of(&flags, &mut offsets);
             assert_eq!(offsets, (0..).zip(&flags).filter(|(_, flag)| **flag).map(|(row, _)| row).collect::<Vec<u32>>());

@@ -116,7 +116,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn exclusive_run_waits_for_whole_budget() {
+    fn exclusive_run_waits_until_the_whole_memory_budget_is_free() {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
         let output = memory.charge(60).expect("within the budget");
         let entered = Barrier::new(2);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn charge_resizes_within_budget() {
+    fn memory_charge_can_be_resized_within_its_budget() {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
         let mut charge = memory.charge(40).expect("within the budget");
         memory.resize(&mut charge, 90).expect("within the budget");

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kernels_share_prefetch_of_next_block() {
+    fn each_kernel_prefetches_its_share_of_the_next_block() {
         let (block, mut prefetcher) = ([0; 8_000], BlockPrefetcher::default());
         prefetcher.start([&block[..], &block[..80]].into_iter(), 2);
         for left in [[4_000, 0], [0, 0], [0, 0]] {

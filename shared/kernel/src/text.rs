@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn like_agrees_with_its_definition() {
+    fn like_pattern_matcher_agrees_with_a_reference_implementation() {
         let words = |letters: &[char], longest: u32| {
             let word = |len, number: usize| {
                 (0..len).map(|at| letters[number / letters.len().pow(at) % letters.len()]).collect()

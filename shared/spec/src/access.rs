@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_dns_labels() {
+    fn namespace_names_must_be_dns_labels() {
         for good in ["default", "a", "team-7", "0", &"x".repeat(63)] {
             assert_eq!(good.parse::<Namespace>().expect(good).as_str(), good);
         }

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_format_on_both_sides_of_1970() {
+    fn timestamps_before_and_after_1970_are_formatted_correctly() {
         assert_eq!(written(|out| write_timestamp(out, -1, 1_000, false)), "1969-12-31T23:59:59.999");
         assert_eq!(timestamp_text(0), "1970-01-01T00:00:00Z");
         let last = written(|out| write_timestamp(out, i64::MAX, 1_000_000_000, true));

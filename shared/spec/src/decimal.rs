@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn smallest_exponent_is_refused() {
+    fn decimal_with_an_exponent_of_i64_min_is_refused() {
         assert_eq!(read("1e-9223372036854775808"), None);
     }
 
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_or_oversized_text_is_refused() {
+    fn invalid_or_oversized_decimal_text_is_refused() {
         let long = format!("1{}", "0".repeat(38));
         let deep = format!("0.{}1", "0".repeat(38));
         let huge = "9".repeat(10_000);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn python_names_are_aliases_of_column_types() {
+    fn python_type_names_are_aliases_of_column_types() {
         for (alias, name) in [("bool", "boolean"), ("str", "string"), ("datetime", "timestamp"), ("Decimal", "decimal")]
         {
             assert_eq!(ColumnType::named(alias).map(ColumnType::name), Some(name));
@@ -288,7 +288,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn formatted_decimal_parses_back(units in any::<i128>(), scale in 0_u8..39) {
+        fn decimals_round_trip_through_text(units in any::<i128>(), scale in 0_u8..39) {
             let decimal = Decimal::new(units % super::POWERS_OF_TEN[38], scale);
             prop_assert_eq!(decimal.map(|decimal| Decimal::parse(decimal.to_string().as_bytes())), Some(decimal));
         }

@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn code_texts_identify_codes_uniquely() {
+    fn every_error_code_has_a_unique_string() {
         let mut seen = BTreeSet::new();
         for code in all() {
             assert_eq!(code.as_str().parse(), Ok(code));
@@ -599,7 +599,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_are_written_as_text_in_every_format() {
+    fn error_codes_are_serialised_as_text_in_every_format() {
         for code in all() {
             assert_eq!(serde_json::to_value(code).unwrap(), code.as_str());
             let bytes = postcard::to_stdvec(&code).unwrap();
@@ -611,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_of_newer_versions_pass_through_as_text() {
+    fn error_codes_of_newer_versions_are_preserved_as_text() {
         let text = r#"{"kind":"internal","code":"future_code","message":"m"}"#;
         let error: ServiceError = serde_json::from_str(text).unwrap();
         assert_eq!(error.known_code(), None);
@@ -647,7 +647,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_page_matches_codes() {
+    fn error_documentation_matches_the_list_of_codes() {
         let page = page();
         if std::env::var_os("QUIPU_WRITE_DOCS").is_some() {
             std::fs::write(PATH, &page).unwrap();

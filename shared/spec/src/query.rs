@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_short_for_objects() {
+    fn string_shorthand_in_a_query_equals_the_full_object() {
         let short = query(
             r#"{"table": "/a.csv", "by": ["k"], "sort": ["t:desc"], "output": "/out/", "variables": {"v": 1.5},
                 "lookups": {"r": {"table": "/r.csv", "keys": ["k"]}}}"#,
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn json_round_trips() {
+    fn query_round_trips_through_json() {
         let query = query(
             r#"{"table": {"paths": ["/a.csv"], "delimiter": "tab", "quote": "none", "types": {"b": "int", "a, b": "date"}},
                 "variables": {"z": null, "a": [1, "x"], "d": {"date": "2024-02-29"}}}"#,
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_unknown_table_option() {
+    fn unknown_table_option_is_named_in_the_error() {
         let error = serde_json::from_str::<Query>(r#"{"table": {"paths": [], "separator": ";"}}"#).unwrap_err();
         assert!(error.to_string().contains("unknown field `separator`"), "{error}");
     }

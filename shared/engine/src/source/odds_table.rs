@@ -81,7 +81,7 @@ mod tests {
 
     /// Checks the ends of the polynomials and points between their nodes, for a wide range of shapes.
     #[test]
-    fn tables_meet_documented_accuracy() {
+    fn quantile_tables_have_the_documented_accuracy() {
         let gammas = [0.05, 0.2, 0.5, 1.0, 30.0, 1e4, 1e9].map(LogOdds::gamma);
         let betas = [(0.5, 0.05), (0.5, 2.5), (0.05, 0.05), (2.0, 3.0), (1e3, 0.2), (1e9, 1e9)];
         for log_odds in gammas.into_iter().chain(betas.map(|(a, b)| LogOdds::beta(a, b))) {

@@ -127,7 +127,7 @@ mod tests {
 
     /// Known answers published with Random123 (`kat_vectors`, philox4x32 10).
     #[test]
-    fn output_matches_published_vectors() {
+    fn philox_output_matches_the_published_test_vectors() {
         let cases = [
             ([0; 4], [0; 2], [0x6627_e8d5, 0xe169_c58d, 0xbc57_ac4c, 0x9b00_dbd8]),
             ([u32::MAX; 4], [u32::MAX; 2], [0x408f_276d, 0x41c8_3b0e, 0xa20b_c7c6, 0x6d54_51fd]),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn word_ranges_match_single_words() {
+    fn random_words_are_the_same_in_batches_and_one_at_a_time() {
         let stream = Stream::new(7, "u");
         for first in [0, 1, 5, 16, u64::from(u32::MAX) * 2 - 3] {
             for len in [0, 1, 2, 15, 16, 17, 100] {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn word_depends_on_seed_name_row_attempt() {
+    fn random_word_depends_on_seed_name_row_and_attempt() {
         let word = Stream::new(7, "u").word(3, 0);
         assert_ne!(word, Stream::new(8, "u").word(3, 0));
         assert_ne!(word, Stream::new(7, "v").word(3, 0));

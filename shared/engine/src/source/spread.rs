@@ -172,7 +172,7 @@ mod tests {
 
     /// Compares points 1, 2, 3, 5 and 1,000 with SciPy's unscrambled sequence.
     #[test]
-    fn directions_match_joe_kuo_reference() {
+    fn sobol_direction_numbers_match_those_of_joe_and_kuo() {
         assert_eq!(dimensions().count(), DRAWS_MAX);
         let known = [
             (1, [0.5, 0.25, 0.75, 0.625, 0.092_773_437_5]),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn every_interval_has_one_point() {
+    fn latin_and_sobol_samples_have_one_point_in_each_stratum() {
         for method in [SampleMethod::Latin, SampleMethod::Sobol] {
             for words in all(method, 4096, 60) {
                 assert!(counts(&words, 4096).iter().all(|count| *count == 1), "{method:?}");
@@ -230,7 +230,7 @@ mod tests {
 
     /// Each of 256 rectangles of equal area contains one of 256 points, whatever the aspect ratio.
     #[test]
-    fn first_two_sobol_dimensions_form_net() {
+    fn first_two_sobol_dimensions_have_one_point_per_grid_cell() {
         let words = all(SampleMethod::Sobol, 256, 2);
         for bits in 0..=8 {
             let mut seen = [false; 256];
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn word_ranges_match_single_words() {
+    fn random_words_are_the_same_in_batches_and_one_at_a_time() {
         let stream = Stream::new(3, "x");
         let last = crate::source::ROWS_MAX - 9;
         let directions = dimensions().nth(2).unwrap();

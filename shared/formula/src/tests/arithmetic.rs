@@ -181,7 +181,7 @@ fn distance(formula: &Formula, bindings: &[(&str, Scalar)]) -> u64 {
 }
 
 #[test]
-fn exact_functions_match_evalexpr() {
+fn exact_math_functions_are_bit_identical_to_evalexpr() {
     for name in EXACT {
         let formula = parse(&format!("{name}(x)"));
         for x in edges().into_iter().chain(scattered(2_000)) {
@@ -204,7 +204,7 @@ fn arithmetic_operators_match_evalexpr() {
 }
 
 #[test]
-fn transcendental_functions_are_near_evalexpr() {
+fn transcendental_functions_approximately_match_evalexpr() {
     for (name, ulps_max) in NEAR {
         let formula = parse(&format!("{name}(x)"));
         for x in edges().into_iter().chain(scattered(2_000)) {
@@ -218,7 +218,7 @@ fn transcendental_functions_are_near_evalexpr() {
 }
 
 #[test]
-fn binary_functions_are_near_evalexpr() {
+fn binary_math_functions_approximately_match_evalexpr() {
     for (name, ulps_max) in PAIRS {
         let formula = parse(&format!("{name}(a, b)"));
         let scattered = scattered(400);
@@ -231,7 +231,7 @@ fn binary_functions_are_near_evalexpr() {
 }
 
 #[test]
-fn transcendental_error_is_within_2_ulps() {
+fn transcendental_functions_are_accurate_to_2_ulps() {
     for (name, x, rounded) in ROUNDED {
         let text = format!("{name}(x)");
         let found = float_of(eval_with(&text, &[("x", Scalar::Float(*x))]).expect("a number has a result"), &text);
@@ -241,7 +241,7 @@ fn transcendental_error_is_within_2_ulps() {
 
 /// Machines whose results differ must not share a job, so any change of results needs a new numerics version.
 #[test]
-fn results_match_numerics_version_digest() {
+fn math_results_match_the_digest_of_the_numerics_version() {
     let mut hash = blake3::Hasher::new();
     let mut add = |result: Result<Scalar, FormulaError>| match result {
         Ok(Scalar::Float(float)) => {

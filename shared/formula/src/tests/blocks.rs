@@ -30,7 +30,7 @@ fn ints(values: &[i64]) -> Column {
 }
 
 #[test]
-fn numeric_columns_give_typed_column() {
+fn results_of_one_type_form_a_column_of_that_type() {
     let block = block(vec![Column::Float(vec![1.0, 2.0, 3.0]), ints(&[1, 2, 3])]);
     let values = evaluate("a*x*x + 1.0", &["x", "a"], &block);
     assert_eq!(values.column, Column::Float(vec![2.0, 9.0, 28.0]));
@@ -43,7 +43,7 @@ fn numeric_columns_give_typed_column() {
 }
 
 #[test]
-fn mixed_types_give_mixed_column() {
+fn results_of_several_types_form_a_mixed_column() {
     let block = block(vec![ints(&[1, 2, 3])]);
     let mixed = vec![Scalar::Int(1), Scalar::Float(0.5), Scalar::Float(0.5)];
     assert_eq!(evaluate("if(a < 2, a, 0.5)", &["a"], &block).column, Column::Mixed(mixed));
@@ -52,7 +52,7 @@ fn mixed_types_give_mixed_column() {
 }
 
 #[test]
-fn failed_rows_follow_on_error() {
+fn error_policy_determines_the_state_of_failed_rows() {
     let block = block(vec![ints(&[0, 1, 0, 2])]);
     for (on_error, state) in
         [(OnError::Fail, RowState::Hole), (OnError::Skip, RowState::Hole), (OnError::Null, RowState::Null)]
@@ -66,7 +66,7 @@ fn failed_rows_follow_on_error() {
 }
 
 #[test]
-fn nulls_that_are_read_give_null() {
+fn row_is_null_only_if_the_formula_reads_a_null() {
     let mut block = block(vec![ints(&[1, 2]), ints(&[10, 20])]);
     block.nulls = vec![None, Some(vec![true, false])];
     assert_eq!(evaluate("a + b", &["a", "b"], &block).states, [RowState::Null, RowState::Valid]);
@@ -106,7 +106,7 @@ fn columns_shadow_bindings() {
 }
 
 #[test]
-fn text_columns_are_metered() {
+fn value_size_limit_applies_to_text_columns() {
     let long = "x".repeat(20_000);
     let block = block(vec![Column::String(["a", &long, &"y".repeat(40_000)].into_iter().collect())]);
     let values = evaluate("s + s", &["s"], &block);
@@ -125,7 +125,7 @@ fn empty_block_gives_no_values() {
 }
 
 #[test]
-fn missing_column_fails_rows() {
+fn rows_fail_when_a_column_is_missing() {
     let mut short = block(vec![ints(&[1])]);
     short.len = 2;
     let values = evaluate("a + b", &["a", "b"], &short);

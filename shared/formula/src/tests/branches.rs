@@ -22,7 +22,7 @@ fn untaken_branch_cannot_fail() {
 }
 
 #[test]
-fn taken_branch_can_fail() {
+fn error_in_the_taken_branch_fails_the_formula() {
     assert_eq!(code("x = 0; if(x != 0, 0, 12 / x)"), ErrorCode::DivisionByZero);
     assert_eq!(code("x = 0; x == 0 && 12 / x > 3"), ErrorCode::DivisionByZero);
     assert_eq!(code("if(1 / 0 == 1, 2, 3)"), ErrorCode::DivisionByZero);
@@ -30,7 +30,7 @@ fn taken_branch_can_fail() {
 }
 
 #[test]
-fn only_taken_branch_assigns() {
+fn only_assignments_in_the_taken_branch_take_effect() {
     assert_eq!(int("a = 1; if(true, (a = 2; 0), (a = 3; 0)); a"), 2);
     assert_eq!(int("a = 1; if(false, (a = 2; 0), 0); a"), 1);
     assert_eq!(int("a = 1; false && (a = 2; true); a"), 1);
@@ -88,7 +88,7 @@ fn wrong_types_are_refused_in_every_branch() {
 }
 
 #[test]
-fn if_keeps_type_of_taken_branch() {
+fn result_of_if_has_the_type_of_the_taken_branch() {
     assert_eq!(eval_with("if(b, 1, 2.5)", &[("b", Scalar::Boolean(true))]), Ok(Scalar::Int(1)));
     assert_eq!(eval_with("if(b, 1, 2.5)", &[("b", Scalar::Boolean(false))]), Ok(Scalar::Float(2.5)));
 }

@@ -5,7 +5,7 @@ use crate::ErrorCode;
 use quipu_spec::job::Scalar;
 
 #[test]
-fn values_are_converted() {
+fn conversion_functions_give_expected_values() {
     for (text, value) in [
         ("int(-2.9)", Scalar::Int(-2)),
         ("int(\" -12 \")", Scalar::Int(-12)),

@@ -41,7 +41,7 @@ fn date_arithmetic_gives_expected_values() {
 }
 
 #[test]
-fn dates_compare_with_dates_or_strings() {
+fn dates_can_be_compared_with_dates_or_strings() {
     for (text, value) in [
         ("date(2024) < date(2024) + 1", "true"),
         ("date(2024) == \"2024-01-01\"", "true"),
@@ -88,7 +88,7 @@ fn invalid_date_operations_are_errors() {
 }
 
 #[test]
-fn errors_suggest_fix() {
+fn date_errors_suggest_a_fix() {
     let columns = [("d", ColumnType::Date), ("t", ColumnType::Timestamp), ("s", ColumnType::String)];
     let symbols =
         Symbols { variables: columns.map(|(name, ty)| (name.to_owned(), Some(ty))).into(), ..Symbols::default() };

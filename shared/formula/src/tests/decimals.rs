@@ -58,7 +58,7 @@ fn decimals_keep_every_digit() {
 }
 
 #[test]
-fn long_float_is_rounded_to_15_digits() {
+fn float_in_decimal_arithmetic_is_rounded_to_15_digits() {
     for (text, value) in [
         ("round(dec(\"19.99\") * (1 - 0.07), 2)", "18.59"),
         ("dec(0.1 + 0.2)", "0.3"),
@@ -122,7 +122,7 @@ fn invalid_decimal_operations_are_errors() {
 }
 
 #[test]
-fn errors_suggest_fix() {
+fn decimal_errors_suggest_a_fix() {
     let columns = [("price", ColumnType::Decimal(Some(2))), ("s", ColumnType::String), ("b", ColumnType::Boolean)];
     let symbols =
         Symbols { variables: columns.map(|(name, ty)| (name.to_owned(), Some(ty))).into(), ..Symbols::default() };
@@ -144,7 +144,7 @@ fn errors_suggest_fix() {
 }
 
 #[test]
-fn declared_decimals_convert_losslessly() {
+fn variable_declared_as_decimal_is_converted_only_if_lossless() {
     for (value, places, expected) in [
         (Scalar::String("12.50".into()), None, Some("12.50")),
         (Scalar::Float(12.5), Some(2), Some("12.50")),

@@ -39,7 +39,7 @@ fn refused(definitions: &[&str]) -> (ErrorCode, String) {
 }
 
 #[test]
-fn call_evaluates_function_body() {
+fn calling_a_user_defined_function_evaluates_its_body() {
     for (text, value) in [
         ("bmi(80.0, 2)", Scalar::Float(20.0)),
         ("bmi(70.0 + 10.0, 1 + 1) * 2", Scalar::Float(40.0)),
@@ -62,7 +62,7 @@ fn call_evaluates_function_body() {
 }
 
 #[test]
-fn functions_see_only_their_parameters() {
+fn user_defined_functions_see_only_their_parameters() {
     // A function sees neither the caller's `pi` nor its `t`, and its assignments are local.
     assert_eq!(eval("area(1)"), Ok(Scalar::Float(std::f64::consts::PI)));
     assert_eq!(eval("area(pi)"), Ok(Scalar::Float(9.0 * std::f64::consts::PI)));
@@ -79,7 +79,7 @@ fn functions_see_only_their_parameters() {
 }
 
 #[test]
-fn errors_give_position_in_function() {
+fn error_in_a_user_defined_function_reports_its_position() {
     let error = eval("1 + bmi(3, 0)").unwrap_err();
     assert_eq!(error.code, ErrorCode::DivisionByZero);
     assert!(error.message.starts_with("in the function bmi (at character 17): "), "{error}");
@@ -106,7 +106,7 @@ fn errors_give_position_in_function() {
 }
 
 #[test]
-fn invalid_definitions_are_rejected() {
+fn invalid_function_definitions_are_rejected() {
     for (definition, code, part) in [
         ("x = 3", ErrorCode::BadFunction, "x = 3 defines no function: write name(a, b) = formula"),
         ("f(x)", ErrorCode::BadFunction, "defines no function"),
@@ -137,7 +137,7 @@ fn invalid_definitions_are_rejected() {
 }
 
 #[test]
-fn limits_apply_after_inlining() {
+fn formula_limits_apply_after_functions_are_inlined() {
     // Each function calls the previous one twice, so the last would have 2^60 tokens.
     let mut doubling = vec!["f0(x) = x + 1".to_owned()];
     doubling.extend((1..60).map(|index| format!("f{index}(x) = f{0}(x) + f{0}(x)", index - 1)));
@@ -163,7 +163,7 @@ fn limits_apply_after_inlining() {
 }
 
 #[test]
-fn warnings_name_called_function() {
+fn warning_in_a_user_defined_function_includes_its_name() {
     let notes = parse("share(1, 4)", &LIBRARY).unwrap().notes(&Symbols::default());
     assert_eq!(
         notes,
@@ -174,7 +174,7 @@ fn warnings_name_called_function() {
 }
 
 #[test]
-fn indented_lines_continue_definition() {
+fn indented_lines_continue_a_function_definition() {
     let text = "// Of the sales team\nf(x) = x\n\ng(x) =\n  t = f(x); // twice\n  t + t\r\n";
     assert_eq!(split_definitions(text), ["f(x) = x", "g(x) =\n  t = f(x); // twice\n  t + t"]);
     assert_eq!(split_definitions("\u{feff}f(x) = x"), ["f(x) = x"]);

@@ -43,7 +43,7 @@ fn written(value: &Scalar) -> String {
 }
 
 #[test]
-fn pitfalls_are_as_documented() {
+fn documented_pitfall_examples_give_their_documented_results() {
     let rows = table("FORMULAS.md", "Pitfalls");
     assert!(rows.len() > 20);
     for row in rows {
@@ -69,7 +69,7 @@ fn table_of_functions() -> String {
 }
 
 #[test]
-fn function_reference_is_made_from_table() {
+fn function_reference_page_matches_the_function_table() {
     const BEGIN: &str = "<!-- made from shared/formula/src/table.rs -->\n";
     const END: &str = "<!-- end -->\n";
     let path = &format!("{DOCS}/FUNCTIONS.md");
@@ -96,7 +96,7 @@ fn function_examples_are_correct() {
 }
 
 #[test]
-fn null_handling_matches_help() {
+fn functions_handle_nulls_as_their_help_says() {
     for info in FUNCTIONS.iter().filter(|info| info.nulls == NULL_IN_NULL_OUT) {
         let count = match info.arguments {
             Arguments::One | Arguments::Any => 1,
@@ -124,7 +124,7 @@ fn null_handling_matches_help() {
 }
 
 #[test]
-fn migration_examples_evaluate() {
+fn documented_migration_examples_can_be_evaluated() {
     let text = Scalar::String("12.5".into());
     let rows = table("FORMULAS.md", "From Excel, SQL and Python");
     assert!(rows.len() > 15);

@@ -8,7 +8,7 @@ const DOCUMENT: &str = r#"{"id": 7, "price": 2.5, "big": 12345678901234567890, "
     "tags": ["a", "b"], "lines": [{"qty": 2, "a.b": "x"}, {"qty": 3}], "sizes": [1, 2.5, 4]}"#;
 
 #[test]
-fn json_is_read_by_path() {
+fn json_function_extracts_a_value_by_its_path() {
     for (formula, value) in [
         ("json(d, \"id\")", Scalar::Int(7)),
         ("json(d, \"price\") * 2", Scalar::Float(5.0)),

@@ -52,7 +52,7 @@ fn syntax_errors_have_positions() {
 }
 
 #[test]
-fn positions_use_character_columns() {
+fn error_columns_are_counted_in_characters() {
     assert_error("\"\u{e9}\u{e9}\" +\n  \"\u{1f600}\" + 1 +", ErrorCode::UnexpectedEnd, Some((2, 12)));
     assert_error("1;\n\n  nope", ErrorCode::UnknownVariable, Some((3, 3)));
 }
@@ -91,7 +91,7 @@ fn unknown_names_get_suggestions() {
 }
 
 #[test]
-fn messages_truncate_quoted_source() {
+fn error_messages_truncate_the_source_text_that_they_quote() {
     let long = "v".repeat(5_000);
     let limits = FormulaLimits::default();
     for text in [
@@ -119,7 +119,7 @@ fn messages_truncate_quoted_source() {
 }
 
 #[test]
-fn check_finds_first_unknown_name() {
+fn static_check_reports_the_first_unknown_name() {
     let known = symbols(&[("x", None)], SymbolPolicy::default());
     assert_eq!(
         check("x + a; a = 1; b", &known).map_err(|e| (e.code, e.column)),
@@ -132,7 +132,7 @@ fn check_finds_first_unknown_name() {
 }
 
 #[test]
-fn check_counts_arguments() {
+fn static_check_rejects_a_wrong_number_of_arguments() {
     let known = symbols(&[("x", None)], SymbolPolicy::default());
     for text in
         ["floor(1, 2)", "math::pow(2)", "if(true, 1)", "min(1)", "math::sin()", "str::substring(\"a\")", "shl 3"]
@@ -147,7 +147,7 @@ fn check_counts_arguments() {
 }
 
 #[test]
-fn policies_restrict_symbols() {
+fn symbol_policy_restricts_functions_and_variables() {
     let only = |functions, vars_only| SymbolPolicy { functions, vars_only, ..SymbolPolicy::default() };
     let variables = [("x", Some(ColumnType::Int)), ("y", Some(ColumnType::Float))];
     let none = symbols(&variables, only(FunctionSet::None, None));
@@ -170,7 +170,7 @@ fn policies_restrict_symbols() {
 }
 
 #[test]
-fn pitfalls_cause_warnings() {
+fn likely_mistakes_in_a_formula_cause_warnings() {
     let known = symbols(
         &[("i", Some(ColumnType::Int)), ("f", Some(ColumnType::Float)), ("inf", Some(ColumnType::Int)), ("u", None)],
         SymbolPolicy::default(),
@@ -212,7 +212,7 @@ fn pitfalls_cause_warnings() {
 }
 
 #[test]
-fn foreign_syntax_gets_suggestions() {
+fn errors_suggest_replacements_for_syntax_of_other_languages() {
     for (text, ours) in [
         ("AVERAGE(1, 2)", "did you mean mean?"),
         ("Power(2, 3)", "did you mean math::pow?"),

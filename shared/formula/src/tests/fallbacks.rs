@@ -5,7 +5,7 @@ use crate::ErrorCode;
 use quipu_spec::job::Scalar;
 
 #[test]
-fn failure_gives_fallback_value() {
+fn try_returns_its_fallback_when_the_expression_fails() {
     for (text, value) in [
         ("try(12 / 0, -1)", Scalar::Int(-1)),
         ("try(12 / 4, 1 / 0)", Scalar::Int(3)),
@@ -25,7 +25,7 @@ fn failure_gives_fallback_value() {
 }
 
 #[test]
-fn type_or_limit_errors_are_not_caught() {
+fn try_does_not_catch_type_or_limit_errors() {
     assert_eq!(code("try(\"a\" * 2, 0)"), ErrorCode::WrongType);
     assert_eq!(code("try(sqrt(1, 2), 0)"), ErrorCode::WrongArgumentCount);
     assert_eq!(code("try(1)"), ErrorCode::WrongArgumentCount);

@@ -104,7 +104,7 @@ fn eval_within(text: &str, limits: &FormulaLimits) -> Result<Scalar, FormulaErro
 }
 
 #[test]
-fn every_case_finishes_with_expected_outcome() {
+fn every_pathological_formula_finishes_with_its_expected_outcome() {
     let cases = hostile::cases();
     assert_eq!(cases.len(), OUTCOMES.len());
     for (name, formula) in cases {
@@ -122,7 +122,7 @@ fn every_case_finishes_with_expected_outcome() {
 }
 
 #[test]
-fn harmless_cases_have_correct_values() {
+fn pathological_formulas_within_the_limits_give_correct_values() {
     let value = |wanted: &str| {
         let (_, formula) = hostile::cases().into_iter().find(|(name, _)| *name == wanted).expect("the case is listed");
         eval(&formula)
@@ -135,7 +135,7 @@ fn harmless_cases_have_correct_values() {
 
 /// Raising the byte limit to its ceiling lets larger cases reach the other limits, which must hold on their own.
 #[test]
-fn every_case_finishes_at_ceiling_limits() {
+fn pathological_formulas_finish_when_limits_are_at_their_maximum() {
     let limits = ceiling();
     for (name, formula) in hostile::cases() {
         let begun = Instant::now();
@@ -147,7 +147,7 @@ fn every_case_finishes_at_ceiling_limits() {
 
 /// The same shapes as the full-size cases, but small enough for the byte limit, so another limit must stop each.
 #[test]
-fn short_cases_hit_structural_limits() {
+fn short_pathological_formulas_are_rejected_by_structural_limits() {
     let repeat = |open: &str, middle: &str, close: &str, count: usize| {
         format!("{}{middle}{}", open.repeat(count), close.repeat(count))
     };
@@ -170,7 +170,7 @@ fn short_cases_hit_structural_limits() {
 }
 
 #[test]
-fn bindings_obey_value_limits() {
+fn value_limits_apply_to_bindings() {
     let large = Scalar::String("x".repeat(40_000));
     let error = eval_with("len(s)", &[("s", large.clone())]).map_err(|error| error.code);
     assert_eq!(error, Err(ErrorCode::ValueTooLarge));
@@ -197,7 +197,7 @@ fn worst(ty: &str) -> Vec<Scalar> {
 }
 
 #[test]
-fn worst_case_arguments_finish_quickly() {
+fn calls_with_worst_case_arguments_finish_quickly() {
     for info in FUNCTIONS {
         let count = match info.arguments {
             Arguments::One | Arguments::Any => 1,

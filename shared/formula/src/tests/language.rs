@@ -467,14 +467,14 @@ fn integer_arithmetic_is_exact_or_fails() {
 }
 
 #[test]
-fn power_is_left_associative_float() {
+fn power_operator_is_left_associative_and_returns_a_float() {
     assert_eq!(eval("2^3^2"), Ok(Scalar::Float(64.0)));
     assert_eq!(eval("-2^2"), Ok(Scalar::Float(-4.0)));
     assert_eq!(eval("a = 2.0; a ^= 3; a"), Ok(Scalar::Float(8.0)));
 }
 
 #[test]
-fn shifts_take_0_to_63_bits() {
+fn shift_count_must_be_from_0_to_63() {
     assert_eq!(eval("shl(1, 63)"), Ok(Scalar::Int(i64::MIN)));
     for text in ["shl(1, 64)", "shl(1, -1)", "shr(1, 64)", "shr(1, -1)"] {
         assert_eq!(code(text), ErrorCode::ShiftOutOfRange, "{text}");
@@ -482,7 +482,7 @@ fn shifts_take_0_to_63_bits() {
 }
 
 #[test]
-fn substrings_need_character_boundaries() {
+fn substring_indices_must_be_character_boundaries() {
     assert_eq!(eval("str::substring(\"\u{e9}a\", 2)"), Ok(Scalar::String("a".into())));
     for text in ["str::substring(\"\u{e9}\", 1)", "str::substring(\"\u{e9}\", 0, 1)", "str::substring(\"abc\", 2, 1)"] {
         assert_eq!(code(text), ErrorCode::SubstringOutOfRange, "{text}");
@@ -490,7 +490,7 @@ fn substrings_need_character_boundaries() {
 }
 
 #[test]
-fn min_max_edge_cases_are_defined() {
+fn min_and_max_have_defined_results_in_edge_cases() {
     let zero = |text: &str| match eval(text) {
         Ok(Scalar::Float(zero)) => zero.is_sign_negative(),
         other => panic!("{text} is {other:?}"),
@@ -508,7 +508,7 @@ fn min_max_edge_cases_are_defined() {
 }
 
 #[test]
-fn numbers_are_equal_by_value() {
+fn equality_compares_numbers_by_value() {
     for text in [
         "1 == 1.0",
         "1.0 == 1",
@@ -533,7 +533,7 @@ fn numbers_are_equal_by_value() {
 }
 
 #[test]
-fn nan_bits_are_canonical() {
+fn nan_results_have_the_canonical_bit_pattern() {
     for text in ["0.0/0.0", "-(0.0/0.0)", "nan", "-nan", "inf - inf", "math::sqrt(-1)", "math::acosh(-5e6)"] {
         match eval(text) {
             Ok(Scalar::Float(nan)) => assert_eq!(nan.to_bits(), 0x7ff8_0000_0000_0000, "{text}"),
@@ -557,7 +557,7 @@ fn assignment_to_expression_is_rejected() {
 }
 
 #[test]
-fn tuples_in_chains_need_parentheses() {
+fn tuple_before_a_semicolon_needs_parentheses() {
     assert_eq!(code("1,2;3"), ErrorCode::MixedSequence);
     assert_eq!(code("1;2,3;4"), ErrorCode::MixedSequence);
     assert_eq!(eval("(1,2);3"), Ok(Scalar::Int(3)));

@@ -35,7 +35,7 @@ fn token_count_is_limited() {
 }
 
 #[test]
-fn nesting_is_limited() {
+fn nesting_depth_is_limited() {
     let limits = FormulaLimits { nesting_max: 2, ..FormulaLimits::default() };
     assert_bound(&limits, "((1))", "(((1)))", ErrorCode::NestedTooDeep);
     let nested = |levels| format!("{}1{}", "(".repeat(levels), ")".repeat(levels));
@@ -43,7 +43,7 @@ fn nesting_is_limited() {
 }
 
 #[test]
-fn operator_runs_are_limited() {
+fn number_of_consecutive_operators_is_limited() {
     let limits = FormulaLimits::default();
     for prefix in ["-", "floor ", "- - "] {
         let each = prefix.split_whitespace().count();
@@ -60,7 +60,7 @@ fn operator_runs_are_limited() {
 }
 
 #[test]
-fn node_count_is_limited() {
+fn number_of_tree_nodes_is_limited() {
     // The four nodes are the root, the sum and its operands.
     let limits = FormulaLimits { nodes_max: 4, ..FormulaLimits::default() };
     assert_bound(&limits, "1 + 2", "1 + -2", ErrorCode::TooManyNodes);
@@ -121,7 +121,7 @@ fn numeric_row_needs_no_fuel() {
 }
 
 #[test]
-fn limits_are_clamped_to_ceiling() {
+fn configured_limits_are_clamped_to_their_maximum() {
     let all = FormulaLimits {
         formula_bytes_max: usize::MAX,
         tokens_max: usize::MAX,
@@ -144,13 +144,13 @@ fn limits_are_clamped_to_ceiling() {
 }
 
 #[test]
-fn unknown_keys_are_refused() {
+fn unknown_keys_in_formula_limits_are_refused() {
     assert!(serde_json::from_str::<FormulaLimits>("{\"tokens_max\": 5}").is_ok_and(|limits| limits.tokens_max == 5));
     assert!(serde_json::from_str::<FormulaLimits>("{\"token_max\": 5}").is_err());
 }
 
 #[test]
-fn deepest_formula_works_on_small_stack() {
+fn deepest_allowed_formula_works_on_a_small_stack() {
     let limits = FormulaLimits { tokens_max: 16_000, tree_depth_max: 8_000, ..FormulaLimits::CEILING };
     let work = move || {
         let sum = Formula::parse(&format!("x{}", "+x".repeat(7_900)), &limits)?;
@@ -175,7 +175,7 @@ fn deepest_formula_works_on_small_stack() {
 }
 
 #[test]
-fn partial_tree_drops_on_small_stack() {
+fn dropping_a_partly_parsed_tree_does_not_overflow_a_small_stack() {
     let limits = FormulaLimits::CEILING;
     // The parser rejects a target's name among the operands only after it has built the rest of the tree.
     let text = format!("1{} + (x)(", "+1".repeat(7_000));
@@ -185,7 +185,7 @@ fn partial_tree_drops_on_small_stack() {
 }
 
 #[test]
-fn formulas_can_cross_threads() {
+fn formulas_can_be_sent_between_threads() {
     fn shared<T: Send + Sync + Clone + 'static>() {}
     fn sent<T: Send + 'static>() {}
     shared::<Formula>();

@@ -4,7 +4,7 @@ use crate::{ErrorCode, parse_literal};
 use quipu_spec::job::Scalar;
 
 #[test]
-fn literals_have_their_formula_values() {
+fn literals_parse_to_the_same_values_as_in_a_formula() {
     let cases = [
         ("1", Scalar::Int(1)),
         (" 42 ", Scalar::Int(42)),
@@ -47,7 +47,7 @@ fn literals_have_their_formula_values() {
 }
 
 #[test]
-fn non_literals_are_rejected() {
+fn literal_parser_rejects_other_expressions() {
     for text in [
         "",
         "()",

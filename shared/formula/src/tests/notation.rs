@@ -19,7 +19,7 @@ fn notes(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn suggested_fix_gives_intended_value() {
+fn fix_suggested_by_a_warning_gives_the_intended_value() {
     for (text, remedy, corrected, value) in [
         ("round(19.987;2)", "with a comma", "round(19.987,2)", Scalar::Float(19.99)),
         ("x * 15% - 20", "write 0.15 for 15%", "x * 0.15 - 20", Scalar::Float(205.0)),
@@ -94,7 +94,7 @@ fn ordinary_formulas_have_no_warning() {
 }
 
 #[test]
-fn unknown_variable_may_be_divisor() {
+fn double_slash_before_an_unknown_name_suggests_floor_div() {
     let formula = Formula::parse("a // b", &FormulaLimits::default()).unwrap();
     assert!(formula.notes_with_unknown_variables(&Symbols::default())[0].contains("floor_div"));
 }

@@ -62,7 +62,7 @@ fn formulas_can_produce_null() {
 }
 
 #[test]
-fn other_operations_propagate_null() {
+fn ordinary_operators_and_functions_propagate_null() {
     for text in
         ["a + b", "min(a, b)", "a == b", "len((a, b))", "(a, b); 1", "t = a; u = b; t + u", "a > 1 && b > 1; a; b"]
     {
@@ -73,7 +73,7 @@ fn other_operations_propagate_null() {
 }
 
 #[test]
-fn unneeded_nulls_do_not_propagate() {
+fn null_does_not_propagate_when_the_result_does_not_depend_on_it() {
     assert_eq!(rows("if(b > 3, b, a)"), ints([Some(8), Some(5), None, None]));
     assert_eq!(rows("if(is_null(b), 1, 2) * 12 / coalesce(a, 1)"), ints([Some(3), Some(24), Some(4), Some(12)]));
     assert_eq!(rows("t = a; coalesce(t, 0)"), ints([Some(8), Some(0), Some(3), Some(0)]));
@@ -82,7 +82,7 @@ fn unneeded_nulls_do_not_propagate() {
 }
 
 #[test]
-fn binding_replaces_column_nulls() {
+fn binding_replaces_nulls_in_the_column_of_the_same_name() {
     let limits = FormulaLimits::default();
     let formula = Formula::parse("a * 2 + if(is_null(a), 100, 0)", &limits).expect("the formula parses");
     let names = ["a", "b", "s"].map(String::from);
@@ -103,7 +103,7 @@ fn null_is_parsed_as_literal() {
 }
 
 #[test]
-fn assigned_null_propagates_only_if_read() {
+fn null_in_a_variable_propagates_only_if_the_variable_is_read() {
     assert_eq!(rows("t = b; a"), rows("a"));
     assert_eq!(rows("t = b; u = t + 1; u += a; u"), rows("a + b + 1"));
     assert_eq!(rows("t = b; if(a > 5, t, a)"), rows("if(a > 5, b, a)"));

@@ -59,7 +59,7 @@ fn numeric_functions_give_expected_values() {
 }
 
 #[test]
-fn invalid_arguments_are_errors() {
+fn numeric_functions_reject_invalid_arguments() {
     for (text, expected) in [
         ("round(1.5, 23)", ErrorCode::ArgumentOutOfRange),
         ("round(1.5, 0.5)", ErrorCode::WrongType),
@@ -81,7 +81,7 @@ fn invalid_arguments_are_errors() {
 }
 
 #[test]
-fn module_prefix_is_optional() {
+fn module_prefix_of_a_function_name_is_optional() {
     assert_eq!(eval("sqrt(16) + abs(-2)"), Ok(Scalar::Float(6.0)));
     assert_eq!(eval("to_uppercase(\"a\")"), Ok(Scalar::String("A".into())));
     let limits = FormulaLimits::default();
@@ -103,7 +103,7 @@ fn variable_shadows_constant() {
 
 /// `scripts/distributions` generates the expected values with mpmath.
 #[test]
-fn distributions_are_accurate_to_11_digits() {
+fn distribution_functions_are_accurate_to_11_digits() {
     for line in include_str!("distributions.txt").lines() {
         let (call, exact) = line.split_once(" = ").expect("a call and its value");
         let exact: f64 = exact.parse().expect("a number");

@@ -211,13 +211,17 @@ fn check_layout(text: &str, width: usize) {
 
 proptest! {
     #[test]
-    fn layout_is_lossless_fixed_point(tokens in random_tokens(12), formula in expression(), width in 1_usize..60) {
+    fn formatting_a_formula_is_lossless_and_idempotent(
+        tokens in random_tokens(12),
+        formula in expression(),
+        width in 1_usize..60,
+    ) {
         check_layout(&tokens, width);
         check_layout(&formula, width);
     }
 
     #[test]
-    fn random_tokens_match_evalexpr(text in random_tokens(12)) {
+    fn random_token_sequences_evaluate_as_in_evalexpr(text in random_tokens(12)) {
         agree(&text, REFUSED_IN_RANDOM_TOKENS);
     }
 
@@ -227,7 +231,7 @@ proptest! {
     }
 
     #[test]
-    fn long_random_token_sequences_terminate(text in random_tokens(400)) {
+    fn evaluating_long_random_token_sequences_terminates(text in random_tokens(400)) {
         let _ = eval_with(&text, &bindings());
     }
 
@@ -254,7 +258,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_text_terminates(text in any::<String>()) {
+    fn evaluating_arbitrary_text_terminates(text in any::<String>()) {
         let _ = eval_with(&text, &bindings());
         let _ = parse_literal(&text);
     }

@@ -5,7 +5,7 @@ use crate::{ErrorCode, Evaluator, Formula, FormulaLimits};
 use quipu_spec::job::Scalar;
 
 #[test]
-fn table_functions_give_expected_values() {
+fn functions_of_inline_tables_give_expected_values() {
     for (text, value) in [
         ("lookup(2, (1, 10), (2.0, 20), (2, 30), 0)", Scalar::Int(20)),
         ("lookup(3, (1, 10), (2, 20), 0)", Scalar::Int(0)),
@@ -30,7 +30,7 @@ fn table_functions_give_expected_values() {
 }
 
 #[test]
-fn null_entry_propagates_only_if_needed() {
+fn null_table_entry_propagates_only_if_the_result_depends_on_it() {
     for (text, value) in [
         ("lookup(\"NL\", (\"NL\", 21), null)", Scalar::Int(21)),
         ("lookup(\"DE\", (\"NL\", 21), null)", Scalar::Empty),
@@ -55,7 +55,7 @@ fn null_entry_propagates_only_if_needed() {
 }
 
 #[test]
-fn malformed_tables_are_rejected() {
+fn malformed_inline_tables_are_rejected() {
     for (text, wanted) in [
         ("interpolate(1, (2, 1), (2, 3))", ErrorCode::ArgumentOutOfRange),
         ("interpolate(1, (2, 1), (1, 3))", ErrorCode::ArgumentOutOfRange),
@@ -81,7 +81,7 @@ fn set(elements: usize) -> String {
 }
 
 #[test]
-fn inline_numeric_tables_are_not_metered() {
+fn inline_numeric_tables_consume_no_fuel() {
     let limits = FormulaLimits { fuel_max: 1, value_bytes_max: 32, ..FormulaLimits::default() };
     let bindings = [("x".to_owned(), Scalar::Int(7))];
     let value = |text: &str| Evaluator::new(&Formula::parse(text, &limits)?, &[], &bindings, &limits).evaluate_once();

@@ -5,7 +5,7 @@ use crate::ErrorCode;
 use quipu_spec::job::Scalar;
 
 #[test]
-fn string_functions_keep_characters_whole() {
+fn string_functions_never_split_a_character() {
     for (text, value) in [
         (r#"left("héllo", 2)"#, "hé"),
         (r#"right("hé", 1)"#, "é"),
@@ -26,7 +26,7 @@ fn string_functions_keep_characters_whole() {
 }
 
 #[test]
-fn like_follows_sql_patterns() {
+fn like_function_matches_patterns_as_in_sql() {
     for (text, pattern, expected) in [
         ("abc", "abc", true),
         ("abc", "a_c", true),
@@ -46,7 +46,7 @@ fn like_follows_sql_patterns() {
 }
 
 #[test]
-fn invalid_arguments_are_errors() {
+fn string_functions_reject_invalid_arguments() {
     for text in [
         r#"left("abc", -1)"#,
         r#"split("abc", "")"#,
@@ -64,7 +64,7 @@ fn invalid_arguments_are_errors() {
 }
 
 #[test]
-fn costly_calls_are_rejected_up_front() {
+fn string_calls_that_would_exceed_a_limit_are_rejected() {
     let long = [("s", Scalar::String("ab".repeat(10_000)))];
     for (text, expected) in [
         (r#"repeat(s, 1000000000)"#, ErrorCode::ValueTooLarge),
@@ -83,7 +83,7 @@ fn costly_calls_are_rejected_up_front() {
 }
 
 #[test]
-fn hash_is_blake3_prefix() {
+fn hash_function_returns_the_first_8_bytes_of_blake3() {
     let hash = blake3::hash(b"1");
     let expected = i64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("8 bytes"));
     assert_eq!(eval("hash(1)"), Ok(Scalar::Int(expected)));

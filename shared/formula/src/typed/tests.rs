@@ -23,7 +23,7 @@ fn shown(text: &str) -> String {
 }
 
 #[test]
-fn equal_operations_share_register() {
+fn identical_operations_share_one_register() {
     assert_eq!(
         shown("x * x + x * x"),
         "%0 = column 0: float\n%1 = MulFloat %0 %0: float\n%2 = AddFloat %1 %1: float\nresult %2"
@@ -46,7 +46,7 @@ fn unused_fallible_operations_are_kept() {
 }
 
 #[test]
-fn fallible_branch_operations_are_guarded() {
+fn fallible_operations_in_a_branch_are_guarded() {
     assert_eq!(
         shown("i; j; if(b, i / j, 0)"),
         "%0 = column 2: int\n%1 = column 3: int\n%2 = column 4: boolean\n%3 = 1: int\n%4 = Select %2 %1 %3: int\n\
@@ -61,7 +61,7 @@ fn fallible_branch_operations_are_guarded() {
 }
 
 #[test]
-fn harmless_operands_never_fail() {
+fn operands_substituted_by_guards_never_cause_a_failure() {
     use super::BinaryOperation as B;
     use super::{UnaryOperation as U, apply_binary, apply_unary, lower};
     use quipu_kernel::math::IntFunction;
@@ -79,7 +79,7 @@ fn harmless_operands_never_fail() {
 }
 
 #[test]
-fn assignments_become_registers() {
+fn assignments_are_lowered_to_registers() {
     assert_eq!(shown("a = x * y; a += a; a"), shown("x * y + x * y"));
     assert_eq!(shown("x = y; x"), shown("y"));
     assert_eq!(typed("x = 1.0; x + y").unwrap().inputs().len(), 1);
@@ -88,7 +88,7 @@ fn assignments_become_registers() {
 }
 
 #[test]
-fn text_predicates_become_inputs() {
+fn text_predicates_are_lowered_to_boolean_inputs() {
     for text in [
         "s == \"a\"",
         "t != s && x > 1.0",
@@ -105,7 +105,7 @@ fn text_predicates_become_inputs() {
 }
 
 #[test]
-fn lowering_errors_explain_reason() {
+fn lowering_errors_state_their_reason() {
     for (text, reason) in [
         ("if(b, 1, true)", "the type of if depends on the row: int or boolean at character 1"),
         ("x = min(i, x); x", "whether x keeps its type depends on the row at character 3"),
@@ -124,13 +124,13 @@ fn lowering_errors_explain_reason() {
 }
 
 #[test]
-fn different_types_are_never_equal() {
+fn values_of_different_types_are_never_equal() {
     assert_eq!(shown("b == 1"), "%0 = false: boolean\nresult %0");
     assert_eq!(shown("b != 1"), "%0 = true: boolean\nresult %0");
 }
 
 #[test]
-fn ints_compare_with_floats_by_value() {
+fn ints_and_floats_are_compared_by_value() {
     assert_eq!(shown("x >= i"), "%0 = column 0: float\n%1 = column 2: int\n%2 = LessEqual %1 %0: boolean\nresult %2");
     for (mixed, same) in [
         ("i < 2.5", "i < 3"),
@@ -153,7 +153,7 @@ fn ints_compare_with_floats_by_value() {
 }
 
 #[test]
-fn expensive_formulas_cost_more() {
+fn slower_formulas_have_higher_cost_estimates() {
     let cost = |text: &str| typed(text).unwrap().cost_ns();
     assert!(cost("x ^ y") > cost("math::sin(x)"));
     assert!(cost("math::sin(x)") > cost("x * y"));

@@ -134,7 +134,7 @@ fn generated(seed: u64) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn generated_modules_match_wasmi() {
+fn generated_modules_give_the_same_results_as_in_wasmi() {
     let count = std::env::var("QUIPU_WASM_MODULES").map_or(100, |count| count.parse().expect("a number"));
     let (mut modules, mut values) = (0, 0);
     for seed in 0..count {
@@ -147,7 +147,7 @@ fn generated_modules_match_wasmi() {
 }
 
 #[test]
-fn writes_are_undone_even_after_trap() {
+fn module_writes_are_undone_even_after_a_trap() {
     let items = r#"(memory 1) (table 1 funcref) (data $d "abcdefgh") (data (i32.const 65530) "end") (global $g (mut i64) (i64.const 5))"#;
     let at = "(i32.wrap_i64 (local.get 0))";
     // The state that the row reads stays on the stack during its write, and becomes its result.
@@ -173,7 +173,7 @@ fn writes_are_undone_even_after_trap() {
 }
 
 #[test]
-fn metering_is_deterministic() {
+fn fuel_metering_is_deterministic() {
     let body = "(loop $again (br_if $again (i64.ne (local.tee 0 (i64.sub (local.get 0) (i64.const 1))) (i64.const 0)))) (i64.const 7)";
     let passes = function(&module("", body)).unwrap();
     assert_eq!(passes.call(&[100, 0], 805, None), (Ok(7), 805));
@@ -207,7 +207,7 @@ fn overly_complex_modules_are_rejected() {
 }
 
 #[test]
-fn compilation_waits_only_for_same_owner() {
+fn compiling_a_module_waits_only_for_modules_of_the_same_owner() {
     let [own, others] = [1, 2].map(|number| function(&module("", &format!("(i64.const 7700{number})"))).unwrap());
     let deadline = Instant::now() + Duration::from_secs(60);
     let until = |is_there: &mut dyn FnMut() -> bool| {
@@ -228,7 +228,7 @@ fn compilation_waits_only_for_same_owner() {
 }
 
 #[test]
-fn module_count_is_limited() {
+fn number_of_wasm_modules_is_limited() {
     let wasm = module("", "(i64.const 0)");
     let define = |number| define_module(&format!("m{number}::f(int, float) -> int"), &wasm);
     let parse = |count| Definitions::parse(&(0..count).map(define).collect::<Vec<_>>(), &Default::default(), &[]);

@@ -13,7 +13,7 @@ fn moment(text: &str) -> i64 {
 
 /// Steps through every supported date by the Gregorian rules.
 #[test]
-fn fields_match_day_by_day_count() {
+fn date_fields_match_a_calendar_advanced_day_by_day() {
     let (mut year, mut month, mut day, mut yearday, mut weekday, mut week) = (1, 1, 1, 1, 1, 1);
     for days in DATES {
         assert_eq!(civil(days), quipu_spec::calendar::civil(days));
@@ -128,7 +128,7 @@ fn date_difference_inverts_addition() {
 }
 
 #[test]
-fn out_of_range_sum_has_no_value() {
+fn date_addition_returns_none_when_out_of_range() {
     let add = |text: &str, count, unit| DatePair::Add(unit).apply(Precision::Day, date(text), count).map(date_text);
     assert_eq!(add("2024-01-31", 1, DateUnit::Month).as_deref(), Some("2024-02-29"));
     assert_eq!(add("2024-02-29", -1, DateUnit::Year).as_deref(), Some("2023-02-28"));
@@ -155,7 +155,7 @@ fn out_of_range_sum_has_no_value() {
 const ZONEINFO: &str = include_str!("zoneinfo.csv");
 
 #[test]
-fn zones_match_python_zoneinfo() {
+fn time_zones_match_python_zoneinfo() {
     for line in ZONEINFO.lines() {
         let (name, numbers) = line.split_once(',').unwrap();
         let zone = Zone::named(name).unwrap_or_else(|| panic!("there is no {name}"));
@@ -167,7 +167,7 @@ fn zones_match_python_zoneinfo() {
 
 /// Results depend on the time zone database, so a change to it needs a new numerics version.
 #[test]
-fn zone_database_is_pinned() {
+fn time_zone_database_is_pinned() {
     let mut hash = blake3::Hasher::new();
     for name in zone::names() {
         let zone = Zone::named(name).unwrap();
@@ -185,7 +185,7 @@ fn zone_database_is_pinned() {
 }
 
 #[test]
-fn zone_rules_extend_to_year_9999() {
+fn time_zone_rules_extend_to_the_year_9999() {
     let berlin = Zone::named("Europe/Berlin").unwrap();
     for (text, hours) in [
         ("2024-03-31T00:59:59.999999Z", 1),
@@ -207,7 +207,7 @@ fn zone_rules_extend_to_year_9999() {
 }
 
 #[test]
-fn zone_shift_out_of_range_has_no_value() {
+fn time_zone_conversion_returns_none_when_out_of_range() {
     let [east, west] = ["Etc/GMT-14", "Etc/GMT+11"].map(|name| Zone::named(name).unwrap());
     let [first, last] = [*TIMESTAMPS.start(), *TIMESTAMPS.end()];
     for (zone, end) in [(west, first), (east, last)] {
@@ -243,7 +243,7 @@ fn day_arithmetic_follows_time_zone() {
 }
 
 #[test]
-fn patterns_follow_strftime_rules() {
+fn date_patterns_follow_strftime_rules() {
     let at = moment("2024-02-29T13:05:07.25Z");
     let berlin = Zone::named("Europe/Berlin").unwrap();
     for (pattern, in_utc, there) in [

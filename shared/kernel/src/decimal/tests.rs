@@ -17,7 +17,7 @@ fn written(value: Option<Decimal>) -> String {
 
 /// Checks the cases recorded by `scripts/decimals --record`. That script also compares a million more.
 #[test]
-fn results_match_python_decimal() {
+fn decimal_arithmetic_matches_the_python_decimal_module() {
     let mut count = 0;
     for line in include_str!("python.csv").lines() {
         let fields: Vec<&str> = line.split(',').collect();
@@ -45,7 +45,7 @@ fn results_match_python_decimal() {
 }
 
 #[test]
-fn operations_keep_every_digit_or_fail() {
+fn decimal_operations_keep_every_digit_or_fail() {
     let most = "9".repeat(38);
     let pair = |pair: DecimalPair, a: &str, b: &str| written(pair.apply(read(a), read(b)));
     for (function, a, b, expected) in [
@@ -92,7 +92,7 @@ fn operations_keep_every_digit_or_fail() {
 }
 
 #[test]
-fn floats_convert_as_they_print() {
+fn float_converts_to_the_decimal_with_its_printed_digits() {
     for (float, text) in [
         (0.1, "0.1"),
         (-2.50, "-2.5"),
@@ -112,7 +112,7 @@ fn floats_convert_as_they_print() {
 }
 
 #[test]
-fn decimals_compare_with_any_float() {
+fn decimals_can_be_compared_with_any_float() {
     for (decimal, float, order) in [
         ("0.10", 0.1, Some(Ordering::Equal)),
         ("0.30", 0.1 + 0.2, Some(Ordering::Less)),
@@ -129,7 +129,7 @@ fn decimals_compare_with_any_float() {
 }
 
 #[test]
-fn means_are_rounded_once() {
+fn mean_of_decimals_is_rounded_only_once() {
     let mean = |total: i128, scale, count| mean(i256::from_i128(total), scale, count);
     assert_eq!(mean(10, 1, 3), Some(1.0 / 3.0));
     assert_eq!(mean(-30, 2, 3), Some(-0.1));
@@ -140,14 +140,19 @@ fn means_are_rounded_once() {
 
 proptest! {
     #[test]
-    fn to_float_matches_standard_parser(units in any::<i128>(), shift in 0_u32..128, scale in 0_u8..39) {
+    fn conversion_to_float_matches_the_standard_parser(units in any::<i128>(), shift in 0_u32..128, scale in 0_u8..39) {
         let value = Decimal::new((units >> shift) % 10_i128.pow(37), scale);
         let value = value.expect("within the range");
         prop_assert_eq!(to_float(value), value.to_string().parse::<f64>().unwrap());
     }
 
     #[test]
-    fn order_matches_sign_of_difference(a in any::<i64>(), b in any::<i64>(), places in 0_u8..19, others in 0_u8..19) {
+    fn order_of_two_decimals_matches_the_sign_of_their_difference(
+        a in any::<i64>(),
+        b in any::<i64>(),
+        places in 0_u8..19,
+        others in 0_u8..19,
+    ) {
         let (a, b) = (Decimal::new(a.into(), places).unwrap(), Decimal::new(b.into(), others).unwrap());
         let difference = DecimalPair::Subtract.apply(a, b).expect("few digits");
         prop_assert_eq!(order(a, b), difference.units().cmp(&0));

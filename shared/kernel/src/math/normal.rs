@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn quantile_inverts_distribution() {
+    fn normal_quantile_is_the_inverse_of_the_cdf() {
         let mut z = -8.2;
         while z <= 8.2 {
             // Above 0 the probability is near 1 and imprecise, so use the symmetry.
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_match_scalars_to_11_digits() {
+    fn batched_quantiles_match_scalar_quantiles_to_11_digits() {
         let ends = (0..52).flat_map(|bit| [1 << 12 << bit, !(1 << 12 << bit)]);
         let words: Vec<u64> = (0..50_000).map(|i| i << 48).chain(ends).collect();
         let mut found = vec![0.0; words.len()];
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn words_map_to_interval_midpoints() {
+    fn random_words_map_to_midpoints_of_probability_intervals() {
         let step = 0.5_f64.powi(52);
         for (word, u) in [(0, step / 2.0), (u64::MAX, 1.0 - step / 2.0), (3 << 62 | 0xfff, 0.75 + step / 2.0)] {
             assert_eq!(0.5 + word.above_half(), u);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn tails_mirror_each_other() {
+    fn normal_quantiles_are_symmetric_around_zero() {
         for k in [1_u64, 2, 1000, 1 << 40, (1 << 51) - 1] {
             let u = k as f64 / (1_u64 << 52) as f64;
             assert_eq!(quantile(u), -quantile(1.0 - u));

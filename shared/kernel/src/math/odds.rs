@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_converge_for_extreme_shapes() {
+    fn quantile_search_converges_for_extreme_shape_parameters() {
         for a in [1e-3, 0.02, 0.4, 0.6, 1.0, 3.0, 50.0, 1e3, 1e6, 1e9] {
             for b in [1e-3, 0.02, 0.4, 0.6, 1.0, 3.0, 50.0, 1e3, 1e6, 1e9, GAMMA] {
                 let distribution = LogOdds::beta(a, b);

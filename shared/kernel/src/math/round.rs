@@ -110,7 +110,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn near_remainder_matches_ieee_754(y in 0.5_f64..1.0, scale in -330..330, times in any::<u64>()) {
+        fn fast_remainder_is_bit_identical_to_the_remainder_operator(
+            y in 0.5_f64..1.0,
+            scale in -330..330,
+            times in any::<u64>(),
+        ) {
             let y = y * 2_f64.powi(scale);
             for multiple in (11..64).map(|shift| (times >> shift) as f64 * y) {
                 for x in [multiple, multiple.next_down(), -multiple.next_up(), multiple * 0.7, -0.0] {
@@ -121,7 +125,11 @@ mod tests {
         }
 
         #[test]
-        fn rounding_follows_printed_digits(cents in -10_000_000_i64..10_000_000, wide in any::<f64>(), places in -6_i64..=12) {
+        fn rounding_a_float_matches_rounding_its_printed_digits(
+            cents in -10_000_000_i64..10_000_000,
+            wide in any::<f64>(),
+            places in -6_i64..=12,
+        ) {
             let wide = wide % 1e9;
             for x in [cents as f64 / 1000.0, cents as f64 / 64.0, cents as f64, wide] {
                 let scaled = x.abs() * 10_f64.powi(places as i32);
@@ -135,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_with_fewer_places_are_unchanged() {
+    fn rounding_leaves_numbers_with_fewer_decimal_places_unchanged() {
         for x in [1e300, -4_503_599_627_370_497.0, f64::INFINITY, 0.1, -0.0] {
             assert_eq!(half_away(x, PLACES_MAX as f64).to_bits(), x.to_bits(), "{x}");
         }

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn append_keeps_rows_across_encodings() {
+    fn appending_string_columns_keeps_all_rows_in_any_encoding() {
         let encodings =
             [Texts::default(), ["é", ""].iter().collect(), coded(&["a", "b"], &[1, 1, 0]), coded(&["c", "d"], &[1])];
         for (first, second) in encodings.iter().flat_map(|first| encodings.iter().map(move |second| (first, second))) {
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn append_copies_repeated_string_once() {
+    fn appending_a_column_copies_a_repeated_string_only_once() {
         let long = "x".repeat(10_000);
         let mut texts = coded(&[&long], &[0; 100]);
         texts.append(&coded(&[&long], &[0; 100]));

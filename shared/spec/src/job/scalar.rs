@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_are_readable_in_json() {
+    fn floats_are_human_readable_in_json() {
         for (x, json) in [
             (1.5, "1.5"),
             (2.0, "2.0"),

@@ -29,7 +29,7 @@ fn executable_bytes() -> u64 {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn code_is_never_writable_while_executable() {
+fn compiled_code_is_never_writable_while_executable() {
     let formula = typed(TEXT);
     let code: Vec<Compiled> = (0..50).map(|_| Compiled::new(&formula, Checks::Checked).unwrap()).collect();
     assert!(executable_bytes() > 0);
@@ -39,7 +39,7 @@ fn code_is_never_writable_while_executable() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn dropped_code_frees_its_memory() {
+fn dropping_compiled_code_frees_its_memory() {
     // Each formula takes a page, so a leak would total 8 MB.
     const COMPILED: usize = 2000;
     const OTHER_TESTS_BYTES: u64 = 4 << 20;
@@ -78,7 +78,7 @@ impl JITMemoryProvider for Refusing {
 }
 
 #[test]
-fn refused_executable_memory_is_error() {
+fn compilation_fails_when_executable_memory_is_denied() {
     let formula = typed(TEXT);
     let plan = CodePlan::new(&formula).unwrap();
     for at_allocation in [false, true] {
@@ -92,7 +92,7 @@ fn refused_executable_memory_is_error() {
 }
 
 #[test]
-fn code_moves_between_threads() {
+fn compiled_code_is_send_and_sync() {
     fn assert_shared<T: Send + Sync>() {}
     fn assert_sent<T: Send>() {}
     assert_shared::<Compiled>();

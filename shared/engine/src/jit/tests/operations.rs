@@ -123,7 +123,7 @@ const BOOLEAN_FORMULAS: [&str; 10] = [
 ];
 
 #[test]
-fn vector_operations_match_definitions() {
+fn vector_code_matches_the_reference_semantics() {
     let mut generator = Generator(1);
     for text in FLOAT_FORMULAS.iter().chain(&INT_FORMULAS).chain(&BOOLEAN_FORMULAS) {
         compare_all(text, &mut generator);
@@ -131,7 +131,7 @@ fn vector_operations_match_definitions() {
 }
 
 #[test]
-fn scalar_operations_match_definitions() {
+fn scalar_code_matches_the_reference_semantics() {
     let mut generator = Generator(2);
     for text in INT_FORMULAS.iter().chain(&BOOLEAN_FORMULAS) {
         let ty = typed(text).result_type().name();
@@ -148,7 +148,7 @@ fn scalar_operations_match_definitions() {
 }
 
 #[test]
-fn kernels_take_every_kind_of_argument() {
+fn kernels_accept_columns_constants_and_computed_arguments() {
     let mut generator = Generator(3);
     for name in [
         "cbrt", "exp", "exp2", "ln", "log2", "log10", "sin", "cos", "tan", "asin", "acos", "atan", "sinh", "cosh",

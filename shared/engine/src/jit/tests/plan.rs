@@ -28,18 +28,18 @@ fn shown(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn formula_without_kernels_is_one_segment() {
+fn formula_without_kernels_compiles_to_one_segment() {
     assert_eq!(shown("x * y + 1.5"), ["code 2, result"]);
     assert_eq!(shown("x"), ["code 0, result"]);
 }
 
 #[test]
-fn operations_are_scheduled_late() {
+fn operations_are_scheduled_as_late_as_possible() {
     assert_eq!(shown("math::sqrt(x*x + y*y) * math::sin(x)"), ["Sin column 0 to slot 0", "code 5, result"]);
 }
 
 #[test]
-fn slots_are_reused_between_kernels() {
+fn buffer_slots_are_reused_between_kernels() {
     assert_eq!(
         shown("math::sin(math::cos(x + 1.0) * 2.0) + y"),
         ["code 1", "Cos slot 0 to slot 1", "code 1", "Sin slot 0 to slot 1", "code 1, result"]
@@ -49,6 +49,6 @@ fn slots_are_reused_between_kernels() {
 }
 
 #[test]
-fn kernels_take_constants_directly() {
+fn constant_argument_of_a_kernel_needs_no_buffer() {
     assert_eq!(shown("x ^ 2.0"), ["Pow column 0, 2.0 to slot 0", "code 0, result"]);
 }

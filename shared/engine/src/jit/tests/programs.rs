@@ -9,7 +9,7 @@ use quipu_formula::typed::RegisterType;
 const FORMULAS: u64 = 600;
 
 #[test]
-fn random_formulas_match_definitions() {
+fn compiled_random_formulas_match_the_reference_semantics() {
     let mut compared = 0;
     for seed in 0..FORMULAS {
         let mut generator = Generator(seed << 20);
@@ -36,7 +36,7 @@ fn long(instructions: usize) -> String {
 }
 
 #[test]
-fn formulas_compile_up_to_work_limit() {
+fn formulas_are_compiled_up_to_the_work_limit() {
     let text = long(COMPILED_WORK_MAX - 10);
     let formula = typed(&text);
     assert!(formula.instructions().len() > COMPILED_WORK_MAX - 100, "{}", formula.instructions().len());
@@ -53,7 +53,7 @@ fn formulas_compile_up_to_work_limit() {
 }
 
 #[test]
-fn checked_ints_count_as_more_work() {
+fn overflow_checks_count_towards_the_compilation_work_limit() {
     let terms: Vec<String> = (0..COMPILED_WORK_MAX / 10).map(|n| format!("(i * {n})")).collect();
     let formula = typed(&terms.join(" + "));
     assert!(matches!(Compiled::new(&formula, Checks::Checked), Err(JitError::TooLong { .. })));
@@ -64,7 +64,7 @@ fn checked_ints_count_as_more_work() {
 }
 
 #[test]
-fn many_values_across_kernels_fit_small_chunks() {
+fn formula_with_many_live_kernel_results_is_computed_correctly() {
     let sums: Vec<String> = (0..200).map(|n| format!("a{n} = math::sin(x + {n}.5)")).collect();
     let all: Vec<String> = (0..200).map(|n| format!("a{n}")).collect();
     let text = format!("{}; math::cos({}) + a0", sums.join("; "), all.join(" + "));
@@ -101,7 +101,7 @@ fn threads_share_compiled_code() {
 }
 
 #[test]
-fn one_scratch_serves_formulas_of_any_shape() {
+fn scratch_buffers_can_be_reused_by_different_formulas() {
     let mut scratch = Scratch::default();
     for text in ["math::sin(math::cos(x) + y) * z", "x", "i * j", "math::exp(x) + math::sin(y) * math::cos(z)"] {
         let formula = typed(text);

@@ -36,7 +36,7 @@ fn points(text: &str) -> Column {
 }
 
 #[test]
-fn ranges_are_half_open() {
+fn axis_range_with_a_step_excludes_its_end() {
     assert_eq!(points("x=0:10:3"), Column::Int(vec![0, 3, 6, 9]));
     assert_eq!(points("x=5:-5:-5"), Column::Int(vec![5, 0]));
     assert_eq!(points("x=0:1:0.25"), Column::Float(vec![0.0, 0.25, 0.5, 0.75]));
@@ -49,7 +49,7 @@ fn ranges_are_half_open() {
 }
 
 #[test]
-fn counted_ranges_have_both_ends() {
+fn axis_range_with_a_point_count_includes_both_ends() {
     assert_eq!(points("x=0:1/5"), Column::Float(vec![0.0, 0.25, 0.5, 0.75, 1.0]));
     assert_eq!(points("x=1:0/3"), Column::Float(vec![1.0, 0.5, 0.0]));
     assert_eq!(points("x=2:7/1"), Column::Float(vec![2.0]));
@@ -60,7 +60,7 @@ fn counted_ranges_have_both_ends() {
 }
 
 #[test]
-fn lists_have_one_type() {
+fn values_of_a_list_axis_share_one_type() {
     assert_eq!(points("x=3,1,2"), Column::Int(vec![3, 1, 2]));
     assert_eq!(points("x=3, 1.5"), Column::Float(vec![3.0, 1.5]));
     assert_eq!(points("x=true,false"), Column::Boolean(vec![true, false]));
@@ -76,7 +76,7 @@ fn last_axis_varies_fastest() {
 }
 
 #[test]
-fn axis_errors_suggest_fix() {
+fn axis_errors_suggest_a_fix() {
     let cases = [
         ("x", "write a name, = and values, as in x=0:10:1, x=0:1/11 or x=1,2,3"),
         (
@@ -132,7 +132,7 @@ fn axis_errors_suggest_fix() {
 }
 
 #[test]
-fn names_must_be_valid_variables() {
+fn source_variables_must_have_valid_names() {
     for name in ["", "1x", "a b", "a-b", "nan", "inf", "Infinity", "true", "x\"", "a+b", &"x".repeat(257)] {
         assert!(matches!(parse_axis(&format!("{name}=1")), Err(SourceError::Name { .. })), "{name:?}");
         assert!(matches!(parse_draw(&format!("{name}=uniform(0,1)")), Err(SourceError::Name { .. })), "{name:?}");
@@ -146,7 +146,7 @@ fn names_must_be_valid_variables() {
 }
 
 #[test]
-fn row_limit_error_lists_axis_lengths() {
+fn error_for_too_many_rows_lists_the_axis_lengths() {
     let axes = [axis("a=0:1000000:1"), axis("b=0:1000000:1"), axis("c=0:1001:1")];
     let error = SweepSource::new(&axes).unwrap_err();
     assert_eq!(error.to_string(), "1000000 x 1000000 x 1001 rows; at most 1000000000000000 are allowed");
@@ -154,7 +154,7 @@ fn row_limit_error_lists_axis_lengths() {
 }
 
 #[test]
-fn axes_from_specs_are_validated() {
+fn axes_from_a_job_spec_are_validated() {
     let list = |values: Vec<Scalar>| Axis { name: "x".into(), values: AxisValues::List(values) };
     for values in [
         vec![],
@@ -188,7 +188,7 @@ fn naive(lists: &[Vec<i64>], row: u64) -> Vec<i64> {
 
 proptest! {
     #[test]
-    fn row_ranges_match_naive_product(
+    fn sweep_rows_match_a_naive_cartesian_product(
         lists in proptest::collection::vec(proptest::collection::vec(any::<i64>(), 1..7), 1..5),
         first in 0_u64..500,
         len in 0_usize..300,
@@ -218,7 +218,11 @@ proptest! {
     }
 
     #[test]
-    fn points_equal_their_decimal_literals(first in 0_u64..9_990, len in 1_usize..9_000, outer in 1_i64..4) {
+    fn points_of_a_float_axis_equal_their_decimal_literals(
+        first in 0_u64..9_990,
+        len in 1_usize..9_000,
+        outer in 1_i64..4,
+    ) {
         let source = sweep(&[&format!("a=0:{outer}:1"), "x=-6:6/10001", "y=0:7:0.7"]);
         let first = first * 3;
         let len = len.min((source.rows() - first) as usize);
@@ -233,7 +237,7 @@ proptest! {
 
     /// Covers numbers that need more than 15 digits.
     #[test]
-    fn long_numbers_use_float_steps(first in 0_u64..9_990, len in 1_usize..9_000) {
+    fn axis_with_over_15_digits_is_computed_in_floating_point(first in 0_u64..9_990, len in 1_usize..9_000) {
         let source = sweep(&["x=-6.000000000000001:6/10000"]);
         let len = len.min((source.rows() - first) as usize);
         let column = &rows(&source, first, len)[0];
@@ -246,7 +250,7 @@ proptest! {
     }
 
     #[test]
-    fn parsed_text_yields_valid_source(text in "x=[-0-9.:/,\"a-z\\\\e ]{0,24}") {
+    fn any_axis_or_draw_that_parses_passes_validation(text in "x=[-0-9.:/,\"a-z\\\\e ]{0,24}") {
         if let Ok(axis) = parse_axis(&text) {
             SweepSource::new(&[axis]).unwrap();
         }
@@ -256,7 +260,7 @@ proptest! {
     }
 
     #[test]
-    fn draws_depend_only_on_seed_name_row(first in 0_u64..1 << 40, len in 0_usize..1200, seed in any::<u64>()) {
+    fn draws_depend_only_on_seed_name_and_row(first in 0_u64..1 << 40, len in 0_usize..1200, seed in any::<u64>()) {
         let texts = ["u=uniform(-1,1)", "n=normal(0,1)", "i=integer(-5,5)", "c=choice(\"a\",\"b\",\"c\")"];
         let backwards: Vec<&str> = texts.iter().rev().copied().collect();
         let whole = rows(&sample(&texts, 1 << 41, seed), first, len);
@@ -289,7 +293,7 @@ fn sample_size_limits_are_enforced() {
 }
 
 #[test]
-fn draw_text_round_trips() {
+fn draws_round_trip_through_their_text_syntax() {
     let texts = [
         "x = uniform(-1, 0.5)",
         "x = normal(0, 1)",
@@ -319,7 +323,7 @@ fn draw_text_round_trips() {
 }
 
 #[test]
-fn parameters_may_be_formulas() {
+fn distribution_parameters_may_be_formulas() {
     let draw = parse_draw("x=truncated(uniform(if(c == \"a,)b\", 0, 1), 2), , k / 2)").unwrap();
     let parameters = vec!["if(c == \"a,)b\", 0, 1)".into(), "2".into()];
     let dependent =
@@ -343,7 +347,7 @@ fn dependent_draws(text: &str, is_constant: bool) -> Vec<Scalar> {
 }
 
 #[test]
-fn formula_parameters_match_literals() {
+fn formula_and_literal_parameters_give_matching_draws() {
     let all = "uniform(0,k) normal(k,2) lognormal(0,k) exponential(k) weibull(2,k) triangular(0,1,k) pert(0,k,9) beta(k,2) \
         gamma(k,2) student(k) poisson(k) binomial(k,0.3) integer(-2,k) discrete(1,k,2,4)";
     let variants =

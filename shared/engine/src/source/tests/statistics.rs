@@ -46,33 +46,33 @@ fn check_shape(draw: &str, below: impl Fn(f64) -> f64) {
 }
 
 #[test]
-fn uniform_matches_its_distribution() {
+fn uniform_draws_match_their_distribution() {
     check_moments("u=uniform(-1,3)", 1.0, 16.0 / 12.0, 1.8);
     check_shape("u=uniform(-1,3)", |x| (x + 1.0) / 4.0);
 }
 
 #[test]
-fn normal_matches_its_distribution() {
+fn normal_draws_match_their_distribution() {
     check_moments("n=normal(5,2)", 5.0, 4.0, 3.0);
     check_shape("n=normal(5,2)", |x| libm::erfc((5.0 - x) / 8.0_f64.sqrt()) / 2.0);
 }
 
 #[test]
-fn exponential_matches_its_distribution() {
+fn exponential_draws_match_their_distribution() {
     check_moments("t=exponential(0.5)", 2.0, 4.0, 9.0);
     check_shape("t=exponential(0.5)", |x| -libm::expm1(-0.5 * x));
     assert!(floats("t=exponential(0.5)", 3).iter().all(|x| *x >= 0.0 && x.is_sign_positive()));
 }
 
 #[test]
-fn lognormal_matches_its_distribution() {
+fn lognormal_draws_match_their_distribution() {
     let e = |x: f64| libm::exp(x / 4.0);
     check_moments("x=lognormal(0,0.5)", e(0.5), (e(1.0) - 1.0) * e(1.0), e(4.0) + 2.0 * e(3.0) + 3.0 * e(2.0) - 3.0);
     check_shape("x=lognormal(1,0.5)", |x| libm::erfc((1.0 - libm::log(x)) / 0.5_f64.sqrt()) / 2.0);
 }
 
 #[test]
-fn triangular_and_pert_match_distributions() {
+fn triangular_and_pert_draws_match_their_distributions() {
     check_moments("x=triangular(0,1,4)", 5.0 / 3.0, 13.0 / 18.0, 2.4);
     let below = |x: f64| if x < 1.0 { x * x / 4.0 } else { 1.0 - (4.0 - x) * (4.0 - x) / 12.0 };
     check_shape("x=triangular(0,1,4)", below);
@@ -86,7 +86,7 @@ fn triangular_and_pert_match_distributions() {
 }
 
 #[test]
-fn beta_gamma_weibull_match_distributions() {
+fn beta_gamma_and_weibull_draws_match_their_distributions() {
     check_moments("x=beta(2,3)", 0.4, 0.04, 3.0 - 9.0 / 14.0);
     check_shape("x=beta(2,3)", |x| x * x * (6.0 - 8.0 * x + 3.0 * x * x));
     check_shape("x=beta(0.5,0.5)", |x| libm::asin(x.sqrt()) / std::f64::consts::FRAC_PI_2);
@@ -99,7 +99,7 @@ fn beta_gamma_weibull_match_distributions() {
 }
 
 #[test]
-fn student_matches_its_distribution() {
+fn student_t_draws_match_their_distribution() {
     check_moments("x=student(10)", 0.0, 1.25, 4.0);
     check_shape("x=student(1)", |x| 0.5 + libm::atan(x) / std::f64::consts::PI);
     check_shape("x=student(2)", |x| 0.5 + x / (2.0 * (2.0 + x * x).sqrt()));
@@ -121,7 +121,7 @@ fn check_counts(draw: &str, first: i64, probabilities: &[f64]) {
 }
 
 #[test]
-fn discrete_draws_match_probabilities() {
+fn discrete_draws_have_the_expected_frequencies() {
     let e3 = libm::exp(-3.0);
     check_moments("k=poisson(3)", 3.0, 3.0, 10.0 / 3.0);
     check_counts("k=poisson(3)", 0, &[e3, 3.0 * e3, 4.5 * e3, 4.5 * e3, 3.375 * e3]);
@@ -154,7 +154,7 @@ fn check_truncated(distribution: &str, lo: Option<f64>, hi: Option<f64>, tails: 
 }
 
 #[test]
-fn truncation_keeps_shape_within_bounds() {
+fn truncated_draws_follow_their_distribution_within_the_bounds() {
     let normal = |x: f64| [-x, x].map(|x| libm::erfc(x / std::f64::consts::SQRT_2) / 2.0);
     check_truncated("normal(0,1)", Some(-1.0), Some(2.0), normal);
     check_truncated("normal(0,1)", Some(-0.001), Some(0.0), normal);
@@ -186,7 +186,7 @@ fn truncation_keeps_shape_within_bounds() {
 }
 
 #[test]
-fn truncated_discrete_draws_match_probabilities() {
+fn truncated_discrete_draws_have_the_expected_frequencies() {
     let shares =
         |weights: &[f64]| weights.iter().map(|weight| weight / weights.iter().sum::<f64>()).collect::<Vec<_>>();
     check_counts("k=truncated(poisson(3),1.5,4)", 2, &shares(&[4.5, 4.5, 3.375]));
@@ -236,7 +236,7 @@ fn correlation(x: &[f64], y: &[f64]) -> f64 {
 }
 
 #[test]
-fn normals_have_requested_correlations() {
+fn normal_draws_have_the_requested_correlations() {
     let draws = ["a=normal(5,2)", "b=normal(0,1)", "c=normal(-1,3)", "d=normal(0,1)"];
     for seed in [1, 7, u64::MAX] {
         let values = correlated(&draws, &["a,b=0.7", "c,b=-0.4"], seed);
@@ -284,7 +284,7 @@ fn any_distribution_can_be_correlated() {
 }
 
 #[test]
-fn draws_ignore_declaration_order() {
+fn draws_are_independent_of_their_declaration_order() {
     let one = correlated(&["a=normal(0,1)", "b=normal(0,1)", "c=gamma(2,1)"], &["a,b=0.7", "b,c=0.4"], 7);
     let other = correlated(&["c=gamma(2,1)", "b=normal(0,1)", "a=normal(0,1)"], &["c,b=0.4", "b,a=0.7"], 7);
     assert!(one.iter().eq(other.iter().rev()));
@@ -292,7 +292,7 @@ fn draws_ignore_declaration_order() {
 }
 
 #[test]
-fn correlation_errors_suggest_fix() {
+fn correlation_errors_suggest_a_fix() {
     let draws = ["a=normal(0,1)", "b=normal(0,1)", "c=normal(0,1)"];
     let refused = |texts: &[&str]| {
         let parsed = texts.iter().map(|text| parse_correlation(text)).collect::<Result<Vec<_>, _>>();
@@ -318,7 +318,7 @@ fn correlation_errors_suggest_fix() {
 
 /// Estimates the mean of a smooth function. With random sampling, the error falls with the square root of the rows.
 #[test]
-fn stratified_methods_converge_faster() {
+fn stratified_samples_converge_faster_than_random_samples() {
     let error = |method: SampleMethod, seed: u64| {
         let draws = ["a=normal(0,1)", "b=exponential(1)", "c=triangular(0,1,2)", "d=uniform(0,1)"];
         let values = numbers(&sample(&draws, 1 << 14, seed).spread(method), 1 << 14);
@@ -348,7 +348,7 @@ fn degenerate_distributions_are_constant() {
 }
 
 #[test]
-fn bernoulli_has_its_probability() {
+fn bernoulli_draws_are_true_with_the_given_probability() {
     let (p, q) = (0.3, 0.7);
     check_moments("b=bernoulli(0.3)", p, p * q, 3.0 + (1.0 - 6.0 * p * q) / (p * q));
     assert!(floats("b=bernoulli(0)", 1).iter().all(|x| *x == 0.0));
@@ -378,7 +378,7 @@ fn discrete_uniform_draws_are_unbiased() {
 }
 
 #[test]
-fn integer_is_uniform_despite_rejections() {
+fn integer_draws_stay_uniform_under_rejection_sampling() {
     // 2^63 + 1 values: nearly every other word must be drawn again.
     let width = 2.0_f64.powi(63);
     check_moments("k=integer(-9223372036854775808,0)", -width / 2.0, width * width / 12.0, 1.8);
@@ -387,7 +387,7 @@ fn integer_is_uniform_despite_rejections() {
 }
 
 #[test]
-fn rounding_never_exceeds_bounds() {
+fn rounding_never_puts_a_draw_outside_its_bounds() {
     // The range from 1 to the next float contains only 1, though most products round up.
     assert!(floats("u=uniform(1,1.0000000000000002)", 1).iter().all(|x| *x == 1.0));
     assert!(floats("u=uniform(-1,1)", 1).iter().all(|x| (-1.0..1.0).contains(x)));
@@ -415,7 +415,7 @@ fn independent_draws_do_not_correlate() {
 
 /// Job results depend on these bits, so they may change only with the numerics version.
 #[test]
-fn bits_of_draws_are_pinned() {
+fn seeded_draws_are_bit_identical_to_recorded_values() {
     let draws = [
         "u=uniform(0,1)",
         "n=normal(0,1)",

@@ -30,7 +30,7 @@ fn assert_same(what: &str, arguments: (f64, f64), block: f64, single: f64) {
 }
 
 #[test]
-fn unary_blocks_match_single_values() {
+fn vectorised_unary_functions_match_scalar_evaluation() {
     let mut words = Words::new(SEED);
     for function in Function1::ALL {
         for length in LENGTHS.iter().copied().chain([20_000]) {
@@ -45,7 +45,7 @@ fn unary_blocks_match_single_values() {
 }
 
 #[test]
-fn staged_kernels_match_single_values() {
+fn multi_loop_kernels_match_scalar_evaluation() {
     let mut words = Words::new(SEED);
     let ordinary = (-200_000..200_000).map(|step| f64::from(step) * 0.003_751);
     let mut x: Vec<f64> = numbers(&mut words, 200_000).into_iter().chain(ordinary).collect();
@@ -61,7 +61,7 @@ fn staged_kernels_match_single_values() {
 }
 
 #[test]
-fn binary_blocks_match_single_pairs() {
+fn vectorised_binary_functions_match_scalar_evaluation() {
     let mut words = Words::new(SEED);
     for function in Function2::ALL {
         let name = format!("{function:?}");
@@ -80,7 +80,7 @@ fn binary_blocks_match_single_pairs() {
 }
 
 #[test]
-fn constant_argument_matches_single_pairs() {
+fn kernels_with_a_constant_argument_match_scalar_evaluation() {
     let mut words = Words::new(SEED);
     let many = numbers(&mut words, 1031);
     let mut out = vec![0.0; many.len()];

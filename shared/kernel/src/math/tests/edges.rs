@@ -194,7 +194,7 @@ const ODD: &[Function1] = &[
 ];
 
 #[test]
-fn edge_cases_follow_annex_f() {
+fn edge_cases_follow_annex_f_of_the_c_standard() {
     for (function, x, result) in ONE {
         assert_eq!(function.apply(*x).to_bits(), result.to_bits(), "{function:?} of {x:?} is {:?}", function.apply(*x));
     }
@@ -220,7 +220,7 @@ fn odd_functions_are_exact_near_zero() {
 }
 
 #[test]
-fn simple_powers_equal_single_operation() {
+fn simple_powers_equal_a_product_reciprocal_or_square_root() {
     for x in [3.3, -0.1, 1e200, 1e-200, 5e-324, -7.7e-310] {
         assert_eq!(Function2::Pow.apply(x, 2.0), x * x);
         assert_eq!(Function2::Pow.apply(x, -1.0), 1.0 / x);

@@ -159,7 +159,7 @@ fn in_units(x: &BigFloat, exponent: i64) -> f64 {
 }
 
 #[test]
-fn error_is_measured_in_ulps() {
+fn error_against_an_exact_value_is_measured_in_ulps() {
     let exact = big(1.0).add_full_prec(&big(2.0_f64.powi(-54)));
     assert_eq!(error_in_ulps(1.0, &exact), 0.25);
     assert_eq!(error_in_ulps(1.0 + f64::EPSILON, &exact), 0.75);
