@@ -15,7 +15,7 @@ pub struct ByteBudget {
     parent: Option<Arc<ByteBudget>>,
 }
 
-/// The error for a charge that does not fit its budget. Nothing was taken.
+/// The error for a charge that does not fit its budget. No bytes were reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{wanted} more bytes do not fit: {used} of {max} are in use ({limit})")]
 pub struct OverBudget {
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn charges_count_against_all_ancestors() {
+    fn charges_count_against_all_ancestor_budgets() {
         let all = ByteBudget::new("limits.all", 100);
         let (one, other) = (all.part("limits.each", 80), all.part("limits.each", 80));
         let mut first = one.charge(70).expect("within the budget");

@@ -33,7 +33,7 @@ impl BlockPrefetcher {
         self.bytes_per_row = size_of::<u64>().div_ceil(kernels.max(1));
     }
 
-    /// Prefetches one kernel's share of `rows` rows.
+    /// Prefetches the part of `rows` rows of each column that is assigned to one kernel.
     #[inline(always)]
     pub(crate) fn advance(&mut self, rows: usize) {
         for column in &mut self.columns {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kernels_share_prefetch_of_next_block() {
+    fn each_kernel_prefetches_its_share_of_the_next_block() {
         let (block, mut prefetcher) = ([0; 8_000], BlockPrefetcher::default());
         prefetcher.start([&block[..], &block[..80]].into_iter(), 2);
         for left in [[4_000, 0], [0, 0], [0, 0]] {

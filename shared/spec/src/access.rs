@@ -29,7 +29,7 @@ pub enum AccessRole {
 crate::named!(AccessRole { Read = "read", Submit = "submit", Operate = "operate" });
 
 impl FromStr for AccessRole {
-    // The error type is part of the released interface.
+    // The error type stays `String` for backward compatibility of the public API.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -86,7 +86,7 @@ impl TryFrom<String> for Namespace {
 }
 
 impl FromStr for Namespace {
-    // The error type is part of the released interface.
+    // The error type stays `String` for backward compatibility of the public API.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_dns_labels() {
+    fn namespace_names_must_be_dns_labels() {
         for good in ["default", "a", "team-7", "0", &"x".repeat(63)] {
             assert_eq!(good.parse::<Namespace>().expect(good).as_str(), good);
         }

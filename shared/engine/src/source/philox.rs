@@ -9,7 +9,7 @@ const ROUNDS: usize = 10;
 const MULTIPLIERS: [u64; 2] = [0xd251_1f53, 0xcd9e_8d57];
 const KEY_STEPS: [u32; 2] = [0x9e37_79b9, 0xbb67_ae85];
 
-/// Two words of 32 bits for each round.
+/// The round keys: two 32-bit words for each round.
 type Keys = [[u64; 2]; ROUNDS];
 
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ impl Stream {
         if i.is_multiple_of(2) { low } else { high }
     }
 
-    /// Writes the first-attempt words of the draws from `first` on.
+    /// Writes the random word of attempt 0 for each draw, starting at draw `first`.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
         // A range with an odd start begins with the second half of a block.
         let odd = usize::from(!first.is_multiple_of(2)).min(out.len());
@@ -73,7 +73,7 @@ fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]
 }
 
 /// Runs the rounds for `LANES` counters. Only the lower half of each word matters. The upper half is deliberately not
-/// cleared: a compiler that knew it to be 0 would choose slower multiplications.
+/// cleared: a compiler that knew that half to be 0 would choose slower multiplications.
 #[inline(always)]
 fn write_lanes(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]; LANES]) {
     let (mut a, mut b, mut c, mut d) = ([0; LANES], [0; LANES], [rest[0]; LANES], [rest[1]; LANES]);
@@ -127,7 +127,7 @@ mod tests {
 
     /// Known answers published with Random123 (`kat_vectors`, philox4x32 10).
     #[test]
-    fn output_matches_published_vectors() {
+    fn philox_output_matches_the_published_test_vectors() {
         let cases = [
             ([0; 4], [0; 2], [0x6627_e8d5, 0xe169_c58d, 0xbc57_ac4c, 0x9b00_dbd8]),
             ([u32::MAX; 4], [u32::MAX; 2], [0x408f_276d, 0x41c8_3b0e, 0xa20b_c7c6, 0x6d54_51fd]),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn word_ranges_match_single_words() {
+    fn random_words_are_the_same_in_batches_and_one_at_a_time() {
         let stream = Stream::new(7, "u");
         for first in [0, 1, 5, 16, u64::from(u32::MAX) * 2 - 3] {
             for len in [0, 1, 2, 15, 16, 17, 100] {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn word_depends_on_seed_name_row_attempt() {
+    fn random_word_depends_on_seed_name_row_and_attempt() {
         let word = Stream::new(7, "u").word(3, 0);
         assert_ne!(word, Stream::new(8, "u").word(3, 0));
         assert_ne!(word, Stream::new(7, "v").word(3, 0));

@@ -7,7 +7,8 @@ use super::ROWS_MAX;
 use super::philox::Stream;
 use quipu_spec::job::SampleMethod;
 
-/// The attempt number reserved for words that set up the permutation or scrambling, and are never draws.
+/// The attempt number reserved for random words that set up the permutation or scrambling, and are never used for
+/// draws.
 const SETUP: u32 = u32::MAX;
 
 /// The generator of one variable's random words.
@@ -31,7 +32,7 @@ impl Spread {
         }
     }
 
-    /// Writes the words of the draws from `first` on.
+    /// Writes the random words of consecutive draws, starting at draw `first`.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
         match self {
             Self::Random(stream) => stream.words(first, out),
@@ -109,7 +110,7 @@ type Directions = [u64; ROW_BITS];
 pub(super) struct Sobol {
     shift: u64,
     directions: Directions,
-    /// Prefix XORs of `directions`: the change to the point when the row number flips all bits up to that one.
+    /// Prefix XORs of `directions`. Entry i is the change to the point when bits 0 to i of the row number flip.
     steps: Directions,
 }
 
@@ -171,7 +172,7 @@ mod tests {
 
     /// Compares points 1, 2, 3, 5 and 1,000 with SciPy's unscrambled sequence.
     #[test]
-    fn directions_match_joe_kuo_reference() {
+    fn sobol_direction_numbers_match_those_of_joe_and_kuo() {
         assert_eq!(dimensions().count(), DRAWS_MAX);
         let known = [
             (1, [0.5, 0.25, 0.75, 0.625, 0.092_773_437_5]),
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn every_interval_has_one_point() {
+    fn latin_and_sobol_samples_have_one_point_in_each_stratum() {
         for method in [SampleMethod::Latin, SampleMethod::Sobol] {
             for words in all(method, 4096, 60) {
                 assert!(counts(&words, 4096).iter().all(|count| *count == 1), "{method:?}");
@@ -229,7 +230,7 @@ mod tests {
 
     /// Each of 256 rectangles of equal area contains one of 256 points, whatever the aspect ratio.
     #[test]
-    fn first_two_sobol_dimensions_form_net() {
+    fn first_two_sobol_dimensions_have_one_point_per_grid_cell() {
         let words = all(SampleMethod::Sobol, 256, 2);
         for bits in 0..=8 {
             let mut seen = [false; 256];
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn word_ranges_match_single_words() {
+    fn random_words_are_the_same_in_batches_and_one_at_a_time() {
         let stream = Stream::new(3, "x");
         let last = crate::source::ROWS_MAX - 9;
         let directions = dimensions().nth(2).unwrap();

@@ -126,10 +126,10 @@ impl Probability for u64 {
 /// 2^-52.
 const STEP: f64 = 1.0 / 4_503_599_627_370_496.0;
 
-/// Writes the values of a normal distribution that have these probabilities below them.
+/// Writes the quantiles of a normal distribution at these cumulative probabilities.
 ///
-/// The results have a relative error of at most 1e-11 against [`quantile`], and are several times faster: a wider
-/// central region covers 96 % of all probabilities, and the tails are batched.
+/// The results have a relative error of at most 1e-11 against [`quantile`], and are computed several times faster: a
+/// wider central region covers 96 % of all probabilities, and the tails are batched.
 pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64, sd: f64) {
     let (mut indexes, mut tails) = ([0; BATCH], [0.0; BATCH]);
     for (probabilities, out) in probabilities.chunks(BATCH).zip(out.chunks_mut(BATCH)) {
@@ -198,7 +198,8 @@ fn tail_indexes<'a, P: Probability>(probabilities: &[P], indexes: &'a mut [u16; 
     let mut count = 0;
     for (first, marks) in (0..).step_by(8).zip(marks.as_chunks::<8>().0) {
         let mut marks = u64::from_le_bytes(*marks);
-        // The first index of each eight is written unconditionally, because a branch would be unpredictable.
+        // For each group of eight flags, the first index is written unconditionally, because a branch would be
+        // unpredictable.
         loop {
             indexes[count] = first + (marks.trailing_zeros() / 8) as u16;
             count += usize::from(marks != 0);
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn quantile_inverts_distribution() {
+    fn normal_quantile_is_the_inverse_of_the_cdf() {
         let mut z = -8.2;
         while z <= 8.2 {
             // Above 0 the probability is near 1 and imprecise, so use the symmetry.
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_match_scalars_to_11_digits() {
+    fn batched_quantiles_match_scalar_quantiles_to_11_digits() {
         let ends = (0..52).flat_map(|bit| [1 << 12 << bit, !(1 << 12 << bit)]);
         let words: Vec<u64> = (0..50_000).map(|i| i << 48).chain(ends).collect();
         let mut found = vec![0.0; words.len()];
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn words_map_to_interval_midpoints() {
+    fn random_words_map_to_midpoints_of_probability_intervals() {
         let step = 0.5_f64.powi(52);
         for (word, u) in [(0, step / 2.0), (u64::MAX, 1.0 - step / 2.0), (3 << 62 | 0xfff, 0.75 + step / 2.0)] {
             assert_eq!(0.5 + word.above_half(), u);
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn tails_mirror_each_other() {
+    fn normal_quantiles_are_symmetric_around_zero() {
         for k in [1_u64, 2, 1000, 1 << 40, (1 << 51) - 1] {
             let u = k as f64 / (1_u64 << 52) as f64;
             assert_eq!(quantile(u), -quantile(1.0 - u));
