@@ -170,7 +170,7 @@ mod tests {
     ];
 
     #[test]
-    fn compatible_types_unite_in_either_order() {
+    fn common_type_is_the_same_in_either_order() {
         for (one, other, expected) in PAIRS {
             for (one, other) in [(one, other), (other, one)] {
                 assert_eq!(common_field(&field(one), &field(other), &|_, _| String::new()), field(expected));
@@ -189,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn conflict_is_found_within_list() {
+    fn type_conflict_inside_a_list_is_found() {
         let united = common_field(&field("List(Int64)"), &field("List(Utf8)"), &|one, other| format!("{one} {other}"));
         assert_eq!(conflict_in(&united), Some("Int64 Utf8"));
     }
 
     #[test]
-    fn append_requires_same_formula_type() {
+    fn appended_column_must_have_the_same_type_in_formulas() {
         assert!(may_append(&DataType::Date64, &DataType::Date32));
         assert!(may_append(&DataType::Decimal128(3, 2), &DataType::Decimal128(9, 4)));
         assert!(!may_append(&DataType::Int64, &DataType::Float64));

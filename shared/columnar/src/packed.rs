@@ -139,7 +139,7 @@ mod tests {
     use quipu_spec::job::TableFormat;
 
     #[test]
-    fn chunked_packing_keeps_part_offsets() {
+    fn packed_byte_ranges_keep_their_file_offsets() {
         let file: Vec<u8> = (0..=255).collect();
         let source = Source::bytes(Bytes::from(file.clone()));
         let packing = Packing::new(256, vec![200..256, 10..20, 15..40, 7..7]);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_packing_is_refused() {
+    fn packed_file_of_the_wrong_length_is_refused() {
         let source = Source::bytes(Bytes::from(vec![7; 64]));
         let packing = Packing::new(64, vec![0..8, 32..64]);
         let whole = packing.read(&source, 0, 1000).unwrap();

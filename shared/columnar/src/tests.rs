@@ -344,7 +344,7 @@ fn random() -> impl FnMut(usize) -> usize {
 }
 
 #[test]
-fn rows_are_counted_without_columns() {
+fn rows_are_counted_when_no_column_is_read() {
     let bytes = written(&table(5_000), WriterProperties::default());
     let blocks = read(&bytes, &schema(&bytes), &[], Decode::Wanted, 4_096, 904);
     assert_eq!(blocks.iter().map(|block| (block.first_row, block.len)).collect::<Vec<_>>(), [(4_096, 904)]);
@@ -386,7 +386,7 @@ fn incompatible_type_error_names_column() {
 }
 
 #[test]
-fn changed_file_is_detected() {
+fn read_that_does_not_match_the_file_is_refused() {
     let bytes = written(&table(5_000), WriterProperties::default());
     let other = written(&table(3).project(&[0, 1]).unwrap(), WriterProperties::default());
     let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(other)).unwrap();
@@ -452,7 +452,7 @@ fn corrupt_parquet_files_never_panic() {
 }
 
 #[test]
-fn non_parquet_input_is_diagnosed() {
+fn error_says_why_a_file_is_not_valid_parquet() {
     let message = |bytes: &[u8]| {
         let source = Source::bytes(Bytes::copy_from_slice(bytes));
         describe(TableFormat::Parquet, source).unwrap_err().to_string()
@@ -527,7 +527,7 @@ fn selected_rows_match_arrow_reader() {
 }
 
 #[test]
-fn repeated_long_text_is_read_in_parts() {
+fn rows_with_long_text_are_read_in_small_batches() {
     let bytes = repeated_text();
     let schema = schema(&bytes);
     let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
@@ -644,7 +644,7 @@ fn arrow_stream(batches: &[RecordBatch], codec: CompressionType) -> Bytes {
 }
 
 #[test]
-fn batch_is_charged_before_decompression() {
+fn batch_over_memory_budget_is_refused_before_decompression() {
     let zeros: ArrayRef = Arc::new(Int64Array::from(vec![0; 1_000_000]));
     let stream = arrow_stream(&[RecordBatch::try_from_iter([("n", zeros)]).unwrap()], CompressionType::ZSTD);
     let refusal = |bytes: Bytes| {
@@ -669,7 +669,7 @@ fn batch_is_charged_before_decompression() {
 }
 
 #[test]
-fn dictionary_replacement_is_refused() {
+fn arrow_stream_that_replaces_a_dictionary_is_refused() {
     let batches = ["a", "b"].map(|text| {
         let texts: ArrayRef = Arc::new(DictionaryArray::<Int32Type>::from_iter([text]));
         RecordBatch::try_from_iter([("t", texts)]).unwrap()
@@ -679,7 +679,7 @@ fn dictionary_replacement_is_refused() {
 }
 
 #[test]
-fn int96_timestamps_never_wrap() {
+fn int96_timestamps_never_wrap_around() {
     use parquet::data_type::{Int96, Int96Type};
     let file = |days: [u32; 2]| {
         let types = parse_message_type("message m { required int96 t; }").unwrap();
@@ -716,7 +716,7 @@ fn out_of_range_times_are_written_exactly() {
 }
 
 #[test]
-fn packing_omits_unread_columns() {
+fn file_packed_for_a_shard_omits_unread_columns() {
     let (rows, wanted) = (BLOCK_ROWS..2 * BLOCK_ROWS, [0, 6]);
     let bytes = written(&table(10_000), writer_settings(3_000).remove(0));
     let (schema, file) =
@@ -731,7 +731,7 @@ fn packing_omits_unread_columns() {
 }
 
 #[test]
-fn packing_omits_other_page_indexes() {
+fn packed_file_omits_page_indexes_of_unread_row_groups() {
     let bytes = written(&table(9_000), writer_settings(3_000).remove(1));
     let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes)).unwrap();
     let packed = file.packing(&(3_000..6_000), None).read(file.source(), 0, usize::MAX).unwrap().into();
@@ -745,7 +745,7 @@ fn packing_omits_other_page_indexes() {
 }
 
 #[test]
-fn streamed_literals_match_decompressed_pages() {
+fn streaming_snappy_pages_gives_same_values_as_decompressing() {
     let noise =
         std::iter::successors(Some(7_i64), |state| Some(state.wrapping_mul(6_364_136_223_846_793_005) ^ state >> 29));
     // Some pages have only literals, some also copies, and some nulls. The first has one short copy after its first literal.

@@ -131,7 +131,7 @@ fn hadoop_lz4(mut packed: &[u8], mut out: &mut [u8]) -> Option<()> {
 }
 
 #[test]
-fn page_length_must_match_header() {
+fn decompressed_page_must_have_its_declared_length() {
     let page = vec![7; 100_000];
     let mut frame = lz4_flex::frame::FrameEncoder::new(Vec::new());
     frame.write_all(&page).unwrap();

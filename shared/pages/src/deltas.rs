@@ -94,12 +94,12 @@ mod tests {
     const HEAD: [u8; 5] = [0x80, 1, 4, 3, 0];
 
     #[test]
-    fn decodable_page_is_not_rewritten() {
+    fn decodable_delta_page_is_not_rewritten() {
         assert_eq!(wrapped_deltas(&[&HEAD[..], &[2, 1, 99, 99, 99, 1, 0, 0, 0]].concat()), None);
     }
 
     #[test]
-    fn wide_deltas_keep_their_low_bits() {
+    fn deltas_wider_than_32_bits_keep_their_low_bits() {
         // The minimum delta is -(2^32 - 1), and two values of 33 bits follow: 2^32 + 5 and 1.
         let wide = [&HEAD[..], &[0xfd, 0xff, 0xff, 0xff, 0x1f, 33, 0, 0, 0], &[5, 0, 0, 0, 3, 0, 0, 0, 0]].concat();
         let wrapped = [&HEAD[..], &[2, 32, 0, 0, 0], &[5, 0, 0, 0, 1, 0, 0, 0], &[0; 120]].concat();

@@ -83,7 +83,7 @@ fn omits_dictionary_headers(created_by: &str) -> bool {
 }
 
 #[test]
-fn only_early_parquet_mr_has_short_chunks() {
+fn only_old_parquet_mr_omits_dictionary_header_from_chunk_size() {
     assert!(omits_dictionary_headers("parquet-mr"));
     assert!(omits_dictionary_headers("parquet-mr version 1.2.8 (build 7)"));
     assert!(!omits_dictionary_headers("parquet-mr version 1.2.9"));

@@ -130,7 +130,7 @@ mod tests {
     use super::{longest_record, longest_text};
 
     #[test]
-    fn longest_record_handles_both_run_kinds() {
+    fn longest_record_is_found_in_rle_and_bit_packed_levels() {
         // Each 0 starts a record. The runs hold one of 1 + 6 values, and the packed bits are 0 1 1 0 1 1 1 0.
         let levels = [2, 0, 12, 1, 3, 0b0111_0110];
         assert_eq!(longest_record(&levels, 1, 7), 7);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_text_is_prefix_plus_suffix() {
+    fn delta_string_length_is_bounded_by_longest_prefix_plus_suffix() {
         // Two lists of 3 lengths, in blocks of 128 with 4 miniblocks: prefixes 0, 1000, 1000 and suffixes 5, 5, 6.
         let shared = [0x80, 1, 4, 3, 0, 0, 10, 0, 0, 0, 0xe8, 0x03];
         let mut bytes = shared.to_vec();

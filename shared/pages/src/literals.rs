@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn skips_work_across_literals() {
+    fn reader_can_skip_bytes_across_snappy_literals() {
         let (page, file) = (noise(300_000), tempfile::tempfile().unwrap());
         let stream = Codec::Snappy.compress(&page).unwrap();
         file.write_all_at(&[&stream[..], b"footer PAR1"].concat(), 0).unwrap();
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn incompressible_bytes_are_read() {
+    fn snappy_stream_of_incompressible_bytes_is_read() {
         for len in [1, 60, 61, 257, 65_535, 65_536, 65_537, 200_000] {
             let page = noise(len);
             assert!(read(&Codec::Snappy.compress(&page).unwrap(), len) == Some(page), "{len}");
@@ -137,13 +137,13 @@ mod tests {
     }
 
     #[test]
-    fn streams_with_copies_are_declined() {
+    fn literal_reader_rejects_a_snappy_stream_with_copy_tags() {
         let page = [noise(65_536), vec![0; 100]].concat();
         assert_eq!(read(&Codec::Snappy.compress(&page).unwrap(), page.len()), None);
     }
 
     #[test]
-    fn wrong_lengths_are_declined() {
+    fn snappy_stream_of_the_wrong_length_is_rejected() {
         let stream = Codec::Snappy.compress(&noise(100_000)).unwrap();
         assert_eq!(read(&stream, 99_999), None);
         assert_eq!(read(&stream, 100_001), None);

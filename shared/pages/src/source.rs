@@ -167,7 +167,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn reads_stay_within_available_bytes() {
+    fn read_outside_the_available_bytes_fails() {
         let parts = vec![(2, Bytes::from_static(b"cde")), (8, Bytes::from_static(b"ij"))];
         let sparse = Source::Parts { parts, len: 10 };
         let mut file = tempfile::tempfile().unwrap();

@@ -301,7 +301,7 @@ mod tests {
     use super::{ThriftError, check_footer, check_tree};
 
     #[test]
-    fn malformed_or_deep_trees_are_refused() {
+    fn malformed_or_too_deep_schema_tree_is_refused() {
         assert_eq!(check_tree(&[2, 0, 1, 0]), Ok(()));
         assert_eq!(check_tree(&[0]), Ok(()));
         assert!(check_tree(&[2, 0]).is_err());
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn unbounded_structures_are_refused() {
+    fn footer_with_excessive_nesting_or_list_length_is_refused() {
         // Lists of lists of lists.
         assert!(matches!(check_footer(&[0x19; 100_000]), Err(ThriftError::Bad(_))));
         // Structures within structures.

@@ -43,44 +43,44 @@ mod tests {
     }
 
     #[test]
-    fn tables_stay_unresolved() {
+    fn lowering_a_query_leaves_its_tables_unresolved() {
         let spec = lowered(r#"{"table": "/a.csv", "lookups": {"r": {"table": "/r.csv", "keys": ["k"]}}}"#).unwrap();
         assert!(spec.is_unresolved());
         assert_eq!(spec.uploads().count(), 0);
     }
 
     #[test]
-    fn result_name_is_not_parsed() {
+    fn result_name_may_contain_formula_syntax() {
         let spec = lowered(r#"{"table": "/a.csv", "reduce": [{"name": "a=b, (c", "formula": "sum(x)"}]}"#).unwrap();
         assert_eq!(spec.aggregates[0].name.as_deref(), Some("a=b, (c"));
     }
 
     #[test]
-    fn limit_ends_only_unfiltered_input() {
+    fn limit_is_pushed_down_to_the_input_only_without_a_filter() {
         assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2}"#).unwrap().end_row, Some(2));
         assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2, "where": "x > 1"}"#).unwrap().end_row, None);
     }
 
     #[test]
-    fn limit_does_not_end_input_of_unique() {
+    fn limit_is_not_pushed_down_when_rows_are_deduplicated() {
         assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2, "unique": []}"#).unwrap().end_row, None);
     }
 
     #[test]
-    fn order_without_windows_is_plain_sort() {
+    fn order_by_without_window_functions_is_a_plain_sort() {
         let sorted = lowered(r#"{"table": "/a.csv", "sort": ["x:desc"]}"#).unwrap();
         assert_eq!(lowered(r#"{"table": "/a.csv", "order_by": ["x:desc"]}"#).unwrap(), sorted);
     }
 
     #[test]
-    fn deep_nesting_is_refused_when_lowering() {
+    fn deeply_nested_window_functions_are_refused() {
         let formula = format!("{}x{}", "cumsum(".repeat(60), ")".repeat(60));
         let error = lowered(&format!(r#"{{"table": "/a.csv", "formula": "{formula}"}}"#)).unwrap_err();
         assert_eq!(error.known_code(), Some(Code::BadReduction));
     }
 
     #[test]
-    fn two_origins_of_rows_are_refused() {
+    fn query_with_two_row_sources_is_refused() {
         let error = lowered(r#"{"table": "/a.csv", "rows": 5}"#).unwrap_err();
         assert_eq!(error.known_code(), Some(Code::BadField));
     }

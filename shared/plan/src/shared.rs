@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn second_resolution_sees_new_files() {
+    fn resolving_a_table_again_finds_its_new_files() {
         let tenant = Tenant::new();
         let query = json!({ "table": tenant.path("in"), "null_as": { "y": 0 } });
         let mut spec = tenant.resolve(query.clone()).unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_outside_are_refused() {
+    fn paths_outside_the_shared_directories_are_refused() {
         let tenant = Tenant::new();
         for table in ["other.csv", "missing.csv", "in/../other.csv", "*/a.csv"] {
             assert_eq!(tenant.code(table), Some(Code::SharedPathsOff), "{table}");
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn escaping_symlink_is_refused() {
+    fn symlink_out_of_the_shared_directory_is_refused() {
         let tenant = Tenant::new();
         symlink("..", tenant.path("in/up")).unwrap();
         for table in ["in", "in/up/", "in/up/other.csv", "in/up/*.csv"] {
@@ -211,13 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn url_outside_is_refused() {
+    fn url_outside_the_allowed_prefixes_is_refused() {
         let error = Tenant::new().resolve(json!({ "table": "http://127.0.0.1:9/a.csv" })).unwrap_err();
         assert_eq!(error.known_code(), Some(Code::UrlNotAllowed));
     }
 
     #[test]
-    fn dialect_needing_copy_is_refused() {
+    fn shared_table_that_needs_a_converted_copy_is_refused() {
         let tenant = Tenant::new();
         let error = tenant.resolve(json!({ "table": { "paths": [tenant.path("in/a.csv")], "no_header": true } }));
         assert_eq!(error.unwrap_err().known_code(), Some(Code::BadField));

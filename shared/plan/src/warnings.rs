@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn integer_division_is_noted_once() {
+    fn integer_division_gives_only_one_warning() {
         assert_eq!(eval(&["1 +", "7.0 / 2.0", "7 / 2", "9 / 2"], Vec::new()).len(), 1);
         assert_eq!(eval(&["a / 2"], vec![("a".into(), Scalar::Int(7))]).len(), 1);
         assert_eq!(eval(&["a / 2"], vec![("a".into(), Scalar::Float(7.0))]), Vec::<String>::new());
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn warnings_use_configured_limits() {
+    fn formula_over_the_configured_limits_gets_no_warning() {
         let long = sweep_spec(&format!("x / 2{}", " + x".repeat(1_000)), "x=0:10:1");
         assert_eq!(formula_warnings(&long, &FormulaLimits::default(), false), Vec::<String>::new());
         assert_eq!(formula_warnings(&long, &FormulaLimits::CEILING, false).len(), 1);

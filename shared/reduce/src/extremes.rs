@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_ordered() {
+    fn negative_zero_sorts_before_int_and_float_zero() {
         let (negative, positive) = (Number::Float(-0.0), Number::Float(0.0));
         assert_eq!(compare(negative, positive), Ordering::Less);
         assert_eq!(compare(negative, Number::Int(0)), Ordering::Less);

@@ -85,7 +85,7 @@ mod tests {
     use crate::kernels::sum;
 
     #[test]
-    fn lanes_are_added_as_halves() {
+    fn simd_lanes_are_summed_by_adding_upper_half_to_lower() {
         let mut lanes = [0.0; 16];
         lanes[0] = 1e16;
         lanes[8] = 1.0;
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn masked_row_does_not_shift_lanes() {
+    fn masking_a_row_keeps_other_rows_in_their_simd_lanes() {
         let values: Vec<f64> = (0..100).map(|i| 1.0 / f64::from(i + 1)).collect();
         let mask: Vec<bool> = (0..100).map(|i| i % 7 != 3).collect();
         let mut lanes = [0.0; 16];

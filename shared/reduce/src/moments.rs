@@ -218,7 +218,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn root_matches_aligned_tree_definition(numbers in proptest::collection::vec((0..200_u64, any::<u32>()), 0..60)) {
+        fn incremental_moment_tree_matches_its_recursive_definition(
+            numbers in proptest::collection::vec((0..200_u64, any::<u32>()), 0..60),
+        ) {
             let mut numbers = numbers;
             numbers.sort_by_key(|(_, order)| *order);
             let mut blocks = BTreeMap::new();
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn contiguous_blocks_keep_one_node_per_level() {
+    fn tree_of_contiguous_blocks_has_at_most_one_node_per_level() {
         let mut tree = MomentTree::default();
         for number in 0..1000 {
             tree.push(number, block(number)).unwrap();

@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_errors_suggest_fix() {
+    fn parse_errors_suggest_a_fix() {
         let cases = [
             ("", "no reduction given; write for example sum,mean"),
             ("sum,,mean", "can't read the reductions \"sum,,mean\": there is nothing between two commas"),

@@ -304,7 +304,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn estimate_error_is_within_one_per_mille(bits in (1_u64 << 52)..(0x7ff << 52)) {
+        fn relative_error_of_the_sketch_is_at_most_one_per_mille(bits in (1_u64 << 52)..(0x7ff << 52)) {
             let x = f64::from_bits(bits);
             let (b, error) = check(x);
             prop_assert!(b < BUCKETS);
@@ -313,7 +313,7 @@ mod tests {
         }
 
         #[test]
-        fn subnormal_estimate_is_within_precision(bits in 1_u64..(1 << 52)) {
+        fn estimate_of_a_subnormal_is_within_one_per_mille_or_one_ulp(bits in 1_u64..(1 << 52)) {
             let x = f64::from_bits(bits);
             let b = bucket(x);
             let off = (value(b) - x).abs();

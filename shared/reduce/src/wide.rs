@@ -236,7 +236,7 @@ mod tests {
         }
 
         #[test]
-        fn added_float_round_trips(bits in any::<u64>(), other in any::<u64>()) {
+        fn float_round_trips_through_the_wide_accumulator(bits in any::<u64>(), other in any::<u64>()) {
             let (x, y) = (f64::from_bits(bits >> 1), f64::from_bits(other));
             if x.is_finite() && y.is_finite() {
                 let mut sum = Wide::default();
@@ -253,7 +253,7 @@ mod tests {
         }
 
         #[test]
-        fn root_of_square_round_trips(bits in any::<u64>()) {
+        fn square_root_of_an_exact_square_is_the_original_float(bits in any::<u64>()) {
             let x = f64::from_bits(bits >> 1);
             if x.is_finite() {
                 let mut sum = Wide::default();
@@ -264,7 +264,7 @@ mod tests {
         }
 
         #[test]
-        fn integers_round_like_hardware(x in any::<u128>(), shift in 0..128_u32) {
+        fn wide_integers_round_to_floats_like_a_native_cast(x in any::<u128>(), shift in 0..128_u32) {
             let x = x >> shift;
             let limbs = [vec![0; 34], wide(x)].concat();
             prop_assert_eq!(nearest(&limbs, -34 * 64, false), x as f64);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn remainder_only_breaks_ties() {
+    fn remainder_affects_rounding_only_in_a_tie() {
         let middle = [0, 0, 1 << 63, (1 << 54) + 1];
         let even = nearest(&[0, 0, 1 << 63, 1 << 52], -3 * 64, false);
         assert_eq!(even, 4_503_599_627_370_496.0);

@@ -318,7 +318,7 @@ mod tests {
     use std::fmt::Write as _;
 
     #[test]
-    fn classification_follows_grammar() {
+    fn cells_are_classified_by_the_documented_grammar() {
         let table: &[(&str, CellKind)] = &[
             ("", CellKind::Empty),
             (" \t ", CellKind::Empty),
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn float_parser_accepts_code_like_cells() {
+    fn only_the_float_parser_accepts_a_leading_zero_or_plus() {
         assert_eq!(parse_float(b"+5"), Some(5.0));
         assert_eq!(parse_float(b"007"), Some(7.0));
         assert_eq!(parse_int(b"007"), None);
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn extreme_floats_are_canonical_or_rejected() {
+    fn float_parser_normalises_nan_and_rejects_overflow() {
         for text in ["nan", "NaN", "-nan", "+NAN"] {
             assert_eq!(parse_float(text.as_bytes()).map(f64::to_bits), Some(f64::NAN.to_bits()), "{text}");
         }
@@ -399,7 +399,7 @@ mod tests {
 
     /// Checks millions of typical decimals: up to 19 digits, with the point anywhere.
     #[test]
-    fn short_decimals_round_like_std() {
+    fn short_decimals_are_rounded_as_by_the_std_parser() {
         let mut state = 0x9e37_79b9_7f4a_7c15_u64;
         let mut text = String::new();
         for _ in 0..2_000_000 {
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn all_short_texts_parse_like_std() {
+    fn number_parsers_agree_with_std_on_all_short_texts() {
         let mut texts = vec![String::new()];
         for from in 0.. {
             let Some(text) = texts.get(from).cloned() else { break };
@@ -463,7 +463,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_cells_classify_consistently(cell in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn cell_classification_agrees_with_the_number_parsers(cell in proptest::collection::vec(any::<u8>(), 0..40)) {
             let kind = classify(&cell);
             prop_assert_eq!(kind == CellKind::Int, parse_int(&cell).is_some());
             prop_assert!(kind != CellKind::Float || parse_float(&cell).is_some());

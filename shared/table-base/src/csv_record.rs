@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_records_match_csv_crate() {
+    fn unusual_records_are_split_as_by_the_csv_crate() {
         for text in [
             "",
             "\n\r\n",
@@ -271,14 +271,14 @@ mod tests {
     }
 
     #[test]
-    fn excess_fields_are_only_counted() {
+    fn fields_beyond_the_limit_are_counted_but_not_returned() {
         let (mut cursor, mut fields) = (CsvCursor::new(b"a,b,c,d", b','), Vec::new());
         assert_eq!(cursor.next_record(&mut fields, 2).unwrap().fields, 4);
         assert_eq!(fields.len(), 2);
     }
 
     #[test]
-    fn only_quote_open_at_end_is_unclosed() {
+    fn record_is_unclosed_only_if_the_input_ends_inside_quotes() {
         let unclosed = |text: &'static str| {
             CsvCursor::new(text.as_bytes(), b',').next_record(&mut Vec::new(), 9).unwrap().unclosed
         };
@@ -290,7 +290,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_text_matches_csv_crate(text in "[\",\r\nab;\t|]{0,200}", delimiter in proptest::sample::select(b",;\t| b".to_vec())) {
+        fn random_text_is_split_as_by_the_csv_crate(
+            text in "[\",\r\nab;\t|]{0,200}",
+            delimiter in proptest::sample::select(b",;\t| b".to_vec()),
+        ) {
             // Repeat the text, so that a record crosses the boundary of a scanner window.
             for text in [&text, &text.repeat(40)] {
                 prop_assert_eq!(ours(text.as_bytes(), delimiter), csv_crate(text.as_bytes(), delimiter));
@@ -298,7 +301,7 @@ mod tests {
         }
 
         #[test]
-        fn random_tables_match_csv_crate(
+        fn random_tables_are_split_as_by_the_csv_crate(
             records in proptest::collection::vec(
                 string_regex("([a1]{0,9},|\"([a,\n]|\"\"){0,40}\",){0,4}([a1]{0,70}|\"[a,\r\n]{0,9}\"|\"a\"b\"|a\"b)\r?\n").unwrap(),
                 0..60,

@@ -239,7 +239,7 @@ mod tests {
     use super::shorten;
 
     #[test]
-    fn shown_cells_are_truncated_safely() {
+    fn cells_in_messages_are_escaped_and_truncated() {
         assert_eq!(shorten(b"a\"b\x1b"), r#""a\"b\u{1b}""#);
         assert_eq!(shorten(&[b'x'; 40]), format!("{:?}", "x".repeat(40)));
         assert_eq!(shorten(&[b'x'; 41]), format!("{:?}...", "x".repeat(40)));

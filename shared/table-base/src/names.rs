@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_headers_are_named_in_linear_time() {
+    fn duplicate_headers_get_unique_names_in_linear_time() {
         let headers = vec![String::new(); super::super::COLUMNS_MAX];
         let equal = vec!["x".to_string(); super::super::COLUMNS_MAX];
         assert_eq!(variables(&headers).len(), headers.len());

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn wordwise_search_finds_every_byte() {
+    fn word_at_a_time_search_finds_every_byte_value() {
         for needle in 0..=u8::MAX {
             for shift in 0..4 {
                 let block: [u8; BLOCK] = std::array::from_fn(|index| (64 * shift + index) as u8);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_work_across_block_boundaries() {
+    fn quotes_are_tracked_across_block_boundaries() {
         for lead in 0..=2 * BLOCK {
             for tail in
                 ["\"a,b\",c\n", "\"\"\"\"\n", "x\"y\",\"z\"\r\n", "\"a\"\"b,\n\",\"c", "\"a\"b\",\"\n", ",\"\",\"\n"]
@@ -292,7 +292,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_text_scans_like_state_machine(
+        fn scanner_agrees_with_a_state_machine_on_random_text(
             text in "[\",\r\nab;]{0,200}", semicolon in any::<bool>(), state in state(), chunk_bytes in 1_usize..=WINDOW
         ) {
             let delimiter = if semicolon { b';' } else { b',' };
@@ -301,7 +301,7 @@ mod tests {
         }
 
         #[test]
-        fn tables_scan_like_state_machine(
+        fn scanner_agrees_with_a_state_machine_on_random_tables(
             cells in proptest::collection::vec(
                 string_regex("[ab1]{0,12}[,\n]|\"([ab,\n]|\"\"){0,30}\"(,|\r\n)|a\"{1,2}b,").unwrap(),
                 0..100,
@@ -316,7 +316,10 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_scan_like_state_machine(bytes in proptest::collection::vec(any::<u8>(), 0..200), state in state()) {
+        fn scanner_agrees_with_a_state_machine_on_arbitrary_bytes(
+            bytes in proptest::collection::vec(any::<u8>(), 0..200),
+            state in state(),
+        ) {
             prop_assert_eq!(scanned(&bytes, b'\t', state, WINDOW), expected(&bytes, b'\t', state));
         }
     }

@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_rows_are_found_at_any_offset() {
+    fn rows_joined_by_stray_quotes_are_detected_at_any_offset() {
         for padding in (1..200).chain(WINDOW - 30..WINDOW + 30) {
             let text = format!("{},x\n1,\"a\n2,5\" disk\n3,z\n", "p".repeat(padding));
             assert_eq!(joined(&text), [false, true, false], "{padding}");
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_line_breaks_join_no_rows() {
+    fn quoted_line_break_is_not_mistaken_for_a_stray_quote() {
         for text in ["1,\"a\n2,b\"", "1,\"a\n2,\"\"b\"\" c\" ,5\" disk", "1,\"a,b\" c", "1,\"a\nb \"c\" d\""] {
             assert_eq!(joined(text), [false], "{text}");
         }

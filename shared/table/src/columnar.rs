@@ -49,7 +49,7 @@ mod tests {
     use quipu_spec::job::TableFormat;
 
     #[test]
-    fn given_type_must_suit_stored_type() {
+    fn type_override_must_be_compatible_with_the_stored_type() {
         let types = Schema::new(vec![Field::new("n", DataType::Int64, true)]);
         let mut inferred = infer_types(TableFormat::Parquet, &types, 3).unwrap();
         inferred.apply_types("n=float").unwrap();

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn sink_gets_raw_json_values() {
+    fn scanner_passes_json_values_on_as_raw_text() {
         let mut sink = Collect::default();
         scan_object(br#" {"a": 1.50 ,"\u0062":"x\"y","_c":[1,{}],"d":{"e":[]}, "f":-0} "#, &mut sink).unwrap();
         assert_eq!(sink.0, ["a", "b", "_c", "d", "f"]);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn non_object_record_is_error() {
+    fn json_record_that_is_not_an_object_is_an_error() {
         let reason = |text: &[u8]| scan_object(text, &mut Collect::default()).unwrap_err().to_string();
         assert!(reason(b"[1]").contains("expected a JSON object"), "{}", reason(b"[1]"));
         assert_eq!(reason(br#"{"a":1"#), "EOF while parsing an object at byte 6");

@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_header_is_not_title() {
+    fn ordinary_header_is_not_mistaken_for_a_title() {
         for text in [
             "k,v\n\na,n/a\nb,1\n",
             ",a\nx,y\nz,1\n",
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn field_contents_break_delimiter_ties() {
+    fn field_contents_decide_between_two_possible_delimiters() {
         for (text, delimiter, alternative) in [
             ("Name;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
             ("Liste\nName;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
@@ -434,13 +434,13 @@ mod tests {
     }
 
     #[test]
-    fn sep_line_sets_delimiter() {
+    fn excel_sep_line_sets_the_delimiter() {
         let found = layout("sep=:\r\na:b\r\n1:2\r\n", "");
         assert_eq!((found.start, found.delimiter), (5, b':'));
     }
 
     #[test]
-    fn trailing_delimiters_must_be_consistent() {
+    fn trailing_delimiters_are_ignored_only_if_all_rows_agree() {
         for (text, width) in [
             ("a,b\n1,2,\n3,4,\n", Some(2)),
             ("a,b,\n1,2\n", Some(2)),

@@ -104,13 +104,13 @@ mod tests {
     }
 
     #[test]
-    fn empty_cells_stay_rows() {
+    fn projection_keeps_rows_whose_selected_cells_are_empty() {
         let text = "\u{feff}\"a,\",b,c\r\n1,,3\r\n,,\r\n1, ,3";
         assert_eq!(project(text, &[1], 16).unwrap(), b"b\n\"\"\n\" \"\n");
     }
 
     #[test]
-    fn malformed_source_is_not_projected() {
+    fn projection_of_malformed_csv_fails() {
         for last in ["1,2", "1,2,3,4", "1,2,\"3\n", "1,2,\"\n,,5\"x", "1,2,3333333333333333333"] {
             assert_eq!(project(&format!("a,b,c\n{last}"), &[0], 16), None, "{last}");
         }
@@ -118,7 +118,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cells_survive_any_chunk_size(
+        fn projection_preserves_cells_for_any_chunk_size(
             rows in prop::collection::vec(
                 (prop::array::uniform3(string_regex("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"|\"(,|\"\"|z){0,3}\"w").unwrap()),
                  string_regex("\n|\r\n|\r|\n \n").unwrap()),

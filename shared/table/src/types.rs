@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_types_error_names_cause() {
+    fn error_for_an_invalid_type_override_names_the_cause() {
         let mut schema = schema(&[("quantity", "quantity"), ("price", "price")]);
         let mut message = |types: &str| apply_types(&mut schema, types).unwrap_err().to_string();
         assert_eq!(
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn many_columns_are_not_all_listed() {
+    fn unknown_column_error_truncates_a_long_list_of_columns() {
         let names: Vec<_> = (0..50).map(|n| format!("c{n}")).collect();
         let pairs: Vec<_> = names.iter().map(|name| (name.as_str(), name.as_str())).collect();
         let message = apply_types(&mut schema(&pairs), "zz=int").unwrap_err().to_string();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn taken_output_name_is_refused() {
+    fn output_name_of_an_existing_column_is_refused() {
         let schema = schema(&[("unit price", "unit_price")]);
         assert!(check_output_name(&schema, "result").is_ok());
         assert!(check_output_name(&schema, "my result").is_ok());

@@ -16,7 +16,7 @@ fn encoded(values: &[u32; 200], width: usize) -> Bytes {
 }
 
 #[test]
-fn any_width_is_read_from_any_position() {
+fn values_of_any_bit_width_are_read_from_any_offset() {
     for width in 0..=32 {
         let values: [u32; 200] =
             std::array::from_fn(|index| (((index as u64 + 1) * 0x9e37_79b9) & ((1 << width) - 1)) as u32);
@@ -34,7 +34,7 @@ fn any_width_is_read_from_any_position() {
 }
 
 #[test]
-fn truncated_stream_is_damaged() {
+fn truncated_stream_is_reported_as_damaged() {
     let bytes = encoded(&[77; 200], 9);
     for len in 0..bytes.len() {
         let mut stream = Hybrid::new(bytes.slice(..len), 9).unwrap();
@@ -44,7 +44,7 @@ fn truncated_stream_is_damaged() {
 }
 
 #[test]
-fn index_outside_dictionary_is_damaged() {
+fn index_outside_the_dictionary_is_an_error() {
     assert_eq!((check_indexes(&[0, 2], 3), check_indexes(&[0, 3], 3)), (Ok(()), Err(Damaged)));
 }
 

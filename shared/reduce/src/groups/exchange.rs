@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_independent_of_sharding() {
+    fn key_ranges_are_independent_of_sharding() {
         let ranges = exchanged(4096);
         assert!(ranges.len() > 3, "{} ranges", ranges.len());
         assert!(ranges.concat() == groups_of(0..ROWS).finish(u64::MAX).unwrap());
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn thinned_samples_ignore_sharding() {
+    fn key_ranges_are_independent_of_sharding_after_downsampling() {
         let (_, summary) = file_of(0..4096);
         let keys = Vec::from_iter((0..SAMPLES_MAX + 9_000).map(|key| key.to_be_bytes().to_vec()));
         let starts = |shard_keys| {
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_rows_make_shorter_ranges() {
+    fn wider_rows_are_split_into_more_key_ranges() {
         let ranges = |row_bytes| {
             let (mut entries, mut samples) = (Vec::new(), KeySamples::new(u64::MAX));
             (0..8_192_u32).for_each(|key| write_entry(&mut entries, &key.to_le_bytes(), &vec![0; row_bytes]));
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_found_in_either_order() {
+    fn chunks_are_found_whether_keys_ascend_or_descend() {
         for (keys, found) in [([1, 2, 2, 4, 5], [2, 2, 4]), ([5, 4, 2, 2, 1], [4, 2, 2])] {
             let (mut index, run) = (RunIndex::default(), InMemory(keys.into()));
             keys.iter().for_each(|key| index.push_chunk(u64::from(*key), &[*key]));
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_file_is_refused() {
+    fn damaged_file_of_groups_is_refused() {
         let all = KeyRange::default();
         for from_end in [3, 100_000] {
             let (mut bytes, summary) = file_of(0..4096);

@@ -59,7 +59,7 @@ fn partial_of(ty: ColumnType, reductions: &[Reduction], blocks: &[Vec<(i64, Scal
 
 proptest! {
     #[test]
-    fn running_totals_match_single_values(
+    fn adding_values_in_blocks_equals_adding_them_one_by_one(
         keys in proptest::sample::select(vec![3, 40]),
         // Each block has a magnitude, and each value is up to 2^40 times smaller.
         blocks in proptest::collection::vec(
@@ -89,7 +89,7 @@ proptest! {
     }
 
     #[test]
-    fn each_group_matches_exact_reductions(
+    fn each_group_has_the_result_of_an_exact_ungrouped_reduction(
         rows in proptest::collection::vec((0..4_i64, any::<f64>(), any::<bool>()), 1..60),
         cut in 0..60_usize,
         ints in any::<bool>(),
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn short_keys_match_encoded_prefixes(
+    fn fast_encoding_of_short_keys_matches_the_general_encoding(
         text in "[\0a-z\u{e9}\u{10ffff}]{0,17}",
         int in any::<i64>(),
         shift in 0..64_u32,
@@ -162,7 +162,14 @@ proptest! {
     }
 
     #[test]
-    fn keys_sort_like_their_values(a in any::<f64>(), b in any::<f64>(), i in any::<i64>(), j in any::<i64>(), s in ".{0,4}", t in "[\0a]{0,3}") {
+    fn encoded_keys_sort_like_their_values(
+        a in any::<f64>(),
+        b in any::<f64>(),
+        i in any::<i64>(),
+        j in any::<i64>(),
+        s in ".{0,4}",
+        t in "[\0a]{0,3}",
+    ) {
         let key = |column: Column| {
             let mut bytes = Vec::new();
             write_key(&mut bytes, &KeyColumn { column: &column, nulls: None }, 0);
@@ -183,7 +190,7 @@ proptest! {
 }
 
 #[test]
-fn null_keys_are_grouped_but_holes_are_not() {
+fn null_keys_form_a_group_but_dropped_rows_do_not() {
     let mut groups = GroupReducers::new(plan(ColumnType::Boolean, &[Reduction::Count, Reduction::Mean])).unwrap();
     let column = Column::Int(vec![7, 0, 7, 1]);
     let nulls = [false, true, false, false];
@@ -219,7 +226,7 @@ fn damaged_partials_are_refused() {
 }
 
 #[test]
-fn stale_compaction_is_not_counted_twice() {
+fn stale_compaction_does_not_count_rows_twice() {
     let plan = plan(ColumnType::Int, &[Reduction::Count]);
     let mut part = GroupReducers::new(plan.clone()).unwrap();
     push(&mut part, &[1], &values(Column::Int(vec![1]), &[false]));
@@ -255,7 +262,7 @@ fn compacted_partials_hold_each_group_once() {
 }
 
 #[test]
-fn keys_are_found_after_table_grows() {
+fn keys_are_found_after_the_hash_table_grows() {
     let mut plan = plan(ColumnType::Int, &[Reduction::Count]);
     plan.keys[0].1 = ColumnType::String;
     let mut groups = GroupReducers::new(plan).unwrap();
@@ -342,7 +349,7 @@ fn spilled_runs_match_runs_in_memory() {
 }
 
 #[test]
-fn damaged_file_yields_no_rows() {
+fn damaged_spill_file_is_an_error() {
     let mut all = many_groups(RowFormat::Csv, |_, _| {});
     all.adopt(all.spilled(&Files { is_damaged: true, ..Files::default() }).unwrap());
     assert_eq!(all.finish(u64::MAX), Err(ReduceError::DAMAGED));

@@ -39,7 +39,7 @@ fn merged(reductions: &str, blocks: &[TestBlock], cuts: &[bool], order: &[u64], 
 
 proptest! {
     #[test]
-    fn any_sharding_is_bit_identical(
+    fn results_are_bit_identical_for_any_sharding(
         blocks in any_blocks(),
         cuts in proptest::collection::vec(any::<bool>(), 1..12),
         order in proptest::collection::vec(any::<u64>(), 1..24),
@@ -52,7 +52,10 @@ proptest! {
     }
 
     #[test]
-    fn any_push_order_is_bit_identical(blocks in any_blocks(), order in proptest::collection::vec(any::<u64>(), 12)) {
+    fn partials_are_bit_identical_for_any_order_of_blocks(
+        blocks in any_blocks(),
+        order in proptest::collection::vec(any::<u64>(), 12),
+    ) {
         let mut shuffled: Vec<_> = blocks.iter().cloned().zip(order).collect();
         shuffled.sort_by_key(|(_, key)| *key);
         let shuffled: Vec<TestBlock> = shuffled.into_iter().map(|(block, _)| block).collect();
@@ -67,7 +70,7 @@ proptest! {
     }
 
     #[test]
-    fn extremes_match_brute_force(blocks in any_blocks()) {
+    fn min_and_max_match_a_brute_force_search(blocks in any_blocks()) {
         let rows: Vec<(u64, &Scalar)> = blocks.iter().flat_map(TestBlock::rows).collect();
         let found = result(reduced("count,min,max,argmin,argmax", &blocks));
         prop_assert_eq!(&found["count"], &json!(rows.len()));
@@ -89,7 +92,10 @@ proptest! {
     }
 
     #[test]
-    fn variance_is_near_two_pass_result(values in proptest::collection::vec(-1e3..1e3_f64, 2..300), offset in -1e6..1e6_f64) {
+    fn variance_is_close_to_that_of_the_two_pass_algorithm(
+        values in proptest::collection::vec(-1e3..1e3_f64, 2..300),
+        offset in -1e6..1e6_f64,
+    ) {
         let values: Vec<f64> = values.into_iter().map(|x| x + offset).collect();
         let blocks: Vec<TestBlock> = (0..).zip(values.chunks(20)).map(|(number, chunk)| TestBlock { number, ..floats(chunk) }).collect();
         let n = values.len() as f64;
@@ -102,7 +108,7 @@ proptest! {
     }
 
     #[test]
-    fn bins_count_values_between_their_edges(
+    fn histogram_bins_count_the_values_between_their_edges(
         values in proptest::collection::vec(any_number(), 0..60),
         near in proptest::collection::vec((0..=30_usize, -2..=2_i32), 0..30),
     ) {

@@ -43,7 +43,7 @@ fn float(x: f64) -> Scalar {
 }
 
 #[test]
-fn sums_are_rounded_once() {
+fn sums_are_correctly_rounded() {
     check(&[float(1e16), float(1.0), float(-1e16)]);
     check(&[float(f64::MAX), float(f64::MAX), float(-f64::MAX)]);
     check(&[float(f64::MAX), float(f64::MAX)]);
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn block_sum_is_added_in_sixteen_lanes(values in proptest::collection::vec(-1e3..1e3_f64, 1..200)) {
+    fn floats_of_a_block_are_summed_in_sixteen_simd_lanes(values in proptest::collection::vec(-1e3..1e3_f64, 1..200)) {
         let mut lanes = [0.0; 16];
         for (i, x) in values.iter().enumerate() {
             lanes[i % 16] += x;
@@ -110,7 +110,7 @@ proptest! {
 }
 
 #[test]
-fn int_overflow_is_checked_only_at_end() {
+fn only_the_final_int_sum_is_checked_for_overflow() {
     let sum = |values: &[i64]| reduced("sum,mean", &[ints(values)]).finish(0, 0);
     assert_eq!(sum(&[i64::MAX, 1, -1]).unwrap()["result"]["sum"], serde_json::json!(i64::MAX));
     let error = sum(&[i64::MAX, 1]).unwrap_err();
@@ -123,7 +123,7 @@ fn int_overflow_is_checked_only_at_end() {
 }
 
 #[test]
-fn lane_overflow_does_not_overflow_sum() {
+fn overflow_in_one_simd_lane_does_not_overflow_the_sum() {
     // Lane 0 gets the first and the seventeenth value, whose sum is infinite.
     let mut values = [0.0; 33];
     (values[0], values[16], values[32], values[1]) = (f64::MAX, f64::MAX, -f64::MAX, -f64::MAX);
@@ -131,7 +131,7 @@ fn lane_overflow_does_not_overflow_sum() {
 }
 
 #[test]
-fn non_finite_values_propagate() {
+fn non_finite_values_propagate_to_sum_and_mean() {
     let sum = |values: &[f64]| result(reduced("sum,mean", &[floats(values)]));
     for (values, expected) in [
         (vec![1.0, f64::INFINITY], "inf"),

@@ -107,7 +107,7 @@ fn check_floats(values: &[f64]) {
 }
 
 #[test]
-fn moments_of_hard_data_are_rounded_once() {
+fn moments_of_ill_conditioned_data_are_correctly_rounded() {
     // Cancellation.
     check_floats(&[1e16, 1.0, -1e16]);
     check_floats(&[1e300, 1.0, -1e300, 1e-300]);
@@ -149,7 +149,7 @@ fn wild_floats(n: usize, spread: u64, seed: u64) -> Vec<f64> {
 }
 
 #[test]
-fn moments_of_large_blocks_are_rounded_once() {
+fn moments_of_large_blocks_are_correctly_rounded() {
     for (n, spread) in [(4096, 1), (2500, 40), (1500, 900), (1100, 2040)] {
         let values = wild_floats(n, spread, n as u64);
         let scalars: Vec<Scalar> = values.iter().map(|x| Scalar::Float(*x)).collect();
@@ -161,7 +161,7 @@ proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(32))]
 
     #[test]
-    fn moments_of_random_data_are_rounded_once(
+    fn moments_of_random_data_are_correctly_rounded(
         values in proptest::collection::vec(any_number(), 1..10),
         cancelled in 0_usize..10,
         offset in prop_oneof![3 => Just(None), 1 => (any_number(), 1..20_u32).prop_map(Some)],
@@ -183,7 +183,7 @@ proptest! {
     }
 
     #[test]
-    fn exact_set_is_independent_of_sharding(
+    fn exact_results_are_independent_of_sharding(
         blocks in any_blocks(),
         order in proptest::collection::vec(any::<u64>(), 12),
         travel in any::<bool>(),
@@ -214,7 +214,7 @@ proptest! {
     }
 
     #[test]
-    fn non_finite_values_propagate(
+    fn non_finite_values_propagate_in_exact_mode(
         values in proptest::collection::vec(any_number(), 1..40),
         wild in proptest::collection::vec((any::<proptest::sample::Index>(), any_non_finite()), 1..4),
     ) {
@@ -230,7 +230,7 @@ proptest! {
 }
 
 #[test]
-fn exact_sum_survives_cancellation() {
+fn exact_sum_loses_no_digits_when_large_terms_cancel() {
     let mut values = vec![0.1; 100];
     values[3] = 1e16;
     values[50] = -1e16;
@@ -254,7 +254,7 @@ fn exact_and_inexact_partials_do_not_merge() {
 }
 
 #[test]
-fn damaged_squares_are_refused_or_harmless() {
+fn damaged_partial_of_an_exact_variance_never_panics() {
     let bytes = reduced_exactly("variance,stddev", &[floats(&[1.5, 2.5, 1e300])]).to_bytes();
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();

@@ -13,7 +13,10 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), versioned in any::<bool>()) {
+    fn decoding_random_bytes_as_a_partial_never_panics(
+        bytes in proptest::collection::vec(any::<u8>(), 0..200),
+        versioned in any::<bool>(),
+    ) {
         let mut bytes = bytes;
         if versioned {
             bytes.insert(0, 2);
@@ -24,7 +27,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bytes_never_panic(
+    fn decoding_and_merging_a_damaged_partial_never_panics(
         blocks in any_blocks(),
         damage in proptest::collection::vec((any::<proptest::sample::Index>(), any::<u8>()), 1..8),
         cut in proptest::option::of(any::<proptest::sample::Index>()),
@@ -69,7 +72,7 @@ fn each_corruption_has_its_own_error() {
 }
 
 #[test]
-fn partials_of_other_jobs_do_not_merge() {
+fn partials_of_different_jobs_do_not_merge() {
     let mut sum = set("sum");
     assert_eq!(sum.merge(set("mean")), Err(ReduceError::Mismatch));
     assert_eq!(sum.merge(set("sum,mean")), Err(ReduceError::Mismatch));
@@ -78,7 +81,7 @@ fn partials_of_other_jobs_do_not_merge() {
 }
 
 #[test]
-fn partials_are_small() {
+fn partials_of_simple_reductions_take_under_100_bytes() {
     let bytes = reduced("sum,mean,min,max,variance", &[ints(&[1, 2, 3])]).to_bytes();
     assert!(bytes.len() < 100, "{} bytes", bytes.len());
     let bytes = reduced("any,all,count", &[booleans(&[true])]).to_bytes();

@@ -6,7 +6,7 @@ use quipu_spec::job::{Reduction, Scalar};
 use serde_json::json;
 
 #[test]
-fn document_has_results_in_order() {
+fn json_document_lists_results_in_the_requested_order() {
     let set = reduced("sum,mean,argmin,histogram(0,4,2),quantile(0.5)", &[ints(&[3, 1, 2])]);
     assert_eq!(
         set.finish(5, 2).unwrap().to_string(),
@@ -30,20 +30,20 @@ fn empty_input_has_documented_results() {
 }
 
 #[test]
-fn one_value_has_no_variance() {
+fn variance_of_a_single_value_is_null() {
     let found = result(reduced("variance,stddev,mean", &[floats(&[2.5])]));
     assert_eq!(found, json!({ "variance": null, "stddev": null, "mean": 2.5 }));
 }
 
 #[test]
-fn first_nan_wins_both_extremes() {
+fn first_nan_is_both_the_minimum_and_the_maximum() {
     let found = result(reduced("min,max,argmin,argmax", &[floats(&[1.0, -f64::NAN, f64::NEG_INFINITY, f64::NAN])]));
     assert_eq!((&found["min"], &found["max"]), (&json!("NaN"), &json!("NaN")));
     assert_eq!((&found["argmin"]["row"], &found["argmax"]["row"]), (&json!(1), &json!(1)));
 }
 
 #[test]
-fn negative_zero_is_below_zero() {
+fn min_and_max_order_negative_zero_below_positive_zero() {
     let found = result(reduced("argmin,argmax,sum", &[floats(&[0.0, -0.0, 0.0])]));
     assert_eq!(found["argmin"]["value"].to_string(), "-0.0");
     assert_eq!(found["argmin"]["row"], 1);
@@ -58,13 +58,13 @@ fn negative_zero_is_below_zero() {
 }
 
 #[test]
-fn extreme_ints_stay_ints() {
+fn min_and_max_of_ints_are_not_converted_to_floats() {
     let found = result(reduced("min,max", &[ints(&[i64::MAX, i64::MIN])]));
     assert_eq!(found, json!({ "min": i64::MIN, "max": i64::MAX }));
 }
 
 #[test]
-fn int_float_tie_goes_to_lowest_row() {
+fn tie_between_an_int_and_a_float_goes_to_the_first_row() {
     let mixed = |values: &[Scalar]| TestBlock { number: 0, rows: values.iter().cloned().map(Some).collect() };
     let found = result(reduced("min,argmax", &[mixed(&[Scalar::Float(1.0), Scalar::Int(1)])]));
     assert_eq!((found["min"].to_string(), &found["argmax"]["row"]), ("1.0".into(), &json!(0)));
@@ -73,7 +73,7 @@ fn int_float_tie_goes_to_lowest_row() {
 }
 
 #[test]
-fn infinite_extremes_are_found() {
+fn argmin_and_argmax_find_infinite_values() {
     let found = result(reduced("argmin,argmax", &[floats(&[f64::INFINITY, f64::INFINITY])]));
     assert_eq!((&found["argmin"]["value"], &found["argmin"]["row"]), (&json!("inf"), &json!(0)));
     assert_eq!((&found["argmax"]["value"], &found["argmax"]["row"]), (&json!("inf"), &json!(0)));
@@ -89,7 +89,7 @@ fn variance_of_equal_values_is_zero() {
 }
 
 #[test]
-fn variance_overflow_differs_from_nan() {
+fn variance_is_infinite_on_overflow_and_nan_for_non_finite_input() {
     let variance = |blocks: &[TestBlock]| result(reduced("variance", blocks))["variance"].clone();
     assert_eq!(variance(&[floats(&[1e308, -1e308, 0.0])]), "inf");
     assert_eq!(variance(&[floats(&[f64::MAX, -f64::MAX]), TestBlock { number: 1, ..floats(&[1.0]) }]), "inf");
@@ -108,7 +108,7 @@ fn variance_is_precise_despite_large_offset() {
 }
 
 #[test]
-fn quantiles_handle_special_values() {
+fn quantiles_handle_infinities_nan_and_negative_zero() {
     let quantile = |p: &str, values: &[f64]| result(reduced(p, &[floats(values)]))[p].clone();
     let values = [f64::NEG_INFINITY, -2.0, 0.0, 2.0, f64::INFINITY];
     assert_eq!(quantile("quantile(0)", &values), "-inf");
@@ -124,14 +124,14 @@ fn quantiles_handle_special_values() {
 }
 
 #[test]
-fn booleans_reduce_like_ints() {
+fn booleans_are_aggregated_as_zero_and_one() {
     let reductions = "sum,mean,min,max,variance,stddev,histogram(0,1,2),median,product,geomean";
     let finish = |block| reduced(reductions, &[block]).finish(3, 0).unwrap();
     assert_eq!(finish(booleans(&[true, false, true])), finish(ints(&[1, 0, 1])));
 }
 
 #[test]
-fn type_error_leaves_set_unchanged() {
+fn type_error_leaves_the_reducers_unchanged() {
     let mut numbers = reduced(NUMERIC, &[ints(&[1, 2])]);
     let before = numbers.to_bytes();
     let error = push(&mut numbers, &TestBlock { number: 1, rows: vec![Some(Scalar::Date(1))] }).unwrap_err();
@@ -149,14 +149,14 @@ fn type_error_leaves_set_unchanged() {
 }
 
 #[test]
-fn count_takes_values_of_every_type() {
+fn count_accepts_values_of_every_type() {
     let values = [Scalar::Int(1), Scalar::String("x".into()), Scalar::Tuple(vec![]), Scalar::Boolean(true)];
     let block = TestBlock { number: 0, rows: values.into_iter().map(Some).chain([None]).collect() };
     assert_eq!(result(reduced("count", &[block])), json!({ "count": 4 }));
 }
 
 #[test]
-fn same_block_twice_is_refused() {
+fn adding_the_same_block_twice_is_refused() {
     let mut set = reduced("variance", &[ints(&[1])]);
     assert_eq!(push(&mut set, &ints(&[2])).unwrap_err().code, "repeated_rows");
     let (mut one, other) = (reduced("variance", &[ints(&[1])]), reduced("variance", &[ints(&[2])]));

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_newlines_do_not_split_ranges() {
+    fn byte_ranges_are_not_cut_at_quoted_newlines() {
         let row = |n| format!("{n},\"one\ntwo, \"\"{n}\"\"\r\nthree\",x\r\n");
         let text = "\u{feff}id,note,more\r\n".to_owned() + &(0..300).map(row).collect::<String>();
         for range_bytes in [101, 997, 9_000] {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_quote_guess_is_detected() {
+    fn byte_range_that_ends_inside_quotes_is_not_indexed() {
         let text = format!("a\n\"{}\"\n", "x\n".repeat(CUT_DISTANCE_MAX as usize));
         let (file, schema) = open(&text, TableFormat::Csv);
         assert_eq!(index_range(&file, &schema, 0..100, &|| true).unwrap(), None);
@@ -207,7 +207,10 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(100))]
 
         #[test]
-        fn indexed_ranges_match_sequential_index(text in "h\n[\",\r\n ab]{0,150}", range_bytes in 5_u64..80) {
+        fn indexing_by_byte_ranges_matches_sequential_indexing(
+            text in "h\n[\",\r\n ab]{0,150}",
+            range_bytes in 5_u64..80,
+        ) {
             if let Some(offsets) = by_ranges(&text, TableFormat::Csv, range_bytes) {
                 prop_assert_eq!(offsets, in_one_pass(&text, TableFormat::Csv));
             }

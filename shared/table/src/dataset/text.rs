@@ -149,7 +149,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn evident_end_is_record_boundary(text in "[a ,\"\r\n]{0,16}") {
+        fn fast_search_for_a_record_end_agrees_with_the_indexer(text in "[a ,\"\r\n]{0,16}") {
             let schema: TableSchema = serde_json::from_str(r#"{"format":"csv","delimiter":44,"columns":[]}"#).unwrap();
             assert_eq!(evident_end(&schema, b"\"a\nb\",c\nd"), Some(8));
             let mut indexer = RecordIndexer::new(&schema).unwrap().starting_at(1, 1);

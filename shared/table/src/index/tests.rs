@@ -85,7 +85,7 @@ fn block_offset_points_at_first_record() {
 }
 
 #[test]
-fn blocks_are_known_before_file_ends() {
+fn block_offsets_are_known_before_the_file_ends() {
     let mut indexer = RecordIndexer::with_format(TableFormat::Ndjson, b',').unwrap();
     indexer.push("{}\n".repeat(4096).as_bytes()).unwrap();
     assert_eq!(indexer.offsets(), [0]);
@@ -104,14 +104,14 @@ fn files_without_rows_have_no_blocks() {
 }
 
 #[test]
-fn partial_byte_order_mark_is_text() {
+fn incomplete_byte_order_mark_is_read_as_text() {
     assert_eq!(index_in(TableFormat::Csv, &[b"\xef", b"\xbb\n1\n"]).unwrap().blocks, [3]);
     assert_eq!(index_in(TableFormat::Csv, &[b"\xef", b"\xbb"]).unwrap().records, 0);
     assert_eq!(index_in(TableFormat::Ndjson, &[b"\xef"]).unwrap().records, 1);
 }
 
 #[test]
-fn oversized_record_error_names_row() {
+fn error_for_an_oversized_record_names_its_row() {
     let long = vec![b'x'; RECORD_BYTES_MAX as usize];
     let error = index_in(TableFormat::Csv, &[b"a\n1\n\"2\n\n\"\n\"open\n", &long]).unwrap_err().to_string();
     assert_eq!(
@@ -130,7 +130,7 @@ fn oversized_record_error_names_row() {
 }
 
 #[test]
-fn oversized_block_error_names_rows() {
+fn error_for_an_oversized_block_names_its_rows() {
     let mut line = vec![b'x'; RECORD_BYTES_MAX as usize - 1];
     line.push(b'\n');
     let mut indexer = RecordIndexer::with_format(TableFormat::Csv, b',').unwrap();
@@ -162,7 +162,10 @@ fn arbitrary_csv() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
     #[test]
-    fn records_match_csv_crate(text in arbitrary_csv(), cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
+    fn indexer_counts_the_same_records_as_the_csv_crate(
+        text in arbitrary_csv(),
+        cuts in proptest::collection::vec(any::<usize>(), 0..6),
+    ) {
         let expected = csv_crate(&text);
         let index = index_in(TableFormat::Csv, &split_at_cuts(&text, &cuts)).unwrap();
         prop_assert_eq!(index.records, expected.len() as u64);
@@ -183,7 +186,7 @@ proptest! {
 
 /// With many short records, the start of every block must agree, not only that of the first.
 #[test]
-fn every_block_start_matches_csv_crate() {
+fn block_offsets_match_record_offsets_of_the_csv_crate() {
     let fragments = ["a,b\n", "\"x\ny\",\"\"\"\"\r\n", "\r1\"2,3\n\n", "\"p\"q\",r\r", "\"\n\",\n"];
     let text: String = (0..9_000).map(|i| fragments[(i * 7 + i / 11) % fragments.len()]).collect();
     let expected: Vec<u64> = csv_crate(text.as_bytes()).into_iter().step_by(BLOCK_ROWS as usize).collect();

@@ -41,7 +41,7 @@ fn inferred_type_fits_all_cells() {
 }
 
 #[test]
-fn awkward_headers_become_variables() {
+fn invalid_or_duplicate_headers_get_valid_variable_names() {
     let inferred = csv("\u{feff}\r\n\"unit \"\"price\"\"\",x,x,,nan\r\n1,2,3,4,5\r\n");
     assert_eq!(columns(&inferred), "unit_price:int x:int x_2:int column_4:int _nan:int");
     let names: Vec<_> = inferred.schema.columns.iter().map(|column| column.name.as_str()).collect();
@@ -59,7 +59,7 @@ fn awkward_headers_become_variables() {
 }
 
 #[test]
-fn surrounding_blanks_are_ignored() {
+fn blanks_around_cells_do_not_affect_inferred_types() {
     let inferred = csv("a, b\n1, 2\n3,\t4 \n");
     assert_eq!(columns(&inferred), "a:int b:int");
     assert_eq!(inferred.notes, Vec::<String>::new());
@@ -67,7 +67,7 @@ fn surrounding_blanks_are_ignored() {
 }
 
 #[test]
-fn numbers_that_floats_round_are_noted() {
+fn user_is_told_when_a_float_column_rounds_integers() {
     let note = |text: &str| csv(text).notes.concat() + &warnings(&csv(text));
     assert!(note("id\n99999999999999999999\n0.5\n").contains("rounds whole numbers such as \"99999999999999999999\""));
     assert!(note("id\n9007199254740993\n0.5\n").contains("--types id=string"));
@@ -76,7 +76,7 @@ fn numbers_that_floats_round_are_noted() {
 }
 
 #[test]
-fn ids_are_never_rounded_implicitly() {
+fn integers_beyond_64_bits_are_not_inferred_as_floats() {
     let some = csv("id\n3266119658877827603\n11898508762506083287\n");
     assert_eq!(columns(&some), "id:int");
     assert!(some.notes[0].contains("\"11898508762506083287\" is outside 64 bits: such rows fail"), "{:?}", some.notes);
@@ -118,7 +118,7 @@ fn detected_delimiter_splits_records_evenly() {
 }
 
 #[test]
-fn spelling_needs_unambiguous_values() {
+fn number_and_date_formats_are_inferred_only_if_unambiguous() {
     for (text, expected, warning) in [
         ("a;b\n1.200;2,5\n950;1\n", "a:int b:float", ""),
         ("a;b\n1,200;2.5\n", "a:int b:float", ""),
@@ -141,7 +141,7 @@ fn spelling_needs_unambiguous_values() {
 }
 
 #[test]
-fn ragged_rows_are_noted() {
+fn ragged_rows_are_reported_in_a_note() {
     assert_eq!(csv("a,b\n1,2\n3\n4,5,6\n").notes, ["row 2 has 1 fields, but the header has 2; such rows fail"]);
 }
 
@@ -152,7 +152,7 @@ fn ragged_rows_do_not_affect_types() {
 }
 
 #[test]
-fn header_alone_gives_schema() {
+fn schema_is_inferred_from_a_header_without_rows() {
     for text in ["a,b", "a,b\n", "a,b\r\n\r\n"] {
         let inferred = csv(text);
         assert_eq!((columns(&inferred).as_str(), inferred.rows_seen), ("a:string b:string", 0));
@@ -200,7 +200,7 @@ fn json_keys_keep_order_of_appearance() {
 }
 
 #[test]
-fn json_nan_string_is_float_among_numbers() {
+fn json_string_nan_is_a_float_in_a_column_of_numbers() {
     assert_eq!(
         columns(&json("{\"x\":1,\"y\":\"NaN\",\"z\":\"inf\"}\n{\"x\":\"NaN\",\"y\":\"NaN\",\"z\":\"q\"}")),
         "x:float y:string z:string"
@@ -209,7 +209,7 @@ fn json_nan_string_is_float_among_numbers() {
 }
 
 #[test]
-fn malformed_objects_add_no_keys() {
+fn malformed_json_objects_add_no_columns() {
     let inferred = json("{\"a\":1}\n{\"b\":2,\"c\n{\"a\":3}\n");
     assert_eq!(columns(&inferred), "a:int");
     assert_eq!(inferred.notes.len(), 1);
@@ -229,7 +229,7 @@ fn only_leading_records_are_sampled() {
 }
 
 #[test]
-fn keys_beyond_sample_can_be_declared() {
+fn json_keys_missing_from_the_sample_can_be_declared() {
     let mut part = json(&"{\"a\":1}\n".repeat(INFER_ROWS_MAX as usize + 1));
     part.apply_types("b=int,a=float").unwrap();
     assert_eq!(columns(&part), "a:float b:int");
@@ -248,7 +248,7 @@ fn truncated_record_is_not_sampled() {
 }
 
 #[test]
-fn endless_table_uses_bounded_memory() {
+fn inference_on_an_endless_table_uses_bounded_memory() {
     /// An endless stream of 64 KiB rows.
     struct Endless(u64);
     impl std::io::Read for Endless {
@@ -266,7 +266,10 @@ fn endless_table_uses_bounded_memory() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80), complete in any::<bool>()) {
+    fn inference_never_panics_on_arbitrary_bytes(
+        bytes in proptest::collection::vec(any::<u8>(), 0..80),
+        complete in any::<bool>(),
+    ) {
         for format in [TableFormat::Csv, TableFormat::Ndjson] {
             if let Ok(inferred) = infer_bytes(&bytes, complete, InferOptions { format, delimiter: b',' }) {
                 prop_assert!(check_schema(&inferred.schema).is_ok());
@@ -275,7 +278,10 @@ proptest! {
     }
 
     #[test]
-    fn uniform_columns_infer_numeric_type(ints in proptest::collection::vec(any::<i64>(), 1..20), floats in proptest::collection::vec(any::<f64>(), 1..20)) {
+    fn columns_of_only_ints_or_only_floats_get_that_type(
+        ints in proptest::collection::vec(any::<i64>(), 1..20),
+        floats in proptest::collection::vec(any::<f64>(), 1..20),
+    ) {
         let text = |cells: Vec<String>| format!("x\n{}", cells.join("\n"));
         let first_type = |text: String| csv(&text).schema.columns[0].ty;
         prop_assert_eq!(first_type(text(ints.iter().map(i64::to_string).collect())), ColumnType::Int);

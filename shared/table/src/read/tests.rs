@@ -58,7 +58,7 @@ fn columns_come_in_requested_order() {
 }
 
 #[test]
-fn original_texts_follow_wanted_columns() {
+fn raw_text_columns_come_after_the_parsed_columns() {
     for (format, text) in
         [(TableFormat::Csv, "1.50,7\n,8\n"), (TableFormat::Ndjson, "{\"a\":{\"f\":1.50},\"i\":7}\n{\"i\":8}\n")]
     {
@@ -72,7 +72,7 @@ fn original_texts_follow_wanted_columns() {
 }
 
 #[test]
-fn bare_non_finite_words_are_floats() {
+fn unquoted_nan_and_infinity_in_json_are_floats() {
     let schema = schema(TableFormat::Ndjson, "s:string f:float a.1:float");
     let (block, _) = read(&schema, &[0, 1, 2], br#"{"s":"\"NaN","f":-Infinity,"a":[NaN,2]}"#);
     let expected = [
@@ -84,7 +84,7 @@ fn bare_non_finite_words_are_floats() {
 }
 
 #[test]
-fn cell_error_suggests_readable_type() {
+fn cell_error_suggests_a_type_that_can_read_the_cell() {
     let schema = schema(TableFormat::Csv, "i:int f:float b:boolean");
     let text = "1.5,1,true\n007,1,true\nabc,x,maybe\n1,1e400,true\n1,1,2\n";
     let (block, records) = read(&schema, &[0, 1, 2], text.as_bytes());
@@ -105,7 +105,7 @@ fn cell_error_suggests_readable_type() {
 }
 
 #[test]
-fn ragged_rows_fail_for_any_projection() {
+fn ragged_rows_fail_whichever_columns_are_read() {
     let schema = schema(TableFormat::Csv, "a:int b:int");
     for wanted in [&[][..], &[0], &[1, 0]] {
         let (block, _) = read(&schema, wanted, b"1\n1,2\n1,2,3\nx\n\"1\",\"2\n3,4");
@@ -123,7 +123,7 @@ fn ragged_rows_fail_for_any_projection() {
 }
 
 #[test]
-fn only_wanted_text_is_validated() {
+fn text_is_validated_only_in_requested_columns() {
     let schema = schema(TableFormat::Csv, "a:string b:int");
     let mut bytes = b"caf\xe9,1\n".to_vec();
     bytes.extend(vec![b'x'; STRING_CELL_BYTES_MAX]);
@@ -143,7 +143,7 @@ fn only_wanted_text_is_validated() {
 }
 
 #[test]
-fn reused_block_holds_only_next_rows() {
+fn reused_block_keeps_no_rows_of_the_previous_read() {
     let schema = schema(TableFormat::Csv, "i:int s:string");
     let rows = BLOCK_ROWS + 10;
     let text: String =
@@ -168,7 +168,7 @@ fn reused_block_holds_only_next_rows() {
 }
 
 #[test]
-fn byte_order_mark_in_shard_is_text() {
+fn byte_order_mark_at_the_start_of_a_shard_is_read_as_text() {
     let (block, records) = read(&schema(TableFormat::Csv, "s:string"), &[0], "\u{feff}x\n".as_bytes());
     assert_eq!(block.columns[0], Column::String(["\u{feff}x"].into_iter().collect()));
     assert_eq!(records, ["\u{feff}x".as_bytes()]);
@@ -204,7 +204,7 @@ fn json_values_are_read_by_key() {
 }
 
 #[test]
-fn mistyped_json_error_names_column() {
+fn error_for_a_json_value_of_the_wrong_type_names_its_column() {
     let schema = schema(TableFormat::Ndjson, "i:int s:string");
     let lines = [
         r#"{"i":1.0}"#,
@@ -234,7 +234,7 @@ fn mistyped_json_error_names_column() {
 }
 
 #[test]
-fn unwritable_keys_fail_their_rows() {
+fn row_fails_if_the_output_cannot_hold_one_of_its_json_keys() {
     let schema = schema(TableFormat::Ndjson, "i:int");
     let text = b"{\"i\":1}\n{\"i\":1,\"z\":2}\n{\"result\":1}\n";
     let read = |format| {
@@ -332,7 +332,7 @@ fn shards_cover_all_records_of_file() {
 
 proptest! {
     #[test]
-    fn sampled_csv_fits_inferred_types(text in "[a-c],[ab]\n([-0-9.,e \"nt]{0,8}\n){0,8}") {
+    fn sampled_csv_rows_fit_the_types_inferred_from_them(text in "[a-c],[ab]\n([-0-9.,e \"nt]{0,8}\n){0,8}") {
         let inferred = infer_bytes(text.as_bytes(), true, InferOptions::default()).unwrap();
         let wanted: Vec<usize> = (0..inferred.schema.columns.len()).collect();
         let mut indexer = RecordIndexer::new(&inferred.schema).unwrap();
@@ -348,7 +348,7 @@ proptest! {
     }
 
     #[test]
-    fn sampled_json_fits_inferred_types(
+    fn sampled_json_rows_fit_the_types_inferred_from_them(
         values in proptest::collection::vec(("[ab]", "-?[0-9]{1,18}(\\.[0-9]{1,3})?(e[0-9]{1,3})?|true|null|\"[0-9a]{0,3}\"|\"NaN\""), 1..8)
     ) {
         let text: String = values.iter().map(|(key, value)| format!("{{\"{key}\":{value}}}\n")).collect();
@@ -361,7 +361,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+    fn reader_never_panics_on_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
         for format in [TableFormat::Csv, TableFormat::Ndjson] {
             read(&schema(format, "a:int b:string c:float"), &[1, 0, 2], &bytes);
         }

@@ -47,7 +47,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn scaled_units_format_like_decimal(units: i64, shift in 0..64_u32, scale in 0..=18_u8) {
+        fn scaled_integer_is_formatted_like_the_equal_decimal(units: i64, shift in 0..64_u32, scale in 0..=18_u8) {
             for units in [units >> shift, i64::MIN] {
                 let mut out = b"x".to_vec();
                 write_units(&mut out, units, scale);
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn decimals_keep_their_digits() {
+    fn decimals_are_written_with_all_digits_of_their_scale() {
         for (digits, scale, expected) in [
             ("12345", 2, "123.45"),
             ("5", 2, "0.05"),

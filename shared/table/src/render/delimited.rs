@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn negative_numbers_are_not_formulas() {
+    fn negative_numbers_are_not_taken_for_spreadsheet_formulas() {
         for cell in ["-1", "-0.5", "-.5", "-1e-7", "-1E+7", "-1.234,5", "-inf", "a=1", "", "\u{ff21}"] {
             assert!(!is_formula(cell.as_bytes()), "{cell}");
         }
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn prefilter_misses_no_formula() {
+    fn prefilter_misses_no_spreadsheet_formula() {
         let alphabet = b"-+=1e,;\t\n\"x";
         for number in 0..alphabet.len().pow(4) {
             let cell: Vec<u8> = (0..4).map(|at| alphabet[number / alphabet.len().pow(at) % alphabet.len()]).collect();
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn prefilter_rules_out_harmless_records() {
+    fn csv_injection_prefilter_flags_no_harmless_records() {
         assert!(!may_have_formula(b"-1,-2.5e-7,,3\n-4,,,\n", b','));
         assert!(!may_have_formula(b"a-b\t\t2026-01-05\tx@y.org\n", b'\t'));
     }

@@ -487,12 +487,12 @@ mod tests {
     }
 
     #[test]
-    fn part_does_not_depend_on_release() {
+    fn footer_of_a_parquet_part_names_a_fixed_writer_version() {
         assert_eq!(created_by(&header()), "quipu version 0.1.0 (build 0.1.0)");
     }
 
     #[test]
-    fn joined_file_names_release() {
+    fn footer_of_a_joined_parquet_file_names_the_current_version() {
         let file = Bytes::from(ParquetJoiner::join(&header(), &[], Codec::Snappy).unwrap());
         assert_eq!(created_by(&file), format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")));
     }

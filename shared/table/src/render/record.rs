@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_match_csv_crate() {
+    fn records_are_written_as_by_the_csv_crate() {
         let fields: [&[u8]; 11] = [b"", b"a", b" a ", b"\"", b"a\"b\"", b",", b";", b"\t", b"\n", b"a\r", b"#\\\xff"];
         let singles = fields.iter().map(|field| vec![*field]);
         let pairs = fields.iter().flat_map(|first| fields.iter().map(move |second| vec![*first, *second]));

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn csv_output_skips_holes() {
+    fn csv_output_skips_dropped_rows() {
         assert_eq!(
             rendered(RowFormat::Csv, Column::Float(vec![1.0, 9.0, 9.0, 1e300])),
             "x,a b,\"res\"\"ult\"\n1,\"a,b\",1.0\n2,\"\",\n4,,1e300\n"
@@ -176,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn plain_format_omits_inputs() {
+    fn plain_format_omits_input_columns() {
         let texts = Column::String(["a", "b", "c", "d e"].into_iter().collect());
         assert_eq!(rendered(RowFormat::Plain, texts), "a\n\nd e\n");
     }
 
     #[test]
-    fn single_null_row_is_not_blank_line() {
+    fn row_of_a_single_null_is_not_written_as_a_blank_line() {
         let mut renderer = RowRenderer::new(&[], &one(0, "result"), RowFormat::Csv);
         let mut out = RowText::with_limit(100);
         renderer.render(&Block::default(), &values(Column::Int(vec![1, 2, 3, 4])), &mut out);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_that_are_too_short_are_null() {
+    fn missing_values_of_a_short_column_are_written_as_null() {
         let mut renderer = RowRenderer::new(&["x".into()], &one(1, "y"), RowFormat::Csv);
         let mut out = RowText::with_limit(100);
         renderer.render(&Block::default(), &values(Column::Int(vec![1])), &mut out);

@@ -120,7 +120,7 @@ proptest! {
     }
 
     #[test]
-    fn texts_round_trip_through_output(value in any::<String>()) {
+    fn strings_round_trip_through_json_and_csv_output(value in any::<String>()) {
         prop_assert_eq!(serde_json::from_str::<String>(&with(write_json, &text(&value))).unwrap(), value.clone());
         let line = format!("{},x\n", csv(&text(&value)));
         let mut reader = csv::ReaderBuilder::new().has_headers(false).from_reader(line.as_bytes());
@@ -132,7 +132,7 @@ proptest! {
 }
 
 #[test]
-fn quoting_ignores_text_length() {
+fn need_for_quotes_does_not_depend_on_text_length() {
     for last in 0..=u8::MAX {
         assert_eq!(
             super::needs_quotes(&[&[b'x'; 100][..], &[last]].concat(), b';'),

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn written_dates_match_iso_equivalent() {
+    fn dates_in_other_formats_parse_like_their_iso_equivalents() {
         for (cell, order, iso) in [
             ("31/01/2025", DateOrder::Dmy, "2025-01-31"),
             ("1.2.2025", DateOrder::Dmy, "2025-02-01"),

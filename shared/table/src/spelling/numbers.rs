@@ -87,7 +87,7 @@ mod tests {
     use crate::cell::parse_float;
 
     #[test]
-    fn separators_must_fit_format() {
+    fn separators_in_a_number_must_fit_the_number_format() {
         for (cell, point, comma) in [
             ("12", Some(12.0), Some(12.0)),
             ("1.5", Some(1.5), None),

@@ -74,7 +74,7 @@ fn csv_records_are_copied_verbatim() {
 }
 
 #[test]
-fn csv_rows_become_typed_objects() {
+fn csv_rows_become_json_objects_with_typed_values() {
     let text = "i,f,b,s,i,\n 1 ,2.50,true,\"a\"\"b\",NaN,x\n\"\",,, ,,\n-3,1e300,false,c,1,\n";
     assert_eq!(
         csv_to(text, RowFormat::Ndjson, &[]),
@@ -87,7 +87,7 @@ fn csv_rows_become_typed_objects() {
 }
 
 #[test]
-fn unreadable_csv_rows_are_repaired() {
+fn unreadable_csv_rows_are_repaired_to_fit_the_output() {
     let text = "a,b\n1\n1,2,3\nx,5\n7,\"8\n9";
     let schema = schema_of(text, TableFormat::Csv, b',', "a=int,b=int");
     assert_eq!(mapped(text, &schema, RowFormat::Csv, &[]), "a,b,r\n1,,\n1,2,\nx,5,\n7,\"8\n9\",\n");
@@ -109,7 +109,7 @@ fn json_objects_are_copied_verbatim() {
 }
 
 #[test]
-fn unreadable_json_rows_become_objects() {
+fn unreadable_json_rows_are_written_as_valid_objects() {
     let text = "{\"a\":1}\n{\"a\":\n[1]\n{\"a\":2,\"r\":5,\"b\":3}\n{\"r\":1}";
     let schema = schema_of("{\"a\":1}", TableFormat::Ndjson, b',', "");
     assert_eq!(
@@ -120,7 +120,7 @@ fn unreadable_json_rows_become_objects() {
 }
 
 #[test]
-fn json_to_csv_follows_schema() {
+fn csv_output_of_json_rows_has_the_columns_of_the_schema() {
     let text = "{\"b\":\"x,\\\"y\\\"\",\"a\":1.50}\n{\"a\":null}\n{\"b\":\"\",\"c\":{\"k\":[1,2]}}\n{\"c\":true}\n";
     assert_eq!(
         json_to(text, RowFormat::Csv, &[]),
@@ -130,7 +130,7 @@ fn json_to_csv_follows_schema() {
 }
 
 #[test]
-fn chosen_columns_keep_their_text() {
+fn selected_columns_keep_their_original_text() {
     let cells = vec![OutputCell::Input(1), OutputCell::Computed(0), OutputCell::Input(0)];
     let layout = OutputLayout::chosen(cells, vec!["r".into()], 0);
     let csv = "a,b,c\n007,\"x,\"\"y\",1\n,,2\n3,z\n";
