@@ -18,7 +18,7 @@ use quipu_table_base::TableError;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Charges the bytes of nulls before they are allocated.
+/// Charges the memory of an array of nulls to the budget before the array is allocated.
 pub(crate) type Reserve<'r> = &'r mut dyn FnMut(u64) -> Result<(), TableError>;
 
 /// Returns the values of `array` in the type of `field`. A struct gets nulls for the fields that it lacks, and a time
@@ -39,7 +39,7 @@ pub fn converted(array: &ArrayRef, field: &Field, reserve: Reserve<'_>) -> Resul
         (_, T::Float64) if own.is_numeric() => Arc::new(Float64Array::new(floats(array).into(), nulls)),
         (T::Utf8, T::LargeUtf8) => Arc::new(array.as_string::<i32>().iter().collect::<LargeStringArray>()),
         (T::Utf8View, T::LargeUtf8) => Arc::new(array.as_string_view().iter().collect::<LargeStringArray>()),
-        // Jobs that earlier releases stored read ENUM as bytes.
+        // A job that an earlier release has stored expects ENUM columns as bytes.
         (T::Utf8, T::Binary) => Arc::new(BinaryArray::from(array.as_string::<i32>().clone())),
         (T::Binary, T::LargeBinary) => Arc::new(array.as_binary::<i32>().iter().collect::<LargeBinaryArray>()),
         (T::BinaryView, T::LargeBinary) => Arc::new(array.as_binary_view().iter().collect::<LargeBinaryArray>()),

@@ -114,7 +114,8 @@ impl ChunkCopy {
         let dictionary_bytes = quipu_pages::check_chunk(&bytes, chunk).map_err(|damage| {
             invalid(TableFormat::Parquet, format_args!("column {:?} has {damage}", chunk.column_path().string()))
         })?;
-        // Older versions of parquet-mr declare no dictionary page, and give its offset as that of the data.
+        // Older versions of parquet-mr declare no dictionary page, and report that page's offset as the data page
+        // offset.
         let chunk = chunk
             .clone()
             .into_builder()

@@ -231,7 +231,7 @@ pub struct RowsRequest<'a> {
     pub wanted: &'a [usize],
     /// Which other columns are decoded.
     pub decode: Decode,
-    /// If set, restricts "all columns" in `decode` to these and the wanted ones.
+    /// If set, "all columns" in `decode` means only these columns and those in `wanted`.
     pub kept: Option<Vec<usize>>,
     /// Whether rows must come in whole blocks, as reductions and record batches require. Otherwise a block of long rows
     /// is split into smaller parts.
@@ -265,7 +265,7 @@ pub enum Decode {
     All,
     /// All columns, each in the type that [`ColumnarFile::types`] reports.
     AllTyped,
-    /// Like `All`, but columns may be left to [`ColumnarReader::read_selected`].
+    /// Like `All`, but the decoding of some columns may be deferred to [`ColumnarReader::read_selected`].
     Selected,
 }
 

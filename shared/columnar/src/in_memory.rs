@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 static TABLES: FileRegistry<MemoryTable> = FileRegistry::new();
 
-/// Supplies the rows of a file within this process, for as long as it lives. The file must be neither uploaded nor hashed.
+/// Supplies the rows of a file within this process, until this value is dropped. The file must be neither uploaded nor
+/// hashed.
 #[derive(Debug)]
 pub struct MemoryTable {
     pub(super) batches: Vec<RecordBatch>,

@@ -36,9 +36,9 @@ pub(super) struct IpcFile {
     /// The types of the columns, with dictionaries resolved.
     types: SchemaRef,
     batches: Vec<Block>,
-    /// Batches in memory that replace `batches`.
+    /// In-memory record batches that are read instead of the file's `batches`.
     in_memory: Option<Arc<MemoryTable>>,
-    /// First row of each batch, and the number of rows.
+    /// The first row of each batch, followed by the total number of rows.
     pub(super) starts: Vec<u64>,
     dictionary_bytes: u64,
 }
@@ -213,7 +213,7 @@ pub(super) struct IpcRows {
     memory: Arc<RunMemory>,
     kept: Arc<KeptPages>,
     _rows_charge: Charge,
-    /// Charges of the record batches that the last rows refer to.
+    /// The memory charges of the record batches that the most recently returned rows refer to.
     batch_charges: Vec<Arc<Charge>>,
 }
 
@@ -264,7 +264,7 @@ fn copied_bytes(ty: &DataType) -> u64 {
     }
 }
 
-/// Whether a type has a dictionary that can't be resolved: one within another type, or one of nested values.
+/// Whether a type has a dictionary that can't be resolved: it is inside another type, or has nested values.
 fn has_odd_dictionary(ty: &DataType, top: bool) -> bool {
     match ty {
         DataType::Dictionary(_, value) => !top || value.is_nested() || matches!(**value, DataType::Dictionary(..)),

@@ -73,8 +73,8 @@ const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Maximum number of values in one chunk of a nested column, where one row may hold any number.
 const NESTED_VALUES_MAX: i64 = 64 * 1024 * 1024;
 
-/// Returns how many rows a part of a block has, given at most `rows`. It is a power of two, so that no part crosses a
-/// block boundary.
+/// Returns the number of rows, at most `rows`, in each part of a split block. It is a power of two, so that no part
+/// crosses a block boundary.
 pub fn part_of_block(rows: u64) -> u64 {
     1 << rows.clamp(1, BLOCK_ROWS).ilog2()
 }

@@ -180,7 +180,8 @@ pub fn enums_as_bytes(column: &FieldRef) -> FieldRef {
     Arc::clone(&types.fields()[0])
 }
 
-/// Returns the field metadata that stands for a node's logical type, unless Arrow or [`annotated`] has that type.
+/// Returns the field metadata that stands for a node's logical type, unless Arrow's data type or [`annotated`] already
+/// preserves that type.
 fn annotation_of(node: &Type, metadata: &Metadata) -> Option<Vec<(&'static str, String)>> {
     let info = node.get_basic_info();
     let (name, crs, parameter) = match (info.logical_type_ref(), info.converted_type()) {
@@ -260,7 +261,7 @@ pub(crate) fn unite_logical_types(common: &mut Field, [one, other]: [&Field; 2])
     if !gives_meaning(one) && !gives_meaning(other) {
         return;
     }
-    // Variants that are shredded in different ways have no common struct.
+    // VARIANT columns that are shredded in different ways have no common struct.
     let is_alike = !one.data_type().is_nested() || one.data_type().equals_datatype(other.data_type());
     let agree = |key: &&str| one.metadata().get(key) == other.metadata().get(key);
     if !(is_alike && [LOGICAL_TYPE, CRS, EDGES, PROJJSON].iter().all(agree)) {

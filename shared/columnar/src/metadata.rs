@@ -23,7 +23,7 @@ const GEO: &str = "geo";
 const FEATURES: &str = "huggingface";
 /// The key of Spark's schema. It is never kept, because Spark would read only the columns that it lists.
 const SPARK: &str = "org.apache.spark.sql.parquet.row.metadata";
-/// The key that lists the [`MetadataLoss`]es of a job's table. It is never written to an output.
+/// The metadata key that lists the [`MetadataLoss`]es of a job's table. It is never written to an output.
 const LOSSES: &str = "quipu:losses";
 /// Maximum length of a metadata value. A longer one is dropped, because every job carries the metadata.
 const VALUE_BYTES_MAX: usize = 256 * 1024;
@@ -41,7 +41,7 @@ impl MetadataLoss {
         Self { column: None, warning }
     }
 
-    /// Creates a loss for a column. `predicate` continues a sentence that begins with the column's name.
+    /// Describes metadata that a column loses. `predicate` continues a sentence that begins with the column's name.
     pub(super) fn for_column(name: &str, predicate: &str) -> Self {
         Self { column: Some(name.to_owned()), warning: format!("column {name:?} {predicate}") }
     }
@@ -107,7 +107,7 @@ pub(super) fn with_retained_metadata(types: Schema, stored: &Metadata, format: T
     types.with_metadata(metadata)
 }
 
-/// Returns a loss for each column that Spark reads as a user-defined type, such as a vector of MLlib.
+/// Returns a [`MetadataLoss`] for each column that Spark reads as a user-defined type, such as a vector of MLlib.
 fn user_defined_types(stored: &Metadata) -> Vec<MetadataLoss> {
     let spark: Value = parsed(stored, SPARK).unwrap_or_default();
     let fields = spark["fields"].as_array().into_iter().flatten();

@@ -50,7 +50,7 @@ impl ShardColumns {
     }
 }
 
-/// A packing that can be read, part by part, from the file.
+/// The byte ranges of a file that a shard needs, as one byte string that is read from the file on demand.
 #[derive(Debug)]
 pub struct Packing {
     head: Vec<u8>,
@@ -76,7 +76,7 @@ impl Packing {
         Self { head, parts: apart }
     }
 
-    /// Returns the length of the packing.
+    /// Returns the length of the packed byte string.
     pub fn bytes(&self) -> u64 {
         self.head.len() as u64 + self.parts.iter().map(|part| part.end - part.start).sum::<u64>()
     }

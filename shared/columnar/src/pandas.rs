@@ -104,7 +104,7 @@ impl PandasMetadata {
         categoricals.map(|column| (column.field_name.as_str(), column.metadata["ordered"] == true)).collect()
     }
 
-    /// Drops an index that is stored as a range. Returns a loss unless it is the default index.
+    /// Drops an index that is stored as a range. Returns a [`MetadataLoss`] unless it is the default index.
     pub(super) fn drop_range(&mut self) -> Option<MetadataLoss> {
         let range = self.index_columns.iter().find(|level| !level.is_string())?.clone();
         self.index_columns.retain(Value::is_string);
@@ -112,7 +112,8 @@ impl PandasMetadata {
         (!is_default).then(|| lost_range(&range))
     }
 
-    /// Returns a loss if pandas converts the column names to other labels, which fails for the name of a new column.
+    /// Returns a [`MetadataLoss`] if pandas converts the column names to other labels, which fails for the name of a
+    /// new column.
     pub(super) fn lost_labels(&self) -> Option<MetadataLoss> {
         let are_strings = match &self.column_indexes[..] {
             [] => true,
@@ -173,7 +174,8 @@ impl PandasMetadata {
                            write all files with to_parquet(index=True) and one index";
             losses.push(MetadataLoss::for_table(warning.to_owned()));
         }
-        // pandas itself renumbers the rows of several files, so only a named range is a loss.
+        // pandas itself renumbers the rows of several files, so a dropped range index is reported only if it has a
+        // name.
         let named = parts.iter().flat_map(|(_, part)| levels(*part)).find(|level| !level["name"].is_null());
         losses.extend(named.as_ref().map(lost_range));
 

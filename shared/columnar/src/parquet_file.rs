@@ -50,7 +50,7 @@ pub(super) struct ParquetFile {
     types: SchemaRef,
     /// `types` without the additions of [`annotated`] and [`with_logical_types`].
     plain_types: Schema,
-    /// First row of each row group, and the number of rows.
+    /// The first row of each row group, followed by the total number of rows.
     pub(super) starts: Vec<u64>,
 }
 
@@ -211,7 +211,7 @@ impl ParquetFile {
             part_of_block((ROW_BYTES_AT_ONCE / row_bytes).min(rows_at_once(&groups, &leaves)))
         };
         let (memory, kept) = resources;
-        // The caller may still use the last rows while the next ones are decoded.
+        // Charge two batches, because the caller may still use one batch while the next is decoded.
         let rows_charge = memory.charge((2 * row_bytes).saturating_mul(batch_rows.min(rows.end - rows.start)))?;
         let charges = PageCharges::new(Arc::clone(memory), Arc::clone(kept), batch_rows);
         let window: Arc<dyn FileReader> = Arc::new(GroupWindow {
@@ -219,7 +219,7 @@ impl ParquetFile {
             metadata: ParquetMetaDataBuilder::new(file).set_row_groups(groups).build(),
             charges: Arc::clone(&charges),
         });
-        // Text and bytes stay in the pages that hold them.
+        // Decode text and bytes as views into their pages, which avoids a copy.
         let decoded = map_types(types, &|ty| match ty {
             DataType::Utf8 | DataType::LargeUtf8 => Some(DataType::Utf8View),
             DataType::Binary | DataType::LargeBinary => Some(DataType::BinaryView),
@@ -424,11 +424,11 @@ impl FileReader for GroupWindow {
     }
 }
 
-/// One row group of a window.
+/// One row group of a [`GroupWindow`].
 struct Group<'a> {
     window: &'a GroupWindow,
     group: &'a RowGroupMetaData,
-    /// Whether this is the first or last group of the window.
+    /// Whether this is the first or last row group of its [`GroupWindow`].
     is_outer: bool,
 }
 

@@ -26,9 +26,9 @@ pub struct ColumnarReader {
     batches: Batches,
     /// The columns that formulas read. For a value within a column, the name is its path in that column.
     wanted: Vec<(Origin, TableColumn)>,
-    /// For each wanted column, whether the last block still lacks it.
+    /// For each wanted column, whether it has yet to be decoded for the current block.
     deferred: Vec<bool>,
-    /// Set if the columns of the output are left to [`Self::read_selected`].
+    /// The output's columns, if their decoding is deferred to [`Self::read_selected`].
     pub(super) selected: Option<Vec<SelectedColumn>>,
     /// The rows of the last block.
     block_rows: Range<u64>,

@@ -26,7 +26,7 @@ struct ChargesState {
 }
 
 impl PageCharges {
-    /// Creates the charges for decoders that return `batch_rows` rows at a time.
+    /// Creates the memory accounting for decoders that return `batch_rows` rows at a time.
     pub fn new(memory: Arc<RunMemory>, kept: Arc<KeptPages>, batch_rows: u64) -> Arc<Self> {
         Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
     }
@@ -36,7 +36,7 @@ impl PageCharges {
         self.state.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
     }
 
-    /// Takes the refused charge, if the decoder was stopped for lack of memory.
+    /// Takes the over-budget error, if the decoder was stopped for lack of memory.
     pub fn take_refused(&self) -> Option<OverBudget> {
         self.state.lock().refused.take()
     }
@@ -46,7 +46,7 @@ impl PageCharges {
         self.state.lock().current.push(charge);
     }
 
-    /// Converts a refused charge to a decoder's error, and records it for [`Self::take_refused`].
+    /// Converts an over-budget error to a decoder's error, and records it for [`Self::take_refused`].
     pub(super) fn granted<T>(&self, result: std::result::Result<T, OverBudget>) -> Result<T> {
         result.map_err(|over| {
             self.state.lock().refused = Some(over);

@@ -40,7 +40,7 @@ impl LiteralReader {
     pub(super) fn read(&mut self, file: &File, mut out: &mut [u8]) -> Option<()> {
         while out.len() > TAG_BYTES_MAX {
             let (offset, len) = self.advance(file, out.len() - TAG_BYTES_MAX)?;
-            // Each read also gets the next tag, which the next literal overwrites.
+            // Each read also fetches the next Snappy tag into `out`, where the next literal overwrites it.
             file.read_exact_at(&mut out[..len + TAG_BYTES_MAX], offset).ok()?;
             out = &mut out[len..];
             self.ahead = out.first_chunk().copied();

@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// Pages of at least this size are cached for the next shard, which may begin within them. Decompressing them again
 /// takes longer than most shards.
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
-/// Bytes of the two levels of a value of a nested column.
+/// Bytes of the repetition and definition levels of one value of a nested column.
 const LEVEL_BYTES: u64 = 4;
 /// Largest Julian day of an INT96 timestamp whose microseconds fit in 64 bits, given a valid time of day.
 const INT96_SAFE_DAYS: u32 = 104_000_000;
@@ -167,14 +167,15 @@ impl CheckedPages {
             let Some(page) = read(&mut self.inner)? else { return Ok(None) };
             self.unpacked(page, facts.uncompressed as usize)?
         };
-        // Without compression, the size in the header is unchecked.
+        // Use the page's real length too, because the header's size is not checked for an uncompressed page.
         charge.shrink_to(decoded.saturating_add(bytes.max(page.buffer().len() as u64)));
         let expanded = self.check(&page)?.saturating_add(self.wrap_deltas(&mut page)?);
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
         let charge = Arc::new(charge);
         let page = with_charge(page, &charge);
         self.hold(facts, Arc::clone(&charge));
-        // An uncompressed page is no slower to read again, and may keep the whole input of a shard alive.
+        // Cache only compressed pages. An uncompressed page is as fast to read again, and caching it may keep the whole
+        // input of a shard in memory.
         if self.is_shared && bytes >= KEPT_BYTES_MIN && u64::from(facts.size) < bytes {
             charges.kept.keep(facts.offset, Decoded::Page(page.clone(), charge));
         }
@@ -186,7 +187,7 @@ impl CheckedPages {
         if let Source::File { file, .. } = &*self.source.0 { Some(file) } else { None }
     }
 
-    /// Opens the next page without consuming it, if Snappy may have found nothing to compress in its plain values.
+    /// Opens the next page without consuming it, if its plain values may be stored as Snappy literals only.
     pub(super) fn peek_literals(&self) -> Option<LiteralReader> {
         self.literals(*self.ahead.front()?)
     }
@@ -197,7 +198,7 @@ impl CheckedPages {
         LiteralReader::open(self.file()?, stream, facts.uncompressed as usize)
     }
 
-    /// Reads a whole page of literals without a second copy.
+    /// Reads a whole page of Snappy literals without a second copy.
     fn read_incompressible(&self, facts: PageFacts) -> Option<Page> {
         let (mut literals, file, len) = (self.literals(facts)?, self.file()?, facts.uncompressed as usize);
         let bytes = filled(len + TAG_BYTES_MAX, |out| literals.read(file, out).ok_or(())).ok()?;

@@ -8,8 +8,8 @@ use std::path::Path;
 const ADVISED_BYTES_MIN: u64 = 50_000_000;
 
 impl Planner {
-    /// Notes that `--shared` would save the upload of a large table, and which configuration that needs. If the table
-    /// was probed, only missing configuration is worth a note.
+    /// Notes that `--shared` would save the upload of a large table, and which configuration that needs. If a probe job
+    /// has already tried to read the table in place, reports only missing configuration.
     pub(crate) async fn advise_shared(&self, table: &OpenTable, was_probed: bool) {
         if !self.is_remote || table.shared || table.has_copies() {
             return;

@@ -25,10 +25,10 @@ const ATTEMPTS_MAX: usize = 2_500;
 /// the number of type pairs.
 const REPEATS_BEFORE_OTHERS: usize = TYPES.len().pow(2);
 
-/// A column's lookup (`None` for the job's own table), and its index in the schema.
+/// Identifies a column by the name of its lookup (`None` for the job's own table) and its index in the schema.
 type EmptyColumn = (Option<String>, usize);
 
-/// If the job does not compile, searches for types of its empty string columns with which it does. `empty` lists the
+/// If the job does not compile, searches for types for its empty string columns that make it compile. `empty` lists the
 /// empty columns of its own table, and `lookups` holds the open tables of its lookups.
 pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &OpenLookups, limits: &FormulaLimits) {
     let compile = |spec: &JobSpec| JobProgram::compile(&spec.shard_spec(), limits, TierChoice::Auto).map(drop);
@@ -44,7 +44,7 @@ pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &O
     fit(spec, &columns, &|spec: &JobSpec| compile(&with_placeholders(spec, limits)?.0));
 }
 
-/// Gives `columns` types with which `compile` succeeds, and returns whether there are any.
+/// Assigns to `columns` the types that make `compile` succeed. Returns false if there are no such types.
 fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -> Result<(), CompileError>) -> bool {
     if compile(spec).is_ok() {
         return true;

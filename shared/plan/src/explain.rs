@@ -127,7 +127,8 @@ fn scanned(call: &WindowCall) -> String {
     }
 }
 
-/// Adds the stages of a job's window functions to `earlier`, and returns its own stage up to its row formulas.
+/// Adds the stages of a job's window functions to `earlier`, and returns the job's own stage, with the operations up to
+/// its row formulas.
 fn begin_stage(
     kind: &'static str,
     job: &JobSpec,

@@ -143,7 +143,7 @@ impl TableOpener {
         }
         let limits = &self.limits.formula;
         if has_call_in_lookup_key(spec, limits) {
-            // Such a key cannot be computed from the first rows alone.
+            // A key that calls a total or window function cannot be computed from the first rows alone.
             return Ok(());
         }
         let Ok((spec, _)) = with_placeholders(spec, limits) else { return Ok(()) };
@@ -202,10 +202,10 @@ pub(crate) struct LookupBytes<'t> {
     pub(crate) bytes: u64,
 }
 
-/// Lets the keys of a job stay text where those of its lookups are stored as text too.
+/// Keeps a join key of the job's table as text if the matching column of the lookup is stored as text too.
 pub(crate) fn keep_text_keys(usage: &mut TableUse, spec: &JobSpec, opened: &OpenLookups) {
     for (name, lookup) in &spec.lookups {
-        // Only the schema of an uploaded lookup is known.
+        // An uploaded lookup is not open here, so only its schema shows whether a key is text.
         let is_string = |key: &str| {
             let schema = &lookup.table.schema;
             quipu_calc::table::column_of(schema, key)

@@ -86,7 +86,7 @@ pub(crate) fn encoding(source: &TableSource) -> Result<Option<TextEncoding>, Pla
 
 fn read_options(source: &TableSource, usage: TableUse, limits: &LimitsConfig) -> Result<ReadOptions, PlanError> {
     let byte = |character: Option<AsciiChar>| character.map(|character| character.0);
-    // A header with a comma is named by its variable, because the list of types is split at commas.
+    // Refer to a column by its variable if its header has a comma, because the list of types is split at commas.
     let column = |name: &str| if name.contains(',') { quipu_calc::table::variable_of(name) } else { name.to_owned() };
     Ok(ReadOptions {
         format: source.format,

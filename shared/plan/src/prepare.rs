@@ -45,7 +45,8 @@ pub enum JobStart {
     /// The job starts after its whole input is ready.
     #[default]
     AfterInput,
-    /// The job starts after the columns that it reads are uploaded. The spec may then not fit the local table.
+    /// The job starts after the columns that it reads are uploaded. The spec's schema may then have fewer columns than
+    /// the local table.
     AfterColumns,
     /// The job may start while its table is being uploaded.
     DuringUpload,
@@ -120,7 +121,7 @@ impl Planner {
             }
             shared => {
                 let mut job = self.resolve_now(spec, sources, options).await?;
-                // A copy that the client has made of an object is a snapshot.
+                // If the client has copied an object, the job uses that snapshot and does not resolve the table again.
                 let has_copies = job.tables.table.as_ref().is_some_and(|table| table.has_copies());
                 let shared = if has_copies { None } else { shared };
                 job.spec.sources = shared.map(|shared| Box::new(JobSources { is_resolved: true, ..shared }));
@@ -174,7 +175,8 @@ impl Planner {
         }
         let has_totals = has_earlier_pass(&spec, limits);
         if self.is_remote && (has_totals || !spec.sort.is_empty()) {
-            // A function of the cluster hides a total or window function of the same name, and a sort needs its type.
+            // A user-defined function on the cluster shadows a total or window function of the same name, and a sort
+            // needs the function's result type.
             self.add_cluster_functions(&mut spec).await?;
         }
         self.provide_lookups(&mut spec, &tables).await?;
@@ -185,7 +187,8 @@ impl Planner {
             (tables, spec) = self.blocking(probe).await?;
         }
         let mut upload = None;
-        // A detached job keeps a snapshot, and a repeated command must give the same spec.
+        // Probe for reading in place only in the foreground, because a detached job needs a snapshot, and only without
+        // an idempotency key, which requires the same spec every time.
         let may_probe = options.resolution == Resolution::Foreground && !options.is_repeatable;
         if let Some(table) = &tables.table
             && !(may_probe && self.proves_in_place(table, &spec).await)
@@ -239,7 +242,7 @@ impl Planner {
                     .err()
                     .is_none_or(|error| error.kind() == ErrorKind::NotFound))
             };
-            // `FirstRun` skips the trial, because it opens the table anyway and then sees whether a copy is needed.
+            // `FirstRun` skips `needs_no_copy`, because it opens the table later anyway and finds out then.
             table.shared = resolution == Resolution::FirstRun || self.blocking(needs_no_copy).await?;
         }
         Ok(marked)

@@ -82,7 +82,8 @@ impl TableOpener {
         let reads_computed =
             |text: &String| spec.set.keys().any(|name| text.to_lowercase().contains(&name.to_lowercase()));
         if has_totals || reads_row_number(spec) || condition.as_ref().is_some_and(reads_computed) {
-            // A total may need every file, and a computed column may replace the values of a partition.
+            // Prune no partition: a total may need every file, and a computed column may replace the values of a
+            // partition.
             usage.condition = Conjuncts::default();
         }
         usage.may_overlap = hints.may_overlap && !has_totals && spec.lookups.is_empty();
@@ -104,7 +105,8 @@ fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(),
     for (name, formula) in std::mem::take(&mut spec.set) {
         let header = quipu_calc::syntax::unquoted(&name).unwrap_or(name);
         let exact = schema.columns.iter().find(|column| column.name.trim() == header.trim());
-        // A formula that reads its own name can only mean a column, so letter case does not matter there.
+        // If a formula reads the name that it sets, that name must be an existing column, so match it in any letter
+        // case.
         let reads_itself = quipu_calc::table::words(&formula).any(|word| word == header);
         let column = exact.or_else(|| {
             if !reads_itself {

@@ -79,7 +79,7 @@ fn check_locations(spec: &JobSpec, access: &TableAccess) -> Result<(), ServiceEr
     Ok(sources.tables().try_for_each(|table| crate::open::encoding(table).map(drop))?)
 }
 
-/// Parses the row formulas. The argument of a total may be a header that does not parse, so jobs with one are left out.
+/// Parses the row formulas. Skips jobs with a total, whose argument may be a header that does not parse.
 fn check_syntax(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     if has_earlier_pass(spec, limits) {
         return Ok(());

@@ -50,7 +50,8 @@ impl Planner {
         let mut parts = table.parts().to_vec();
         let upload = if self.uploads(table) { self.upload_parts(&table.name, &mut parts).await? } else { None };
         Ok(match (table.local_file(), upload) {
-            // Even a list of one file stays a list, so that the master can tell that a retry misses new files.
+            // A directory or pattern stays a dataset even with one file, so that the master can detect new files that a
+            // retry would miss.
             (_, None) if !(self.is_remote && table.is_listed) => table.input(),
             (Some(_), Some(digest)) => TableInput::Uploaded { digest },
             (_, upload) => TableInput::Dataset(Dataset { parts, upload }),
@@ -100,7 +101,8 @@ impl Planner {
         Ok(Some((TableInput::Uploaded { digest: upload.digest }, schema)))
     }
 
-    /// Like `provide_table`, but returns as soon as a job may read the upload of a single text file, which is tried once.
+    /// Like `provide_table`, but for a single text file returns as soon as a job may start to read the upload. That
+    /// upload is not retried.
     pub(crate) async fn begin_upload(&self, table: &OpenTable) -> Result<(TableInput, Option<UploadEnd>), PlanError> {
         let is_early = self.uploads(table) && !table.schema.format.is_columnar();
         let path = if is_early { table.local_file() } else { None };
@@ -190,13 +192,14 @@ fn chunks(file: Arc<fs::File>, bytes_max: u64) -> Chunks {
     stream::try_unfold(0, next).boxed()
 }
 
-/// Returns the columns that a reduction needs, if they are at most half, and the job means the same without the others.
+/// Returns the columns that a reduction needs, if they are at most half of the table's columns and dropping the others
+/// does not change the job's meaning.
 fn projection_for(spec: &JobSpec, limits: &FormulaLimits) -> Option<TableProjection> {
     let compile = |spec: &JobSpec| JobProgram::compile(spec, limits, TierChoice::Auto).ok();
     let whole = Some(spec).filter(|spec| spec.reduces()).and_then(compile)?;
     let mut narrowed = spec.clone();
     let JobKind::Map { schema, .. } = &mut narrowed.kind else { return None };
-    // A column that is named but not read may still hide a constant.
+    // Keep each column that a formula mentions, even if it is not read, because it may shadow a constant.
     let words = words_of(spec);
     let named = (0..schema.columns.len()).filter(|index| words.contains(&schema.columns[*index].variable));
     let mut columns: BTreeSet<usize> = named.chain(whole.source_columns().iter().copied()).collect();

@@ -36,10 +36,10 @@ impl WorkbookDir {
         }
         let dir = Path::new(".").join(&self.0).canonicalize()?;
         let whole = dir.join(path);
-        // An output need not exist yet.
+        // Check the nearest existing ancestor, because an output file need not exist yet.
         let there = whole.ancestors().find(|part| part.symlink_metadata().is_ok()).unwrap_or(&whole);
         match there.canonicalize() {
-            // A file of this name is not standard input.
+            // Make a file named `-` absolute, so that it is not taken for standard input.
             Ok(real) if real.starts_with(&dir) => Ok(if path == "-" { whole } else { self.0.join(path) }),
             _ => Err(WorkbookPathError::Escapes(path.to_owned())),
         }

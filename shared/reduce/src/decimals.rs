@@ -59,7 +59,7 @@ impl DecimalSums {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        // One node of the map.
+        // Count the size of one node of the B-tree map.
         if self.rest.is_some() { 384 } else { 0 }
     }
 
@@ -102,7 +102,7 @@ impl DecimalSums {
     fn add(&mut self, scale: u8, sum: Halves) {
         let short = Some(sum.low as i64).filter(|short| Halves::new((*short).into()) == sum);
         if !short.is_some_and(|short| self.add_quickly(short, scale, 0)) {
-            // Move the short sum into the map too, so that the next values can take the fast path.
+            // Move the 64-bit sum into the map too, so that the next values can take the fast path.
             let own = self.scale.map(|own| (own, Halves::new(std::mem::take(&mut self.units).into())));
             for (scale, sum) in own.into_iter().chain([(scale, sum)]) {
                 self.rest.get_or_insert_default().entry(scale).or_default().add(sum);

@@ -17,9 +17,9 @@ pub enum ReduceError {
     Unknown {
         /// The text as it was given.
         name: String,
-        /// Empty, or a suggestion.
+        /// A suggestion of a similar name, or an empty string.
         hint: String,
-        /// All names.
+        /// The names of all reductions.
         known: &'static str,
     },
     /// Parentheses that do not match, or an empty entry.

@@ -155,7 +155,7 @@ impl Extreme {
         Self { end, best: None }
     }
 
-    /// Returns whether the value would replace the best one.
+    /// Returns whether the value would replace the current minimum or maximum.
     fn improves(&self, value: Number, row: u64) -> bool {
         let Some(best) = &self.best else { return true };
         if value.is_nan() {
@@ -180,7 +180,7 @@ impl Extreme {
     ) {
         let (least, greatest, nan) = bounds;
         let bound = if self.end == End::Lowest { least } else { greatest };
-        // Either zero may be in the block, so search for the better one first.
+        // The block may have both zeros, so search first for -0 for a minimum, and for +0 for a maximum.
         let (first, second) = if nan {
             (f64::NAN, f64::NAN)
         } else if bound != 0.0 {
@@ -232,7 +232,7 @@ impl Extreme {
         first_row: u64,
         inputs: impl Fn(usize) -> Vec<InputCell>,
     ) {
-        // With one scale, only the block's least and greatest value can win.
+        // With one scale, only the block's least and greatest value can be a new extreme.
         let ends = if let Decimals::Scaled { units, .. } = values {
             Some((units, kernels::int_bounds(units, mask)))
         } else {
@@ -244,7 +244,7 @@ impl Extreme {
         }
     }
 
-    /// Keeps a row if it is better than the best so far.
+    /// Keeps a row if its value is a new minimum or maximum.
     pub(super) fn take(&mut self, value: Number, row: u64, inputs: impl FnOnce() -> Vec<InputCell>) {
         if self.improves(value, row) {
             self.best = Some(Best { value, row, inputs: inputs() });
@@ -259,7 +259,7 @@ impl Extreme {
         }
     }
 
-    /// Returns the best value, its row and the row's inputs.
+    /// Returns the minimum or maximum, its row and the row's inputs.
     pub(super) fn best(&self) -> Option<(Number, u64, &[InputCell])> {
         self.best.as_ref().map(|best| (best.value, best.row, &best.inputs[..]))
     }
@@ -277,7 +277,7 @@ impl Extreme {
         })
     }
 
-    /// Returns the best value, if it is a decimal.
+    /// Returns the minimum or maximum, if it is a decimal.
     pub(super) fn decimal(&self) -> Option<Decimal> {
         match self.best.as_ref()?.value {
             Number::Decimal(value) => Some(value),

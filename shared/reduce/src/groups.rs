@@ -41,7 +41,7 @@ const WRITTEN_AT_ONCE: usize = 64;
 /// Runs are left unmerged up to this count and this total size.
 const RUNS_MAX: usize = 512;
 const UNMERGED_BYTES_MIN: usize = 16 << 20;
-/// Merging runs without common keys only copies them, so they may grow this many times larger first.
+/// Runs without common keys may grow this many times larger before they are merged, because merging only copies them.
 const DISJOINT_FACTOR: usize = 4;
 /// Most runs in files. Each holds an open file.
 const FILES_MAX: usize = 16;
@@ -246,7 +246,7 @@ impl GroupReducers {
         states: &[RowState],
         offsets: Option<&[u32]>,
     ) -> Result<(), ReduceError> {
-        // A further pass begins with runs that hold its initial states, so move them into the table.
+        // Each pass after the first begins with runs that hold its initial states, so move them into the table.
         for run in std::mem::take(&mut self.runs) {
             for entry in entries_of(&run.read_all()?) {
                 let group = self.table.group_of((entry.prefix, entry.key));
@@ -261,7 +261,8 @@ impl GroupReducers {
     }
 
     fn write_table(&self, out: &mut Vec<u8>) {
-        // States are encoded in the order in which they lie in memory; their bytes are cheaper to visit in key order.
+        // Encode the states in memory order first, because the encoded bytes are cheaper to visit in key order than the
+        // states.
         let (mut states, mut starts) =
             (Vec::with_capacity(self.states.memory_bytes()), Vec::with_capacity(self.table.len() + 1));
         starts.push(0);
@@ -334,7 +335,7 @@ impl GroupReducers {
         let mut merged = RunWriter::new(storage.map(|storage| (storage, storage.memory_bytes_max())));
         self.write_merged(&self.runs, |entries| merged.push(entries))?;
         let run = merged.finish();
-        // If few keys were repeated, merging again soon would only copy.
+        // If few keys were repeated, postpone the next merge, which would do little but copy.
         let growth = if run.len() > self.run_bytes() / 4 * 3 { 32 } else { 4 };
         let merge_at_bytes = UNMERGED_BYTES_MIN.max(run.len().saturating_mul(growth));
         Ok(CompactedRuns { made_of: self.runs.clone(), run, merge_at_bytes })
@@ -409,7 +410,7 @@ impl GroupReducers {
         Ok(Self { runs: vec![SortedRun::new(Bytes::copy_from_slice(run))?], ..Self::new(plan)? })
     }
 
-    /// Returns the reducers that a further pass starts from, if one is needed.
+    /// Returns the initial reducers of the next pass over the rows, if that pass is needed.
     pub(super) fn next_pass(&self) -> Result<Option<Self>, ReduceError> {
         let look = |groups: RangeGroups<'_, '_>| {
             let (mut states, mut bytes) = (self.plan.accumulators(1), Vec::new());

@@ -10,7 +10,8 @@ use serde_json::Map;
 
 /// First byte of a partial of several columns. A partial of one column begins with its version.
 const SEVERAL: u8 = 0xf0;
-/// First byte of a partial of a further pass. A [`FurtherPass`] and an ordinary partial follow.
+/// First byte of a partial from any pass over the rows after the first. A [`FurtherPass`] and an ordinary partial
+/// follow.
 const FURTHER: u8 = 0xf3;
 /// Most columns of a partial, since a reduction has one or two.
 const COLUMNS_MAX: usize = 2 * super::REDUCTIONS_MAX;
@@ -29,12 +30,12 @@ pub enum JobReducers {
 }
 
 /// The pass that a partial belongs to. Every partial carries it in full, so a new master can resume from any recorded
-/// one.
+/// partial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FurtherPass {
     /// The number of earlier passes.
     number: u8,
-    /// The partial without rows that each shard of the pass starts from.
+    /// The initial partial, without any rows, that each shard of the pass starts from.
     start: bytes::Bytes,
 }
 
@@ -50,7 +51,7 @@ pub struct ColumnReducers {
 pub struct NamedResult {
     /// The name as it was requested, such as `sum(price)`.
     pub name: String,
-    /// The index among the reduced columns. A two-column reduction also reads the next one.
+    /// The index among the reduced columns. A two-column reduction also reads the next column.
     pub column: usize,
     /// The reduction of the column's values.
     #[serde(with = "ReductionRepr")]
@@ -333,7 +334,8 @@ impl JobReducers {
             .map(|next| Self::Further(FurtherPass { number, start: next.to_bytes().into() }, Box::new(next))))
     }
 
-    /// Extracts from a partial of a further pass the partial without rows that each shard starts from.
+    /// Returns the initial state, without any rows, of the pass that the serialized partial `bytes` belongs to. Returns
+    /// `None` for the first pass.
     pub fn start_of_pass(bytes: &[u8]) -> Option<bytes::Bytes> {
         let (pass, rest): (FurtherPass, _) = postcard::take_from_bytes(bytes.strip_prefix(&[FURTHER])?).ok()?;
         Some([&bytes[..bytes.len() - rest.len()], &pass.start[..]].concat().into())

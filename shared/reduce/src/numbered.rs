@@ -31,7 +31,7 @@ impl NumberedGroups {
         self.states.push(&Block::default(), columns, groups, None);
     }
 
-    /// Merges the rows of a clone.
+    /// Merges the states of `other` into these, group by group.
     ///
     /// # Errors
     /// If `other` has different reductions.

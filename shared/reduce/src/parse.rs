@@ -20,7 +20,7 @@ const ALIASES: [(&str, &str); 7] = [
     ("nunique", "distinct"),
     ("count_distinct", "distinct"),
 ];
-/// The option of a quantile that asks for one pass.
+/// The option of a quantile that asks for an estimate from a single pass over the rows.
 const ESTIMATE: &str = "estimate";
 const METHODS: [(&str, QuantileMethod); 4] = [
     ("linear", QuantileMethod::Linear),
@@ -97,12 +97,12 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         ("top" | "bottom", [_, ..]) => (&arguments[1..], &arguments[..1]),
         ("histogram", [_, _, _, _] | [_, "auto", _]) => arguments.split_at(1),
         ("quantile", [_, p, ..]) if !is_quantile_option(p) => arguments.split_at(1),
-        // A column may well be called `lower` or `estimate`; see `median_option`.
+        // Take the first argument as a column even if it is `lower` or `estimate`; see `median_option`.
         ("median", [first, ..]) if *first != "exact" => arguments.split_at(1),
         ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
         _ => arguments.split_at(arguments.len()),
     };
-    // An alias, or a median with options, names its result as it was written.
+    // For an alias, or a median with options, the result's name is the call as the user wrote it.
     let is_own_name = spelling != reduction || (reduction == "median" && !own.is_empty());
     let written =
         || if arguments.is_empty() { spelling.to_owned() } else { format!("{spelling}({})", arguments.join(",")) };

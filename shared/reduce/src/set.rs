@@ -39,7 +39,7 @@ pub struct ReducerSet {
     pub(super) lowest: Option<Extreme>,
     pub(super) highest: Option<Extreme>,
     pub(super) histogram: Option<Histogram>,
-    /// The reductions without a block aggregator, computed as a single group.
+    /// The reductions that have no whole-block implementation. They use the aggregators of groups, with a single group.
     pub(super) others: Accumulators,
     pub(super) wants_inputs: bool,
     pub(super) wants_numbers: bool,
@@ -393,8 +393,8 @@ impl ReducerSet {
         }
     }
 
-    /// Updates the aggregators that treat every number as a float. Blocks without values count too: they complete the
-    /// tree.
+    /// Updates the aggregators that treat every number as a float. Blocks without values count too: they fill their
+    /// leaves in the variance's tree of blocks.
     fn push_as_floats<M: Mask>(&mut self, number: u64, floats: &[f64], mask: M, valid: u64) {
         if let Some(tree) = &mut self.moments {
             // `push` has made sure that the block is new.
@@ -443,8 +443,8 @@ impl ReducerSet {
         self.others.absorb(0, &states)
     }
 
-    /// Returns the set that a further pass starts from, and whether this set needs that pass. `self` must cover all
-    /// rows.
+    /// Returns the initial set of the next pass over the rows, and whether this set needs that pass. `self` must cover
+    /// all rows.
     pub(super) fn next_pass(&self) -> Result<(Self, bool), ReduceError> {
         let (mut next, mut states) = (Self::new(&self.reductions, &self.inputs, self.exact)?, Vec::new());
         let need = self.others.write_next_pass(0, &mut states);

@@ -218,7 +218,7 @@ impl Squares {
         let Some((sum, _)) = magnitude(&sums.exact()) else { return Some(None) };
         let numerator = wide::minus(wide::times(&self.0.magnitude(), n), &wide::square(&sum));
         let mut limbs = [vec![0; VARIANCE_LIMBS_BELOW], numerator].concat();
-        // Two divisions equal one by the product, provided that both remainders are tracked.
+        // Dividing twice equals dividing by `n * (n - 1)`, provided that both remainders are tracked.
         let first = wide::divide(&mut limbs, n);
         let second = wide::divide(&mut limbs, n - 1);
         Some(Some(Variance { limbs, more: first | second }))

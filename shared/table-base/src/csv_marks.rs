@@ -25,7 +25,7 @@ pub struct FieldRuns {
 }
 
 impl ChunkMarks {
-    /// Replaces the marks with those of `bytes`.
+    /// Replaces the bitmaps of delimiters and line ends with those of `bytes`.
     pub fn scan(&mut self, bytes: &[u8], delimiter: u8) {
         self.delimiters.clear();
         self.ends.clear();

@@ -89,14 +89,14 @@ pub struct CsvCursor<'a> {
     /// Where the last scanned window begins.
     base: usize,
     stops: Stops,
-    /// The indexes of the window's first unread stop and record end.
+    /// The indexes in `stops` of the first unread field end and of the first unread record end.
     next_stop: usize,
     next_end: usize,
     /// The end of the last window that may have a stray quote.
     suspect_end: usize,
 }
 
-/// The marks of a window as lists.
+/// The offsets of the delimiters and record ends in one scanned window of the input.
 #[derive(Debug)]
 struct Stops {
     /// The offset of each delimiter and record end, with spare capacity for writing past the last one.
@@ -106,7 +106,7 @@ struct Stops {
     ends: Vec<u16>,
 }
 
-/// Lists the marks of the first `words` words.
+/// Converts the first `words` words of the bitmaps in `marks` to offsets of delimiters and record ends.
 #[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
 fn list_stops(marks: &Marks, words: usize, stops: &mut Stops) {
     stops.ends.clear();
@@ -198,7 +198,7 @@ impl<'a> CsvCursor<'a> {
         CsvRecord { range, fields, unclosed, is_joined }
     }
 
-    /// Replaces the stops with those of the next window. Returns false at the end of the input.
+    /// Scans the next window of the input for delimiters and record ends. Returns false at the end of the input.
     fn scan_window(&mut self) -> bool {
         let window = &self.bytes[self.scanned..self.bytes.len().min(self.scanned + WINDOW)];
         self.state = scan(window, self.delimiter, self.state, &mut self.marks);

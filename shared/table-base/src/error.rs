@@ -31,13 +31,13 @@ pub enum TableError {
     /// The table has too many columns for a job's schema.
     #[error("the table has more than {max} columns")]
     TooManyColumns {
-        /// [`super::COLUMNS_MAX`].
+        /// The limit, [`super::COLUMNS_MAX`].
         max: usize,
     },
     /// The column names are too long for a job's schema.
     #[error("the names of the table's columns take more than {max} bytes")]
     HeaderTooLong {
-        /// [`super::HEADER_BYTES_MAX`].
+        /// The limit, [`super::HEADER_BYTES_MAX`].
         max: usize,
     },
     /// A record over [`super::RECORD_BYTES_MAX`].
@@ -45,7 +45,7 @@ pub enum TableError {
     RecordTooLong {
         /// `row N`, counted from 1, or `the header`.
         record: String,
-        /// Line from 1.
+        /// The line number, counted from 1.
         line: u64,
         /// The limit.
         max: u64,
@@ -65,7 +65,7 @@ pub enum TableError {
     /// No line of the sample is a JSON object.
     #[error("line {line} is not a JSON object: {reason}; JSON-lines has one object per line")]
     NotJsonLines {
-        /// The first such line, from 1.
+        /// The first line that is not a JSON object, counted from 1.
         line: u64,
         /// The parser's message.
         reason: String,

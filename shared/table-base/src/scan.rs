@@ -27,7 +27,7 @@ pub enum ScanState {
     Quoted,
 }
 
-/// The marks in up to [`WINDOW`] bytes: bit `i` of word `w` stands for byte `64 * w + i`.
+/// Bitmaps of the structural characters in up to [`WINDOW`] bytes: bit `i` of word `w` stands for byte `64 * w + i`.
 #[derive(Clone, Debug)]
 pub struct Marks {
     /// Delimiters outside quotes.

@@ -11,7 +11,8 @@ pub fn same_name(one: &str, other: &str) -> bool {
     one == other || folded(one) == folded(other)
 }
 
-/// The first spelling of each name. A name that one file spells in two ways has none, and matches only exactly.
+/// The first spelling of each column name. If one file spells a name in two ways, the entry is `None` and the name
+/// matches only exactly.
 #[derive(Default)]
 pub struct Spellings<'n>(HashMap<String, Option<&'n str>>);
 

@@ -2,7 +2,8 @@
 
 use crate::cell::trim;
 
-/// Returns whether the quoted part of a field, which more text follows, runs from one row into another.
+/// Returns whether `quoted` seems to span two rows. It is the quoted part of a field that continues after its closing
+/// quote.
 pub fn joins_rows(quoted: &[u8], delimiter: u8) -> bool {
     memchr::memchr2(b'\n', b'\r', quoted).is_some() && quoted.contains(&delimiter)
 }
@@ -19,7 +20,7 @@ pub fn split_at_closing_quote(text: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Returns whether a field of these records is closed in the middle of a later row's cell.
+/// Returns whether a quote in these records opens a field in one row and closes in the middle of a later row's cell.
 #[cold]
 pub fn has_joined_rows(mut records: &[u8], delimiter: u8) -> bool {
     while !records.is_empty() {

@@ -215,7 +215,8 @@ impl RecordIndexer {
         line_feeds: u64,
         padding: u64,
     ) -> Result<(), TableError> {
-        // A line begins at the first other byte after a line end, and ends at the next line end.
+        // A line begins at the first byte after a line end that is not a line end itself, and ends at the next line
+        // end.
         let all = u64::MAX >> BLOCK.saturating_sub(len);
         let is_leading = self.state == ScanState::Leading;
         let after_end = ends << 1 | u64::from(self.state == ScanState::Between);
@@ -226,7 +227,8 @@ impl RecordIndexer {
         let is_long = end - self.record_start > RECORD_BYTES_MAX
             || self.blocks.last().is_some_and(|block| end - block > BLOCK_BYTES_MAX);
         if self.header || is_long || count > left_in_block || is_leading || begins & padding != 0 {
-            // The carry of the sum runs through the padding at the start of a line, to the first other byte.
+            // The carry of the sum runs through the padding at the start of a line, to the first byte that is not
+            // padding.
             let contents = padding.wrapping_add(begins | u64::from(is_leading)) & !padding & !ends & all;
             let mut events = begins | contents | (ends & !after_end);
             while events != 0 {

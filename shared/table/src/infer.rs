@@ -28,7 +28,8 @@ use std::sync::Arc;
 
 /// Bytes read at once.
 const READ_BYTES: usize = 64 * 1024;
-/// Maximum number of distinct values, over all columns, that the search for twins remembers; about 100 bytes each.
+/// Maximum number of distinct values, over all columns, that the search for two spellings of one value remembers; about
+/// 100 bytes each.
 const TWIN_VALUES_MAX: usize = 200_000;
 
 /// Facts about a table that are known before a byte is read.
@@ -373,7 +374,7 @@ fn infer_json(bytes: &[u8], complete: bool, rules: Arc<InferRules>) -> Result<In
         }
         match result {
             Ok(()) => {
-                // A member that was reported twice counts once.
+                // The JSON scanner may report a member twice; count it once.
                 keys.values.sort_by_key(|(slot, _)| *slot);
                 keys.values.dedup();
                 for (slot, json) in keys.values.drain(..) {

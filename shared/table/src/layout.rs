@@ -301,7 +301,8 @@ fn header_below_title(lines: &[Line<'_>], is_named: Option<&dyn Fn(&str) -> bool
             return is_named_here
                 || (!is_named_above && !below.is_empty() && (has_values || header.follows_gap || is_wide));
         }
-        // Lines as wide as the table, such as `Exported,2025-01-31`, need a gap below them and must not be a table.
+        // Lines as wide as the table, such as `Exported,2025-01-31`, count as a title only if a blank line follows them
+        // and they do not look like a table themselves.
         let is_remark =
             |line: &Line<'_>| line.filled() < 2 || line.values().next().is_some_and(|cell| cell.ends_with(b":"));
         let is_no_table = filled > 1 && (is_remark(&above[0]) || !above[0].may_be_header());

@@ -69,7 +69,7 @@ impl OutputColumn {
 /// Builds a string array. `texts` has only the rows that are not null.
 fn text_array(texts: &Texts, nulls: &[bool]) -> ArrayRef {
     let (mut array, mut values) = (StringViewBuilder::with_capacity(nulls.len()), texts.iter());
-    // Many rows may refer to one long entry of a dictionary.
+    // Deduplicate long strings, because many rows may refer to the same dictionary entry.
     if texts.iter().any(|text| text.len() > ROW_TEXT_BYTES_MAX as usize) {
         array = array.with_deduplicate_strings();
     }

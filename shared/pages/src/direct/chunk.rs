@@ -74,8 +74,8 @@ struct DataPage {
 enum PageValues {
     /// The plain values that have not been read yet.
     Plain(Bytes),
-    /// Plain numbers that are read from the file block by block, and so stay in cache. Their page is still the next one
-    /// of the chunk.
+    /// Plain numbers that are read from the file block by block, and so stay in cache. Their page stays unconsumed in
+    /// the chunk's page reader.
     Streamed(LiteralReader),
     Indexes(Hybrid),
 }
@@ -271,7 +271,7 @@ impl ChunkReader {
             (PageValues::Streamed(literals), _, values) => {
                 let (len, left) = (count * self.storage.width(), literals.bytes_left());
                 let mut rest = None;
-                // Fills `bytes`, except for the spare bytes of a tag.
+                // Fills `bytes`, except for the spare bytes at its end, which are reserved for a Snappy tag.
                 let mut fill = |bytes: &mut [u8]| -> Result<()> {
                     let file = self.pages.file().ok_or(Damaged)?;
                     let read = if let Some([]) = picks { literals.skip(file, len) } else { literals.read(file, bytes) };

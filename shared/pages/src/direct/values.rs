@@ -145,7 +145,7 @@ pub(super) fn append_texts(
         .iter()
         .map(|(start, end)| end - start)
         .fold((0, 0), |(total, longest), len| (total + len, len.max(longest)));
-    // Lengths below 128 are ASCII, so the strings are valid if all bytes together are.
+    // Length prefixes below 128 are ASCII bytes, so one UTF-8 check of the whole buffer covers all strings.
     if longest < 0x80
         && 2 * (total + 4 * spans.len()) >= bytes.len()
         && let Ok(all) = std::str::from_utf8(bytes)

@@ -41,8 +41,8 @@ impl BinsState {
 }
 
 impl BinsAggregator {
-    /// Returns the histogram's range. One that is too narrow for its bins, such as a single value, is widened on both
-    /// sides.
+    /// Returns the histogram's range. A range that is too narrow for its bins, such as a single value, is widened on
+    /// both sides.
     fn edges(&self, state: &BinsState) -> Result<(f64, f64), ReduceError> {
         let fitting = |lo, hi| histogram::check(lo, hi, self.bins).map(|()| (lo, hi));
         let (lo, hi) = state.range.unwrap_or((0.0, 1.0));

@@ -18,7 +18,7 @@ const EXPONENT_MAX: u32 = 2_304;
 const LONG_BYTES: usize = 288;
 const PLUS_INFINITY: u8 = 1;
 const MINUS_INFINITY: u8 = 2;
-/// NaN is the sum of both infinities.
+/// NaN has both infinity flags, because adding opposite infinities gives NaN.
 const NAN: u8 = PLUS_INFINITY | MINUS_INFINITY;
 
 /// `units * 2^exponent`
@@ -228,7 +228,7 @@ impl ExactSum {
             let zeros = self.units.trailing_zeros();
             let units = self.units >> zeros;
             let len = (128 - (units ^ (units >> 127)).leading_zeros()) / 8 + 1;
-            // Equivalent to `put_slice`, but a fixed-length copy needs no call.
+            // Equivalent to `put_slice`, but a fixed-length copy compiles without a call to `memcpy`.
             out.push(len as u8);
             out.extend_from_slice(&units.to_le_bytes());
             out.truncate(out.len() - (16 - len as usize));
@@ -273,14 +273,16 @@ impl ProductSum {
         high.add_short(units >> SHIFT_MAX, exponent + SHIFT_MAX as i32);
     }
 
-    /// Adds the total of int products whose magnitudes are below 2^62; `negative` counts the negative ones. Each half
-    /// becomes what [`Self::add`] would make it, so that the state has the same bytes.
+    /// Adds the total of int products whose magnitudes are below 2^62; `negative` counts the negative ones. The sums of
+    /// the low and of the high bits get the same values as from [`Self::add`], so that the serialized state is
+    /// identical.
     pub(super) fn add_total(&mut self, total: i64, negative: i64) {
         self.0[0].add_any(i128::from(total) + (i128::from(negative) << SHIFT_MAX), 0);
         self.0[1].add_any((-negative).into(), SHIFT_MAX as i32);
     }
 
-    /// Returns the units of both halves after adding the square of `x`, if their exponents can stay. See [`Self::set`].
+    /// Returns the units that the low and the high sum would have after adding the square of `x`, or `None` if their
+    /// exponents would have to change. See [`Self::set`].
     #[inline(always)]
     pub(super) fn with_square(&self, x: Numeric) -> Option<[i128; 2]> {
         let (units, exponent) = term(x)?;

@@ -115,19 +115,19 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     fn heap_bytes(_state: &Self::State) -> usize {
         0
     }
-    /// Returns the state that a further pass starts from, and whether this aggregator needs that pass. The given state
-    /// must cover all rows.
+    /// Returns the state that the next pass over the rows starts from, and whether this aggregator needs that pass. The
+    /// given state must cover all rows.
     fn next_pass(&self, _state: &Self::State) -> Option<(Self::State, bool)> {
         None
     }
 }
 
-/// Whether the states of a group need a further pass.
+/// Whether the states of a group need another pass over the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PassNeed {
-    /// The states need no further pass, and carry nothing into one.
+    /// The states need no further pass over the rows, and pass no data on to it.
     Nothing,
-    /// The states have their results, but must carry them into the pass if other states need it.
+    /// The results are final, but the states must be kept if other states need another pass over the rows.
     Settled,
     Wanted,
 }
@@ -206,7 +206,7 @@ impl AggregatorKind {
 /// The states of several reductions over a set of groups.
 #[derive(Clone, Debug)]
 pub(super) struct Accumulators {
-    /// The aggregators, each with the index of its column. A two-column aggregator also reads the next one.
+    /// The aggregators, each with the index of its column. A two-column aggregator also reads the next column.
     aggregators: Vec<(usize, AggregatorKind, Box<dyn AnyStates>)>,
     /// The reductions, each with the index of its aggregator.
     results: Vec<(usize, Reduction)>,
@@ -273,7 +273,7 @@ impl Accumulators {
         }
     }
 
-    /// Writes the states that the group would start a further pass from.
+    /// Serializes the group's initial states for the next pass over the rows.
     pub(super) fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
         self.aggregators.iter().map(|(.., states)| states.write_next_pass(group, out)).fold(PassNeed::Nothing, Ord::max)
     }
@@ -309,7 +309,8 @@ impl Accumulators {
     }
 }
 
-/// A value that aggregators compute with. Booleans are 0 and 1, dates their counts, and decimals the nearest floats.
+/// A value that aggregators compute with. Booleans are 0 and 1, dates their offsets from the Unix epoch, and decimals
+/// the nearest floats.
 #[derive(Clone, Copy)]
 enum Numeric {
     Int(i64),

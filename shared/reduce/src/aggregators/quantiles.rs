@@ -158,7 +158,7 @@ pub(super) struct QuantileState {
     values: Vec<f64>,
     sketch: Option<Box<Sketch>>,
     sketch_bytes: usize,
-    /// In a further pass, values go to these windows and not to `values`.
+    /// After the first pass over the rows, values go to these windows and not to `values`.
     windows: Vec<RankWindow>,
 }
 

@@ -66,7 +66,8 @@ impl Aggregator for EdgeAggregator {
     }
 }
 
-/// `min` and `max` of 64-bit values. The state is an int that is greater for a better value.
+/// `min` and `max` of 64-bit values. The state is an int key whose order is reversed for `min`, so the greatest key is
+/// always kept.
 #[derive(Clone, Debug)]
 pub(super) struct BoundAggregator {
     pub(super) highest: bool,
@@ -139,7 +140,7 @@ fn order(a: &InputCell, b: &InputCell) -> Ordering {
     found.unwrap_or(Ordering::Less)
 }
 
-/// `top` and `bottom`. Without `rows`, it yields only the best value.
+/// The aggregator of `top` and `bottom`. Without `rows`, it yields only the highest or lowest value.
 #[derive(Clone, Debug)]
 pub(super) struct RankedAggregator {
     pub(super) highest: bool,
@@ -180,12 +181,12 @@ impl RankedRow {
     }
 }
 
-/// The best rows so far, best first.
+/// The highest (for `top`) or lowest (for `bottom`) rows so far, in rank order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RankedRows {
     rows: VecDeque<RankedRow>,
     input_bytes: usize,
-    /// The last value of a full list. It rejects most rows without touching the list.
+    /// The last value in `rows` once that list is full. Comparing with it rejects most rows without reading the list.
     worst: Threshold,
 }
 
@@ -215,7 +216,7 @@ impl RankedAggregator {
         self.rows.unwrap_or(1) as usize
     }
 
-    /// Returns how a value compares with one that beats it.
+    /// Returns how a value compares with a value that ranks before it.
     fn losing_order(&self) -> Ordering {
         if self.highest { Ordering::Less } else { Ordering::Greater }
     }

@@ -10,9 +10,10 @@ use quipu_spec::block::{Column, Decimals};
 
 /// A float is split into two terms of this many bits.
 pub(super) const FLOAT_TERM_BITS: i32 = 42;
-/// Later floats may be this many bits larger than those from which the unit was chosen.
+/// Later floats may be this many bits larger than those from which the fixed-point unit was chosen.
 const FLOAT_MARGIN_BITS: i32 = 2;
-/// If a block's floats are more than this many bits smaller than the unit allows, the unit came from an outlier.
+/// If a block's floats are more than this many bits smaller than the fixed-point unit allows, the unit came from an
+/// outlier.
 const FLOAT_SLACK_BITS: i32 = 24;
 /// Floats are split only if the greatest has an exponent within this bound, so that no term overflows or is subnormal.
 const FLOAT_EXPONENT_MAX: i32 = 900;
@@ -126,7 +127,7 @@ impl Totals {
         Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats, decimals })
     }
 
-    /// Returns the exponent of the unit for `floats`, which is the current one if that suits them.
+    /// Returns the exponent of the fixed-point unit for `floats`. The current exponent is kept if it suits them.
     fn exponent_for(&self, floats: &[f64]) -> Option<i32> {
         // Every value is below 2^top. Infinities and NaN have the greatest exponent.
         let top = (greatest_magnitude(floats) >> 52) as i32 - 1022;
@@ -145,8 +146,8 @@ impl Totals {
         self.cells.is_empty() || (self.layout == terms.layout && self.bound.checked_add(terms.bound).is_some())
     }
 
-    /// Adds each row to its group, if that is below `count`. Returns the rows whose floats have bits below the unit, and
-    /// which were not added.
+    /// Adds each row to its group, if the group's index is below `count`. Skips and returns the rows whose floats have
+    /// bits below the fixed-point unit.
     pub(super) fn add(&mut self, terms: BlockTerms<'_>, groups: &[u32], count: usize) -> Vec<usize> {
         let BlockTerms { layout, bound, ints: [y, x], floats, decimals } = terms;
         (self.layout, self.bound) = (layout, self.bound + bound);

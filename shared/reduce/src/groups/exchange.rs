@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// One key in this many is sampled.
 const SAMPLING: u64 = 1024;
-/// The bytes of a sorted row per unit of sampling weight, which bounds the size of a range.
+/// A row's sampling weight is its size in units of this many bytes, which bounds the bytes in a key range.
 const ROW_BYTES: usize = 128;
 /// Beyond this many samples, half of them are dropped.
 const SAMPLES_MAX: usize = 1 << 18;
@@ -37,7 +37,7 @@ const SPAN_BYTES: usize = 64 << 10;
 const RANGES: u64 = 64;
 const RANGE_GROUPS_MIN: u64 = 1 << 15;
 const RANGE_GROUPS_MAX: u64 = 1 << 19;
-/// How far the samples must exceed twice their expected number to prove that a job is over its group limit.
+/// A job is over its group limit once its sampled keys exceed twice the number expected at that limit by this margin.
 const SAMPLES_SLACK: u64 = 64;
 
 /// The summary of a shard's groups that is reported to the master.
@@ -201,7 +201,7 @@ impl RunIndex {
         };
         let (from, to) = (offset_of(&range.start), range.end.as_deref().map_or(bytes.len(), offset_of));
         let own = bytes.slice(from..to.max(from));
-        // A short slice would keep the spans around it in memory.
+        // Copy a short slice, which would otherwise keep the whole buffer in memory.
         Ok(if own.len() < bytes.len() / 4 * 3 { Bytes::copy_from_slice(&own) } else { own })
     }
 
@@ -211,7 +211,7 @@ impl RunIndex {
         self.0.push(FileSpan { first_key: key.to_be_bytes().into(), end, checksum: xxh3_64(chunk) });
     }
 
-    /// Returns the bytes that end the run of the shard that begins at `first_row`, and the run's identity.
+    /// Returns the encoded index, which ends the run of the shard that begins at `first_row`, and the run's descriptor.
     pub fn encode(&self, first_row: u64) -> (Vec<u8>, StageRun) {
         // Writing to memory cannot fail.
         let (index, index_offset) = (postcard::to_stdvec(&self.0).unwrap_or_default(), self.start(self.0.len()));

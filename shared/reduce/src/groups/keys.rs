@@ -57,7 +57,7 @@ fn write_int(out: &mut Vec<u8>, x: i64) {
 /// Appends the first `len` bytes of a prefix.
 #[inline(always)]
 pub(super) fn write_short(out: &mut Vec<u8>, bits: u128, len: usize) {
-    // A fixed-length copy needs no call.
+    // A fixed-length copy compiles without a call to `memcpy`.
     out.extend_from_slice(&bits.to_be_bytes());
     out.truncate(out.len() - (PREFIX_BYTES - len));
 }

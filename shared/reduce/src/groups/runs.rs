@@ -280,7 +280,7 @@ pub(super) fn for_ranges<T: Send>(
     mut take: impl FnMut(T) -> Result<(), ReduceError>,
 ) -> Result<(), ReduceError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
-    // Each thread has one result waiting and one in progress, and one more is being taken.
+    // Each thread holds one finished result and one in progress, and `take` holds one more.
     let firsts = range_firsts(runs, group_bytes, RANGE_BYTES.min(bytes_max / (2 * threads + 1) / RANGE_GROWTH));
     let range = |number: usize| {
         let (first, end) = (&firsts[number], firsts.get(number + 1));

@@ -14,7 +14,7 @@ use std::hash::BuildHasher;
 
 /// A table has at least this many slots, and two for each group.
 const SLOTS_MIN: usize = 1 << 10;
-/// Marks the number of a group whose key is longer than its prefix.
+/// A flag in a group number, set if the group's key is longer than its prefix.
 const IS_LONG: u32 = 1 << 31;
 
 /// Keys stored contiguously.
@@ -145,7 +145,7 @@ impl KeyTable {
             }
             return;
         }
-        // In this order, the old slots fill both halves of the new table sequentially.
+        // Reinserting the old slots in order writes both halves of the new table sequentially.
         for slot in std::mem::replace(&mut self.slots, more).into_iter().filter(|slot| slot.group != NO_GROUP) {
             let hash = match slot.group & IS_LONG {
                 0 => self.hasher.hash_one(u128::from_ne_bytes(slot.prefix)),

@@ -60,9 +60,10 @@ pub(super) fn each_record(schema: &TableSchema, body: &[u8], visit: impl FnMut(R
 pub(super) struct RecordWriter<'p> {
     schema: &'p TableSchema,
     slice: &'p PartSlice,
-    /// The columns in `suffix`. A JSON object keeps its own member if the part has no value for it.
+    /// The columns in `suffix`. For JSON, a partition column without a value is left out, so an object keeps its own
+    /// member of that name.
     constants: Vec<&'p TableColumn>,
-    /// The part's values, each with a separator in front.
+    /// The part's partition values, each with a separator in front.
     suffix: Vec<u8>,
 }
 
@@ -137,7 +138,8 @@ impl<'p> RecordWriter<'p> {
         }
     }
 
-    /// Writes a JSON object with the part's values added as members. Any other record is copied, and fails its row.
+    /// Writes a JSON object with the part's partition values added as members. Any other record is copied, and fails
+    /// its row.
     fn extend_object(&self, record: &[u8], out: &mut Vec<u8>) {
         let [b'{', inner @ .., b'}'] = record else { return out.extend_from_slice(record) };
         let start = out.len();

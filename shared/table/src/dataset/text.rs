@@ -75,7 +75,8 @@ impl<'p> SliceText<'p> {
     }
 }
 
-/// Returns the end of the last line if it evidently ends a record. `text` begins between two records.
+/// Returns the end of the last line, if a quick check proves that it is outside quotes and so ends a record. `text`
+/// begins between two records.
 fn evident_end(schema: &TableSchema, text: &[u8]) -> Option<usize> {
     let end = memchr::memrchr(b'\n', text)? + 1;
     // A quote after an ordinary byte closes a field or is text, so what follows is not quoted.

@@ -71,7 +71,8 @@ impl<'p> United<'p> {
             let verb = if one.data_type().is_nested() && two.data_type().is_nested() { "holds" } else { "is" };
             let remedy = "write both files with one type, or leave the column out with --select";
             let mut both = common_field(one, two, &|one, two| format!("{}; {remedy}", differ(verb, one, two)));
-            // The type that holds the digits of both files may lack the range of one.
+            // A common type with the precision of both files may have too small a range for one, so `--types` may widen
+            // it.
             match (given, both.data_type()) {
                 _ if one.data_type() == two.data_type() => {}
                 (Some(ColumnType::Float), ty) if ty.is_decimal() => both.set_data_type(DataType::Float64),

@@ -71,7 +71,7 @@ struct SampledCell<'t> {
     example: Option<Arc<Example>>,
 }
 
-/// The cells of a column under one number format.
+/// Counts of a column's cells when they are parsed in one number format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NumberTally {
     pub(super) ints: u64,
@@ -79,9 +79,9 @@ pub(super) struct NumberTally {
     pub(super) long_ints: u64,
     pub(super) floats: u64,
     pub(super) first_text: First,
-    /// A whole number that no float represents exactly. One outside 64 bits is preferred.
+    /// An example of a whole number that no float represents exactly, preferably outside 64 bits.
     pub(super) inexact: First,
-    /// A number that the other format does not read.
+    /// An example of a number that is valid only in this number format.
     pub(super) exclusive: First,
 }
 
@@ -147,7 +147,7 @@ impl NumberKind {
     }
 }
 
-/// The cells of a column under one order of day and month.
+/// Counts of a column's cells when they are parsed with one order of day and month.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DateTally {
     /// Number of dates and timestamps of compatible kinds.
@@ -182,7 +182,8 @@ pub(super) struct Evidence {
     pub(super) other: NumberTally,
     /// Cells that are numbers in at least one of the two formats.
     pub(super) in_either: u64,
-    /// Whether the column has floats that the file format itself defines. They prove no spelling.
+    /// Whether the column has floats that the file format itself types as numbers. They are no evidence of a number
+    /// format.
     pub(super) has_typed_floats: bool,
     /// A number to which the two formats give different values, such as `1.200`.
     pub(super) ambiguous: First,

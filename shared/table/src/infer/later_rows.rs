@@ -75,7 +75,8 @@ impl Inferred {
             return;
         }
         for position in positions {
-            // A formula divides an empty column as a float, and later values must not turn that into an int division.
+            // A formula treats an empty column as float in a division, so later rows must not make that an int
+            // division.
             evidence[*position].prefers_float =
                 ColumnRole::Divided.applies(&rules.roles, &self.schema.columns[*position]);
         }

@@ -70,20 +70,20 @@ fn has_only_numbers(seen: &Evidence) -> bool {
     })
 }
 
-/// Returns the number format that a column's own cells prove.
+/// Returns the number format that a column's own cells determine unambiguously.
 fn own_format(seen: &Evidence) -> Option<NumberFormat> {
     let (tally, format) = match (seen.point.exclusive.is_some(), seen.other.exclusive.is_some()) {
         (true, false) => (&seen.point, NumberFormat::POINT),
         (false, true) => (&seen.other, NumberFormat::COMMA),
         _ => return None,
     };
-    // An IP address such as 192.168.100.200 proves no format.
+    // An IP address such as 192.168.100.200 is no evidence of a number format.
     let points = tally.exclusive.get()?.cell.iter().filter(|byte| **byte == b'.').count();
     let may_be_addresses = points == 3 && tally.floats == 0 && !seen.ambiguous.is_some() && seen.plain.ints == 0;
     (seen.mostly(tally.numbers(), &tally.first_text) && !may_be_addresses).then_some(format)
 }
 
-/// Returns the order of day and month that a column's own cells prove.
+/// Returns the order of day and month that a column's own cells determine unambiguously.
 fn own_order(seen: &Evidence) -> Option<DateOrder> {
     match seen.dates.each_ref().map(|tally| tally.count == seen.filled()) {
         [true, false] => Some(DateOrder::Dmy),
@@ -97,9 +97,9 @@ struct Settled<'r> {
     rules: &'r InferRules,
     /// The delimiter of a CSV file.
     delimiter: Option<u8>,
-    /// The number format of all columns that prove one.
+    /// The number format shared by all columns whose format is unambiguous.
     numbers: Option<NumberFormat>,
-    /// The date order of all columns that prove one.
+    /// The date order shared by all columns whose order is unambiguous.
     order: Option<DateOrder>,
     has_rows: bool,
     is_one_column: bool,
@@ -146,7 +146,7 @@ impl Settled<'_> {
         reading
     }
 
-    /// Returns the format of a column's numbers, unless it is plain, and its cells under that format.
+    /// Returns the format of a column's numbers, unless it is plain, and the counts of its cells in that format.
     fn number_format<'e>(
         &self,
         seen: &'e Evidence,
@@ -179,7 +179,8 @@ impl Settled<'_> {
         }
     }
 
-    /// Sets the spelling of dates, and the type if all cells are dates or times. Returns the cells under the best order.
+    /// Sets the spelling of dates, and the type if all cells are dates or times. Returns the counts for the order of
+    /// day and month that fits the most cells.
     fn read_dates<'e>(&self, seen: &'e Evidence, is_given: bool, reading: &mut ColumnReading) -> &'e DateTally {
         let [day_first, month_first] = &seen.dates;
         let own = match day_first.count.cmp(&month_first.count) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A way in which a job uses a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ColumnRole {
-    /// A formula or an aggregate uses the column as more than text.
+    /// A formula or an aggregate calculates with the column, instead of using it only as text.
     Calculated,
     /// A formula that reads the column has a `/`, whose result depends on whether the operands are ints.
     Divided,
@@ -50,7 +50,8 @@ pub struct InferRules {
     /// Whether the text came from a spreadsheet, whose numeric cells are plain and whose number-like text cells are
     /// quoted.
     pub is_sheet: bool,
-    /// The lowercase names that the job uses as more than text or keys of groups; `None` if that is unknown.
+    /// The lowercase names of the columns that the job calculates with, instead of using them only as text or as group
+    /// keys; `None` if that is unknown.
     pub calculated: Option<BTreeSet<String>>,
     /// The other roles that the job gives its columns.
     pub roles: ColumnRoles,

@@ -311,7 +311,7 @@ fn write_moment(out: &mut RowText, array: &dyn Array, row: usize) {
         DataType::LargeBinary => write_bytes(out, array.as_binary::<i64>().value(row)),
         DataType::BinaryView => write_bytes(out, array.as_binary_view().value(row)),
         DataType::FixedSizeBinary(_) => write_bytes(out, array.as_fixed_size_binary().value(row)),
-        // Admission has already refused columns of any other type.
+        // A job with a column of any other type is refused before it runs.
         _ => {}
     }
 }

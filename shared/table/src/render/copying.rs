@@ -100,7 +100,8 @@ impl CopyingWriter {
             encoded_bytes.len() + self.copy.bytes(group) as usize + 1024 * (1 + self.all.schema().fields().len()),
         );
         let (mut encoded, (types, leaves)) = (encoded.iter(), parquet_schemas(self.all.schema())?);
-        // Partitioning and conversion decode a part, and need the Arrow types that Parquet's do not imply.
+        // Store the Arrow schema in the part, because partitioning and conversion decode it and need the Arrow types
+        // that its Parquet types do not imply.
         let mut properties = properties(Codec::Snappy);
         add_encoded_arrow_schema_to_metadata(&Schema::new(types.fields), &mut properties);
         let start = begin_part(out);

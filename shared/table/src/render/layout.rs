@@ -20,7 +20,7 @@ pub struct OutputLayout {
     cells: Vec<OutputCell>,
     /// Names of the computed columns, in order.
     names: Vec<String>,
-    /// A formula that is always evaluated: the holes of its values are the rows that are left out.
+    /// The index of a formula that is always evaluated. Its [`RowState::Hole`] rows are left out of the output.
     witness: usize,
     /// Whether every input comes first, in the source's order.
     keeps_inputs: bool,

@@ -144,7 +144,7 @@ pub(super) struct ParquetGroups {
 impl ParquetGroups {
     pub(super) fn new(schema: SchemaRef) -> Self {
         let group_rows = group_rows(schema.fields().len());
-        // Only the header carries the metadata.
+        // Drop the schema's metadata, which only the first part of the output carries.
         let schema = Arc::new(Schema::new(schema.fields().clone()));
         Self { schema, group_rows, group: None, end: 0 }
     }
@@ -219,7 +219,7 @@ pub(super) fn append_chunk<W: Write + Send>(
         .set_dictionary_page_offset(chunk.dictionary_page_offset().map(|_| 0))
         .set_data_page_offset(chunk.data_page_offset() - start);
     if let Some(statistics) = chunk.statistics() {
-        // The deprecated fields may be in another order than the one that the output declares.
+        // The deprecated min and max statistics may use another sort order than the output declares.
         let is_deprecated = statistics.is_min_max_deprecated();
         metadata = metadata.set_statistics(if is_deprecated { without_bounds(statistics) } else { statistics.clone() });
     }
