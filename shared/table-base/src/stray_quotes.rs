@@ -2,7 +2,8 @@
 
 use crate::cell::trim;
 
-/// Returns whether the quoted part of a field, which more text follows, runs from one row into another.
+/// Returns whether `quoted` seems to span two rows. It is the quoted part of a field that continues after its closing
+/// quote.
 pub fn joins_rows(quoted: &[u8], delimiter: u8) -> bool {
     memchr::memchr2(b'\n', b'\r', quoted).is_some() && quoted.contains(&delimiter)
 }
@@ -19,7 +20,7 @@ pub fn split_at_closing_quote(text: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Returns whether a field of these records is closed in the middle of a later row's cell.
+/// Returns whether a quote in these records opens a field in one row and closes in the middle of a later row's cell.
 #[cold]
 pub fn has_joined_rows(mut records: &[u8], delimiter: u8) -> bool {
     while !records.is_empty() {
@@ -47,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_rows_are_found_at_any_offset() {
+    fn rows_joined_by_stray_quotes_are_detected_at_any_offset() {
         for padding in (1..200).chain(WINDOW - 30..WINDOW + 30) {
             let text = format!("{},x\n1,\"a\n2,5\" disk\n3,z\n", "p".repeat(padding));
             assert_eq!(joined(&text), [false, true, false], "{padding}");
@@ -55,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_line_breaks_join_no_rows() {
+    fn quoted_line_break_is_not_mistaken_for_a_stray_quote() {
         for text in ["1,\"a\n2,b\"", "1,\"a\n2,\"\"b\"\" c\" ,5\" disk", "1,\"a,b\" c", "1,\"a\nb \"c\" d\""] {
             assert_eq!(joined(text), [false], "{text}");
         }

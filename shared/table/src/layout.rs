@@ -301,7 +301,8 @@ fn header_below_title(lines: &[Line<'_>], is_named: Option<&dyn Fn(&str) -> bool
             return is_named_here
                 || (!is_named_above && !below.is_empty() && (has_values || header.follows_gap || is_wide));
         }
-        // Lines as wide as the table, such as `Exported,2025-01-31`, need a gap below them and must not be a table.
+        // Lines as wide as the table, such as `Exported,2025-01-31`, count as a title only if a blank line follows them
+        // and they do not look like a table themselves.
         let is_remark =
             |line: &Line<'_>| line.filled() < 2 || line.values().next().is_some_and(|cell| cell.ends_with(b":"));
         let is_no_table = filled > 1 && (is_remark(&above[0]) || !above[0].may_be_header());
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_header_is_not_title() {
+    fn ordinary_header_is_not_mistaken_for_a_title() {
         for text in [
             "k,v\n\na,n/a\nb,1\n",
             ",a\nx,y\nz,1\n",
@@ -419,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn field_contents_break_delimiter_ties() {
+    fn field_contents_decide_between_two_possible_delimiters() {
         for (text, delimiter, alternative) in [
             ("Name;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
             ("Liste\nName;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
@@ -434,13 +435,13 @@ mod tests {
     }
 
     #[test]
-    fn sep_line_sets_delimiter() {
+    fn excel_sep_line_sets_the_delimiter() {
         let found = layout("sep=:\r\na:b\r\n1:2\r\n", "");
         assert_eq!((found.start, found.delimiter), (5, b':'));
     }
 
     #[test]
-    fn trailing_delimiters_must_be_consistent() {
+    fn trailing_delimiters_are_ignored_only_if_all_rows_agree() {
         for (text, width) in [
             ("a,b\n1,2,\n3,4,\n", Some(2)),
             ("a,b,\n1,2\n", Some(2)),

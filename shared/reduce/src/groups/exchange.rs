@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// One key in this many is sampled.
 const SAMPLING: u64 = 1024;
-/// The bytes of a sorted row per unit of sampling weight, which bounds the size of a range.
+/// A row's sampling weight is its size in units of this many bytes, which bounds the bytes in a key range.
 const ROW_BYTES: usize = 128;
 /// Beyond this many samples, half of them are dropped.
 const SAMPLES_MAX: usize = 1 << 18;
@@ -37,7 +37,7 @@ const SPAN_BYTES: usize = 64 << 10;
 const RANGES: u64 = 64;
 const RANGE_GROUPS_MIN: u64 = 1 << 15;
 const RANGE_GROUPS_MAX: u64 = 1 << 19;
-/// How far the samples must exceed twice their expected number to prove that a job is over its group limit.
+/// A job is over its group limit once its sampled keys exceed twice the number expected at that limit by this margin.
 const SAMPLES_SLACK: u64 = 64;
 
 /// The summary of a shard's groups that is reported to the master.
@@ -201,7 +201,7 @@ impl RunIndex {
         };
         let (from, to) = (offset_of(&range.start), range.end.as_deref().map_or(bytes.len(), offset_of));
         let own = bytes.slice(from..to.max(from));
-        // A short slice would keep the spans around it in memory.
+        // Copy a short slice, which would otherwise keep the whole buffer in memory.
         Ok(if own.len() < bytes.len() / 4 * 3 { Bytes::copy_from_slice(&own) } else { own })
     }
 
@@ -211,7 +211,7 @@ impl RunIndex {
         self.0.push(FileSpan { first_key: key.to_be_bytes().into(), end, checksum: xxh3_64(chunk) });
     }
 
-    /// Returns the bytes that end the run of the shard that begins at `first_row`, and the run's identity.
+    /// Returns the encoded index, which ends the run of the shard that begins at `first_row`, and the run's descriptor.
     pub fn encode(&self, first_row: u64) -> (Vec<u8>, StageRun) {
         // Writing to memory cannot fail.
         let (index, index_offset) = (postcard::to_stdvec(&self.0).unwrap_or_default(), self.start(self.0.len()));
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_independent_of_sharding() {
+    fn key_ranges_are_independent_of_sharding() {
         let ranges = exchanged(4096);
         assert!(ranges.len() > 3, "{} ranges", ranges.len());
         assert!(ranges.concat() == groups_of(0..ROWS).finish(u64::MAX).unwrap());
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn thinned_samples_ignore_sharding() {
+    fn key_ranges_are_independent_of_sharding_after_downsampling() {
         let (_, summary) = file_of(0..4096);
         let keys = Vec::from_iter((0..SAMPLES_MAX + 9_000).map(|key| key.to_be_bytes().to_vec()));
         let starts = |shard_keys| {
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_rows_make_shorter_ranges() {
+    fn wider_rows_are_split_into_more_key_ranges() {
         let ranges = |row_bytes| {
             let (mut entries, mut samples) = (Vec::new(), KeySamples::new(u64::MAX));
             (0..8_192_u32).for_each(|key| write_entry(&mut entries, &key.to_le_bytes(), &vec![0; row_bytes]));
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_found_in_either_order() {
+    fn chunks_are_found_whether_keys_ascend_or_descend() {
         for (keys, found) in [([1, 2, 2, 4, 5], [2, 2, 4]), ([5, 4, 2, 2, 1], [4, 2, 2])] {
             let (mut index, run) = (RunIndex::default(), InMemory(keys.into()));
             keys.iter().for_each(|key| index.push_chunk(u64::from(*key), &[*key]));
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_file_is_refused() {
+    fn damaged_file_of_groups_is_refused() {
         let all = KeyRange::default();
         for from_end in [3, 100_000] {
             let (mut bytes, summary) = file_of(0..4096);

@@ -75,7 +75,8 @@ impl<'p> SliceText<'p> {
     }
 }
 
-/// Returns the end of the last line if it evidently ends a record. `text` begins between two records.
+/// Returns the end of the last line, if a quick check proves that it is outside quotes and so ends a record. `text`
+/// begins between two records.
 fn evident_end(schema: &TableSchema, text: &[u8]) -> Option<usize> {
     let end = memchr::memrchr(b'\n', text)? + 1;
     // A quote after an ordinary byte closes a field or is text, so what follows is not quoted.
@@ -149,7 +150,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn evident_end_is_record_boundary(text in "[a ,\"\r\n]{0,16}") {
+        fn fast_search_for_a_record_end_agrees_with_the_indexer(text in "[a ,\"\r\n]{0,16}") {
             let schema: TableSchema = serde_json::from_str(r#"{"format":"csv","delimiter":44,"columns":[]}"#).unwrap();
             assert_eq!(evident_end(&schema, b"\"a\nb\",c\nd"), Some(8));
             let mut indexer = RecordIndexer::new(&schema).unwrap().starting_at(1, 1);

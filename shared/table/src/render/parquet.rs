@@ -144,7 +144,7 @@ pub(super) struct ParquetGroups {
 impl ParquetGroups {
     pub(super) fn new(schema: SchemaRef) -> Self {
         let group_rows = group_rows(schema.fields().len());
-        // Only the header carries the metadata.
+        // Drop the schema's metadata, which only the first part of the output carries.
         let schema = Arc::new(Schema::new(schema.fields().clone()));
         Self { schema, group_rows, group: None, end: 0 }
     }
@@ -219,7 +219,7 @@ pub(super) fn append_chunk<W: Write + Send>(
         .set_dictionary_page_offset(chunk.dictionary_page_offset().map(|_| 0))
         .set_data_page_offset(chunk.data_page_offset() - start);
     if let Some(statistics) = chunk.statistics() {
-        // The deprecated fields may be in another order than the one that the output declares.
+        // The deprecated min and max statistics may use another sort order than the output declares.
         let is_deprecated = statistics.is_min_max_deprecated();
         metadata = metadata.set_statistics(if is_deprecated { without_bounds(statistics) } else { statistics.clone() });
     }
@@ -487,12 +487,12 @@ mod tests {
     }
 
     #[test]
-    fn part_does_not_depend_on_release() {
+    fn footer_of_a_parquet_part_names_a_fixed_writer_version() {
         assert_eq!(created_by(&header()), "quipu version 0.1.0 (build 0.1.0)");
     }
 
     #[test]
-    fn joined_file_names_release() {
+    fn footer_of_a_joined_parquet_file_names_the_current_version() {
         let file = Bytes::from(ParquetJoiner::join(&header(), &[], Codec::Snappy).unwrap());
         assert_eq!(created_by(&file), format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")));
     }
