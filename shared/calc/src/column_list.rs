@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_single_equals_sign_names_key() {
+    fn group_key_is_named_only_by_a_single_equals_sign() {
         for (text, name, formula) in [
             ("y=year(d)", Some("y"), "year(d)"),
             ("big=x == 1", Some("big"), "x == 1"),
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn any_header_can_be_renamed() {
+    fn column_with_any_header_can_be_renamed() {
         for (text, expected) in [
             ("a=b, c=d", vec![("a", "b"), ("c", "d")]),
             ("Last, First=name", vec![("Last, First", "name")]),

@@ -95,17 +95,17 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_rounded_up() {
+    fn error_bounds_of_estimates_are_rounded_up() {
         assert_eq!([0.009_581, 48.0, 991.0, 1.01e-9].map(rounded_up), ["0.0096", "48", "1000", "1.1e-9"]);
     }
 
     #[test]
-    fn stored_sweep_keeps_its_estimate() {
+    fn median_of_a_stored_sweep_stays_an_estimate() {
         assert_eq!(as_computed(&sweep("x=0:70000"), &Reduction::Median), Reduction::Median);
     }
 
     #[test]
-    fn new_sweep_needs_passes_only_if_large() {
+    fn new_sweep_sets_exact_quantiles_only_if_it_is_large() {
         for (axis, expected) in [("x=0:65536", false), ("x=0:65537", true)] {
             let mut spec = sweep(axis);
             apply_quantile_default(&mut spec);

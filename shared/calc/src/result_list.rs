@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn formulas_read_their_outermost_aggregates() {
+    fn only_outermost_aggregates_are_extracted_from_a_formula() {
         assert_eq!(aggregates("sum(a) / sum(b * 2)"), ["sum(a)", "sum(b * 2)"]);
         assert_eq!(aggregates("max(sum(a), 0) + mean(min(a, b))"), ["sum(a)", "mean(min(a, b))"]);
         assert_eq!(aggregates("sum(a) / count"), ["sum(a)", "count"]);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn formula_without_aggregates_is_rejected() {
+    fn result_formula_without_aggregates_is_rejected() {
         assert!(matches!(parse_results("round(a, 2)"), Err(ReduceError::Unknown { .. })));
     }
 }

@@ -33,7 +33,7 @@ mod tests {
     use quipu_spec::dataset::run_id;
 
     #[test]
-    fn runs_with_same_key_share_only_identity() {
+    fn run_ids_with_the_same_key_differ_but_share_an_identity() {
         let identity = identity_of_key(&Namespace::default(), "k");
         let [one, other] = [1, 2].map(|random| with_identity(&run_id(7, random << 112), &identity));
         assert_ne!(one, other);
@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_do_not_share_keys() {
+    fn namespaces_do_not_share_idempotency_keys() {
         assert_ne!(identity_of_key(&Namespace::default(), "k"), identity_of_key(&"b".parse().unwrap(), "k"));
     }
 }

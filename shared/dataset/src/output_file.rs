@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn uncommitted_output_leaves_nothing() {
+    fn uncommitted_output_leaves_only_the_old_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("out.csv");
         fs::write(&path, "old").unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn background_sync_keeps_output_complete() {
+    fn output_file_is_complete_after_a_background_sync() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("out.csv");
         let mut out = OutputFile::create(&path).unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_written_in_place() {
+    fn device_file_is_written_without_a_temporary_file() {
         let mut out = OutputFile::create(Path::new("/dev/null")).unwrap();
         out.write_all(b"x").unwrap();
         assert_eq!(out.temporary(), None);

@@ -58,27 +58,27 @@ mod tests {
     }
 
     #[test]
-    fn many_doublings_saturate() {
+    fn backoff_delay_stays_at_its_maximum_after_many_doublings() {
         assert_eq!([32, 64, u32::MAX].map(|doublings| BACKOFF.delay(doublings)), [Duration::from_secs(1); 3]);
     }
 
     #[test]
-    fn maximum_bounds_first_delay() {
+    fn first_backoff_delay_does_not_exceed_the_maximum() {
         assert_eq!(Backoff::new(Duration::from_secs(9), Duration::from_secs(1)).delay(0), Duration::from_secs(1));
     }
 
     #[test]
-    fn upper_half_stays_within_maximum() {
+    fn upper_half_jitter_does_not_exceed_the_maximum_delay() {
         assert_eq!(jittered_ms(9, Jitter::UpperHalf, [0.0, 0.5, 1.0]), [500, 750, 1000]);
     }
 
     #[test]
-    fn centred_jitter_keeps_mean() {
+    fn centred_jitter_keeps_the_mean_delay() {
         assert_eq!(jittered_ms(1, Jitter::Centred, [0.0, 0.5, 1.0]), [100, 200, 300]);
     }
 
     #[test]
-    fn random_number_is_clamped() {
+    fn random_input_of_jitter_is_clamped() {
         assert_eq!(jittered_ms(0, Jitter::Centred, [-1.0, 7.0, f64::NAN]), [50, 150, 100]);
     }
 

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn load_average_gives_waiting_share() {
+    fn share_of_waiting_tasks_is_estimated_from_the_load_average() {
         let waiting = |load| waiting_percent(load, 4);
         assert_eq!([0.0, 3.9, 4.0, 8.0, 40.0].map(waiting), [0, 0, 0, 50, 90]);
         assert_eq!([percent(-1.0), percent(12.9), percent(250.0), percent(f32::NAN)], [0, 12, 100, 0]);

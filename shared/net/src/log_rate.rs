@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn next_line_counts_suppressed_lines() {
+    fn next_log_line_gets_the_count_of_suppressed_lines() {
         let limiter = LogRateLimiter::new(2);
         let now = Instant::now();
         let passed: Vec<_> = (0..2_000).filter_map(|_| limiter.pass(now)).collect();

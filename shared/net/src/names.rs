@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn urgent_names_are_resolved_every_second() {
+    async fn host_names_are_resolved_every_second_in_urgent_mode() {
         for (is_urgent, expected_s) in [(true, 1), (false, 60)] {
             let begun = Instant::now();
             let look_up =
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_name_does_not_delay_others() {
+    async fn slow_dns_lookup_does_not_delay_other_lookups() {
         let address = SocketAddr::from(([10, 0, 0, 1], 7400));
         let look_up = move |name: String| async move {
             match name.as_str() {

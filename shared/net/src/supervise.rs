@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn supervisor_gives_up_past_its_intensity() {
+    async fn supervisor_gives_up_after_too_many_restarts() {
         let (supervisor, mut children) = supervised(1).await;
         for _ in 0..2 {
             children.recv().await.expect("start").cast(FragileMessage::Panic).expect("child lives");
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn restarts_outside_window_are_forgotten() {
+    fn restarts_outside_the_time_window_are_not_counted() {
         let mut log = RestartLog::new(RestartIntensity { restarts_max: 1, window: Duration::from_secs(10) });
         let start = Instant::now();
         assert!(log.admit(start));

@@ -76,7 +76,7 @@ mod tests {
     use quipu_spec::ids::{NodeId, Role};
 
     #[test]
-    fn forgotten_ticket_cannot_be_used_again() {
+    fn used_ticket_is_refused_even_after_its_record_is_evicted() {
         let reader = node_name(Role::Worker, &NodeId::random(Role::Worker), uuid::Uuid::nil());
         let mut gate = TicketGate::default();
         let key = gate.rotate();

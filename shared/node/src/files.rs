@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn links_cannot_escape_shared_directory() {
+    fn symlinks_cannot_escape_a_shared_directory() {
         let temporary = tempfile::tempdir().unwrap();
         let (shared, secret) = (temporary.path().join("shared"), temporary.path().join("secret"));
         fs::create_dir_all(shared.join("days/1")).unwrap();
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_cannot_widen_shared_directories() {
+    fn peer_cannot_grant_access_outside_the_shared_directories() {
         let temporary = tempfile::tempdir().unwrap();
         let file = temporary.path().join("a.csv");
         fs::write(&file, "a").unwrap();
@@ -231,14 +231,14 @@ mod tests {
     }
 
     #[test]
-    fn revalidation_creates_nothing() {
+    fn revalidating_a_missing_path_creates_no_file() {
         let temporary = tempfile::tempdir().unwrap();
         revalidate(&temporary.path().join("a/b/c"));
         assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
     }
 
     #[test]
-    fn directories_match_whole_components() {
+    fn shared_directories_match_only_whole_path_components() {
         let dirs = SharedDirs::Below(vec!["/data/a".into(), "/data/a/b".into()]);
         assert_eq!(dirs.dir_of(Path::new("/data/a/b/c")).unwrap(), Some(Path::new("/data/a")));
         for other in ["/data/ab/c", "/data", "data/a/c", "/data/a/../b"] {

@@ -33,7 +33,7 @@ mod tests {
     use super::Live;
 
     #[test]
-    fn set_updates_clones_but_not_snapshots() {
+    fn new_value_is_seen_by_clones_but_not_by_earlier_snapshots() {
         let live = Live::new(1);
         let (clone, taken) = (live.clone(), live.get());
         live.set(2);

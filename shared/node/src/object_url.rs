@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn scheme_aliases_name_same_store() {
+    fn url_scheme_aliases_refer_to_the_same_object_store() {
         assert!(is_below("s3a://lake/a/b", "s3://lake/a"));
         assert!(is_below("S3://lake/a/b", "s3a://lake"));
         assert!(is_below("abfs://box/a", "az://box"));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn other_account_is_another_store() {
+    fn different_azure_accounts_are_different_object_stores() {
         assert!(!is_below("abfss://box@one.dfs.core.windows.net/a", "az://box"));
         assert!(!is_below("abfss://box@one.dfs.core.windows.net/a", "abfss://box@two.dfs.core.windows.net"));
     }
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_web_path_is_below_no_prefix() {
+    fn web_url_with_an_ambiguous_path_matches_no_allowed_prefix() {
         for path in ["open%2Fa", "open/..%2fa", "open//a", "/open/a"] {
             assert!(!is_below(&format!("http://localhost/{path}"), "http://localhost/"), "{path}");
         }

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_is_restricted_recursively() {
+    fn directory_permissions_are_restricted_recursively() {
         let temporary = tempfile::tempdir().unwrap();
         let data = temporary.path().join("data");
         own_dir(&data, |_| true).unwrap();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_entries_keep_their_mode() {
+    fn files_of_other_programs_keep_their_permissions() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().join("shared");
         make(&dir, 0o755);

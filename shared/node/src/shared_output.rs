@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn files_inherit_bits_of_shared_group() {
+    fn files_inherit_the_group_permissions_of_a_setgid_directory() {
         let root = tempfile::tempdir().unwrap();
         fs::set_permissions(&root, Permissions::from_mode(0o2770)).unwrap();
         let at = |path| root.path().join(path);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn only_committed_files_remain() {
+    fn uncommitted_staged_files_are_removed() {
         let root = tempfile::tempdir().unwrap();
         let (dirs, at) = (SharedDirs::Any, |name| root.path().join(name));
         let staged = [("a", "1"), ("b", "2"), ("c", "3")]
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_does_not_recreate_removed_output() {
+    fn commit_does_not_recreate_a_removed_output_directory() {
         let root = tempfile::tempdir().unwrap();
         let (dirs, output) = (SharedDirs::Any, root.path().join("out"));
         let staged = dirs.stage(&output.join("a"), &output.join("_staging/1"), b"x").unwrap();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn no_operation_follows_links() {
+    fn operations_on_shared_output_do_not_follow_symlinks() {
         let root = tempfile::tempdir().unwrap();
         let (dirs, at) = (SharedDirs::Below(vec![root.path().into()]), |path| root.path().join(path));
         dirs.write(&at("other/a"), &at("1"), b"x").unwrap();
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_cannot_escape_directory() {
+    fn writes_cannot_escape_the_shared_directory() {
         let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::os::unix::fs::symlink(&other, root.path().join("link")).unwrap();
         let dirs = SharedDirs::Below(vec![root.path().into()]);

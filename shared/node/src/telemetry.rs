@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn dependencies_default_to_warn() {
+    fn dependencies_log_at_warn_level_by_default() {
         let chat = || {
             tracing::info!(target: "ractor::actor", "chatter");
             tracing::info!(target: "a_library_of_next_year", "chatter");
@@ -209,13 +209,13 @@ mod tests {
     }
 
     #[test]
-    fn bad_level_is_named() {
+    fn error_names_the_invalid_log_level() {
         let error = filter("quipu=loud").err().unwrap().to_string();
         assert!(error.contains("quipu=loud") && error.contains("debug"), "{error}");
     }
 
     #[test]
-    fn colours_need_terminal_without_no_color() {
+    fn colours_are_used_only_on_a_terminal_with_no_color_unset() {
         let set = |value: &'static str| Some(std::ffi::OsStr::new(value));
         assert!(colours(true, None));
         assert!(colours(true, set("")));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn second_init_returns_error() {
+    fn initialising_logging_twice_is_an_error() {
         let first = init(&LogConfig { format: LogFormat::Json, ..LogConfig::default() }, "warn");
         let second = init(&LogConfig::default(), "info");
         assert!(first.is_ok());

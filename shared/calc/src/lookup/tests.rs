@@ -21,7 +21,7 @@ fn lookup() -> LoadedLookup {
 }
 
 #[test]
-fn unused_index_is_evicted_for_another() {
+fn unused_lookup_index_is_evicted_when_memory_is_needed() {
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 200_000));
     let (first, second) = (lookup(), lookup());
     let index =

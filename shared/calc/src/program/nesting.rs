@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_beyond_limit_is_rejected() {
+    fn totals_or_windows_nested_too_deeply_are_rejected() {
         for (open, close, limit) in [("cumsum(", ")", 16), ("over(sum(", "), g)", 16), ("mean(x + ", ")", 64)] {
             let nested = |depth: usize| job(format!("{}x{}", open.repeat(depth), close.repeat(depth)));
             assert!(!is_refused(&nested(limit)), "{open}");
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_adds_up_through_named_formulas() {
+    fn nesting_depth_adds_up_through_named_formulas() {
         let chain = |depth: usize| JobSpec {
             lets: (0..depth).map(|level| (format!("a{level}"), format!("lag(a{})", level + 1))).collect(),
             ..job("a0".into())
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn user_defined_functions_do_not_count() {
+    fn user_defined_functions_do_not_add_to_nesting_depth() {
         let mut spec = job(format!("{}x{}", "rank(".repeat(60), ")".repeat(60)));
         spec.symbols.definitions.push("rank(a) = a + 1".into());
         assert!(!is_refused(&spec));

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_as_documented() {
+    fn eval_results_are_written_as_the_documented_json_lines() {
         assert_eq!(line(0, Ok(Scalar::Int(16))), "{\"index\":0,\"type\":\"int\",\"value\":16}\n");
         assert_eq!(line(1, Ok(Scalar::Float(1.0))), "{\"index\":1,\"type\":\"float\",\"value\":1.0}\n");
         assert_eq!(line(2, Ok(Scalar::Empty)), "{\"index\":2,\"type\":\"empty\",\"value\":null}\n");
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_read_back() {
+    fn eval_result_lines_are_parsed_back() {
         let value = outcome(Ok(Scalar::Float(f64::INFINITY)));
         assert_eq!(value.result, EvalResult::Value { ty: ValueType::Float, value: "inf".into() });
         assert_eq!(outcome(Ok(Scalar::Empty)).index, 7);
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn outcome_round_trips_through_json() {
+    fn eval_outcome_round_trips_through_json() {
         let tuple =
             vec![Scalar::Int(-1), Scalar::Float(2.0), Scalar::String("NaN".into()), Scalar::Tuple(vec![Scalar::Empty])];
         let values = [
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn text_formats_derive_from_json_line() {
+    fn plain_and_csv_output_are_derived_from_the_json_line() {
         let tuple = Scalar::Tuple(vec![
             Scalar::Int(1),
             Scalar::Float(2.0),
@@ -378,7 +378,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn plain_numbers_keep_every_bit(int in any::<i64>(), float in any::<f64>()) {
+        fn numbers_in_plain_output_round_trip_bit_identically(int in any::<i64>(), float in any::<f64>()) {
             prop_assert_eq!(plain_of(&outcome(Ok(Scalar::Int(int)))), int.to_string());
             let plain: f64 = plain_of(&outcome(Ok(Scalar::Float(float)))).parse().unwrap();
             prop_assert_eq!(plain.is_nan(), float.is_nan());
@@ -386,7 +386,7 @@ mod tests {
         }
 
         #[test]
-        fn plain_text_round_trips(text in any::<String>()) {
+        fn strings_in_plain_output_are_unchanged(text in any::<String>()) {
             prop_assert_eq!(plain_of(&outcome(Ok(Scalar::String(text.clone())))), text);
         }
     }

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn staged_name_has_no_table_extension() {
+    fn staged_file_does_not_have_the_extension_of_a_table() {
         assert_eq!(staged_path("x=1.5/quipu-7-0.parquet"), "_quipu/quipu-7-0.staged");
     }
 

@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn common_prefix_ends_between_characters() {
+    fn common_prefix_ends_at_a_character_boundary() {
         assert_eq!(common_prefix("k=äö/a", "k=äü/a"), "k=ä");
     }
 }

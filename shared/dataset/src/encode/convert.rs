@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_survive_every_columnar_format() {
+    fn rows_round_trip_through_arrow_and_parquet() {
         for csv in [long_csv(), b"n,s\n".to_vec()] {
             let parquet = chain(from_csv(RowFormat::Arrow), from_arrow(Box::new(Rendered::new(RowFormat::Parquet))));
             let parquet = encoded(parquet, &csv, 70_000);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn mistyped_cell_error_names_its_row() {
+    fn error_for_a_mistyped_cell_names_its_row() {
         let mut encoder = from_csv(RowFormat::Parquet);
         encoder.push(b"n,s\n1,a\nmany,b\n", &mut io::sink()).unwrap();
         let error = encoder.finish(&mut io::sink()).unwrap_err().to_string();

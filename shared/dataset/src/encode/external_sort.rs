@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn matches_stable_sort_for_any_budget() {
+    fn external_sort_matches_a_stable_sort_for_any_memory_budget() {
         for (count, key_bytes) in [(0, 2), (1, 2), (10_000, 2), (10_000, 16), (10_000, 17), (10_000, 40)] {
             let records = records(count, key_bytes);
             let mut expected = records.clone();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_disk_space_fails_sort() {
+    fn sort_fails_when_disk_space_is_refused() {
         struct NoSpace;
         impl SortSpace for NoSpace {
             fn memory_bytes(&self) -> usize {
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn small_limit_bounds_buffered_records() {
+    fn sort_with_a_small_row_limit_buffers_few_records() {
         let mut sort = ExternalSort::new(10, usize::MAX);
         for n in (0..50_000_u32).rev() {
             sort.push(&n.to_be_bytes(), b"value").unwrap();

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_kept_verbatim_in_order() {
+    fn json_object_members_keep_their_text_and_order() {
         let fields: Fields = serde_json::from_str(r#"{"z":1e300,"a":-0.0,"s":"x\"y","n":null,"t":[1,2]}"#).unwrap();
         let shown: Vec<_> = fields.0.iter().map(|(k, v)| format!("{k}={}", text(v))).collect();
         assert_eq!(shown, ["z=1e300", "a=-0.0", "s=x\"y", "n=", "t=[1,2]"]);

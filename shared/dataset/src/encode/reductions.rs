@@ -194,12 +194,12 @@ mod tests {
     }
 
     #[test]
-    fn json_passes_document_through() {
+    fn json_format_copies_the_result_document_unchanged() {
         assert_eq!(encoded(ReductionFormat::Json), format!("{DOCUMENT}\n"));
     }
 
     #[test]
-    fn plain_has_one_line_per_reduction() {
+    fn plain_format_has_one_line_per_reduction() {
         let plain = encoded(ReductionFormat::Plain);
         assert_eq!(plain.lines().take(2).collect::<Vec<_>>(), ["285", "28.5"]);
         assert_eq!(plain.lines().last(), Some("NaN"));

@@ -69,7 +69,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn dictionaries_do_not_count_as_rows() {
+    fn arrow_dictionary_entries_do_not_count_as_rows() {
         let names: ArrayRef = Arc::new(DictionaryArray::<Int8Type>::from_iter(["a", "b", "a"]));
         let batch = RecordBatch::try_from_iter([("name", names)]).unwrap();
         let mut writer = StreamWriter::try_new(Vec::new(), batch.schema_ref()).unwrap();

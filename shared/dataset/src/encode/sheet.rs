@@ -237,7 +237,7 @@ mod tests {
     const DECIMAL: ColumnType = ColumnType::Decimal(None);
 
     #[test]
-    fn values_within_limits_keep_their_type() {
+    fn values_within_spreadsheet_limits_keep_their_type() {
         for (ty, text, cell) in [
             (ColumnType::Int, "-999999999999999", Cell::Decimal(-999_999_999_999_999.0, 0)),
             (ColumnType::Float, "1e300", Cell::Number(1e300)),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn values_past_limits_have_no_typed_cell() {
+    fn values_beyond_spreadsheet_limits_get_no_typed_cell() {
         for (ty, text) in [
             (ColumnType::Int, "1000000000000000"),
             (ColumnType::Float, "NaN"),

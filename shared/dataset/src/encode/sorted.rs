@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn dictionary_batches_sort_by_value() {
+    fn dictionary_encoded_columns_sort_by_value() {
         let batch = |names: [&str; 3], values: [Option<f64>; 3]| {
             let names: ArrayRef = Arc::new(DictionaryArray::<Int8Type>::from_iter(names));
             let values: ArrayRef = Arc::new(Float64Array::from(values.to_vec()));

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn long_tables_lose_no_row() {
+    fn long_text_table_prints_every_row() {
         let mut table = TextTable::new(["n"]);
         let mut out = Vec::new();
         for n in 0..3 * MEASURED_ROWS {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_table_is_its_header() {
+    fn empty_table_prints_only_its_header() {
         let mut out = Vec::new();
         TextTable::new(["a", "b"]).finish(&mut out).unwrap();
         assert_eq!(out, b"a  b\n");

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn non_terminal_output_is_unchanged() {
+    fn output_is_not_escaped_unless_it_goes_to_a_terminal() {
         let mut out = Vec::new();
         EscapingWriter::only_if(false, &mut out).write_all(HOSTILE.as_bytes()).unwrap();
         assert_eq!(out, HOSTILE.as_bytes());

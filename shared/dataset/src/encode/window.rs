@@ -191,13 +191,13 @@ mod tests {
     }
 
     #[test]
-    fn full_window_ignores_partial_batch() {
+    fn truncated_batch_after_the_row_limit_is_ignored() {
         let (_, batches) = crate::encode::decode_arrow(limit_partial_stream(2).unwrap()).unwrap();
         assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 2);
     }
 
     #[test]
-    fn unfilled_window_refuses_partial_batch() {
+    fn truncated_batch_before_the_row_limit_is_an_error() {
         assert!(limit_partial_stream(4).is_err());
     }
 }

@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn dialects_become_plain_csv() {
+    fn csv_dialects_are_converted_to_standard_csv() {
         for (options, from, to) in [
             ("--no-header", "1,2\n3,4\n", "c1,c2\n1,2\n3,4\n"),
             ("--names a,b", "1,2\n3,4\n", "a,b\n1,2\n3,4\n"),
@@ -521,14 +521,14 @@ mod tests {
     }
 
     #[test]
-    fn endless_record_is_rejected() {
+    fn overlong_record_with_an_unclosed_quote_is_rejected() {
         let mut bytes = b"a,b\n1,\"2\n".to_vec();
         bytes.extend(b"x,y\n".repeat(RECORD_BYTES_MAX as usize / 2));
         assert!(copied("--null NA", &bytes).unwrap_err().contains("is a quote never closed?"));
     }
 
     #[test]
-    fn encodings_become_utf_8() {
+    fn text_encodings_are_converted_to_utf_8() {
         assert_eq!(copied("--encoding latin1", b"caf\xe9\n").as_deref(), Ok("café\n"));
         let utf_16: Vec<u8> = "\u{feff}é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "the magic bytes identify the format");
@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_below_one_key_become_lines() {
+    fn array_under_a_json_key_is_converted_to_json_lines() {
         let document = br#"{"n":2,"tags":["x"],"data":[{"a":[{}]},{"a":2}],"meta":{"b":[{}]}}"#;
         assert_eq!(copied("", document).as_deref(), Ok("{\"a\":[{}]}\n{\"a\":2}\n"));
         let two = br#"{"x":[{"a":1}],"y":[{"a":2}]}"#;
@@ -592,12 +592,12 @@ mod tests {
     }
 
     #[test]
-    fn indented_objects_become_lines() {
+    fn indented_json_objects_are_converted_to_json_lines() {
         assert_eq!(copied("", b"{\n \"a\": 1\n}\n{\n \"a\": 2\n}").as_deref(), Ok("{\"a\":1}\n{\"a\":2}\n"));
     }
 
     #[test]
-    fn arrays_become_lines() {
+    fn json_array_is_converted_to_json_lines() {
         let lines = |text: &str| copied("", text.as_bytes());
         assert_eq!(lines("[]").as_deref(), Ok("\n"));
         let array = " [ {\"a\": [1, {\"b\": \"],\\\" }\"}]},\n{\"a\" : 2} , 3 ]\n";

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_any_length_stay_in_order() {
+    fn zstd_frames_of_any_length_are_decompressed_in_order() {
         const SKIPPED: &[u8] = b"\x50\x2a\x4d\x18\x02\0\0\0ab";
         let long = FRAME_BYTES_MAX as usize + 1;
         for lengths in [vec![5], vec![0, 3, 0], (1..100).collect(), vec![1, 2, long, 3, 4]] {

@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn options_override_detection() {
+    fn read_options_override_the_detected_delimiter_and_types() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.csv");
         fs::write(&path, "x;y\n1;2\n").unwrap();
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_lives_as_long_as_its_dataset() {
+    fn temporary_copy_is_removed_when_its_table_is_dropped() {
         let directory = tempfile::tempdir().unwrap();
         let table = open(&[gzip_file(directory.path())], &ReadOptions::default(), &Cancel::default()).unwrap();
         assert_eq!(table.local(&Config::default()).count_rows().unwrap(), 2);
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn cancel_removes_copies() {
+    fn cancellation_removes_temporary_copies() {
         let directory = tempfile::tempdir().unwrap();
         let cancel = Cancel::default();
         let table = open(&[gzip_file(directory.path())], &ReadOptions::default(), &cancel).unwrap();
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn cancelled_open_fails() {
+    fn opening_a_table_fails_after_cancellation() {
         let directory = tempfile::tempdir().unwrap();
         let cancel = Cancel::default();
         cancel.cancel();

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_follow_enclosing_calls() {
+    fn role_of_a_column_depends_on_the_calls_around_it() {
         for (formula, expected) in [
             ("x", vec![]),
             ("len(`X`) + 1", vec![]),

@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn number_after_decimal_commas_is_padded() {
+    fn ambiguous_float_in_a_decimal_comma_column_gets_a_trailing_zero() {
         let (text, number) = (Data::String("1,5".into()), Data::Float(1.125));
         let sheet = [((0, 0), &text), ((0, 1), &number), ((1, 0), &number), ((1, 1), &number)];
         let mut cells =

@@ -48,19 +48,19 @@ fn moving_windows_match_their_definition() {
 }
 
 #[test]
-fn fill_forward_repeats_last_group_value() {
+fn fill_forward_repeats_the_last_value_of_its_group() {
     let expected = (0..ROWS).map(|last| rows_before(last).find_map(value));
     assert_eq!(computed(WindowFunction::FillForward, usize::MAX), Vec::from_iter(expected));
 }
 
 #[test]
-fn row_number_counts_nulls_too() {
+fn row_number_also_counts_rows_with_nulls() {
     let expected = (0..ROWS).map(|last| Some(rows_before(last).count() as i64));
     assert_eq!(computed(WindowFunction::RowNumber, usize::MAX), Vec::from_iter(expected));
 }
 
 #[test]
-fn shifts_match_their_definition() {
+fn lag_and_lead_match_their_definition() {
     for rows in [0, 1, 2, 39, 40, usize::MAX] {
         let lag = (0..ROWS).map(|last| value(rows_before(last).nth(rows)?));
         assert_eq!(computed(WindowFunction::Lag, rows), Vec::from_iter(lag), "{rows}");

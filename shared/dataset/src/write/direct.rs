@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_attempts_append_each_run_once() {
+    fn concurrent_commit_attempts_append_each_run_once() {
         let directory = with_files(2);
         let root = directory.path();
         std::thread::scope(|scope| {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn late_attempt_does_not_undo_overwrite() {
+    fn late_commit_attempt_does_not_undo_an_overwrite() {
         let directory = with_files(3);
         let root = directory.path();
         (0..3).for_each(|run| assert_eq!(commit(root, run, "overwrite").unwrap(), 1));

@@ -41,7 +41,7 @@ fn dropped_run_leaves_no_file() {
 }
 
 #[test]
-fn second_run_needs_append_or_overwrite() {
+fn second_write_to_a_dataset_needs_append_or_overwrite() {
     let directory = tempfile::tempdir().unwrap();
     let run = |options| stage(directory.path(), options, "x\n1\n")?.commit();
     run(WriteOptions::default()).unwrap();
@@ -156,14 +156,14 @@ impl Scene {
 }
 
 #[test]
-fn staged_files_match_no_pattern() {
+fn staged_files_are_invisible_to_readers() {
     let scene = Scene::new();
     let _staged = stage(scene.directory.path(), WriteOptions::default(), "x\n1\n").unwrap();
     assert_eq!((scene.staged(), scene.visible().len()), (1, 0));
 }
 
 #[test]
-fn any_process_completes_interrupted_commit() {
+fn any_process_can_complete_an_interrupted_commit() {
     let completers: [fn(&Scene); 5] = [
         |scene| drop(scene.read("")),
         |scene| drop(scene.dir().clean(Duration::MAX).unwrap()),
@@ -186,7 +186,7 @@ fn append_completes_interrupted_commit() {
 }
 
 #[test]
-fn overwrite_defeats_late_publisher() {
+fn overwritten_run_cannot_publish_its_files_later() {
     let scene = Scene::interrupted();
     scene.commit(3, "overwrite", &["d"]);
     assert_eq!(scene.staged(), 0);
@@ -195,7 +195,7 @@ fn overwrite_defeats_late_publisher() {
 }
 
 #[test]
-fn patterns_read_interrupted_commit_whole() {
+fn glob_patterns_find_all_files_of_an_interrupted_commit() {
     for (pattern, partitions) in
         [("**/*.csv", &["a", "c"][..]), ("k=c", &["c"]), ("k=[bc]/*", &["c"]), ("k=a/*", &["a"])]
     {
@@ -205,7 +205,7 @@ fn patterns_read_interrupted_commit_whole() {
 }
 
 #[test]
-fn readers_see_one_commit_during_overwrites() {
+fn readers_see_the_files_of_a_single_commit_during_overwrites() {
     let scene = Scene::new();
     let partitions = ["a", "b", "c", "d"];
     scene.commit(1, "create", &partitions);
@@ -245,7 +245,7 @@ fn abort_stops_already_prepared_commit() {
 }
 
 #[test]
-fn commit_racing_abort_has_one_outcome() {
+fn concurrent_commit_and_abort_agree_on_the_outcome() {
     let scene = Scene::new();
     for run in 0..20 {
         let list = scene.stage(run, &["a"]);
@@ -260,7 +260,7 @@ fn commit_racing_abort_has_one_outcome() {
 }
 
 #[test]
-fn late_worker_removes_its_files() {
+fn worker_removes_files_written_after_their_run_has_ended() {
     let scene = Scene::new();
     scene.commit(1, "create", &["a"]);
     scene.commit(2, "overwrite", &["a"]);
@@ -275,7 +275,7 @@ fn late_worker_removes_its_files() {
 }
 
 #[test]
-fn writer_keeps_files_of_live_run() {
+fn writer_keeps_the_staged_files_of_a_concurrent_run() {
     let directory = tempfile::tempdir().unwrap();
     let append =
         || stage(directory.path(), WriteOptions { append: true, ..WriteOptions::default() }, "x\n1\n").unwrap();
@@ -296,14 +296,14 @@ fn writer_removes_files_of_abandoned_runs() {
 }
 
 #[test]
-fn manifest_remembers_runs_with_files() {
+fn manifest_remembers_overwritten_runs_that_still_have_files() {
     let mut manifest = Manifest { replaced: (0..1_002).map(id).collect(), ..Manifest::default() };
     manifest.forget_replaced(|run| run == id(1));
     assert_eq!([0, 1, 2].map(|run| manifest.has_committed(&id(run))), [false, true, true]);
 }
 
 #[test]
-fn partition_rewrite_conflicts_only_locally() {
+fn partition_overwrite_conflicts_only_within_its_partitions() {
     let scene = Scene::new();
     scene.commit(1, "create", &["a", "b"]);
     scene.commit(2, "append", &["b"]);
@@ -314,7 +314,7 @@ fn partition_rewrite_conflicts_only_locally() {
 }
 
 #[test]
-fn blocked_directory_prevents_commit() {
+fn commit_fails_if_a_file_is_in_place_of_a_partition_directory() {
     let scene = Scene::new();
     scene.commit(1, "create", &["a"]);
     fs::write(scene.at("k=b"), "").unwrap();

@@ -36,7 +36,7 @@ async fn holder_and_reader(reader_secret: u8) -> (ExchangeServer, PeerChannel, P
 }
 
 #[tokio::test]
-async fn ticket_is_valid_on_one_connection() {
+async fn ticket_is_valid_on_only_one_connection() {
     let (_server, channel, access) = holder_and_reader(1).await;
     let client = ExchangeClient::new(channel.clone());
     let missing = RunPart { run: StageRun { checksum: 1, ..RUN }, ..PART };
@@ -78,7 +78,7 @@ async fn worker_of_another_cluster_cannot_connect() {
 }
 
 #[tokio::test]
-async fn wrong_worker_at_address_is_unreachable() {
+async fn worker_is_unreachable_if_another_worker_has_its_address() {
     let (_server, channel, access) = holder_and_reader(1).await;
     let access = PeerAccess { name: worker(1).0.to_string(), ..access };
     assert!(ExchangeClient::new(channel).fetch(access, PART).await == RunAnswer::Unreachable);

@@ -112,7 +112,7 @@ mod tests {
     const MOUNT_2: &str = "30 23 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n";
 
     #[test]
-    fn v2_container_memory_is_read() {
+    fn container_memory_limit_is_read_from_cgroup_v2() {
         let files = [
             ("/sys/fs/cgroup/memory.max", "536870912\n"),
             ("/sys/fs/cgroup/memory.high", "max\n"),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn tightest_of_nested_groups_counts() {
+    fn lowest_memory_limit_of_nested_cgroups_applies() {
         let groups = "0::/kubepods.slice/pod1/worker\n";
         let files = [
             // The process's own group has no limit, and its siblings have used most of the pod's.
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn v1_container_with_host_path_is_found() {
+    fn cgroup_v1_of_a_container_is_found_despite_its_host_path() {
         let groups = "9:name=systemd:/docker/1a\n4:cpu,cpuacct:/docker/1a\n3:memory:/docker/1a\n0::/\n";
         let mounts = "35 32 0:32 /docker/1a /sys/fs/cgroup/cpu,cpuacct ro - cgroup cgroup rw,cpu,cpuacct\n\
                       36 32 0:33 /docker/1a /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n\
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_files_mean_no_limit() {
+    fn malformed_cgroup_files_are_ignored() {
         assert!(ControlGroups::find("", MOUNT_2).is_none());
         assert!(ControlGroups::find("0::/\n", "").is_none());
         assert!(ControlGroups::find("nonsense", "nonsense").is_none());

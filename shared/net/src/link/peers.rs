@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_masters_with_secret_connect() {
+    async fn master_accepts_only_masters_with_the_same_secret_as_peers() {
         let (secret, other) = (ClusterSecret::generate().unwrap(), ClusterSecret::generate().unwrap());
         let there = || channel(&secret, Role::Master, b"a/1");
         let here = channel(&secret, Role::Master, b"a/1");

@@ -306,7 +306,7 @@ fn joined(seed: u64, count: usize) -> Network {
 }
 
 #[test]
-fn nodes_join_through_worker_seeds() {
+fn nodes_can_join_with_a_worker_as_their_seed() {
     for seed in 0..20 {
         let mut network = Network::new(seed, 8, 1);
         let took = network.run_until(seconds(5), "join", Network::agrees);
@@ -334,7 +334,7 @@ fn large_cluster(count: usize) -> Network {
 }
 
 #[test]
-fn idle_traffic_is_independent_of_size() {
+fn idle_gossip_traffic_is_independent_of_cluster_size() {
     let datagrams = [GROUP_SIZE, 400].map(|count| {
         let mut network = large_cluster(count);
         network.run_for(seconds(4));
@@ -348,7 +348,7 @@ fn idle_traffic_is_independent_of_size() {
 }
 
 #[test]
-fn observer_follows_master_to_new_address() {
+fn gossip_observer_finds_the_master_at_its_new_address() {
     let mut network = large_cluster(GROUP_SIZE + 3);
     let observer = network.observer();
     let moved = (observer + 1..GROUP_SIZE + 3).chain(1..observer).next().unwrap();
@@ -363,7 +363,7 @@ fn observer_follows_master_to_new_address() {
 }
 
 #[test]
-fn observer_serves_as_seed() {
+fn new_node_can_use_a_gossip_observer_as_its_seed() {
     let mut network = large_cluster(GROUP_SIZE + 3);
     let observer = network.observer();
     let newcomer = if observer == 1 { 2 } else { 1 };
@@ -377,7 +377,7 @@ fn observer_serves_as_seed() {
 }
 
 #[test]
-fn dead_node_is_reported_as_failed_by_all() {
+fn all_members_report_a_dead_node_as_failed() {
     for seed in 0..20 {
         let mut network = joined(seed, 6);
         let start = network.now;
@@ -391,7 +391,7 @@ fn dead_node_is_reported_as_failed_by_all() {
 }
 
 #[test]
-fn goodbye_is_reported_at_once_as_left() {
+fn graceful_departure_of_a_node_is_reported_at_once() {
     for seed in 0..20 {
         let mut network = joined(seed, 6);
         let start = network.now;
@@ -416,7 +416,7 @@ fn node_that_left_can_come_back() {
 }
 
 #[test]
-fn quick_restart_is_not_failure() {
+fn quick_restart_is_not_reported_as_a_failure() {
     for seed in 0..20 {
         let mut network = joined(seed, 5);
         network.run_for(seconds(3));
@@ -434,7 +434,7 @@ fn quick_restart_is_not_failure() {
 }
 
 #[test]
-fn restart_wins_despite_clock_set_back() {
+fn restart_is_recognised_although_the_clock_was_set_back() {
     let mut network = Network::new(1, 4, 2);
     network.restart(3, 1_000_000, 2);
     network.run_until(seconds(10), "join", Network::agrees);
@@ -504,7 +504,7 @@ fn long_partition_heals_through_seeds() {
 }
 
 #[test]
-fn resumed_node_evicts_no_member() {
+fn node_resumed_after_a_pause_evicts_no_member() {
     for seed in 0..10 {
         for pause in [2, 10, 60] {
             let mut network = joined(seed, 6);
@@ -526,7 +526,7 @@ fn resumed_node_evicts_no_member() {
 }
 
 #[test]
-fn suspicions_before_pause_evict_no_member() {
+fn node_does_not_evict_members_it_suspected_before_a_pause() {
     for seed in 0..20 {
         for before_ms in [1_200, 1_500, 1_900] {
             let mut network = joined(seed, 6);
@@ -551,7 +551,7 @@ fn suspicions_before_pause_evict_no_member() {
 }
 
 #[test]
-fn stale_queued_gossip_evicts_no_member() {
+fn stale_gossip_queued_during_a_pause_evicts_no_member() {
     let mut delivered = 0;
     for seed in 0..20 {
         let mut network = joined(seed, 6);
@@ -578,7 +578,7 @@ fn stale_queued_gossip_evicts_no_member() {
 }
 
 #[test]
-fn resumed_node_delays_failure_reports() {
+fn node_resumed_after_a_pause_delays_its_failure_reports() {
     let mut network = joined(5, 5);
     network.nodes[0].paused = true;
     network.run_for(seconds(1));
@@ -625,7 +625,7 @@ fn packet_loss_evicts_no_member() {
 }
 
 #[test]
-fn joint_clock_jump_or_pause_is_not_skew() {
+fn cluster_wide_clock_jump_or_a_pause_is_not_reported_as_skew() {
     let mut network = Network::new(1, 5, 1);
     network.run_until(seconds(10), "join", Network::agrees);
     let start = network.now;
@@ -674,7 +674,7 @@ fn clock_skew_is_reported_on_both_sides() {
 }
 
 #[test]
-fn junk_or_replays_change_nothing() {
+fn invalid_or_replayed_datagrams_do_not_change_membership() {
     let mut network = joined(1, 3);
     let start = network.now;
     let mut rng = StdRng::seed_from_u64(9);

@@ -383,7 +383,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn webhooks_use_hmac_key_per_namespace() {
+    fn webhooks_are_signed_with_one_hmac_key_per_namespace() {
         let key = |namespace: &str| ClusterSecret::from_bytes([1; 32]).webhook_key("test", namespace);
         // python3 -c 'import hmac; print(hmac.new(b"key", b"7.body", "sha256").hexdigest())'
         let known = super::WebhookKey(zeroize::Zeroizing::new("key".into()));
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_confined_to_directory() {
+    fn systemd_credential_must_be_in_the_credentials_directory() {
         let dir = Some(OsStr::new("/run/credentials/quipu.service"));
         assert!(is_credential(Path::new("/run/credentials/quipu.service/secret"), dir));
         assert!(!is_credential(Path::new("/run/credentials/quipu.service/../secret"), dir));
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn private_mode_allows_group_only_for_root() {
+    fn secret_file_may_be_group_readable_only_if_root_owns_it() {
         for (mode, owner, private) in [
             (0o600, 1000, true),
             (0o400, 0, true),
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_hold_all_secrets_in_order() {
+    fn all_secrets_are_written_as_lines_in_order() {
         let (one, two) = (ClusterSecret::from_bytes([1; 32]), ClusterSecret::from_bytes([2; 32]));
         let text = format!("# old one last\n{}\n\n{}\n", *two.to_line(), *one.to_line());
         let both = ClusterSecret::parse(text.as_bytes(), Path::new("x")).unwrap();

@@ -53,7 +53,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn cookies_open_only_within_their_cluster() {
+    fn session_cookies_are_valid_only_in_their_own_cluster() {
         let (one, two) = (ClusterSecret::from_bytes([1; 32]), ClusterSecret::from_bytes([2; 32]));
         let sealed = one.session_keys("a").seal(*b"plain").unwrap();
         assert_eq!(one.session_keys("a").open(&sealed), Some(*b"plain"), "at any master");

@@ -82,7 +82,7 @@ fn secret_file_may_hold_several_secrets() {
 }
 
 #[test]
-fn wide_mode_is_refused_with_its_fix() {
+fn secret_file_open_to_others_is_refused_with_a_chmod_hint() {
     let dir = tempfile::tempdir().unwrap();
     // 0640 is left out: it is accepted if root owns the file, as when root runs the tests.
     for mode in [0o644, 0o604, 0o660, 0o601] {
@@ -138,7 +138,7 @@ fn missing_secret_file_is_created_once() {
 }
 
 #[test]
-fn unreadable_file_is_not_replaced() {
+fn malformed_secret_file_is_not_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let path = write(dir.path(), "s", "garbage", 0o600);
     assert!(matches!(ClusterSecret::load_or_create(&path), Err(SecretError::Line { line: 1, .. })));
@@ -162,7 +162,7 @@ fn derived_keys_depend_on_every_input() {
 }
 
 #[test]
-fn only_tokens_of_known_secrets_verify() {
+fn only_tokens_derived_from_known_secrets_are_accepted() {
     let tokens = both(1, 2).http_tokens("c");
     assert!(tokens.verify(secret(1).http_tokens("c").first()));
     assert!(tokens.verify(secret(2).http_tokens("c").first()));
@@ -185,7 +185,7 @@ fn token_of_another_cluster_id_is_recognised() {
 }
 
 #[test]
-fn derived_authority_is_reproducible() {
+fn derived_certificate_authority_is_reproducible() {
     let make = |secret: &ClusterSecret, id: &str| Authority::derive_all(secret, id).unwrap().remove(0);
     let one = make(&secret(1), "prod");
     assert_eq!(one.certificate(), make(&secret(1), "prod").certificate());
@@ -198,7 +198,7 @@ fn derived_authority_is_reproducible() {
 }
 
 #[test]
-fn node_certificates_serve_both_link_ends() {
+fn node_certificates_are_valid_for_both_client_and_server() {
     let now = SystemTime::now();
     let (master, worker) = (trust(&secret(1), Role::Master, now), trust(&secret(1), Role::Worker, now));
     let (client, server) =
@@ -211,7 +211,7 @@ fn node_certificates_serve_both_link_ends() {
 }
 
 #[test]
-fn foreign_certificates_fail_at_both_ends() {
+fn certificates_of_another_cluster_are_refused_at_both_ends() {
     let now = SystemTime::now();
     let ours = trust(&secret(1), Role::Master, now);
     let theirs = trust(&secret(2), Role::Worker, now);
@@ -233,7 +233,7 @@ fn link_needs_client_certificate() {
 }
 
 #[test]
-fn rotation_links_neighbouring_steps() {
+fn nodes_at_adjacent_steps_of_a_secret_rotation_can_connect() {
     // The steps are: old; old and new; new and old; new. Each must connect to its neighbours.
     let steps = [secret(1), both(1, 2), both(2, 1), secret(2)];
     let now = SystemTime::now();
@@ -250,7 +250,7 @@ fn rotation_links_neighbouring_steps() {
 }
 
 #[test]
-fn proof_is_bound_to_its_context() {
+fn proof_of_the_secret_is_bound_to_side_session_and_node_name() {
     let proof = SecretProof::new(&secret(1), "c");
     let made = proof.make(Side::Client, &[1; 32], "n");
     assert!(proof.check(Side::Client, &[1; 32], "n", &made));
@@ -261,7 +261,7 @@ fn proof_is_bound_to_its_context() {
 }
 
 #[test]
-fn certificates_renew_at_half_life() {
+fn certificates_are_renewed_after_half_of_their_lifetime() {
     let day = Duration::from_secs(24 * 3600);
     let start = SystemTime::now();
     let master = trust(&secret(1), Role::Master, start - 4 * day);
@@ -281,7 +281,7 @@ fn certificates_renew_at_half_life() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewal_is_checked_hourly() {
+async fn certificates_are_checked_for_renewal_every_hour() {
     // The certificate is four days old by the system clock, which ignores Tokio's paused time, so the first check
     // renews it.
     let master = Arc::new(trust(&secret(1), Role::Master, SystemTime::now() - Duration::from_secs(4 * 24 * 3600)));
@@ -295,7 +295,7 @@ async fn renewal_is_checked_hourly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clock_jump_triggers_renewal_check() {
+async fn clock_jump_triggers_a_certificate_renewal_check() {
     let (begun, begun_at) = (tokio::time::Instant::now(), SystemTime::now());
     let woken = Duration::from_secs(60);
     until_next_check(|| if begun.elapsed() < woken { begun_at } else { begun_at + Duration::from_secs(8 * 24 * 3600) })
@@ -373,7 +373,7 @@ fn own_files(dir: &Path, dns: &[&str]) -> OwnCertificate {
 }
 
 #[test]
-fn own_certificates_replace_derived_authority() {
+fn operator_certificates_replace_the_derived_authority() {
     let dir = tempfile::tempdir().unwrap();
     let files = own_files(dir.path(), &["worker-7.example", "localhost"]);
     let now = SystemTime::now();
@@ -398,7 +398,7 @@ fn own_certificates_replace_derived_authority() {
 }
 
 #[test]
-fn expired_certificate_needs_opt_in() {
+fn expired_certificate_is_served_only_if_explicitly_allowed() {
     let dir = tempfile::tempdir().unwrap();
     let OwnCertificate { files, .. } = own_files(dir.path(), &["calc.example"]);
     let (now, master) = (SystemTime::now(), trust(&secret(1), Role::Master, SystemTime::now()));
@@ -425,7 +425,7 @@ fn misnamed_certificate_fails_at_startup() {
 }
 
 #[test]
-fn node_name_is_role_id_boot_id() {
+fn node_name_consists_of_role_node_id_and_boot_id() {
     let boot = Uuid::new_v4();
     let id = |text: &str| NodeId::try_from(text.to_owned()).unwrap();
     let made = node_name(Role::Worker, &id("worker-1a2b"), boot);
@@ -455,7 +455,7 @@ fn malformed_node_names_are_rejected() {
 }
 
 #[test]
-fn own_certificate_matches_by_first_label() {
+fn operator_certificate_matches_a_node_by_its_first_dns_label() {
     let names = |dns: &[&str]| {
         let dir = tempfile::tempdir().unwrap();
         let files = own_files(dir.path(), dns);
@@ -475,14 +475,14 @@ fn own_certificate_matches_by_first_label() {
 }
 
 #[test]
-fn provider_can_be_installed_twice() {
+fn crypto_provider_can_be_installed_twice() {
     install_crypto_provider();
     install_crypto_provider();
     assert!(rustls::crypto::CryptoProvider::get_default().is_some());
 }
 
 #[test]
-fn signature_verifies_against_authority() {
+fn signature_is_verified_with_the_ca_certificate() {
     let [ours, others] = [1, 2].map(|byte| Authority::from_seed([byte; 32], "test").unwrap());
     let signature = ours.sign_bytes(b"a statement").unwrap();
     let both = others.pem() + &ours.pem();

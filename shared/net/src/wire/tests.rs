@@ -338,7 +338,7 @@ fn events() -> Vec<WorkerEvent> {
 }
 
 #[test]
-fn specs_arrive_unchanged() {
+fn job_specs_round_trip_through_the_wire_format() {
     for sent in specs() {
         let arrived = Wire::<WorkerCommand>::from_bytes(Wire::new(open_job(sent.clone())).into_bytes()).0;
         let Ok(WorkerCommand::OpenJob { spec, .. }) = arrived else { panic!("{sent:?} does not decode") };

@@ -91,7 +91,7 @@ mod tests {
     use super::Network;
 
     #[test]
-    fn network_parses_address_or_cidr() {
+    fn network_is_parsed_from_an_address_or_cidr_notation() {
         let contains =
             |network: &str, address: &str| network.parse::<Network>().unwrap().contains(address.parse().unwrap());
         assert!(contains("10.0.0.0/8", "10.9.8.7") && contains("10.0.0.0/8", "::ffff:10.9.8.7"));

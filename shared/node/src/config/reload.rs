@@ -87,7 +87,7 @@ mod tests {
     use crate::config::{NamespaceQuota, PlacementPolicy};
 
     #[test]
-    fn every_live_key_exists() {
+    fn every_reloadable_config_key_exists() {
         let known = leaves(&Config::default());
         for live in LIVE_KEYS.iter().filter(|live| **live != "namespaces.*") {
             let exists = match live.strip_suffix('*') {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_reported_per_role() {
+    fn config_changes_are_reported_per_node_role() {
         let before = Config::default();
         let mut after = before.clone();
         after.scheduler.placement = PlacementPolicy::RoundRobin;

@@ -85,7 +85,7 @@ fn quotas_are_keyed_by_namespace() {
 }
 
 #[test]
-fn no_layers_give_defaults() {
+fn config_has_its_defaults_when_nothing_is_set() {
     let loaded = Fixture::new().load().unwrap();
     assert_eq!(loaded.config, Config::default());
     assert!(loaded.show().iter().all(|line| line.source == "default"), "{:?}", loaded.sources);
@@ -94,7 +94,7 @@ fn no_layers_give_defaults() {
 }
 
 #[test]
-fn highest_layer_is_value_source() {
+fn config_value_comes_from_the_layer_of_highest_precedence() {
     let mut fixture = Fixture::new()
         .file(
             "system/quipu.toml",
@@ -120,7 +120,7 @@ fn highest_layer_is_value_source() {
 }
 
 #[test]
-fn environment_can_set_every_key() {
+fn environment_can_set_every_config_key() {
     let values = BTreeMap::from([
         ("client.cluster", "https://m.example:7402"),
         ("client.output", "json"),
@@ -182,14 +182,14 @@ fn environment_can_set_every_key() {
 }
 
 #[test]
-fn numeric_text_stays_text() {
+fn string_setting_that_looks_like_a_number_stays_a_string() {
     let loaded = Fixture::new().variable("QUIPU_CLUSTER_ID", "007").variable("QUIPU_DATA_DIR", "1").load().unwrap();
     assert_eq!(loaded.config.cluster.id, "007");
     assert_eq!(loaded.config.cluster.data_dir, Some(PathBuf::from("1")));
 }
 
 #[test]
-fn short_variables_set_their_keys() {
+fn short_environment_variables_set_their_config_keys() {
     let fixture = Fixture::new()
         .variable("QUIPU_CLUSTER", "https://m.example")
         .variable("QUIPU_SECRET_FILE", "/s")
@@ -204,13 +204,13 @@ fn short_variables_set_their_keys() {
 }
 
 #[test]
-fn empty_variable_counts_as_unset() {
+fn empty_environment_variable_counts_as_unset() {
     let fixture = Fixture::new().variable("QUIPU_CLUSTER", "").variable("QUIPU_SLOTS", "").variable("QUIPU_CONFIG", "");
     assert_eq!(fixture.load().unwrap().config, Config::default());
 }
 
 #[test]
-fn unknown_key_error_suggests_nearest() {
+fn error_for_an_unknown_key_suggests_the_most_similar_key() {
     let fixture = Fixture::new().file("project/quipu.toml", "[worker]\nslot = 3");
     let error = fixture.error();
     assert!(error.contains("quipu.toml") && error.contains("worker.slot;"), "{error}");
@@ -227,7 +227,7 @@ fn unknown_key_error_suggests_nearest() {
 }
 
 #[test]
-fn unknown_short_variable_only_warns() {
+fn unknown_short_environment_variable_causes_only_a_warning() {
     let fixture = Fixture::new()
         .variable("QUIPU_CLUSTR", "https://m.example")
         .variable("QUIPU_SERVICE_HOST", "10.0.0.1")
@@ -238,7 +238,7 @@ fn unknown_short_variable_only_warns() {
 }
 
 #[test]
-fn invalid_value_error_is_actionable() {
+fn error_for_an_invalid_value_names_key_source_and_remedy() {
     let cases = [
         ("[worker]\nslots = 'many'", "worker.slots", "expected"),
         ("[worker]\nslots = -1", "worker.slots", "expected"),
@@ -291,7 +291,7 @@ fn invalid_value_error_is_actionable() {
 }
 
 #[test]
-fn bad_file_is_named_in_error() {
+fn error_names_the_malformed_config_file() {
     let error = Fixture::new().file("project/quipu.toml", "[worker\nslots = 3").error();
     assert!(error.contains("quipu.toml") && error.contains("line 1"), "{error}");
     let fixture = Fixture::new();
@@ -300,7 +300,7 @@ fn bad_file_is_named_in_error() {
 }
 
 #[test]
-fn explicit_file_replaces_search() {
+fn explicit_config_file_replaces_the_default_files() {
     let fixture =
         Fixture::new().file("project/quipu.toml", "[worker]\nslots = 3").file("other.toml", "[worker]\nzone = 'o'");
     let mut overrides = Overrides::new();
@@ -315,7 +315,7 @@ fn explicit_file_replaces_search() {
 }
 
 #[test]
-fn paths_are_relative_to_their_file() {
+fn paths_in_a_config_file_are_relative_to_that_file() {
     let fixture = Fixture::new()
         .file("system/quipu.toml", "[cluster]\nsecret_file = 'secret'\ntls_ca = '/abs/ca.pem'")
         .variable("QUIPU_TOKEN_FILE", "token");
@@ -326,7 +326,7 @@ fn paths_are_relative_to_their_file() {
 }
 
 #[test]
-fn own_variables_override_otel_variables() {
+fn quipu_variables_override_otel_variables() {
     let fixture = Fixture::new().file("project/quipu.toml", "[telemetry]\notlp_endpoint = 'http://file:1'");
     let fixture = fixture
         .variable("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:1")
@@ -368,7 +368,7 @@ fn unsupported_otel_variable_disables_export() {
 }
 
 #[test]
-fn otel_switches_disable_export_silently() {
+fn otel_variables_can_disable_export_without_a_warning() {
     for switch in [("OTEL_SDK_DISABLED", "TRUE"), ("OTEL_TRACES_EXPORTER", "none")] {
         for url in ["http://all:1", "https://all:1"] {
             let loaded = with_collector(&[switch, (OTEL_ENDPOINT, url)]);
@@ -379,7 +379,7 @@ fn otel_switches_disable_export_silently() {
 }
 
 #[test]
-fn insecure_endpoint_needs_no_scheme() {
+fn insecure_otlp_endpoint_needs_no_url_scheme() {
     let loaded = with_collector(&[(OTEL_ENDPOINT, "all:1"), ("OTEL_EXPORTER_OTLP_INSECURE", "true")]);
     assert_eq!(loaded.config.telemetry.otlp_endpoint.as_deref(), Some("http://all:1"));
 }
@@ -408,7 +408,7 @@ fn secret_in_environment_is_refused() {
 }
 
 #[test]
-fn show_lists_every_key_once_in_order() {
+fn config_listing_has_every_key_once_in_order() {
     let loaded = Fixture::new().variable("QUIPU_SLOTS", "4").load().unwrap();
     let shown = loaded.show();
     assert!(shown.is_sorted_by(|a, b| a.key < b.key));
@@ -433,7 +433,7 @@ fn advertised_port_is_optional() {
 }
 
 #[test]
-fn profile_ranks_just_above_its_file() {
+fn profile_overrides_its_own_file_but_not_higher_layers() {
     let fixture = Fixture::new()
         .file("system/quipu.toml", "[worker]\nslots = 1\nzone = 's'\n[profiles.prod.worker]\nslots = 2\nzone = 'p'")
         .file("project/quipu.toml", "[worker]\nzone = 'mine'\n[profiles.lab.cluster]\nsecret_file = 'lab'");
@@ -515,7 +515,7 @@ fn every_config_key_is_documented() {
 }
 
 #[test]
-fn slots_take_at_most_half_of_memory() {
+fn default_worker_memory_is_at_most_half_of_the_process_limit() {
     let worker = WorkerConfig::default();
     let mib = |slots, process: Option<u64>| worker.memory_bytes(slots, process.map(|mib| mib << 20)) >> 20;
     assert_eq!([mib(1, None), mib(5, None), mib(5, Some(8_192)), mib(64, Some(1_024))], [256, 512, 512, 512]);
@@ -531,7 +531,7 @@ fn config(cluster: &str, token: Option<&str>) -> Config {
 }
 
 #[test]
-fn context_inherits_no_credentials() {
+fn context_inherits_no_credentials_from_config_files() {
     let text = "[client]\ncluster = \"https://file\"\ntoken_file = \"/file.token\"\nnamespace = \"file\"\n";
     let mut fixture = Fixture::new().file("project/quipu.toml", text);
     let some = |texts: [&str; 4]| texts.map(|text| Some(text.to_owned()).filter(|text| !text.is_empty()));
@@ -566,7 +566,7 @@ fn context_inherits_no_credentials() {
 }
 
 #[test]
-fn local_context_ends_with_its_cluster() {
+fn local_context_exists_only_while_its_cluster_runs() {
     let fixture = Fixture::new();
     let (contexts, none) = (fixture.contexts(), [None, None, None, None]);
     let cluster = |contexts| fixture.cluster(&mut Overrides::new(), contexts, None);
@@ -580,13 +580,13 @@ fn local_context_ends_with_its_cluster() {
 }
 
 #[test]
-fn retired_key_is_ignored_in_file() {
+fn obsolete_config_key_is_ignored_in_a_file() {
     let fixture = Fixture::new().file("project/quipu.toml", "[limits]\nsessions_max = 5\nlabels_max = 3\n");
     assert_eq!(fixture.load_with(&Overrides::new()).unwrap().config.limits.labels_max, 3);
 }
 
 #[test]
-fn retired_key_is_ignored_in_environment() {
+fn obsolete_config_key_is_ignored_in_the_environment() {
     let fixture = Fixture::new().variable("QUIPU_LIMITS__SESSIONS_MAX", "5");
     assert_eq!(fixture.load_with(&Overrides::new()).unwrap().config, Config::default());
 }

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_keys_are_removed_from_page() {
+    fn unreadable_object_keys_are_removed_from_a_listing_page() {
         let blob = |name: &str, bytes: u8| {
             format!("<Blob><Name>{name}</Name><Properties><Content-Length>{bytes}</Content-Length></Properties></Blob>")
         };

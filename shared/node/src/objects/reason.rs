@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cloud_has_its_own_remedy() {
+    fn missing_credentials_error_has_a_remedy_for_each_cloud() {
         for (path, variable) in [
             ("/latest/api/token", "AWS_SKIP_SIGNATURE"),
             ("/computeMetadata/v1/instance/service-accounts/default/token", "GOOGLE_SKIP_SIGNATURE"),
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_error_code_of_body_is_reported() {
+    fn only_the_error_code_of_a_response_body_is_reported() {
         let body = "<Error><Code>InvalidArgument</Code><Message>hush</Message><Token-0>hush</Token-0></Error>";
         let message = from_response("400 Bad Request", body).to_string();
         assert_eq!(message, "unexpected response from object storage: 400 Bad Request (InvalidArgument)");

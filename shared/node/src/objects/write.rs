@@ -213,12 +213,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_equal_if_store_needs_it() {
+    fn upload_parts_have_equal_size_if_the_store_requires_it() {
         assert!((0..10_000).all(|number| part_bytes(number, true) == part_bytes(0, true)));
     }
 
     #[test]
-    fn ten_thousand_parts_hold_429_gib() {
+    fn ten_thousand_upload_parts_hold_429_gib() {
         assert_eq!((0..10_000).map(|number| part_bytes(number, false)).sum::<u64>() >> 30, 429);
     }
 }

@@ -91,19 +91,19 @@ mod tests {
     }
 
     #[test]
-    fn network_mount_is_named_by_server() {
+    fn network_mount_is_identified_by_its_server() {
         let expected = ("/mnt/results/".into(), "nfs4 filer:/export /".into(), true);
         assert_eq!(mount("220", "/mnt/results/a/b", "/mnt/results/a/b"), expected);
     }
 
     #[test]
-    fn bind_mount_differs_from_its_file_system() {
+    fn bind_mount_is_distinguished_from_its_source_file_system() {
         assert_eq!(mount("22", "/mnt/a", "/mnt/a"), ("/".into(), "ext4 abc /".into(), false));
         assert_eq!(mount("221", "/mnt/bound", "/mnt/bound"), ("/mnt/bound/".into(), "ext4 abc /copy".into(), false));
     }
 
     #[test]
-    fn mount_point_prefixes_configured_path() {
+    fn reported_mount_point_is_a_prefix_of_the_configured_path() {
         assert_eq!(mount("220", "/out/a", "/mnt/results/a").0, "/out/");
     }
 }

@@ -18,14 +18,14 @@ fn commit(root: &Path, dataset: &str) {
 }
 
 #[test]
-fn probe_leaves_nothing_behind() {
+fn write_probe_leaves_no_file_behind() {
     let root = tempfile::tempdir().unwrap();
     storage(root.path()).check_writable(&dir(root.path(), "a/b")).unwrap();
     assert_eq!(fs::read_dir(&root).unwrap().count(), 0);
 }
 
 #[test]
-fn dataset_is_marked_in_private_directory() {
+fn probe_marker_is_created_in_the_private_directory_of_a_dataset() {
     let root = tempfile::tempdir().unwrap();
     commit(root.path(), "a");
     let levels_up = |path| storage(root.path()).mark(&dir(root.path(), path), PROBE, 1).unwrap().0;
@@ -33,7 +33,7 @@ fn dataset_is_marked_in_private_directory() {
 }
 
 #[test]
-fn only_first_mark_owner_sees_all_marks() {
+fn only_the_owner_of_the_first_probe_marker_reports_all_markers() {
     let root = tempfile::tempdir().unwrap();
     let (storage, dir) = (storage(root.path()), dir(root.path(), "a"));
     let marks = [1, 2, 3].map(|number| ProbeMark { levels_up: 2, number });
@@ -47,7 +47,7 @@ fn only_first_mark_owner_sees_all_marks() {
 }
 
 #[test]
-fn datasets_are_found_at_or_beside_path() {
+fn probe_finds_datasets_at_or_beside_the_output_path() {
     let root = tempfile::tempdir().unwrap();
     let content = |path| storage(root.path()).look(&dir(root.path(), path), PROBE, &[], None).unwrap().content;
     assert_eq!(content("a"), StorageContent::Nothing);
@@ -57,7 +57,7 @@ fn datasets_are_found_at_or_beside_path() {
 }
 
 #[test]
-fn creating_dataset_keeps_mount() {
+fn reported_mount_is_the_same_after_the_dataset_is_created() {
     let root = tempfile::tempdir().unwrap();
     let mount = || storage(root.path()).mount(&dir(root.path(), "a/b")).unwrap();
     let before = mount();
@@ -66,7 +66,7 @@ fn creating_dataset_keeps_mount() {
 }
 
 #[test]
-fn output_problems_are_distinguished() {
+fn probe_distinguishes_the_causes_of_an_unwritable_output() {
     let root = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(".", root.path().join("link")).unwrap();
     fs::write(root.path().join("file"), "").unwrap();

@@ -76,7 +76,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn rotation_drops_oldest_file() {
+    fn log_rotation_drops_the_oldest_file() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("quipu.log");
         let mut log = LogFile::open(&path, 10).expect("opens");
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn reopen_replaces_moved_file() {
+    fn reopening_a_moved_log_creates_a_new_file() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (path, moved) = (dir.path().join("log"), dir.path().join("moved"));
         let mut log = LogFile::open(&path, 0).expect("opens");

@@ -139,7 +139,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn single_row_agrees_with_all_tiers(
+    fn row_evaluator_agrees_with_every_execution_tier(
         choices in vec(any::<u8>(), 40), ty in 0_usize..4, edges in vec((0_usize..14, 0_usize..14, 0_usize..12, 0_usize..12, any::<bool>()), ROWS),
     ) {
         let pattern = ["F", "I", "B", "i = I; x = F; if(B, x + F, F * i)"][ty];

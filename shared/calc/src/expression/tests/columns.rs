@@ -16,7 +16,7 @@ fn batch(columns: &[(&str, ArrayRef)]) -> RecordBatch {
 }
 
 #[test]
-fn multi_block_slices_report_failed_rows() {
+fn failed_rows_are_reported_in_columns_of_several_blocks() {
     let x: Vec<f64> = (0..10_000).map(f64::from).collect();
     let n: Vec<i64> = (0..10_000).collect();
     let nulls: Vec<bool> = n.iter().map(|n| n % 1000 == 1).collect();
@@ -69,7 +69,7 @@ fn mismatched_columns_are_rejected() {
 }
 
 #[test]
-fn result_type_follows_valid_values() {
+fn result_column_takes_the_type_of_its_valid_values() {
     let names: Vec<String> = (0..9000).map(|row| format!("n{row}")).collect();
     let n: Vec<i64> = (0..9000).collect();
     let evaluate = |text: &str, nulls: &[bool]| {
@@ -120,7 +120,7 @@ fn aggregates_do_not_depend_on_chunking() {
 }
 
 #[test]
-fn irreducible_value_fails_its_row() {
+fn value_that_cannot_be_aggregated_fails_its_row() {
     let expression = compiler().compile("if(n == 2, name, n)").unwrap();
     let mut reducer = expression.reducer("sum").unwrap();
     let names = ["a"; 3];

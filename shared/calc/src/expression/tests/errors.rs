@@ -3,7 +3,7 @@
 use crate::{ColumnType, Compiler, ErrorCode, FunctionSet, SymbolPolicy};
 
 #[test]
-fn every_bad_name_is_reported_with_span() {
+fn every_bad_name_in_a_formula_is_reported_with_its_span() {
     let text = "prise * qty\n + math::sqroot(é) + min(1) * flor(2.5)";
     let compiler = Compiler::new().column("price", ColumnType::Float).column("qty", ColumnType::Int);
     let errors = compiler.compile(text).unwrap_err();
@@ -26,7 +26,7 @@ fn every_bad_name_is_reported_with_span() {
 }
 
 #[test]
-fn policy_restricts_allowed_names() {
+fn symbol_policy_restricts_variables_and_functions() {
     let policy = SymbolPolicy {
         vars_only: Some(vec![("a".into(), None)]),
         functions: FunctionSet::None,
@@ -54,7 +54,7 @@ fn syntax_error_is_reported_once_with_span() {
 }
 
 #[test]
-fn many_unknown_names_are_cut_off() {
+fn number_of_errors_for_unknown_names_is_limited() {
     let text = (0..500).map(|n| format!("unknown_{n}")).collect::<Vec<_>>().join(" + ");
     assert_eq!(Compiler::new().compile(&text).unwrap_err().errors().len(), quipu_formula::ERRORS_EACH_MAX);
 }

@@ -40,7 +40,7 @@ fn typed_function_checks_its_arguments() {
 }
 
 #[test]
-fn policy_does_not_hide_custom_functions() {
+fn symbol_policy_does_not_forbid_custom_functions() {
     let policy = SymbolPolicy { functions: FunctionSet::None, ..SymbolPolicy::default() };
     let compiler = Compiler::new().function(tax()).policy(policy);
     assert!(compiler.compile("shop::tax(2.0, \"NL\")").is_ok());
@@ -80,7 +80,7 @@ fn invalid_function_names_are_rejected() {
 }
 
 #[test]
-fn function_runs_over_columns() {
+fn custom_function_is_evaluated_over_columns() {
     let compiler = Compiler::new().column("price", ColumnType::Float).constant("country", "NL").function(tax());
     let expression = compiler.compile("shop::tax(price, country)").unwrap();
     assert!(expression.slow_because().is_some());

@@ -10,7 +10,7 @@ fn order() -> Compiler {
 }
 
 #[test]
-fn row_values_follow_column_order() {
+fn row_values_are_passed_in_the_order_of_the_columns() {
     let expression = order().compile("price * qty * (1.0 - discount) + shipping").unwrap();
     let row = [10.0.into(), 3.0.into(), 0.5.into(), 4.25.into()];
     assert_eq!(expression.evaluate(&row), Ok(Scalar::Float(19.25)));
@@ -34,7 +34,7 @@ fn text_does_not_leak_between_rows() {
 }
 
 #[test]
-fn reading_unused_null_empties_row() {
+fn result_is_empty_if_the_formula_reads_any_null() {
     let expression = order().compile("price; qty").unwrap();
     let read = |price, qty| expression.evaluate(&[price, qty]);
     assert_eq!(read(ValueRef::Null, 1.0.into()), Ok(Scalar::Empty));
@@ -57,7 +57,7 @@ fn mistyped_or_missing_value_fails_row() {
 }
 
 #[test]
-fn values_are_fetched_once_in_order_of_use() {
+fn column_values_are_fetched_once_in_order_of_use() {
     for text in ["discount + price * discount", "str::from(discount + price * discount)"] {
         let expression = order().compile(text).unwrap();
         let mut rows = expression.row_evaluator();
@@ -82,14 +82,14 @@ fn values_are_fetched_once_in_order_of_use() {
 }
 
 #[test]
-fn assigned_column_keeps_its_type() {
+fn assignment_cannot_change_the_type_of_a_column() {
     let compiler = Compiler::new().column("n", ColumnType::Int);
     assert_eq!(compiler.compile("n = 1.5; n").unwrap_err().errors()[0].code, ErrorCode::WrongType);
     assert_eq!(compiler.compile("n = 2; n * 3").unwrap().evaluate(&[]), Ok(Scalar::Int(6)));
 }
 
 #[test]
-fn limits_hold_for_rows() {
+fn row_evaluator_enforces_the_limit_on_value_size() {
     let limits = FormulaLimits { value_bytes_max: 8, ..FormulaLimits::default() };
     let expression = order().limits(limits).compile("country + country").unwrap();
     let mut rows = expression.row_evaluator();

@@ -145,7 +145,7 @@ fn plan_omits_duplicate_or_unused_work() {
 }
 
 #[test]
-fn invalid_sheets_have_specific_errors() {
+fn invalid_named_formulas_have_specific_errors() {
     let refused = |set: &[(&str, &str)], rest: &str| message(&sweep(set, rest));
     let (code, message) = refused(&[("a", "b + 1"), ("b", "c"), ("c", "a * 2"), ("d", "a")], "");
     assert_eq!(
@@ -166,7 +166,7 @@ fn invalid_sheets_have_specific_errors() {
 }
 
 #[test]
-fn thousands_of_formulas_are_within_limits() {
+fn job_with_thousands_of_formulas_fits_the_default_limits() {
     let mut spec = sweep(&[], r#","select":["last"]"#);
     spec.lets.insert("v0".into(), "i".into());
     spec.lets.extend((1..10_000).map(|at| (format!("v{at}"), format!("v{} + 1", at - 1))));

@@ -92,17 +92,17 @@ fn check(choice: TierChoice, tier: EvalTier) {
 }
 
 #[test]
-fn tree_walker() {
+fn tree_walker_results_match_the_recorded_digests() {
     check(TierChoice::Evalexpr, EvalTier::Evalexpr);
 }
 
 #[test]
-fn interpreter() {
+fn interpreter_results_match_the_recorded_digests() {
     check(TierChoice::Interpreter, EvalTier::Interpreter);
 }
 
 #[test]
 #[cfg(feature = "jit")]
-fn jit() {
+fn jit_results_match_the_recorded_digests() {
     check(TierChoice::Jit, EvalTier::Jit);
 }

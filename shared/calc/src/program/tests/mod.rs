@@ -48,7 +48,7 @@ fn run(program: &JobProgram, rows: std::ops::Range<u64>, memory: &Arc<RunMemory>
 }
 
 #[test]
-fn long_output_splits_its_shard() {
+fn shard_is_split_when_its_output_is_too_long() {
     let (rows, memory) = (5_000, memory(160 * MEGABYTE));
     let program = long_rows(5_000, "n", RowFormat::Csv, Vec::new());
     let (mut next, mut lines, mut shards) = (0, 0, 0);
@@ -69,7 +69,7 @@ fn long_output_splits_its_shard() {
 }
 
 #[test]
-fn worker_spec_keeps_namespace_not_priority() {
+fn spec_for_workers_keeps_the_namespace_but_not_the_priority() {
     let namespace = "team-a".parse::<quipu_spec::access::Namespace>().unwrap();
     let queue = QueueOptions { namespace: namespace.clone(), priority: 7, ..QueueOptions::default() };
     let spec = JobSpec { queue, ..JobSpec::clone(long_rows(1, "n", RowFormat::Csv, Vec::new()).spec()) };
@@ -89,7 +89,7 @@ fn out_of_memory_error_names_its_limit() {
 }
 
 #[test]
-fn computed_texts_are_charged() {
+fn computed_strings_count_against_the_memory_budget() {
     // A function of a single text value is computed only once.
     let program = long_rows(4_096, "str::to_uppercase(text)", RowFormat::Plain, vec![Reduction::Count]);
     assert_eq!(run(&program, 0..4_096, &memory(150 * MEGABYTE)).unwrap().rows, 4_096);

@@ -41,7 +41,7 @@ const COUNTER: &str = r#"(module (memory 1) (global $calls (mut i64) (i64.const 
         (i64.add (local.get 0) (i64.add (global.get $calls) (i64.load (i32.const 8))))))"#;
 
 #[test]
-fn wasm_functions_are_called_like_others() {
+fn wasm_functions_are_called_like_other_functions() {
     let module = r#"(module
         (func (export "hypot") (param f64 f64) (result f64)
             (f64.sqrt (f64.add (f64.mul (local.get 0) (local.get 0)) (f64.mul (local.get 1) (local.get 1)))))
@@ -62,7 +62,7 @@ fn wasm_functions_are_called_like_others() {
 }
 
 #[test]
-fn calls_share_no_state() {
+fn wasm_calls_share_no_state() {
     let definitions = [define("count(int) -> int", COUNTER)];
     assert_eq!(value("count(0) + count(0)", &definitions), Ok(Scalar::Int(22)));
     let spec = serde_json::json!({
@@ -83,7 +83,7 @@ fn calls_share_no_state() {
 }
 
 #[test]
-fn exhausted_fuel_fails_its_row() {
+fn wasm_call_that_runs_out_of_fuel_fails_its_row() {
     for body in [
         "(loop $again (br $again)) (i64.const 0)",
         "(loop $again (drop (memory.grow (i32.const 1))) (br $again)) (i64.const 0)",
@@ -132,7 +132,7 @@ fn tiers_agree_on_failing_wasm_calls() {
 }
 
 #[test]
-fn trap_fails_row_with_its_reason() {
+fn wasm_trap_fails_its_row_with_the_reason() {
     for (body, why) in [
         ("(i64.div_s (i64.const 1) (i64.const 0))", "integer divide by zero"),
         ("unreachable", "unreachable"),
@@ -147,7 +147,7 @@ fn trap_fails_row_with_its_reason() {
 }
 
 #[test]
-fn invalid_module_is_rejected_with_reason() {
+fn invalid_wasm_module_is_rejected_with_a_reason() {
     let many: String = (0..12_000).map(|_| "(func)").collect();
     let export = "(func (export \"f\") (param i64) (result i64) (local.get 0))";
     for (module, why) in [

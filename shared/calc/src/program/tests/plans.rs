@@ -20,7 +20,7 @@ fn parse(text: &str, definitions: &[&str]) -> Result<Formula, FormulaError> {
 }
 
 #[test]
-fn defined_function_is_inlined() {
+fn user_defined_function_is_inlined() {
     let columns = [("w", ColumnType::Float), ("h", ColumnType::Float), ("n", ColumnType::Int)];
     let columns = columns.map(|(name, ty)| (name.to_owned(), ty));
     for (call, written) in [
@@ -39,7 +39,7 @@ fn defined_function_is_inlined() {
 }
 
 #[test]
-fn numeric_tables_are_vectorised() {
+fn lookups_in_tuples_of_numbers_are_vectorised() {
     const SET: &str = "contains((0,2,4), x)";
     let columns = [("x".to_owned(), ColumnType::Int), ("y".to_owned(), ColumnType::Float)];
     let plan = |text: &str| {

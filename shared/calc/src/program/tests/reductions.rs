@@ -71,7 +71,7 @@ fn quantiles_match_numpy() {
 }
 
 #[test]
-fn median_is_sketched_above_kept_limit() {
+fn median_of_more_than_65536_values_is_estimated() {
     assert_eq!(values(65_536, "i", "median,median(exact),distinct"), (json!([32_767.5, 32_767.5, 65_536]), 1));
     let (found, passes) = values(65_537, "i", "median,median(exact),quantile(1)");
     let off = (found[0].as_f64().unwrap() / 32_768.0 - 1.0).abs();
@@ -96,7 +96,7 @@ fn groups_of_any_size_have_exact_quantiles() {
 }
 
 #[test]
-fn histogram_finds_edges_in_extra_pass() {
+fn histogram_finds_its_bin_edges_in_an_extra_pass() {
     let (found, passes) = values(20_002, "if(i > 20000, inf, float(i))", "histogram(auto,2),histogram(7,auto,1)");
     let expected = json!({ "edges": [0.0, 1e4, 2e4], "counts": [10_000, 10_001], "under": 0, "over": 1, "nan": 0 });
     assert_eq!((&found[0], &found[1]["edges"], passes), (&expected, &json!([6.5, 7.5]), 2));
@@ -113,7 +113,7 @@ fn large_distinct_count_is_only_estimated() {
 }
 
 #[test]
-fn regression_is_stable_far_from_zero() {
+fn linear_regression_is_accurate_for_values_far_from_zero() {
     let all = "slope(7.0 - 3.0 * x, x),intercept(7.0 - 3.0 * x, x),corr(-x, x),cov(x, i),corr(x, 1),mean(i, i == 5)";
     assert_eq!(values(12_299, "1e15 + float(i)", all).0, json!([-3.0, 7.0, -1.0, 12_606_475.0, null, 5.0]));
 }
@@ -129,14 +129,14 @@ fn products_avoid_intermediate_overflow() {
 }
 
 #[test]
-fn top_breaks_ties_by_lowest_row() {
+fn top_aggregate_breaks_ties_by_the_lowest_row_number() {
     let row = |value, row| json!({ "value": value, "row": row, "inputs": { "i": row } });
     let expected = json!([[row(6_999, 6_999), row(6_999, 13_999)], [row(0, 0)], 0, 1_999]);
     assert_eq!(values(30_000, "i % 7000", "top(2),bottom(1),first,last").0, expected);
 }
 
 #[test]
-fn split_shards_merge_groups_in_key_order() {
+fn groups_of_several_shards_are_merged_in_key_order() {
     // In a single shard, these groups would exceed the memory budget of `run`.
     let found = text(&job(130_000, "i", "sum,c=cov(x,x)", &["60000 - i % 120000"]));
     let row = |i| match i {
@@ -147,7 +147,7 @@ fn split_shards_merge_groups_in_key_order() {
 }
 
 #[test]
-fn keys_with_long_common_prefix_differ() {
+fn group_keys_with_a_long_common_prefix_stay_distinct() {
     let spec = job(30_000, "i", "count", &["\"one and the same beginning\"", "i % 10000"]);
     assert!(text(&spec).lines().skip(1).eq((0..10_000).map(|key| format!("one and the same beginning,{key},3"))));
     bytes(&JobSpec { format: RowFormat::Parquet, ..spec.clone() });

@@ -35,7 +35,7 @@ fn frame(tag: u8, len: usize) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn preauth_reads_stop_at_byte_budget() {
+async fn reads_before_authentication_stop_at_the_byte_budget() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     far.write_all(&[7; 5000]).await.unwrap();
     let mut seen = vec![0; 5000];
@@ -50,7 +50,7 @@ async fn preauth_reads_stop_at_byte_budget() {
 
 // Incoming bytes do not extend the authentication deadline.
 #[tokio::test(start_paused = true)]
-async fn preauth_trickle_ends_at_deadline() {
+async fn slow_unauthenticated_sender_is_disconnected_at_the_deadline() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     let start = Instant::now();
     tokio::spawn(async move {
@@ -84,7 +84,7 @@ async fn idle_timeout_counts_from_last_byte() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_stall_closes_both_halves() {
+async fn stalled_write_closes_the_stream_in_both_directions() {
     let (_far, mut read, mut write, gate) = guarded(64);
     gate.authenticate();
     let start = Instant::now();
@@ -114,7 +114,7 @@ async fn slow_reader_is_not_disconnected() {
 
 // The socket is not read while the owner is behind, and that pause does not count as the peer's silence.
 #[tokio::test(start_paused = true)]
-async fn backpressure_pauses_without_closing() {
+async fn backpressure_pauses_reading_without_closing_the_stream() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     gate.authenticate();
     far.write_all(b"ab").await.unwrap();
@@ -133,7 +133,7 @@ async fn backpressure_pauses_without_closing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queued_messages_count_until_flushed() {
+async fn messages_count_against_the_outbound_limit_until_flushed() {
     let (mut far, _read, mut write, gate) = guarded(1 << 20);
     gate.authenticate();
     for bytes in [10, 20, 30] {
@@ -203,7 +203,7 @@ async fn malformed_bulk_frames_are_errors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn orphan_bulk_frames_pause_reader() {
+async fn reading_pauses_when_bulk_frames_arrive_without_messages() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     gate.authenticate();
     for _ in 0..5 {
@@ -215,7 +215,7 @@ async fn orphan_bulk_frames_pause_reader() {
 }
 
 #[test]
-fn frames_are_found_across_any_split() {
+fn frames_are_found_however_the_stream_is_chunked() {
     let bytes = [frame(TAG_NODE, 3), frame(0x0a, 300), frame(TAG_NODE, 0), frame(TAG_NODE, 9), frame(0x1a, 1)].concat();
     for step in 1..=bytes.len() {
         let mut walk = FrameWalk::default();
@@ -225,7 +225,7 @@ fn frames_are_found_across_any_split() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_reader_ends_session() {
+async fn dropping_the_read_half_ends_the_session() {
     struct Admission(Arc<std::sync::atomic::AtomicBool>);
     impl Drop for Admission {
         fn drop(&mut self) {

@@ -182,7 +182,7 @@ async fn certificate_of_another_cluster_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preface_refuses_uncertified_name() {
+async fn handshake_refuses_a_name_that_is_not_in_the_certificate() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let (certified, announced) = (cluster.worker_trust(), cluster.worker_trust());
     let mut stream = link_tls(&cluster, &certified).await.unwrap();
@@ -195,7 +195,7 @@ async fn preface_refuses_uncertified_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_server_refuses_uncertified_name() {
+async fn node_server_refuses_a_name_that_is_not_in_the_certificate() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let trust = cluster.worker_trust();
     let mut stream = insider(&cluster, &trust).await;
@@ -214,7 +214,7 @@ async fn node_server_refuses_uncertified_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn master_does_not_link_to_master() {
+async fn master_cannot_connect_to_the_port_for_workers() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let other = trust_of(&cluster.secret, node_name(Role::Master, &NodeId::random(Role::Master), Uuid::new_v4()));
     let mut stream = insider(&cluster, &other).await;
@@ -249,7 +249,7 @@ fn own_certificate(dir: &Path, dns: &str) -> OwnCertificate {
 
 // A custom authority may issue certificates to parties outside this cluster, which lack the secret.
 #[tokio::test]
-async fn certificate_without_secret_fails_proof() {
+async fn peer_with_a_valid_certificate_but_the_wrong_secret_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let files = own_certificate(dir.path(), "seven.example");
     let id = NodeId::try_from("seven".to_owned()).unwrap();
@@ -282,7 +282,7 @@ async fn certificate_without_secret_fails_proof() {
 }
 
 #[tokio::test]
-async fn bad_prefaces_give_specific_errors() {
+async fn malformed_handshake_prefaces_give_specific_errors() {
     let secret = ClusterSecret::generate().unwrap();
     let trust = trust_of(&secret, node_name(Role::Worker, &NodeId::random(Role::Worker), Uuid::new_v4()));
     let certified = crate::trust::CertificateNames::from_certificate(&trust.link_identity().current().cert[0]);
@@ -313,7 +313,7 @@ async fn bad_prefaces_give_specific_errors() {
 
 // Reflecting ractor_cluster's handshake needs a listener that answers. Its own loopback listener never does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_server_listener_refuses_everything() {
+async fn listener_of_the_node_server_refuses_every_connection() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let trust = cluster.worker_trust();
     let mut stream = insider(&cluster, &trust).await;
@@ -332,7 +332,7 @@ async fn node_server_listener_refuses_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_clients_do_not_block_accepts() {
+async fn silent_clients_do_not_block_new_connections() {
     // A worker can connect before the test's deadline only if the oldest handshakes are evicted.
     let limits = LinkLimits { handshake_timeout: 10 * DEADLINE, handshakes_max: 8, ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
@@ -357,7 +357,7 @@ async fn silent_client_hits_handshake_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oversized_preauth_frame_closes_link() {
+async fn oversized_frame_before_authentication_closes_the_link() {
     let cluster = Cluster::start(LinkLimits { preauth_timeout: 10 * DEADLINE, ..LinkLimits::default() }).await;
     let mut stream = insider(&cluster, &cluster.worker_trust()).await;
     stream.write_u64((16 << 20) + 1).await.unwrap();
@@ -371,7 +371,7 @@ async fn oversized_preauth_frame_closes_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preauth_flood_is_bounded() {
+async fn flood_of_frames_before_authentication_is_cut_off() {
     let limits = LinkLimits { preauth_timeout: Duration::from_millis(500), ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
     let mut stream = insider(&cluster, &cluster.worker_trust()).await;
@@ -397,7 +397,7 @@ async fn preauth_flood_is_bounded() {
 
 // The worker has given up its old link, but the master has not noticed yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newer_connection_replaces_older() {
+async fn new_connection_of_a_worker_replaces_its_old_connection() {
     let cluster = Cluster::start(LinkLimits { preauth_timeout: 10 * DEADLINE, ..LinkLimits::default() }).await;
     let trust = cluster.worker_trust();
     let mut older = insider(&cluster, &trust).await;

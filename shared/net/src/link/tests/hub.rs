@@ -23,7 +23,7 @@ fn hub(peers_max: usize) -> Arc<TestHub> {
 
 // The in-flight frames of a closed session are dropped, so the layer above must acknowledge and resend.
 #[test]
-fn unauthenticated_frames_are_stale() {
+fn frames_of_unauthenticated_sessions_are_dropped_as_stale() {
     let hub = hub(8);
     hub.frame([1; 16], vec![5]);
     let admission = hub.admit(&name(), [1; 16], None).ok().unwrap();
@@ -35,7 +35,7 @@ fn unauthenticated_frames_are_stale() {
 }
 
 #[test]
-fn duplicate_name_is_not_admitted() {
+fn second_session_with_the_same_node_name_is_refused() {
     let hub = hub(8);
     let name = name();
     let first = hub.admit(&name, [1; 16], None).ok().unwrap();
@@ -52,7 +52,7 @@ fn duplicate_name_is_not_admitted() {
 }
 
 #[test]
-fn peers_are_capped() {
+fn peers_beyond_the_limit_are_refused() {
     let hub = hub(2);
     let one = hub.admit(&name(), [1; 16], None).ok().unwrap();
     let _two = hub.admit(&name(), [2; 16], None).ok().unwrap();
@@ -64,7 +64,7 @@ fn peers_are_capped() {
 }
 
 #[tokio::test]
-async fn session_end_wakes_waiters() {
+async fn end_of_a_session_wakes_the_tasks_that_wait_for_it() {
     let hub = hub(8);
     let name = name();
     let admission = hub.admit(&name, [1; 16], None).ok().unwrap();

@@ -51,7 +51,7 @@ async fn single_use_token_cannot_be_replayed() {
 
 // The token's secret must not be sent to an impostor at the master's address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn master_of_another_authority_gets_no_token() {
+async fn join_token_is_not_sent_to_a_master_with_another_ca() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let foreign = ClusterSecret::generate().unwrap().ca_pem("test").unwrap();
     let foreign = rustls_pki_types::pem::PemObject::from_pem_slice(foreign.as_bytes()).unwrap();

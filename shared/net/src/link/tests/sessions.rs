@@ -45,7 +45,7 @@ async fn frames_arrive_in_order_after_connect() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_worker_is_seen_at_once() {
+async fn master_detects_a_killed_worker_at_once() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (peer, _) = cluster.connected().await;
@@ -102,7 +102,7 @@ async fn silent_worker_reconnects_after_timeout() {
 
 // The outbound queue is bounded, and the write stall closes the link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_worker_has_bounded_queue() {
+async fn send_queue_for_a_stalled_worker_is_bounded() {
     let limits = LinkLimits {
         write_stall_timeout: Duration::from_millis(500),
         outbound_bytes_max: 20 << 20,
@@ -129,7 +129,7 @@ async fn stalled_worker_has_bounded_queue() {
 
 // An owner that is busy for a long time neither loses its link nor accumulates unbounded messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn owner_that_does_not_receive_is_not_flooded() {
+async fn link_stops_reading_while_its_messages_are_not_consumed() {
     let limits = LinkLimits {
         message_bytes_max: 1 << 20,
         inbound_bytes_max: 2 << 20,
@@ -179,7 +179,7 @@ async fn link_closed_by_either_end_reconnects() {
 
 // The old process is stopped, so its session is half open. The new process must not wait for its timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restart_bypasses_half_open_session() {
+async fn restarted_worker_connects_despite_its_half_open_session() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let old_process = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (old, old_name) = cluster.connected().await;
@@ -229,7 +229,7 @@ async fn oversized_message_is_refused_by_send() {
 
 // Every peer can call any remotable actor, so the port must be the only one, and must tolerate garbage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_remotable_actor_survives_garbage() {
+async fn sole_remotable_actor_survives_malformed_messages() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (peer, _) = cluster.connected().await;
@@ -262,7 +262,7 @@ async fn only_remotable_actor_survives_garbage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_second_link_is_refused() {
+async fn second_link_in_the_same_process_is_refused() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (peer, _) = cluster.connected().await;
@@ -282,7 +282,7 @@ async fn concurrent_second_link_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bind_error_names_taken_address() {
+async fn bind_error_names_the_address_that_is_in_use() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let name = node_name(Role::Master, &NodeId::random(Role::Master), Uuid::new_v4());
     let config = LinkConfig::new(trust_of(&ClusterSecret::generate().unwrap(), name));

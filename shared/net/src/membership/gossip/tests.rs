@@ -55,7 +55,7 @@ fn names(handle: &GossipHandle) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn membership_follows_joins_then_leaves() {
+async fn membership_events_report_nodes_that_join_and_leave() {
     let a = start("a", &[]).await;
     let b = start("b", &[a.local_addr()]).await;
     let mut events = a.events();
@@ -80,7 +80,7 @@ async fn membership_follows_joins_then_leaves() {
 }
 
 #[tokio::test]
-async fn foreign_nodes_are_reported_as_strangers() {
+async fn gossip_from_nodes_of_another_cluster_is_reported() {
     let a = start("a", &[]).await;
     let mut events = a.events();
     let mut relative = config("b", &[a.local_addr()]);
@@ -100,7 +100,7 @@ async fn foreign_nodes_are_reported_as_strangers() {
 }
 
 #[tokio::test]
-async fn announcement_is_not_seen_as_restart() {
+async fn leadership_announcement_is_not_seen_as_a_restart() {
     let a = start("a", &[]).await;
     let b = start("b", &[a.local_addr()]).await;
     let mut events = b.events();
@@ -127,7 +127,7 @@ async fn announcement_is_not_seen_as_restart() {
 }
 
 #[tokio::test]
-async fn dropped_handle_is_detected_as_failure() {
+async fn node_that_drops_its_gossip_handle_is_reported_as_failed() {
     let a = start("a", &[]).await;
     let b = start("b", &[a.local_addr()]).await;
     let mut events = a.events();
@@ -138,7 +138,7 @@ async fn dropped_handle_is_detected_as_failure() {
 }
 
 #[tokio::test]
-async fn quick_restart_is_new_generation() {
+async fn quickly_restarted_node_is_reported_as_a_new_generation() {
     let a = start("a", &[]).await;
     let b = start("b", &[a.local_addr()]).await;
     let mut events = a.events();
@@ -213,7 +213,7 @@ async fn bad_datagrams_leave_membership_unchanged() {
 }
 
 #[tokio::test]
-async fn nodes_with_different_keys_never_meet() {
+async fn nodes_with_different_gossip_keys_do_not_discover_each_other() {
     let a = start("a", &[]).await;
     let mut stranger = config("b", &[a.local_addr()]);
     stranger.keys = vec![[8; 32]];
@@ -243,7 +243,7 @@ async fn wildcard_bind_needs_advertise_address() {
 }
 
 #[tokio::test]
-async fn bad_configuration_is_refused_by_name() {
+async fn invalid_gossip_settings_give_specific_errors() {
     for bad in ["worker-1", "::1", "[::1]", ":7400", "worker-1:", "worker-1:0", "worker-1:99999"] {
         let mut config = config("a", &[]);
         config.seeds = vec![bad.into()];
@@ -266,7 +266,7 @@ async fn bad_configuration_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn unresolvable_seed_does_not_block_others() {
+async fn unresolvable_seed_does_not_block_other_seeds() {
     let a = start("a", &[]).await;
     let mut named = config("b", &[a.local_addr()]);
     // A name with a NUL byte fails before it reaches the resolver, so no query is sent.

@@ -23,7 +23,7 @@ fn one(sealer: &mut Sealer, now: Now, message: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn sealed_message_opens_once() {
+fn sealed_datagram_is_accepted_only_once() {
     let (mut a, mut b) = (sealer(1), sealer(2));
     let datagram = one(&mut a, at(0), b"hello");
     assert_eq!(datagram.len(), 5 + OVERHEAD_BYTES);
@@ -33,20 +33,20 @@ fn sealed_message_opens_once() {
 }
 
 #[test]
-fn plaintext_does_not_show() {
+fn sealed_datagram_does_not_contain_its_plaintext() {
     let datagram = one(&mut sealer(1), at(0), b"worker-secret-name");
     assert!(!datagram.windows(6).any(|part| part == b"secret"));
 }
 
 #[test]
-fn own_datagrams_are_dropped() {
+fn node_drops_its_own_datagrams() {
     let mut a = sealer(1);
     let datagram = one(&mut a, at(0), b"hello");
     assert_eq!(open(&mut a, at(0), &datagram), Err(SealError::Own));
 }
 
 #[test]
-fn every_damaged_byte_is_noticed() {
+fn datagram_with_any_damaged_byte_is_refused() {
     let (mut a, mut b) = (sealer(1), sealer(2));
     let datagram = one(&mut a, at(0), b"payload");
     for byte in 0..datagram.len() {
@@ -64,7 +64,7 @@ fn every_damaged_byte_is_noticed() {
 }
 
 #[test]
-fn wrong_key_is_refused() {
+fn datagram_sealed_with_an_unknown_key_is_refused() {
     let mut stranger = Sealer::new(&[OTHER_KEY], [1; 16]);
     let datagram = one(&mut stranger, at(0), b"hello");
     let mut b = sealer(2);
@@ -75,7 +75,7 @@ fn wrong_key_is_refused() {
 }
 
 #[test]
-fn only_first_key_seals_during_rotation() {
+fn only_the_first_key_encrypts_during_key_rotation() {
     let mut old = Sealer::new(&[KEY], [1; 16]);
     let mut both = Sealer::new(&[OTHER_KEY, KEY], [2; 16]);
     let mut new = Sealer::new(&[OTHER_KEY], [3; 16]);
@@ -87,7 +87,7 @@ fn only_first_key_seals_during_rotation() {
 }
 
 #[test]
-fn skew_over_one_minute_is_stale() {
+fn datagram_with_over_a_minute_of_clock_skew_is_refused() {
     let mut b = sealer(2);
     for (sent, heard, skew_ms) in [(0, 60_001, -60_001), (120_001, 60_000, 60_001)] {
         let mut a = Sealer::new(&[KEY], [sent as u8; 16]);
@@ -100,7 +100,7 @@ fn skew_over_one_minute_is_stale() {
 }
 
 #[test]
-fn known_old_datagram_is_replay_not_skew() {
+fn repeated_old_datagram_counts_as_a_replay_not_as_clock_skew() {
     let (mut a, mut b) = (sealer(1), sealer(2));
     let datagram = one(&mut a, at(0), b"hello");
     assert!(open(&mut b, at(0), &datagram).is_ok());
@@ -108,7 +108,7 @@ fn known_old_datagram_is_replay_not_skew() {
 }
 
 #[test]
-fn stale_datagrams_open_no_session() {
+fn stale_datagrams_do_not_create_sessions() {
     let mut b = sealer(2);
     for session in 10..20 {
         let datagram = one(&mut sealer(session), at(0), b"old");
@@ -118,7 +118,7 @@ fn stale_datagrams_open_no_session() {
 }
 
 #[test]
-fn fragments_come_in_any_order() {
+fn message_is_reassembled_from_fragments_in_any_order() {
     let (mut a, mut b) = (sealer(1), sealer(2));
     let message: Vec<u8> = (0..MESSAGE_BYTES_MAX).map(|i| (i * 7) as u8).collect();
     let mut datagrams = a.seal(at(0), &message);
@@ -142,7 +142,7 @@ fn oversized_message_is_not_sealed() {
 }
 
 #[test]
-fn fragment_flood_does_not_starve_others() {
+fn flood_of_fragments_does_not_starve_other_senders() {
     let (mut flood, mut honest, mut b) = (sealer(1), sealer(2), sealer(3));
     let message = vec![1; 2 * CHUNK_BYTES];
     let begun = honest.seal(at(0), &message);
@@ -176,7 +176,7 @@ fn incomplete_message_expires() {
 }
 
 #[test]
-fn full_session_table_evicts_only_idle() {
+fn full_session_table_evicts_only_idle_sessions() {
     let mut b = sealer(255);
     let session = |n: usize| {
         let mut id = [0; 16];
@@ -196,7 +196,7 @@ fn full_session_table_evicts_only_idle() {
 }
 
 #[test]
-fn junk_leaves_no_state_behind() {
+fn invalid_datagrams_leave_no_state_behind() {
     let mut b = sealer(2);
     let mut junk = vec![0_u8; 1200];
     junk[..2].copy_from_slice(&MAGIC);
@@ -210,7 +210,7 @@ fn junk_leaves_no_state_behind() {
 }
 
 #[test]
-fn window_accepts_each_counter_once() {
+fn replay_window_accepts_each_counter_once() {
     let mut window = Window::new();
     for counter in [1, 3, 2, 2000, 2048, 2049] {
         assert_eq!(window.accept(at(0), counter), Ok(()), "{counter}");

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn config_sections_need_profile_prefix() {
+    fn aws_config_section_needs_the_profile_prefix_unless_default() {
         let profiles = parse("[default]\n[other]\n[sso-session third]", "");
         assert!(profiles.profile("default").is_some());
         assert!(profiles.profile("other").is_none());
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn service_endpoint_overrides_general_one() {
+    fn service_endpoint_overrides_the_general_endpoint() {
         let config = "[default]\ns3 =\n  region = x\nservices = own\nendpoint_url = http://all\n\
                       [services own]\ns3 =\n  endpoint_url = http://s3";
         let profiles = parse(config, "");

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tls_or_loopback_is_protected() {
+    fn tls_or_loopback_endpoint_counts_as_protected() {
         for url in ["https://s3.example.com", "http://127.0.0.1:9000", "http://[::1]:9000", "http://localhost"] {
             assert!(is_protected(url), "{url}");
         }
