@@ -8,8 +8,8 @@ use quipu_reduce::split_name;
 #[error("write it as OLD=NEW, such as qty=quantity")]
 pub struct RenameSyntaxError;
 
-/// Splits a group key `NAME=FORMULA` into its parts, which keep their blanks. A comparison has no name, and neither has a
-/// chain of assignments, or a formula with an `=` in a comment.
+/// Splits a group key `NAME=FORMULA` into its name and its formula, which keep their blanks. The key has no name if its
+/// `=` is part of a comparison, of a chain of assignments, or of a comment.
 pub(crate) fn parse_key(text: &str) -> (Option<String>, String) {
     let split = match leading_quoted(text) {
         Some((name, length)) => {

@@ -6,7 +6,7 @@ use quipu_reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::job::{JobKind, JobSpec, Reduction, ResultEstimates};
 
-/// Returns the exact variant of a quantile that asks neither for the exact value nor for an estimate.
+/// Returns the exact variant of a quantile, unless the quantile is already explicitly exact or explicitly estimated.
 fn exact_variant(reduction: &Reduction) -> Option<Reduction> {
     let is_explicit =
         matches!(reduction, Reduction::QuantileBy { exact: true, .. } | Reduction::QuantileEstimate { .. });
@@ -36,7 +36,7 @@ pub fn may_estimate(spec: &JobSpec) -> bool {
     reductions.any(|reduction| reduction.as_quantile().is_some() || *reduction == Reduction::Distinct)
 }
 
-/// Sets [`JobSpec::exact_quantiles`] in a newly submitted job. A stored job keeps the meaning that it was stored with.
+/// Sets the default of [`JobSpec::exact_quantiles`] in a newly submitted job. A stored job keeps its stored setting.
 pub fn apply_quantile_default(spec: &mut JobSpec) {
     // Invalid axes are reported when the job is compiled.
     let points = |axes| SweepSource::new(axes).map_or(1, |grid| grid.rows());
@@ -48,7 +48,8 @@ pub fn apply_quantile_default(spec: &mut JobSpec) {
     spec.exact_quantiles = spec.sink.is_none() && has_default_quantiles(spec) && (spec.exact_quantiles || is_large());
 }
 
-/// Returns the estimates in groups that workers wrote. `file_list` has one [`ShardFiles`] per line.
+/// Returns which results are estimates, among the groups that workers wrote to files. `file_list` has one
+/// [`ShardFiles`] per line.
 pub fn estimates_of_files(file_list: &[u8]) -> ResultEstimates {
     let mut estimates = ResultEstimates::default();
     for shard in serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok) {

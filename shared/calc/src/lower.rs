@@ -76,7 +76,8 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
         };
         return Err(invalid(Code::BadField, message));
     }
-    // The master recognises a sweep by its kind, but the points of a table make a `map`.
+    // The master sets the quantile default of a sweep by the job's kind. A sweep over a table of points has the kind
+    // `map`, so its default is set here.
     spec.exact_quantiles = query.points.is_some() && has_default_quantiles(&spec);
     if let Some(output) = &query.output {
         set_output(&mut spec, output);
@@ -113,7 +114,7 @@ fn check(query: &Query) -> Result<(), CompileError> {
     Err(invalid(Code::BadField, problem))
 }
 
-/// Returns the keys of `unique`. The key `*` stands for the whole row, as no keys do.
+/// Returns the keys of `unique`. Both the key `*` and an empty list mean the whole row.
 fn unique_keys(query: &Query) -> Option<Vec<String>> {
     query.unique.as_ref().map(|keys| if keys.iter().all(|key| key == "*") { Vec::new() } else { keys.clone() })
 }
@@ -191,7 +192,8 @@ fn apply_order_by(spec: &mut JobSpec) -> Result<(), CompileError> {
         spec.sort.clone_from(&spec.order_by);
     } else if spec.sort.is_empty() && !spec.by.is_empty() {
         check_results_as_order(spec)?;
-        // Only groups have results, and only rows have the columns that are not keys.
+        // Split the keys of `order_by`: a result can only sort the groups, and a column that is not a group key can
+        // only order the input rows.
         let (keys, results) = (key_names(spec), result_names(spec));
         let is_of_groups = |key: &&SortKey| is_among(spec, &keys, key) || is_among(spec, &results, key);
         let sort = spec.order_by.iter().filter(is_of_groups).cloned().collect();

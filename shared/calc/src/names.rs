@@ -22,7 +22,7 @@ pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
     let windows = bound_windows(spec).chain(reads_row_number(spec).then_some(ROW_NUMBER));
     drawn.chain(named).chain(windows).for_each(|name| table.add_variable(name));
     for name in spec.lookups.keys() {
-        // A column hides the short name of a lookup.
+        // A column shadows a lookup of the same name.
         if table.column(name).is_none() {
             table.add_variable(name);
         }

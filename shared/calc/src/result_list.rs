@@ -116,7 +116,7 @@ pub(crate) fn set_results(spec: &mut JobSpec, entries: &[ResultEntry]) {
 
 /// Appends each `hidden` aggregate that `aggregates` lacks.
 fn add_hidden(aggregates: &mut Vec<Aggregate>, mut hidden: Vec<Aggregate>, spec: &JobSpec) {
-    // In a group, an estimate of distinct values is capped only by a count that is computed beside it.
+    // Add a hidden count for each grouped `distinct`: only that count can cap the estimate of distinct values.
     let distinct =
         aggregates.iter().chain(&hidden).filter(|one| one.reduction == Reduction::Distinct && !spec.by.is_empty());
     let counts: Vec<Aggregate> =
@@ -146,8 +146,8 @@ pub(crate) fn result_names(spec: &JobSpec) -> Vec<String> {
     }
 }
 
-/// Returns the job with the aggregates added that only `having` and `sort` read. A key `NAME=FORMULA` that is a header
-/// of the table becomes that column.
+/// Returns the job, extended by the aggregates that only `having` and `sort` read. A group key `NAME=FORMULA` whose
+/// whole text is a header of the table refers to that column.
 pub fn with_complete_groups(spec: &JobSpec) -> Cow<'_, JobSpec> {
     let mut complete = Cow::Borrowed(spec);
     if let JobKind::Map { schema, .. } = &spec.kind {

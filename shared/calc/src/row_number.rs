@@ -22,7 +22,7 @@ pub(crate) fn bound_windows(spec: &JobSpec) -> impl Iterator<Item = &str> {
     lookups.flat_map(|lookup| lookup.table.schema.columns.iter().skip(1)).map(|column| column.name.as_str())
 }
 
-/// Whether a job mentions [`ROW_NUMBER`], and has no user-defined function that this would call.
+/// Whether a job mentions [`ROW_NUMBER`], and no user-defined function shadows it.
 pub fn reads_row_number(spec: &JobSpec) -> bool {
     let hides_it = |definition: &String| {
         let parameters = definition.split_once('(').map_or("", |(_, rest)| rest.trim_start());

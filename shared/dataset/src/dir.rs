@@ -34,7 +34,8 @@ use uuid::Uuid;
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 /// The maximum size of a manifest on a worker, which reads its tenants' manifests and has less memory for them.
 const WORKER_MANIFEST_BYTES_MAX: u64 = 16 << 20;
-/// The most attempts to replace the manifest against concurrent runs. With their pauses they take about 45 s.
+/// The maximum number of attempts to replace the manifest while concurrent runs also commit. With their pauses, the
+/// attempts take about 45 s.
 pub(crate) const COMMIT_TRIES_MAX: u32 = 100;
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -54,7 +55,7 @@ pub(crate) fn new_run_id() -> String {
     run_id(jiff::Timestamp::now().as_millisecond().unsigned_abs(), Uuid::new_v4().as_u128())
 }
 
-/// Sleeps before another attempt: exponentially longer with each failed one, and with jitter.
+/// Sleeps before a retry, with exponential backoff and jitter. `failed` is the number of failed attempts.
 pub(crate) fn back_off(failed: u32) {
     if failed > 0 {
         let longest = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(failed)).min(BACKOFF_MAX);

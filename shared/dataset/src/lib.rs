@@ -38,6 +38,6 @@ pub use write::{
     is_dir, output_file_warning, split,
 };
 
-// Released names.
+// Aliases that are kept for backward compatibility.
 #[doc(hidden)]
 pub use {dir::DatasetDir as DatasetFolder, dir::layout::PRIVATE_DIR as PRIVATE_FOLDER, write::is_dir as is_folder};

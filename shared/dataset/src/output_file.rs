@@ -16,8 +16,8 @@ use tempfile::NamedTempFile;
 const BUFFER_BYTES: usize = 128 * 1024;
 /// After this many bytes a file is synced in the background, so that little is left to do in the end.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
-/// Synced bytes beyond this offset leave the page cache. Their pages are reused, which is cheaper than allocating others,
-/// and the input is not evicted.
+/// Synced bytes beyond this file offset are dropped from the page cache. Reusing their pages is cheaper than allocating
+/// new pages, and keeps the input from being evicted.
 #[cfg(target_os = "linux")]
 const CACHED_BYTES_MAX: nix::libc::off_t = 1 << 30;
 
@@ -128,7 +128,7 @@ impl Syncing {
         }
         self.written = 0;
         if self.thread.is_none() {
-            // One request can wait, so that the disk does not idle between two syncs.
+            // The channel buffers one sync request, so that the disk does not idle between two syncs.
             let (file, (sender, requests)) = (file.try_clone()?, sync_channel(1));
             let sync = move |()| {
                 file.sync_data()?;

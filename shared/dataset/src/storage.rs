@@ -32,7 +32,7 @@ impl SharedStorage {
         }
     }
 
-    /// The released name of [`Self::for_user`].
+    /// An alias of [`Self::for_user`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn of_user(limits: &LimitsConfig) -> Self {
         Self::for_user(limits)

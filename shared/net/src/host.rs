@@ -1,4 +1,5 @@
-//! Measures the pressure that a host is under, as the kernel reports it. Within a container, its limits count.
+//! Measures the CPU and memory pressure of a host, as the kernel reports it. Within a container, the container's limits
+//! apply.
 
 mod groups;
 

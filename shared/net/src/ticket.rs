@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// How many used tickets a holder remembers. Older ones are refused.
+/// How many used tickets a worker that holds runs remembers. Older tickets are refused.
 const REDEEMED_MAX: usize = 1 << 16;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct RunTicket {
     mac: [u8; 32],
 }
 
-/// Checks tickets for a holder.
+/// Checks the tickets that readers present to a worker that holds runs.
 #[derive(Debug, Default)]
 pub(crate) struct TicketGate {
     key: Option<TicketKey>,

@@ -157,9 +157,10 @@ pub enum WorkerCommand {
         runs: RunSources,
         /// Time left until the job's deadline.
         deadline_ms: Option<u64>,
-        /// The span of the lease, where it is exported.
+        /// The trace context of the lease's span, if spans are exported.
         trace: Option<TraceParent>,
-        /// Set if the job writes a dataset. The attempt counts only on that storage.
+        /// Identifies the output storage, if the job writes a dataset. The attempt is valid only if it writes to that
+        /// storage.
         proof: Option<Box<OutputProof>>,
     },
     /// Stop an attempt: another one won, or the lease has ended.
@@ -183,7 +184,7 @@ pub enum WorkerCommand {
         /// The bytes; empty if the master no longer has them.
         bytes: Bytes,
     },
-    /// Accept no leases, finish, leave. Also the answer to [`WorkerEvent::DrainStarted`].
+    /// Accept no more leases, finish the running shards, and leave. Also the answer to [`WorkerEvent::DrainStarted`].
     DrainWorker,
     /// Follows [`Self::OpenJob`] if the job makes another pass over its rows. Each shard begins with this partial.
     BeginPass {
@@ -246,11 +247,12 @@ pub enum ShardInput {
     Groups(Vec<KeyRange>),
 }
 
-/// How a worker recognizes the storage on which it was found to share a job's output.
+/// Identifies the shared output storage that a worker's probe has confirmed, so that the worker can recognise it again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputProof {
     pub mount: Mount,
-    /// The round and the number of the worker's mark in a bucket, because two stores may have the same `mount`.
+    /// The probe round and number of the worker's marker object in a bucket, because two stores may have the same
+    /// `mount`.
     pub mark: Option<(ProbeId, u64)>,
 }
 
@@ -266,8 +268,8 @@ pub struct FileRange {
     pub offset: u64,
     /// Bytes up to the end of the last record.
     pub len: u64,
-    /// The number of records after the given start and end at which the range really begins and ends. An index that
-    /// workers built has only some offsets.
+    /// How many records to skip after the given start and after the given end to reach the real bounds of the range. An
+    /// index that workers built has the offsets of only some records.
     pub records_after: [u8; 2],
 }
 
@@ -342,7 +344,7 @@ pub enum WorkerEvent {
     /// The attempt at a commit has ended because files of the job are not in the shared storage.
     FilesLost {
         lease: Lease,
-        /// The positions in their names: a row of their shard, or their key range.
+        /// The position in the name of each lost file: a row of its shard, or its key range.
         positions: Vec<u64>,
         reason: String,
     },

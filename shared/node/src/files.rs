@@ -124,7 +124,8 @@ pub fn revalidate(path: &Path) {
         revalidate(parent);
         let _ = open_parent();
     }
-    // FUSE bypasses its cache for a name that is about to be created. A hard link to a directory always fails after that.
+    // Make FUSE look the name up again: it bypasses its cache for a name that is about to be created. The call creates
+    // nothing, because a hard link to a directory always fails.
     let _ = std::fs::hard_link("/", path.components().as_path());
 }
 

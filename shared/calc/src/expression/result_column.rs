@@ -44,13 +44,14 @@ impl ResultValues {
         }
     }
 
-    /// The released name of [`Self::new`].
+    /// An alias of [`Self::new`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn of_type(ty: ColumnType) -> Self {
         Self::new(ty)
     }
 
-    /// Moves the values of another column to the end of this one, which is mixed afterwards if their types differ.
+    /// Moves the values of `other` to the end of this column. If their types differ, this column becomes
+    /// [`Self::Mixed`].
     pub fn append(&mut self, other: &mut Self) {
         match (self, other) {
             (Self::Int(all), Self::Int(more))

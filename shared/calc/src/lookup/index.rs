@@ -64,8 +64,8 @@ pub(crate) struct LookupIndex {
 }
 
 impl LookupIndex {
-    /// Reads the keys and the value columns that a job `needs`, or else all, and indexes them. The index, and what is decoded
-    /// for it, are charged to `memory`.
+    /// Reads and indexes the key columns, and the value columns in `needs` (all value columns if it is `None`). The
+    /// index and the data that is decoded to build it are charged to `memory`.
     pub(super) fn build(
         lookup: &JobLookup,
         source: Source,

@@ -28,8 +28,8 @@ pub(super) fn value(block: &Block, column: usize, row: usize) -> Scalar {
 
 const DAY_MICROSECONDS: i64 = 86_400_000_000;
 
-/// Whether a key of type `given` is converted to find a row by a column of type `wanted`. Inference can give the same codes
-/// or days different types in two files.
+/// Whether a key of type `given` must be converted before it is compared with a lookup column of type `wanted`. Type
+/// inference can give the same codes or dates different types in two files.
 pub(super) fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool) -> bool {
     use ColumnType::{Date, Int, String, Timestamp};
     match (given, wanted) {
@@ -106,8 +106,8 @@ pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[Lookup
     Some(Block { first_row: block.first_row, len: block.len, columns, nulls, bad_rows: Vec::new() })
 }
 
-/// Writes to `key` the encoding of the converted job key that matches this row of a lookup. `given` holds the job's key
-/// types where they [have aliases](has_aliases). Returns false if no key can match the row.
+/// Writes to `key` the alias of a lookup's row: its key, converted to the job's key types and encoded. `given` holds
+/// the job's key types where they [have aliases](has_aliases). Returns false if no key can match the row.
 pub(super) fn write_alias(
     key: &mut Vec<u8>,
     table: &Block,

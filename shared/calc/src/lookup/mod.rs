@@ -73,7 +73,7 @@ impl LoadedLookup {
         Self { lookup, bytes: Some(bytes), building: Mutex::default(), index: Arc::default(), failures: Arc::default() }
     }
 
-    /// Makes the join of window functions fail these rows, which are in row order.
+    /// Sets the rows that fail when the values of window functions are joined to them. `failures` is in row order.
     #[must_use]
     pub fn with_failures(self, failures: Arc<[RowError]>) -> Self {
         Self { failures, ..self }
@@ -222,7 +222,7 @@ pub(crate) fn lookup_error(name: &str, error: &CompileError) -> CompileError {
     CompileError::Spec { code: error.code(), message: format!("lookup {name}: {message}") }
 }
 
-/// Rewrites the input options that a message names as those for the table of the lookup `name`.
+/// Rewrites the input options in `message`, such as `--types`, to the matching options of the lookup `name`.
 pub fn with_lookup_options(name: &str, message: &str) -> String {
     let message = message.replace("--types ", &format!("--lookup-types {name}."));
     // `--on-error` does not apply to the rows of a lookup.

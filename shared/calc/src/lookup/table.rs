@@ -85,7 +85,8 @@ impl Reading<'_> {
         };
         let mut all = self.no_rows()?;
         self.reserve(&mut all, file.rows());
-        // This thread reads the first part. Then it appends the others in order, while the readers decode their next ones.
+        // This thread reads the first part. Then it appends the other parts in order, while the reader threads decode
+        // their next parts.
         std::thread::scope(|scope| {
             let start_reader = |number: usize| {
                 let (sender, receiver) = sync_channel(0);
@@ -106,7 +107,7 @@ impl Reading<'_> {
         })
     }
 
-    /// Reserves space for rows, within bounds: a footer may claim any number.
+    /// Reserves capacity for `rows` rows, up to a limit, because a file's footer may claim any row count.
     fn reserve(&self, all: &mut TableRows, rows: u64) {
         all.reserve(rows.min(self.bytes_max.min(RESERVED_BYTES_MAX) / 8 / self.wanted.len().max(1) as u64) as usize);
     }
@@ -133,7 +134,8 @@ impl Reading<'_> {
         let bytes = source.read(0, source.len() as usize).map_err(|error| failed(error.into()))?;
         let (mut all, mut indexer) = (self.no_rows()?, RecordIndexer::new(self.schema).map_err(failed)?);
         indexer.push(&bytes).map_err(failed)?;
-        // An empty cell is one byte of the file, and up to a decimal in a block.
+        // Charge for the decoded block: an empty cell takes one byte in the file, but up to the size of a decimal in a
+        // block.
         let cells = self.wanted.len() as u64 * indexer.records().min(BLOCK_ROWS);
         let _block = self.memory.charge(cells * size_of::<crate::Decimal>() as u64)?;
         let Some(start) = indexer.finish().map_err(failed)?.blocks.first().copied() else { return Ok(all) };

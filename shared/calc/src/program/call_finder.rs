@@ -43,7 +43,7 @@ fn condition_of(spec: &JobSpec) -> Option<&str> {
     if let JobKind::Map { condition, .. } = &spec.kind { condition.as_deref() } else { None }
 }
 
-/// Returns the keys of lookups whose calls are totals and window functions.
+/// Returns the key formulas of the job's lookups, if the job allows totals and window functions in them.
 fn lookup_keys(spec: &JobSpec) -> impl Iterator<Item = &str> {
     let lookups = if spec.totals_in_lookup_keys { Some(spec.lookups.values()) } else { None };
     lookups.into_iter().flatten().flat_map(|lookup| lookup.join.compared()).map(|key| key.on.as_str())
@@ -152,7 +152,8 @@ impl<'a> Finder<'a> {
             return None;
         }
         let mut table = name_table(spec);
-        // No formula with `count(*)` or `rank((a + b):desc)` parses unless that is a variable.
+        // A formula with `count(*)` or `rank((a + b):desc)` parses only if the text of that call is declared as a
+        // variable.
         for (name, call) in calls {
             let is_rank = WindowFunction::from_call(&name, call).is_some_and(WindowFunction::is_rank);
             if call.trim_end_matches([')', ' ']).ends_with('*') || (is_rank && call.contains(':')) {
@@ -291,7 +292,8 @@ impl<'a> Finder<'a> {
         self.reach_from(roots.into_iter().map(|(owner, text)| (owner, text, true)).collect())
     }
 
-    /// Follows the `pending` formulas. Each has its name, its text, and whether its own calls count.
+    /// Collects the named formulas and calls that the `pending` formulas read, transitively. Each entry has a formula's
+    /// name, its text, and whether to collect its own calls.
     fn reach_from(&self, mut pending: Vec<(&'a str, String, bool)>) -> Reach<'a> {
         let (mut reach, mut seen) = (Reach::default(), BTreeSet::new());
         while let Some((owner, text, has_calls)) = pending.pop() {
@@ -303,7 +305,7 @@ impl<'a> Finder<'a> {
             }
             let header = self.definitions.name_table().column_named(&text).map(|column| column.variable.clone());
             let variables = self.parse(&text).map(|formula| formula.variables().to_vec()).unwrap_or_default();
-            // A window function that reads as a variable still needs the formulas that its arguments read.
+            // A window call that is parsed as a variable still depends on the formulas that its arguments read.
             let windows = variables.iter().filter_map(|call| {
                 let function = WindowFunction::from_call(call.split_once('(')?.0.trim(), call)?;
                 WindowCall::parse(call, function, &self.spec.bindings).ok()
@@ -311,7 +313,7 @@ impl<'a> Finder<'a> {
             for window in windows {
                 pending.extend(window.formulas().map(|text| (owner, text.clone(), has_calls)));
             }
-            // In the formula that replaces a column, its name is that column.
+            // In a formula that replaces a column, the formula's own name refers to the original column.
             let is_input = |name: &String| name == owner && self.definitions.name_table().column(name).is_some();
             for variable in variables.into_iter().chain(header).filter(|name| !is_input(name)) {
                 if let Some((name, text)) = self.named.get_key_value(variable.as_str())
@@ -407,8 +409,8 @@ impl<'a> Finder<'a> {
         }))
     }
 
-    /// Returns the unbound calls of the first filter that has any, or else all others. Adds the named formulas that the earlier
-    /// filters read to `needed`.
+    /// Returns the unbound calls of the first filter (the condition, then `unique`) that has any, or else the unbound
+    /// calls of all other formulas. Adds the named formulas that the earlier filters read to `needed`.
     fn wanted_calls(&self, needed: &mut BTreeSet<&'a str>) -> (AppliedFilters, Vec<(&'a str, PassCall)>) {
         let condition_reach = self.reach(condition_of(self.spec).map(|text| ("", text.to_owned())));
         if !condition_reach.totals.is_empty() {

@@ -121,11 +121,12 @@ pub struct JobProgram {
     pub(super) columns: Vec<(String, ColumnType)>,
     /// For a table, the index in `variables` of each of `columns`.
     pub(super) wanted: Vec<usize>,
-    /// The source column of each trailing variable, which names a value nested in a column or a column's original text.
+    /// The source column of each variable that follows the table's own columns. Such a variable names a value nested in
+    /// a column, or a column's original text.
     nested: Vec<usize>,
     /// The column of the table that each wanted variable is read from.
     pub(super) wanted_columns: Vec<usize>,
-    /// The columns of a block that only the output has, and no formula reads.
+    /// The columns of a block that are only copied to the output, and that no formula reads.
     pub(super) copied: Vec<usize>,
     /// Bounds that a row of a columnar table must satisfy to pass the condition.
     pub(super) bounds: Vec<ColumnBound>,
@@ -620,7 +621,7 @@ impl JobProgram {
             },
             Some(formulas) => match formulas.only() {
                 Some(plan) => plan.formula().clone(),
-                // The facts of a formula set already name their columns.
+                // The description of a formula set already names its columns, so no column list is returned.
                 None => return Some((formulas.facts(), Vec::new())),
             },
         };
@@ -646,7 +647,7 @@ pub(crate) fn result_column(ty: FormulaType) -> ResultColumn {
         FormulaType::One(ColumnType::Date) => ResultColumn::Date,
         FormulaType::One(ColumnType::Timestamp) => ResultColumn::Timestamp,
         FormulaType::One(ColumnType::Decimal(Some(places))) => ResultColumn::Decimal(places),
-        // Decimals whose places depend on the row keep them as text.
+        // A decimal whose scale depends on the row is written as text, which preserves that scale.
         FormulaType::One(ColumnType::Decimal(None) | ColumnType::String) | FormulaType::Any => ResultColumn::Text,
     }
 }

@@ -283,7 +283,7 @@ impl DrawRun {
 /// A step that replaces a column of a sample's block.
 #[derive(Debug)]
 pub(super) enum DrawStep {
-    /// Turns variates into draws.
+    /// Turns a column of raw random variates into draws from a distribution whose parameters are formulas.
     Dependent(Arc<DependentDraw>),
     /// Applies [`Draw::formula`].
     Transform(Arc<Plan>),

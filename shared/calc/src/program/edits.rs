@@ -85,7 +85,8 @@ impl JobProgram {
         (0..names.len()).filter(is_inner).collect()
     }
 
-    /// Applies `drop` and `rename` to an output of rows. The formula `witness` is evaluated if no other one is left.
+    /// Applies `drop` and `rename` to an output of rows. The formula `witness` is evaluated if the output has no other
+    /// formula left.
     pub(super) fn edited(&self, layout: OutputLayout, witness: usize) -> Result<OutputLayout, CompileError> {
         if self.spec.reduces() || (self.spec.drop.is_empty() && self.spec.rename.is_empty()) {
             return Ok(layout);
@@ -102,7 +103,7 @@ impl JobProgram {
         let edited = layout.projected(&kept);
         let computed = Vec::from_iter(edited.formulas().zip(edited.names().iter().cloned()));
         Ok(match computed.first() {
-            // This format still shows only the computed columns.
+            // The plain format shows only the computed columns, also after `drop` and `rename`.
             Some(_) if layout.keeps_inputs() && self.spec.cell_format() == RowFormat::Plain => {
                 OutputLayout::all(self.own_columns(), computed).with_names(&new_names)
             }

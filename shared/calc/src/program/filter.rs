@@ -38,7 +38,7 @@ enum Rest {
     Nothing,
     /// The whole condition, which reads only columns of the block.
     Whole(FilterStep),
-    /// The condition reads formulas, and is evaluated among them.
+    /// The condition reads named formulas, so it is evaluated later, together with them.
     Later,
 }
 
@@ -86,7 +86,7 @@ impl Filter {
         let (mut steps, mut count) = (Vec::<FilterStep>::new(), 0);
         for step in leading {
             count += 1;
-            // Conjuncts of the same columns, such as the two ends of a range, are cheaper as one.
+            // Merge conjuncts that read the same columns, such as the two bounds of a range: a single step is cheaper.
             let merged =
                 steps.iter().enumerate().filter(|(_, own)| own.columns == step.columns).find_map(|(index, own)| {
                     let both = format!("({}\n) && ({}\n)", own.plan.formula().text(), step.plan.formula().text());

@@ -32,7 +32,7 @@ pub(super) struct BlockRows<'a> {
     pub(super) offsets: Option<&'a [u32]>,
     /// Whether the condition is known to hold for all rows of the block.
     pub(super) is_tested: bool,
-    /// The first row to exclude, with all later ones. A block that has such rows must be unfiltered.
+    /// Rows from this row number on are excluded. A block that contains such rows must not have been filtered.
     pub(super) end_row: Option<u64>,
 }
 
@@ -291,7 +291,8 @@ impl<'a> FormulaRun<'a> {
             let remaining = guard::remaining_rows(&mut guard, read, before.as_deref());
             guard.check_memory()?;
             if tested.errors.iter().any(|error| !remaining[(error.row - read.first_row) as usize]) {
-                // Use a fresh engine: only its first errors get messages, and dropped rows may have used those up.
+                // Use a fresh engine: an engine gives messages only to its first errors, and errors in dropped rows may
+                // have used up that quota.
                 *engine = Engine::new(&condition.plan).for_run(self.memory, self.control)?;
                 engine.evaluate(read, Some(&remaining), on_error, tested);
             }

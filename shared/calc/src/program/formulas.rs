@@ -315,7 +315,7 @@ impl FormulaSet {
         let (columns, bindings) = (&job.columns, &job.spec.bindings);
         // The name table, which formulas consult, has no axes or draws of a sample.
         let generated = if job.source.is_some() { &job.variables[..] } else { &[] };
-        // A job's only formula is not named, whether or not it is compiled together with a condition or a total.
+        // Warnings omit the name of a job's only formula, even if it is compiled together with a condition or a total.
         let is_only = |name: &str| match &job.spec.kind {
             JobKind::Map { name: own, .. } | JobKind::Sweep { name: own, .. } | JobKind::Sample { name: own, .. } => {
                 own == name && job.spec.set.is_empty() && job.spec.lets.is_empty()

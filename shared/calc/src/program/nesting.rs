@@ -82,7 +82,8 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
 pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
-    // A name in the formula of a group is a key or a result, and its outermost aggregates are not totals.
+    // Skip `having` and result formulas: their names refer to group keys or results, and their outermost aggregates are
+    // not totals.
     let is_group_formula = |text: &str| {
         spec.having.as_deref() == Some(text) || spec.results.iter().any(|own| own.formula.as_deref() == Some(text))
     };

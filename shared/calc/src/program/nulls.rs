@@ -68,8 +68,8 @@ impl JobProgram {
         Ok(())
     }
 
-    /// Changes the type of each column that is stored with the type `null` and has its nulls replaced to the type of
-    /// the replacement.
+    /// If a column is stored with the type `null` and its nulls are replaced, gives it the type of the replacement
+    /// value.
     pub(super) fn with_filled_types(&self, schema: &TableSchema, output: OutputColumns) -> OutputColumns {
         let Ok(Some(stored)) = arrow_schema(schema) else { return output };
         let untyped = self.replaced_columns().into_iter().filter(|own| stored.field(own.column).data_type().is_null());

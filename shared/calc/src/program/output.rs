@@ -11,8 +11,8 @@ const CAPACITY_STEP_BYTES: u64 = 1024 * 1024;
 const APPEND_STEP_BYTES: u64 = 64 * 1024;
 /// The maximum capacity that is allocated up front for the expected size of an output.
 const CAPACITY_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// A shard whose output is longer ends after the current block, and its other rows go to a new shard. Shards are sized for
-/// much less output, so this happens only if rows are much longer than expected.
+/// Once its output exceeds this size, a shard ends after the current block, and its other rows go to a new shard.
+/// Shards are sized for much less output, so this happens only if rows are much longer than expected.
 const SHARD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The rows of the output as text, or encoded in columns.
@@ -55,7 +55,7 @@ impl ShardText {
         }
     }
 
-    /// Removes all rows, and records where each of the next ones ends. The capacity stays charged.
+    /// Removes all rows, and starts recording the end offset of each new row. The capacity stays charged.
     pub(super) fn restart_with_offsets(&mut self) {
         self.text.restart_with_offsets();
     }

@@ -39,8 +39,8 @@ impl JobProgram {
         }
     }
 
-    /// Returns the leading comparisons of a columnar table's condition, for predicate pushdown. Stops at the first one
-    /// that can fail or that is not null where its column is.
+    /// Returns the leading comparisons of a columnar table's condition, for predicate pushdown. Stops at the first
+    /// comparison that can fail, or that does not give null for a null in its column.
     pub(super) fn column_bounds(&self) -> Option<Vec<ColumnBound>> {
         let JobKind::Map { schema, .. } = &self.spec.kind else { return None };
         let (condition, types) = (self.formulas.as_ref()?.first_condition()?, arrow_schema(schema).ok()??);

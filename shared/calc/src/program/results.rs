@@ -50,7 +50,7 @@ pub struct ResultShape {
 #[derive(Debug)]
 struct GroupFilter {
     plan: Arc<Plan>,
-    /// For each formula whose column the plan has, whether the condition needs its values.
+    /// For each result formula that is an input column of `plan`, whether the condition needs its values.
     needs: Vec<bool>,
 }
 
@@ -349,7 +349,8 @@ impl ResultShape {
         rows.finish().map(|()| estimates)
     }
 
-    /// Returns the groups of a block that pass `test`. Only the formulas that it `needs` can fail for the other groups.
+    /// Returns the groups of a block that pass `test`. In the groups that are dropped, only the formulas marked in
+    /// `needs` can cause an error.
     fn filtered(
         &self,
         mut block: Block,

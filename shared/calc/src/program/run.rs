@@ -79,7 +79,7 @@ impl JobProgram {
                 let (_alone, has_all) = memory.enter_alone(|| control.check().is_err());
                 control.begin();
                 run_shard(&task, self).map_err(|error| match error {
-                    // This error has no code, so the shard is retried.
+                    // `RunError::Input` has no error code, so the shard is retried.
                     StepError::Memory(over) if !has_all => {
                         RunError::Input(format!("unfetched outputs use up the memory: {over}")).into()
                     }
@@ -131,7 +131,7 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 Shard::new(task, prepared, 0)?.run(rows)
             };
             let result = run();
-            // Pages are read while rows are computed, so the file may have changed up to here.
+            // Pages are read while rows are computed, so check only now that the file has not changed.
             prepared.file.check()?;
             result
         }
@@ -427,7 +427,7 @@ impl<'a> Shard<'a> {
         while rows.next(&mut block)? && block.first_row < end {
             let len = block.len as u64;
             let mut unreadable = match on_error {
-                // The bad rows of a sample are those of single draws, which are null.
+                // In a sample, a bad row means that a single draw failed. That draw is null, and the row is kept.
                 OnError::Null if matches!(self.spec.kind, JobKind::Sample { .. }) => {
                     std::mem::take(&mut block.bad_rows)
                 }
@@ -478,7 +478,7 @@ impl<'a> Shard<'a> {
                 if self.task.control.keeps_errors() { usize::MAX } else { ERRORS_KEPT_MAX - self.errors.len() };
             self.errors.extend(errors.iter().take(capacity).cloned());
             if on_error == OnError::Fail && !errors.is_empty() {
-                // The job will fail with this row or a lower one, so no row above it is needed.
+                // The job will fail at this row or an earlier one, so later rows need not be computed.
                 return Ok(self.output(Bytes::new(), None, 0));
             }
             if self.reducers.is_none() {

@@ -116,7 +116,7 @@ fn is_key_name(name: &str) -> bool {
     words(name).last().is_some_and(|last| KEY_WORDS.split(' ').any(|word| word == last))
 }
 
-/// Whether two names seem to be of one series, as `q1` and `q2`, `net_eu` and `net_us`, or `a` and `b`.
+/// Whether two names seem to belong to one series, such as `q1` and `q2`, `net_eu` and `net_us`, or `a` and `b`.
 fn are_alike(first: &str, second: &str) -> bool {
     let (first, second) = (words(first), words(second));
     let letter = |words: &[String]| match words {
@@ -185,7 +185,7 @@ impl<'a> Scopes<'a> {
         self.parse(condition.as_ref()?)
     }
 
-    /// Warns about `--by g --where 'sum(x) > 50'`, where the test has one result for all rows.
+    /// Warns about `--by g --where 'sum(x) > 50'`, where the condition has the same value for all rows.
     fn filter_of_groups(&self) -> Option<String> {
         if self.job.spec.by.is_empty() {
             return None;
@@ -204,7 +204,7 @@ impl<'a> Scopes<'a> {
         })
     }
 
-    /// Warns about `--where 'g == "a" && x > lag(x)'`, where the call also covers the rows that the other test drops.
+    /// Warns about `--where 'g == "a" && x > lag(x)'`, where `lag` also sees the rows that the other conjunct drops.
     fn filter_beside_call(&self) -> Option<String> {
         let conjuncts = self.condition()?.conjuncts(&self.job.limits, &self.job.definitions)?;
         let reads = |conjunct: &Formula| self.reads(conjunct.variables().to_vec(), |_| true);
@@ -212,10 +212,13 @@ impl<'a> Scopes<'a> {
         let filters = all.iter().filter(|reads| reads.windows.is_empty() && reads.totals.is_empty());
         let filtered: BTreeSet<&String> =
             filters.flat_map(|reads| &reads.inputs).filter(|name| *name != ROW_NUMBER).collect();
-        // `x > mean(x)` has the same meaning in SQL and pandas. An output column changes its values when --where reads it.
+        // `over` needs no warning, since a condition such as `x > mean(x)` has the same meaning in SQL and pandas. The
+        // exception is a call in an output column, whose values change when --where reads it.
         let shown = self.reads(self.job.spec.set.keys().cloned(), |_| true);
         let is_cut = |window: &&&WindowCall| {
-            // A test of the keys drops whole groups. `lag(x) < 0 && x > 0` compares neighbours.
+            // Two kinds of conjunct need no warning: a predicate on the window's group keys, which drops whole groups,
+            // and a predicate on the argument of `lag` or `lead`, because `lag(x) < 0 && x > 0` is meant to compare
+            // adjacent rows.
             let is_shift = matches!(window.function, WindowFunction::Lag | WindowFunction::Lead);
             let mut harmless = self.reads_of(&window.keys).inputs;
             harmless.extend(self.reads_of(if is_shift { &window.values } else { &[] }).inputs);
@@ -292,7 +295,8 @@ impl<'a> Scopes<'a> {
             .collect();
         let is_in_input_order =
             |window: &&&WindowCall| window.needs_order() && window.function != WindowFunction::Unique;
-        // With `order_by`, only the calls that it reads itself are left in input order.
+        // With `order_by`, no warning is needed: only the window functions that `order_by` itself reads use the input
+        // order.
         if !self.job.spec.order_by.is_empty() {
             return None;
         }

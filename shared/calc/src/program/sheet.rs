@@ -168,7 +168,7 @@ impl Sheet {
 }
 
 impl JobProgram {
-    /// Compiles the job's named formulas, including its main formula `one` unless the text of that is empty. The
+    /// Compiles the job's named formulas, including its main formula `one` unless that formula's text is empty. The
     /// results depend neither on the order of the formulas nor on unused ones.
     pub(super) fn take_sheet(
         &mut self,
@@ -242,7 +242,8 @@ impl JobProgram {
         wanted.extend(&sorted);
         let unique = if supplies.values.contains_key(UNIQUE) { sheet.index_of(UNIQUE) } else { None };
         let tested = || condition.iter().flat_map(|condition| formulas_of(&condition.reads)).chain(unique);
-        // Earlier passes have computed what totals, window functions and their keys read.
+        // Formulas that totals, window functions or their keys read count as used, because earlier passes computed
+        // them.
         let totals = spec.bindings.iter().map(|(name, _)| name).chain(spec.null_types.keys()).map(String::as_str);
         let keys = spec.unique.iter().flatten().chain(spec.order_by.iter().map(|key| &key.column)).map(String::as_str);
         let earlier = totals.chain(bound_windows(&spec)).chain(keys).flat_map(quipu_table::words);

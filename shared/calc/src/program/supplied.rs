@@ -67,7 +67,7 @@ enum Supplier {
 /// The formulas and supplied values that lookups and draws add to a sheet.
 #[derive(Debug, Default)]
 pub(super) struct Supplies {
-    /// The formula text, by name, of each supplied value and of each formula that one needs.
+    /// The formula text, by name, of each supplied value and of each formula that a supplied value depends on.
     pub(super) formulas: BTreeMap<String, String>,
     pub(super) values: HashMap<String, Arc<Supplied>>,
 }
@@ -337,7 +337,7 @@ impl SupplyRun {
     }
 }
 
-/// Returns the one column of `source` for the rows of `read`, which are those at `offsets` in the table's block.
+/// Generates the only column of `source` for the rows of `read`. Those rows are at `offsets` in the table's block.
 fn draws_of(source: &SampleSource, read: &Block, offsets: Option<&[u32]>) -> Column {
     let len = offsets.and_then(<[u32]>::last).map_or(read.len, |last| *last as usize + 1);
     let mut block = Block::default();

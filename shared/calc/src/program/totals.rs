@@ -22,8 +22,8 @@ use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{Aggregate, ColumnType, JobSpec, QuantileMethod, Reduction, Scalar};
 use quipu_spec::stage::WINDOW_LEVELS_MAX;
 
-/// Adds a lookup for the values of each window function, up to the first total that is not bound. Returns their passes, and
-/// that of the total.
+/// Adds a lookup for the values of each window function, up to the first total that is not bound. Returns the passes of
+/// those window functions, and the pass that computes that total.
 pub(super) fn bind_windows(
     spec: &mut JobSpec,
     limits: &FormulaLimits,

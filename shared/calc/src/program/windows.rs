@@ -29,7 +29,7 @@ const PARTITIONS: u64 = 32;
 const TEXT_BYTES_GUESS: usize = 256;
 const ARGUMENT: &str = "window argument ";
 
-/// The calls whose arguments read no other window function, except those of earlier passes.
+/// A set of window calls that are computed together. Their arguments read only window functions of earlier passes.
 #[derive(Debug)]
 pub struct WindowPass {
     /// The program that computes the arguments. Its Arrow output has the row number, then a column for each distinct

@@ -40,7 +40,8 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
                 if let Scalar::Float(float) = value
                     && names::is_float32(schema, &column.variable)
                 {
-                    // The value replaces a cell, so it must be rounded like one to equal the literal that it prints as.
+                    // The value replaces a null in a 32-bit float column. Round it like the other cells, so that it
+                    // equals the literal that it prints as.
                     *float = f64::from(*float as f32);
                 }
             }
@@ -57,7 +58,7 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
         format: spec.format,
         deadline_ms: spec.deadline_ms,
         name: spec.name.clone(),
-        // Workers share their executors by namespace.
+        // Keep the namespace, because workers divide their executors among namespaces.
         queue: QueueOptions {
             namespace: spec.queue.namespace.clone(),
             cache: spec.queue.cache && spec.queue.verify_permille == 0,

@@ -74,7 +74,8 @@ impl CellGraph<'_> {
         job
     }
 
-    /// Finds the cells that sort keys of rows name, and keeps only formulas as texts. The pass reports an unknown name.
+    /// Turns each row sort key that names a cell into a dependency on that cell. Only keys that are formulas stay in
+    /// `texts`. An unknown name is reported later, by its pass.
     fn resolve_sort_keys(&mut self, job: &JobSpec) {
         for name in [ORDER.to_owned(), edits_name(ROWS)] {
             let Some(id) = self.by_name.get(&name).copied() else { continue };

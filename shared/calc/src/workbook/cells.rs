@@ -20,7 +20,7 @@ pub(super) const UNKNOWN_MAX: usize = 4;
 const CANDIDATES_MAX: usize = 1_000;
 /// The maximum number of cells that the error for a cycle lists.
 const CYCLE_SHOWN_MAX: usize = 10;
-/// The name of the condition's cell, which no formula can write.
+/// The name of the condition's cell. Formulas cannot refer to this name.
 pub(super) const WHERE: &str = "(where)";
 /// The names of the cells that hold the keys of `unique` and of `order_by`.
 pub(super) const UNIQUE: &str = "(unique)";
@@ -173,7 +173,7 @@ impl<'b> CellGraph<'b> {
         self.refuse_as(at, code, code, message);
     }
 
-    /// Like [`Self::refuse`], for a mistake that has another code in a query.
+    /// Like [`Self::refuse`], but also records `query_code`, the error code that the same mistake has in a query.
     pub(super) fn refuse_as(&mut self, at: &BookSpan, code: Code, query_code: Code, message: String) {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(BookError { query_code: query_code.into(), ..self.book.error(at, code, message) });

@@ -250,7 +250,7 @@ impl Workbook {
         Ok(())
     }
 
-    /// The released form of [`Self::assign`].
+    /// Like [`Self::assign`], with the error as text. Kept for backward compatibility.
     #[doc(hidden)]
     pub fn set_variable(&mut self, name: &str, value: Scalar) -> Result<(), String> {
         self.assign(name, value).map_err(|error| error.to_string())
@@ -302,7 +302,7 @@ impl Workbook {
         keys
     }
 
-    /// Replaces the headers in `select` by their variables. Any other name of the workbook hides a header.
+    /// Replaces the headers in `select` by their variables. A name that the workbook defines shadows a header.
     fn with_selected_variables(&self, schemas: &BookSchemas) -> Cow<'_, Self> {
         let columns = schemas.input.as_ref().map_or(&[][..], |schema| &schema.columns[..]);
         let mut book = Cow::Borrowed(self);
@@ -344,7 +344,7 @@ impl Workbook {
         self.refuse_as(at, code, code.into(), message);
     }
 
-    /// Like [`Self::refuse`], for a mistake that has another code in a query.
+    /// Like [`Self::refuse`], but also records `query_code`, the error code that the same mistake has in a query.
     pub fn refuse_as(&mut self, at: &BookSpan, code: Code, query_code: CodeText, message: impl Into<String>) {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(BookError { query_code, ..self.error(at, code, message) });

@@ -57,7 +57,7 @@ pub struct BookPass {
     /// The size in bytes of the pass's job as JSON.
     #[serde(skip)]
     pub spec_bytes: usize,
-    /// The texts of the pass's totals that are read by the keys of groups that some pass looks up.
+    /// The texts of this pass's totals that occur in group keys. Only groups that some pass looks up count.
     #[serde(skip)]
     pub(super) key_totals: Vec<String>,
     /// The pass's job, without the bytes of tables.
@@ -201,7 +201,8 @@ impl CellGraph<'_> {
         Some(passes.into_values().collect())
     }
 
-    /// Reports an error that only the job of a pass shows: at its formula if that can be found, or else at its result.
+    /// Reports an error from compiling the job of a pass. It points at the formula if that can be found, or else at the
+    /// result.
     fn refuse_pass(&mut self, result: &str, error: &CompileError) {
         let (book, edits) = (self.book, self.book.edits.get(result));
         let formula_span = match error {

@@ -20,7 +20,7 @@ use toml_edit::{Array, ImDocument, Item, TableLike, Value};
 
 const CHARACTER: &str = "one ASCII character, or tab";
 
-/// Returns the text of a string or an integer, which may be the only item of a list.
+/// Returns a string or an integer as text. A list with one such item is accepted too.
 fn option_text(entry: &TomlEntry<'_>) -> Option<String> {
     let value = match entry.item.as_array() {
         Some(list) if list.len() == 1 => list.get(0)?,
@@ -173,7 +173,7 @@ impl<'a> BookReader<'a> {
                 let names: Vec<&str> = cycle.map(|file| self.book.files[*file].0.as_str()).collect();
                 format!("files include each other in a cycle: {} includes {path}", names.join(" includes "))
             }
-            // Two files may both include a third one.
+            // The file was already read. That is no error: two files may include the same file.
             Some(_) => return,
             None if self.book.files.len() >= FILES_MAX => format!("a workbook has at most {FILES_MAX} files"),
             None => match (self.read)(&path) {

@@ -51,7 +51,8 @@ fn table(mut keys: Value) -> Value {
     section(keys, false.into())
 }
 
-/// Adds `drop` and `rename`. A string under these keys, or those of [`with_row_edits`], is a value or a file of that name.
+/// Adds `drop` and `rename` to `keys`. These keys and those of [`with_row_edits`] also accept a string, which then
+/// defines a value or an output file that happens to have the key's name.
 fn with_column_edits(mut keys: Value) -> Value {
     keys["drop"] = texts("A list of columns that are not written.");
     keys["rename"] = json!({

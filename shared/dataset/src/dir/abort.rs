@@ -1,8 +1,9 @@
 //! Aborts runs, and reclaims the files of runs whose processes have failed or died.
 //!
-//! An abort first fences its run, and only then removes files. The fence is an empty marker, which fits on a full disk. On a
-//! file system, a commit looks for the marker under the manifest's lock. In an object store, a commit writes a marker of its
-//! own before it looks; an abort that finds this one changes the manifest, so that the commit's conditional write fails.
+//! An abort first fences its run, and only then removes files. The fence is an empty marker, which fits on a full disk.
+//! On a file system, a commit looks for the marker under the manifest's lock. In an object store, a commit writes a
+//! marker of its own before it looks; an abort that finds the commit's marker changes the manifest, so that the
+//! commit's conditional write fails.
 
 use super::layout::{MANIFEST, abort_marker, commit_marker, private_path};
 use super::publish::{FileFailures, Leftovers};
@@ -25,7 +26,7 @@ pub(crate) fn marked_runs(private: &[StoredFile]) -> Vec<String> {
     private.iter().filter_map(|file| file.run().filter(|run| file.path == abort_marker(run))).map(Into::into).collect()
 }
 
-/// Groups the files of the runs that the manifest does not know.
+/// Groups files by their run, for the runs that the manifest does not record.
 fn open_runs<'f>(files: &'f [StoredFile], leftovers: &Leftovers<'_>) -> BTreeMap<&'f str, Vec<&'f StoredFile>> {
     let mut runs = BTreeMap::<_, Vec<_>>::new();
     for file in files {
@@ -45,7 +46,7 @@ fn first_error(failures: FileFailures) -> Result<(), DatasetError> {
 struct AbandonedFiles {
     /// Relative paths.
     paths: Vec<String>,
-    /// Runs with private files, which a commit may still be adding.
+    /// Runs with files in `_quipu/`. A commit of such a run may still be in progress.
     staged_runs: Vec<String>,
     /// Runs that have only files under their final names.
     other_runs: Vec<String>,
@@ -159,7 +160,7 @@ impl DatasetDir {
         if files.iter().any(|file| file.path == abort_marker(run)) {
             return true;
         }
-        // The owner takes its lock before it writes a second file.
+        // A run's process takes its lock before it writes a second file, so with fewer files the lock proves nothing.
         if files.len() < 2 {
             return false;
         }

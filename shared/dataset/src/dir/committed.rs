@@ -33,7 +33,8 @@ impl DatasetVersion {
         identity(root).is_some_and(|other| identity(&self.root) == Some(other))
     }
 
-    /// Returns the oldest of `versions` that is of the dataset at `root`, as the `output_read` of a job that overwrites it.
+    /// Returns the oldest version of the dataset at `root` among `versions`, as the `output_read` of a job that
+    /// overwrites that dataset.
     pub fn oldest_read<'v>(
         versions: impl Iterator<Item = &'v Self>,
         root: &str,
@@ -67,7 +68,8 @@ struct KnownDataset {
     read_at: Instant,
 }
 
-/// Looks up whether files are committed. It reads each manifest once, so its answers are of one version of each dataset.
+/// Looks up whether files are committed. It reads each manifest once, so all answers refer to a single version of each
+/// dataset.
 pub(crate) struct CommittedFiles {
     storage: SharedStorage,
     by_dir: HashMap<String, Option<KnownDataset>>,
@@ -86,7 +88,7 @@ impl CommittedFiles {
         Self { storage: storage.clone(), by_dir: HashMap::new(), used: HashSet::new() }
     }
 
-    /// Returns the relative paths in the manifest of an absolute directory, or `None` without a dataset.
+    /// Returns the relative paths in the manifest of the absolute directory `root`, or `None` if it holds no dataset.
     pub(crate) fn paths_in(&mut self, root: &str) -> Result<Option<&BTreeSet<String>>, DatasetError> {
         if !self.by_dir.contains_key(root) {
             if self.storage.is_confined() && self.storage.check_input(root).is_err() {
@@ -103,7 +105,7 @@ impl CommittedFiles {
         Ok(self.by_dir[root].as_ref().map(|known| &known.paths))
     }
 
-    /// Returns whether a manifest lists the file, or `None` without a dataset.
+    /// Returns whether a manifest lists the file, or `None` if the file is not in a dataset.
     pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
         let (path, mut found) = (absolute(path), None);
         for root in dataset_dirs(&path).into_iter().rev() {

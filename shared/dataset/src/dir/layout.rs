@@ -39,7 +39,7 @@ pub(crate) fn dataset_dirs(path: &str) -> Vec<&str> {
     run_of(path).map_or_else(Vec::new, |_| enclosing_dirs(directory_of(path)))
 }
 
-/// Returns a directory and those above it of which it may be a partition, innermost first.
+/// Returns `dir` and each ancestor that may be a dataset with `dir` as a partition, innermost first.
 pub(crate) fn enclosing_dirs(dir: &str) -> Vec<&str> {
     fn outer(inner: &str) -> Option<&str> {
         let (outer, name) = inner.split_at(directory_of(inner).len());
@@ -53,7 +53,7 @@ pub(crate) fn is_run_path(path: &str) -> bool {
     dataset_dirs(path).contains(&"")
 }
 
-/// Returns whether a relative path can be the final one of a run's file.
+/// Returns whether a relative path can be the published path of a run's file.
 pub(crate) fn is_final_path(path: &str) -> bool {
     is_run_path(path) && !path.split_inclusive('/').any(|name| name == PRIVATE_DIR)
 }

@@ -10,9 +10,10 @@ use std::io::{self, ErrorKind};
 use std::time::{Duration, SystemTime};
 use walkdir::{DirEntry, WalkDir};
 
-/// The most files that are examined for tables of other programs. The directory may be the root of a large tree.
+/// The maximum number of files that are listed to find tables of other programs. The directory may be the root of a
+/// large tree.
 const VISIBLE_FILES_MAX: usize = 200_000;
-/// The most entries of a dataset that a node lists for a tenant.
+/// The maximum number of a dataset's directory entries that a node lists for a tenant.
 const INPUT_ENTRIES_MAX: usize = 400_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,7 +87,8 @@ impl DatasetDir {
             return self.walk(selection, count_max).map_err(|error| DatasetError::read(&start, error));
         }
         let (root, is_shallow) = (self.root.clone(), scope.is_shallow);
-        // A shallow listing also asks about subdirectories. An earlier run may have had partitions.
+        // A shallow listing also calls the filter for subdirectories. Accept partition directories, because an earlier
+        // run may have been partitioned.
         let is_partition = move |path: &str| is_shallow && path.contains('=') && !path.contains('/');
         let is_wanted =
             move |url: &str| url.strip_prefix(&root).is_some_and(|path| selection.takes(path) || is_partition(path));

@@ -7,7 +7,7 @@ use quipu_spec::job::RowFormat;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 
-/// The most overwritten runs, and the most aborted ones, that a manifest remembers after their files are gone.
+/// The maximum number of overwritten runs, and of aborted runs, that a manifest remembers after their files are gone.
 const ENDED_RUNS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -76,7 +76,8 @@ impl Manifest {
         self.aborted.iter().any(|known| known == id)
     }
 
-    /// Returns the runs that can add no more files. A file of theirs that is not listed now never will be.
+    /// Returns the runs that can add no more files. If the manifest does not list one of their files now, it never
+    /// will.
     pub(crate) fn ended_runs(&self) -> HashSet<&str> {
         self.runs.iter().map(|run| &run.id).chain(&self.replaced).chain(&self.aborted).map(String::as_str).collect()
     }
@@ -89,7 +90,7 @@ impl Manifest {
         self.files().map(|file| file.path.as_str())
     }
 
-    /// Replaces all runs.
+    /// Removes all runs, and records them as replaced.
     pub(crate) fn remove_runs(&mut self) {
         self.replaced.extend(self.runs.drain(..).map(|run| run.id));
     }
@@ -123,8 +124,8 @@ impl Manifest {
         self.replaced.extract_if(..excess, |id| !has_files(id)).for_each(drop);
     }
 
-    /// Returns whether a commit has changed what a job has read. `is_replaced` selects the files that the job would
-    /// remove.
+    /// Returns whether a commit has changed the dataset since a job read it. `is_replaced` selects the files that the
+    /// job would remove.
     pub(crate) fn has_changed(&self, read: &DatasetRead, is_replaced: impl Fn(&DatasetFile) -> bool) -> bool {
         let is_read = |run: &DatasetRun| read.runs.contains(&run.id);
         if self.runs.iter().filter(|run| is_read(run)).count() < read.runs.len() {

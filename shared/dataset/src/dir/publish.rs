@@ -25,7 +25,7 @@ pub(crate) type FileFailures = Vec<(String, DatasetError)>;
 pub(super) struct Leftovers<'m> {
     /// The runs that the manifest knows.
     recorded: HashSet<&'m str>,
-    /// The identities of the committed runs, whose repeats count as recorded.
+    /// The identities of the committed runs. Another run with one of these identities counts as recorded too.
     identities: HashSet<&'m str>,
     /// Aborted runs that the manifest does not know yet.
     fenced: &'m [String],
@@ -62,7 +62,8 @@ impl DatasetDir {
     pub(crate) fn reconcile(&self, fenced: &[String], replaced: &[&str]) -> Result<FileFailures, DatasetError> {
         let manifest = self.manifest()?.manifest;
         let leftovers = Leftovers::new(&manifest, fenced);
-        // Staged files go first, so that a slow publisher of a replaced run finds none after the second listing.
+        // Remove leftover staged files first, so that a slow process cannot publish the files of a replaced run after
+        // the published files have been listed below.
         let private = self.list(Selection::Private)?;
         let mut failures = self.remove_all(&leftovers.among(&private));
         let published = self.list_data(Selection::Published, &manifest.partition_by)?;
@@ -76,7 +77,8 @@ impl DatasetDir {
         let is_staged = |file: &&DatasetFile| staged.contains(staged_path(&file.path).as_str());
         let waiting = manifest.files().filter(is_staged).filter(|file| is_final_path(&file.path));
         let (done, pending): (Vec<_>, Vec<_>) = waiting.partition(|file| sizes.get(&*file.path) == Some(&file.bytes));
-        // A late attempt has staged these again. Replacing the published files would fail the jobs that read them.
+        // A late attempt has staged files that are already published. Replacing the published files would fail the jobs
+        // that read them.
         let copies: Vec<String> = done.iter().map(|file| staged_path(&file.path)).collect();
         failures.extend(self.remove_all(&Vec::from_iter(copies.iter().map(String::as_str))));
         failures.extend(self.publish_all(&pending)?);
@@ -119,7 +121,7 @@ impl DatasetDir {
         failed.map(|(index, error)| (paths[index].to_owned(), DatasetError::object(&urls[index], error))).collect()
     }
 
-    /// Gives staged files their final names. If one is gone, another process has published or replaced it.
+    /// Gives staged files their final names. If a staged file is gone, another process has published or replaced it.
     fn publish_all(&self, files: &[&DatasetFile]) -> Result<FileFailures, DatasetError> {
         if is_url(&self.root) { self.publish_objects(files) } else { Ok(self.publish_files(files)) }
     }
@@ -172,7 +174,7 @@ impl DatasetDir {
                 Err(error) => failures.push((path.clone(), DatasetError::object(&self.at(path), error))),
             }
         }
-        // A user who may not delete can still append.
+        // Ignore failures to delete the staged copies, so that a user without delete permission can still append.
         self.remove_all(&Vec::from_iter(copied.iter().map(String::as_str)));
         Ok(failures)
     }

@@ -94,7 +94,7 @@ impl Encoder for ArrowMessages {
                 self.has_begun = true;
                 self.sink.begin(&types, out)?;
             }
-            // Without a batch, the decoder has taken all bytes.
+            // If the decoder returns no batch, it has consumed all bytes.
             let Some(batch) = batch else { return Ok(()) };
             self.sink.batch(&batch, out)?;
         }
@@ -104,7 +104,7 @@ impl Encoder for ArrowMessages {
         if self.has_begun && self.sink.is_full() {
             return self.sink.end(out);
         }
-        // This also ends a schema that no batch follows.
+        // The end-of-stream marker also completes a stream that has a schema but no batch.
         self.push(&END_OF_STREAM, out)?;
         self.decoder.finish().map_err(damaged)?;
         if self.has_begun { self.sink.end(out) } else { Err(cut_off()) }
@@ -149,7 +149,7 @@ pub(super) fn all_columns(count: usize) -> OutputLayout {
     OutputLayout::chosen((0..count).map(OutputCell::Input).collect(), Vec::new(), 0)
 }
 
-/// Returns the values that make a renderer write all `count` rows.
+/// Returns row states that mark all `count` rows as valid, so that a renderer writes them all.
 pub(super) fn all_rows(count: usize) -> [Values; 1] {
     [Values { states: vec![RowState::Valid; count], ..Values::default() }]
 }

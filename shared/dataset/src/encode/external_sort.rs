@@ -54,7 +54,7 @@ pub(super) struct ExternalSort {
     records: Vec<u8>,
     index: Vec<IndexEntry>,
     has_long_keys: bool,
-    /// The key of the last record within the limit, once that many are known.
+    /// The key of the last record within the limit, once `limit` records have been collected.
     cutoff: Option<Vec<u8>>,
     file: Option<BufWriter<File>>,
     runs: Vec<Range<u64>>,

@@ -42,7 +42,7 @@ pub use table::{TextTable, text_table};
 pub use terminal::{EscapingWriter, is_harmful, sanitise};
 pub use types::reduction_columns;
 pub use window::{LimitReached, SortLimit};
-// Released names.
+// Aliases that are kept for backward compatibility.
 #[doc(hidden)]
 pub use {terminal::EscapingWriter as Harmless, window::LimitReached as WindowFull, window::SortLimit as RowWindow};
 

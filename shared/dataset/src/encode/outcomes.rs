@@ -13,7 +13,7 @@ const FAILURES_REPORTED_MAX: u64 = 10;
 pub enum EvalItem {
     /// A formula, for which the job has an outcome.
     Formula(String),
-    /// The line can't be a formula and fails alone.
+    /// A line that cannot be read as a formula. It fails without affecting the other lines.
     Unreadable(EvalFailure),
 }
 
@@ -57,8 +57,8 @@ pub struct OutcomeEncoder {
 }
 
 impl OutcomeEncoder {
-    /// Creates an encoder. `alone` says that there is only one formula. Otherwise `report` is called for the first
-    /// failures in the plain format, which cannot show them.
+    /// Creates an encoder. `alone` is true if there is only one formula. With several formulas, the plain format cannot
+    /// show failures, so `report` is called for the first few.
     pub fn new(format: OutcomeFormat, alone: bool, report: Box<dyn FnMut(&FailedFormula) + Send>) -> Self {
         let table = (format == OutcomeFormat::Table).then(|| TextTable::new(["index", "formula", "type", "value"]));
         Self { format, alone, waiting: VecDeque::new(), written: 0, failed: 0, first: None, table, report }

@@ -219,7 +219,7 @@ impl SheetWriter {
 }
 
 fn failed(error: XlsxError) -> io::Error {
-    // The kind `Other` would blame the job's results.
+    // Avoid `ErrorKind::Other`, which callers report as a failure to read the job's results.
     io::Error::new(io::ErrorKind::WriteZero, format!("build the sheet in a temporary file: {error}"))
 }
 

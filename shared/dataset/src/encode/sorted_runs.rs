@@ -17,7 +17,8 @@ use std::io;
 /// The memory overhead of sorting, in bytes per row.
 const SORT_BYTES: usize = 56;
 
-/// Precedes the text of a row in a run. Runs of worker protocol 17 have typed cells instead, none of which begins with it.
+/// The marker byte before the text of a row in a run. Runs of worker protocol 17 have typed cells instead, which never
+/// begin with this byte.
 const TEXT_MARK: &[u8] = &[0xfe];
 
 /// A callback that receives a step's current memory need in bytes, including its input. An error ends the step.
@@ -48,7 +49,8 @@ impl<'a> RunSorter<'a> {
 
     /// Estimates, generously, the memory that [`Self::sort`] needs for an output of at most `rows` rows.
     pub fn estimated_bytes(output_bytes: u64, rows: u64) -> u64 {
-        // Keys repeat values, entries exist twice, and each has a position and lengths.
+        // Sort keys duplicate the values, each entry is in memory twice, and each entry also stores a position and
+        // lengths.
         6 * output_bytes + rows.min(output_bytes) * 2 * SORT_BYTES as u64
     }
 
@@ -114,7 +116,8 @@ impl<'a> RunSorter<'a> {
         for batch in batches {
             let (cells, first) = (self.codec.cells(&batch)?, rows);
             self.for_each_key(&batch, &mut |values| {
-                // The position makes the sort stable, and lets ranges divide the rows of one value.
+                // Append the row number to the key. It makes the sort stable, and lets key ranges split rows with equal
+                // keys.
                 key.clear();
                 key.extend_from_slice(values);
                 key.extend_from_slice(&(first_row + rows as u64).to_be_bytes());

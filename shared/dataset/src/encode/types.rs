@@ -13,7 +13,7 @@ use quipu_spec::job::{ColumnType, JobKind, JobSpec, NumberFormat, RowFormat, Spe
 pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<TableColumn>, EncodeError> {
     let unknown = |error: &dyn ToString| EncodeError::UnknownTypes(error.to_string());
     let is_csv = spec.format == RowFormat::Csv;
-    // The keys of sorted rows would be further columns.
+    // Drop the sort keys of rows, because they would appear as extra columns.
     let sort = if spec.sorts_rows() { Vec::new() } else { spec.sort.clone() };
     let spec = JobSpec { format: RowFormat::Arrow, sort, ..spec.clone() };
     let program = JobProgram::compile(&spec, limits, TierChoice::Auto).map_err(|error| unknown(&error))?;

@@ -24,12 +24,12 @@ pub struct SortLimit {
     pub sort: Vec<SortKey>,
 }
 
-/// A flag that is set when no later row can enter a window, so that the job can stop.
+/// A flag that is set when no later row can be within the row limit, so that the job can stop.
 #[derive(Clone, Debug, Default)]
 pub struct LimitReached(Arc<AtomicBool>);
 
 impl LimitReached {
-    /// Whether the window is full.
+    /// Whether the row limit has been reached.
     pub fn is_set(&self) -> bool {
         self.0.load(atomic::Ordering::Relaxed)
     }
@@ -45,8 +45,8 @@ impl SortLimit {
         (self.limit != u64::MAX).then_some(self.limit)
     }
 
-    /// Returns an encoder that writes the window as results in the format of `spec`. Changes `spec` to produce the
-    /// format that the encoder reads.
+    /// Returns an encoder that writes the first `limit` rows as results in the format of `spec`. Changes `spec` to
+    /// produce the format that the encoder reads.
     pub fn encoder(&self, spec: &mut JobSpec, full: &LimitReached) -> Box<dyn Encoder> {
         let format = spec.format;
         if self.sort.is_empty() && matches!(format, RowFormat::Csv | RowFormat::Ndjson) {
@@ -62,7 +62,8 @@ impl SortLimit {
         self.arrow_encoder(format, stringified, Box::new(TemporarySpace), full)
     }
 
-    /// Returns an encoder that reads the results of a [sortable](JobSpec::sortable_by) job, and writes the window in `format`.
+    /// Returns an encoder that reads the results of a [sortable](JobSpec::sortable_by) job, and writes the first
+    /// `limit` rows in `format`.
     pub(super) fn arrow_encoder(
         &self,
         format: RowFormat,

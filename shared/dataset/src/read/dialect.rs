@@ -23,7 +23,8 @@ pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
 /// The memory limit of the xz decoder, in KiB: somewhat more than its highest preset needs.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;
 
-/// How a text table deviates from UTF-8 CSV with a header. All but the spelling of cells cause a temporary copy.
+/// How a text table deviates from UTF-8 CSV with a header. Every deviation needs a temporary copy, except in how cell
+/// values are spelled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
     /// The first row is data, and the columns are named `c1`, `c2` and so on.
@@ -83,7 +84,7 @@ impl Arrangement {
         if let Self::Csv(layout) = self { Some(layout.delimiter) } else { None }
     }
 
-    /// Returns the doubts about the detected layout. `head` is the start of the decoded file.
+    /// Returns the uncertain guesses in the detected layout. `head` is the start of the decoded file.
     pub(super) fn guesses(&self, head: &[u8]) -> LayoutGuesses {
         let head = head.strip_prefix(BOM).unwrap_or(head);
         if let Self::Csv(layout) = self { LayoutGuesses::new(layout, head) } else { LayoutGuesses::default() }
@@ -163,7 +164,7 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     [(1, UTF_16LE), (0, UTF_16BE)].into_iter().find(|(side, _)| is_half_zero(*side)).map(|(_, encoding)| encoding)
 }
 
-/// Returns a delimiter that the header and the first rows all have equally often.
+/// Returns a delimiter that occurs equally often in the header and in each of the first rows.
 fn even_delimiter(text: &[u8]) -> Option<u8> {
     const LINES_MAX: usize = 20;
     let lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).take(LINES_MAX).collect();
@@ -264,7 +265,8 @@ impl Dialect {
         let uncommented = lines.collect::<Vec<_>>().concat();
         let text = with_standard_quotes(&uncommented, self.quote);
         let is_named = |name: &str| facts.usage.names(name);
-        // A file without tabs is one column, unless the job names a part of its header.
+        // A `.tsv` file without tabs is read as one column, unless the job names a column that another delimiter would
+        // split off the header.
         let header = String::from_utf8_lossy(text.split(|byte| *byte == b'\n').next().unwrap_or_default());
         let is_misnamed = !text.contains(&b'\t') && !is_named(&header) && header.split([',', ';', '|']).any(is_named);
         let is_tsv = facts.extension == "tsv" && !text.starts_with(b"sep=") && !is_misnamed;

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 /// A listing may exceed `limits.table_files_max` by this factor, because partition pruning may drop most files.
 const LISTED_FACTOR: usize = 20;
-/// The most listings of inputs whose datasets are overwritten meanwhile.
+/// The maximum number of attempts to list the inputs while their datasets are being overwritten.
 const LISTINGS_MAX: u32 = 10;
 
 /// The files of one input.
@@ -62,7 +62,7 @@ fn objects_of(url: &str, stores: &ObjectStores, count_max: usize) -> Result<Inpu
         match stores.head(url) {
             Ok(PinnedObject { bytes: 0, .. }) if !is_web => may_be_pattern = false,
             Err(ObjectError::NotFound) if !is_web => {}
-            // A policy may allow the keys that a pattern matches, and no others.
+            // An access policy may deny the literal URL, but allow the keys that it matches as a pattern.
             Err(ObjectError::Denied(_)) if !is_web && may_be_pattern => {}
             object => return Ok(InputFiles::Named(FoundFile::from_object(object.map_err(failure)?))),
         }

@@ -36,7 +36,7 @@ fn shown(text: &[u8]) -> String {
 }
 
 impl LayoutGuesses {
-    /// Collects the doubts about `layout`, which was detected in the text `head`.
+    /// Collects the uncertain guesses in `layout`, which was detected in the text `head`.
     pub(super) fn new(layout: &TextLayout, head: &[u8]) -> Self {
         let (above, table) = head.split_at(layout.start);
         let blank = table.iter().take_while(|byte| b"\r\n".contains(byte)).count();

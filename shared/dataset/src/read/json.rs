@@ -10,13 +10,13 @@ const KEYS_LISTED_MAX: usize = 10;
 /// Where the rows of a JSON file are, if they are not its lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum JsonRows {
-    /// In one array.
+    /// The rows are the elements of one array.
     Array,
-    /// In lines that end with carriage returns alone.
+    /// The rows are lines that end with a bare carriage return.
     Returns,
-    /// In objects that take several lines each.
+    /// The rows are objects that span several lines each.
     Objects,
-    /// In an array under a key of one object.
+    /// The rows are in an array under a key of the top-level object.
     Below {
         key: String,
         /// Whether the user has chosen the key.

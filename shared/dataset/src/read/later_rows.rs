@@ -9,7 +9,8 @@ use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::{ColumnType, TableColumn};
 use std::collections::HashSet;
 
-/// The minimum number of bytes that an object is charged, because each takes a request.
+/// The minimum number of bytes that reading an object counts against the read budget, because each object takes a
+/// request.
 const OBJECT_BYTES_MIN: usize = 1 << 20;
 
 fn folded_name(column: &TableColumn) -> String {
@@ -66,8 +67,8 @@ impl PartReader<'_> {
         Ok(())
     }
 
-    /// Warns about the float keys whose cells differ only in their spelling, within the first [`INFER_BYTES_MAX`] of a table of
-    /// text.
+    /// Warns about float key columns in which differently spelled cells are the same number. Searches the first
+    /// [`INFER_BYTES_MAX`] of a text table.
     pub(super) fn warn_of_merged_keys(&self, parts: &[ReadyPart], table: &mut Inferred) -> Result<(), DatasetError> {
         let (schema, types) = (&table.schema, self.options.types_text());
         let is_float_key = |index: &usize| {

@@ -52,13 +52,13 @@ impl LocalTable {
         self.index.slices(rows).map(Arc::new).map_err(DatasetError::Table)
     }
 
-    /// The released name of [`Self::spans`].
+    /// An alias of [`Self::spans`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<PartSlices>, DatasetError> {
         self.spans(rows)
     }
 
-    /// The released name of [`Self::position_of`].
+    /// An alias of [`Self::position_of`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn place_of(&self, row: u64) -> Option<RowLocation> {
         self.position_of(row)

@@ -74,7 +74,7 @@ impl<'a> LocalLookups<'a> {
             let shard = next..rows.min((number + 1) * LocalTable::SHARD_ROWS);
             let input = ProgramInput::Dataset(table.spans(&shard).map_err(io::Error::other)?);
             let mut lookups = self.by_name(&shard)?;
-            // The keys of the other lookups may wait for this pass.
+            // Keep only the lookups that this pass reads. The keys of the other lookups may depend on its results.
             lookups.retain(|name, _| pass.arguments.spec().lookups.contains_key(*name));
             let lookups = Vec::from_iter(lookups.into_values());
             let output = pass.arguments.run_with(shard.clone(), &input, &lookups, &control, &table.memory);

@@ -23,7 +23,8 @@ use std::sync::atomic::Ordering;
 
 /// The number of rows that are sampled from every file, in addition to the first rows of the table.
 const ROWS_OF_EACH: u64 = 100;
-/// The most rows, and the most files, that are searched for nanoseconds. A larger table is assumed to have some.
+/// The maximum numbers of rows and of files that are searched for timestamps with nanoseconds. A larger table is
+/// assumed to have such timestamps.
 const SEARCHED_ROWS_MAX: u64 = 1 << 20;
 const SEARCHED_FILES_MAX: usize = 32;
 /// Bytes per read while a file is copied.
@@ -350,8 +351,8 @@ fn drop_other_texts(parts: &mut Vec<(ReadyPart, Inferred)>, named: &[PathBuf]) -
     Some(TableWarning { column: None, text })
 }
 
-/// Looks for a file that has no column in common with any other. In CSV that is an error, because its first line may be
-/// no header; in other formats it is a warning.
+/// Looks for a file that has no column in common with any other. In CSV that is an error, because its first line may
+/// not be a header; in other formats it is a warning.
 fn check_related(parts: &[(&str, &Inferred)]) -> Result<Option<TableWarning>, DatasetError> {
     let runs: Vec<_> = parts.chunk_by(|one, other| one.1.schema == other.1.schema).collect();
     let mut files_with: HashMap<String, usize> = HashMap::new();

@@ -113,12 +113,12 @@ impl RefUnwindSafe for OpenDataset {}
 pub struct UnfinishedCopy {
     ready: ReadyPart,
     options: ReadOptions,
-    /// The warnings that the head of the file has already given.
+    /// The warnings that were already reported for the start of the file.
     known: Vec<String>,
 }
 
 impl UnfinishedCopy {
-    /// Waits until the copy is complete, and returns the warnings that the end of the file gives.
+    /// Waits until the copy is complete, and returns the new warnings that the rest of the file causes.
     ///
     /// # Errors
     /// The file is damaged, or exceeds a limit.
@@ -184,7 +184,7 @@ impl OpenDataset {
         let other_sheets = || ready.iter().find_map(|ready| ready.sheet.as_ref()?.choice.clone());
         let advice = ready.iter().find_map(|ready| ready.advice.clone());
         let advice = advice.or_else(|| if words.is_empty() { None } else { other_sheets() });
-        // For a column that the job does find, `surprise` gives a better hint.
+        // Drop the general advice if a column that the job names has its own hint, which `surprise` returns.
         let has_hint = hints.iter().any(|(variable, _)| words.contains(&variable.to_lowercase()));
         let advice = if has_hint { None } else { advice };
         let is_spreadsheet = ready.iter().all(|ready| ready.sheet.is_some());
@@ -212,7 +212,7 @@ impl OpenDataset {
         })
     }
 
-    /// Takes the copy that is still being written, if [`TableUse::may_overlap`] has left one.
+    /// Takes the temporary copy that is still being written, if any. See [`TableUse::may_overlap`].
     pub fn take_unfinished(&self) -> Option<UnfinishedCopy> {
         self.unfinished.lock().take()
     }
@@ -228,8 +228,8 @@ impl OpenDataset {
         }
     }
 
-    /// Returns a warning for each column that had no value to infer its type from, and that a job with this `schema` of the
-    /// table calculates with or orders as text.
+    /// Returns a warning for each column that had no value to infer its type from, is a string in `schema`, and is used
+    /// by the job in a calculation or an ordering.
     pub fn untyped_columns(&self, schema: &TableSchema) -> Vec<String> {
         let columns = self.undecided.iter().filter_map(|index| schema.columns.get(*index));
         columns
@@ -243,15 +243,15 @@ impl OpenDataset {
         self.column_index(name).is_some_and(|index| self.stored_as_text.contains(&self.schema.columns[index].name))
     }
 
-    /// Makes the key `column` of this lookup a string if it was inferred as numbers, and the key `on` of the job's `table` has
-    /// codes that are strings. Both are then compared as they are written.
+    /// Changes the key `column` of this lookup to a string, if it was inferred as a number while the key `on` of the
+    /// job's `table` holds codes as strings. The two keys are then compared as text.
     pub fn match_codes(&mut self, column: &str, table: &Self, on: &str) {
         let (Some(own), Some(theirs)) = (self.column_index(column), table.column_index(on)) else { return };
         let (is_text, theirs) = (self.stores_as_text(column), &table.schema.columns[theirs]);
         let has_codes = table.stores_as_text(on) || given_type(&table.types, &theirs.name).is_some();
         let own = &mut self.schema.columns[own];
         let is_inferred = !self.schema.format.is_columnar() && given_type(&self.types, &own.name).is_none();
-        // Ints match text by their values.
+        // Only float keys are changed, because int keys already match text by their numeric value.
         if theirs.ty == ColumnType::String && (has_codes || is_text) && own.ty == ColumnType::Float && is_inferred {
             own.ty = ColumnType::String;
             let about = format!("column {:?} ", own.variable);

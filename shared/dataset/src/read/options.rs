@@ -86,7 +86,7 @@ impl TableUse {
         Self::for_partitioned(spec, &[], limits)
     }
 
-    /// The released name of [`Self::new`].
+    /// An alias of [`Self::new`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn of(spec: &JobSpec, limits: &LimitsConfig) -> Self {
         Self::new(spec, limits)

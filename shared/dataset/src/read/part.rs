@@ -65,7 +65,7 @@ pub(super) struct ReadyPart {
     pub(super) remarks: Vec<String>,
     /// Warnings about the conversion.
     warnings: Vec<String>,
-    /// Doubts about the file's header and delimiter.
+    /// The uncertain guesses about the file's header and delimiter.
     pub(super) guesses: LayoutGuesses,
     /// What was found in the file, if it is a spreadsheet.
     pub(super) sheet: Option<SheetFacts>,
@@ -301,7 +301,7 @@ impl<'a> PartReader<'a> {
         let rules = Arc::clone(&self.rules[usize::from(ready.sheet.is_some())]);
         let mut inferred = infer_with(&head, is_whole, ready.options, rules)?;
         let is_named = |name: &str| self.options.usage.names(name);
-        // The tail of each of many objects would cost a request.
+        // In a table of many objects, do not read the end of each object, which would cost a request each.
         let is_far = matches!(ready.part.place, PartLocation::Object(_)) && rows < INFER_ROWS_MAX;
         if ready.options.format == TableFormat::Csv && (is_whole || !is_far) && ready.background.is_none() {
             let read_tail = || source.read_up_to(source.len().saturating_sub(TAIL_BYTES as u64), TAIL_BYTES);

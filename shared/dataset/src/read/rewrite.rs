@@ -123,7 +123,7 @@ enum State {
     FieldStart,
     Plain,
     Quoted,
-    /// After a quote that closes the field, unless another quote follows.
+    /// The state after a quote inside a quoted field. That quote closes the field unless another quote follows.
     Closed,
     Comment,
 }

@@ -177,7 +177,7 @@ fn convert(
     let merged = merged.iter().filter(|area| area.end.0 > area.start.0).map(|area| (area.start, area.end.0)).collect();
     let mut rows =
         RowWriter { out, left, right, line: 0, row: 0, cells: BTreeMap::new(), merged, carried: BTreeMap::new() };
-    // The columns that have had a number as text, and so may be read with a decimal comma.
+    // The columns in which a number has appeared as text, so that they may be parsed with a decimal comma.
     let mut spelled = BTreeSet::new();
     cells(&mut |position, value, _| {
         if *value == Data::Empty || is_total(position) {
@@ -192,7 +192,7 @@ fn convert(
         let mut field = field_of(value);
         match value {
             Data::String(text) if has_separators(text) => drop(spelled.insert(position.1)),
-            // With a decimal comma 1.125 would be 1125, but 1.1250 is an error.
+            // Append a zero: with a decimal comma, 1.125 would silently be read as 1125, whereas 1.1250 gives an error.
             Data::Float(number)
                 if spelled.contains(&position.1) && number.abs() < 1e3 && field.iter().rev().nth(3) == Some(&b'.') =>
             {
@@ -279,7 +279,8 @@ fn field_of(value: &Data) -> Vec<u8> {
     field
 }
 
-/// Returns an ods time such as `PT10H10M10S` as xlsx gives it: a time of day, or from 24 hours on its seconds.
+/// Converts an ods time such as `PT10H10M10S` to the text that xlsx gives: a time of day, or a number of seconds if it
+/// is 24 hours or more.
 fn duration_text(text: &str) -> Option<String> {
     let (hours, rest) = text.strip_prefix("PT")?.strip_suffix('S')?.split_once('H')?;
     let (minutes, seconds) = rest.split_once('M')?;
@@ -293,7 +294,7 @@ fn duration_text(text: &str) -> Option<String> {
 }
 
 fn moment_text(moment: &ExcelDateTime) -> String {
-    // The first day of the year 10000.
+    // The spreadsheet serial number of the first day of the year 10000.
     const DAYS_MAX: f64 = 2_958_466.0;
     let days = moment.as_f64();
     if moment.is_duration() {

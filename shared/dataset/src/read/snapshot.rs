@@ -40,8 +40,8 @@ impl<'s> DatasetSnapshot<'s> {
         Self { storage, manifests: CommittedFiles::within(storage), warnings: Vec::new() }
     }
 
-    /// Drops the files that no manifest lists, and adds the listed ones that the pattern selects. Returns `None` if a commit has
-    /// replaced some of those meanwhile.
+    /// Drops the files that no manifest lists, and adds the committed files that match the pattern but are missing from
+    /// `listing`. Returns `None` if a commit has replaced some of those files meanwhile.
     pub(super) fn select(
         &mut self,
         pattern: &FilePattern,
@@ -61,7 +61,8 @@ impl<'s> DatasetSnapshot<'s> {
         let mut located = Vec::new();
         for root in roots {
             let listed = match self.manifests.paths_in(&root) {
-                // The listing found no file of a run there; otherwise the manifest would already be cached.
+                // Ignore an inaccessible manifest. The listing found no file of a run in this directory, or the
+                // manifest would already be cached.
                 Err(error) if is_inaccessible(&error) => None,
                 listed => listed?,
             };

@@ -45,7 +45,7 @@ impl ColumnStates {
         let is_number = matches!(ty, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_));
         Self {
             ty,
-            // The count caps an estimate.
+            // The count of values caps the estimate of distinct values.
             distinct: states(&[Reduction::Distinct, Reduction::Count]),
             nans: 0,
             numbers: is_number.then(|| (states(&[Reduction::Mean]), states(&quartiles))),

@@ -20,7 +20,8 @@ use std::sync::Arc;
 const DISTINCT_VALUE_BYTES: usize = 56;
 
 pub(super) enum AggregateState {
-    /// The states of `--by`. `rows` counts the rows so far, which `first` and `last` compare.
+    /// The same reducer states that `--by` uses. `rows` counts the rows so far, because `first` and `last` compare row
+    /// numbers.
     Reducing { groups: NumberedGroups, rows: u64 },
     /// An exact distinct count. `--by` estimates a large count and warns, but a row cannot carry that warning, so every
     /// value is kept.

@@ -36,7 +36,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The key of the chunk that lists the failed rows of a shard of arguments. It follows those of the partitions.
+/// The key of the chunk that lists the failed rows of a shard of arguments. It sorts after the keys of all partitions.
 pub const FAILURES_KEY: u64 = 1 << 32;
 /// The number of rows in a chunk of values, if groups are spread evenly. A shard reads whole chunks.
 const CHUNK_ROWS: u64 = 1024;

@@ -106,7 +106,7 @@ impl SortedPartition {
         Ok((interleave_record_batch(&Vec::from_iter(&self.batches), &rows)?, self.ties.slice(first, rows.len())))
     }
 
-    /// Given `values` for each sorted batch, returns those of a batch of the input.
+    /// Returns the values for the input batch at `index`, in input order. `values` has one entry for each sorted batch.
     pub(super) fn in_input_order(&self, values: &[RecordBatch], index: usize) -> Result<RecordBatch, ArrowError> {
         let rows = self.positions[index].iter().map(|at| (at / SORTED_BATCH_ROWS, at % SORTED_BATCH_ROWS));
         interleave_record_batch(&Vec::from_iter(values), &Vec::from_iter(rows))

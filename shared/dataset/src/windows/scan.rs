@@ -38,7 +38,7 @@ pub struct PartitionScan<'a> {
 
 impl<'a> PartitionScan<'a> {
     /// # Errors
-    /// The scan is not one of the pass.
+    /// `scan` does not belong to `pass`.
     pub fn new(pass: &WindowPass, scan: &'a WindowScan) -> Result<Self, WindowError> {
         let types = pass.argument_types().project(&scan.columns)?;
         let (mut running, mut aggregates) = (Vec::new(), Vec::new());

@@ -155,8 +155,8 @@ impl<'a> CallState<'a> {
     }
 }
 
-/// Combines two consecutive folds. NaN wins over other extremes, as it does in `min` and `max`. Among equal values, the
-/// earlier wins.
+/// Combines the aggregates of two consecutive ranges of rows. A minimum or maximum is NaN if either value is, as in
+/// `min` and `max`. Of two equal values, the earlier one is kept.
 #[inline]
 fn combine(function: WindowFunction, earlier: &Folded, later: &Folded) -> Folded {
     let value = match (function, &earlier.0, &later.0) {

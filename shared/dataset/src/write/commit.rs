@@ -12,13 +12,13 @@ use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// The most writes of the manifest that may end without an answer.
+/// The maximum number of manifest writes that may get no response from the store.
 const UNANSWERED_WRITES_MAX: usize = 3;
 
 /// The files in the directory before a commit.
 struct Inventory {
     private: Vec<StoredFile>,
-    /// Listed only if some files of the run are not staged.
+    /// The published files. They are listed only if some files of the run are not staged.
     published: Vec<StoredFile>,
 }
 
@@ -40,7 +40,8 @@ impl DatasetWriter {
 
     /// Fails if the commit needs conditional writes, and the store has none.
     pub(super) fn check_conditions(&self) -> Result<(), DatasetError> {
-        // Another attempt that commits the run removes the object of the probe.
+        // Ignore a failed probe if another attempt has committed the run, because that commit removes the probe's
+        // object.
         if let Err(error) = self.dir.probe(&self.run.id)
             && (matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. })
                 || !self.is_in(&self.dir.manifest()?.manifest)?)
@@ -138,7 +139,8 @@ impl DatasetWriter {
             checked => checked?,
         }
         if !new.partition_by.is_empty() {
-            // A file without rows is in no partition, and other readers fail on it beside files that are.
+            // An empty file belongs to no partition, and other programs fail to read it together with partitioned
+            // files.
             if run.files.iter().any(|file| file.rows > 0) {
                 new.remove_files(|file| file.rows == 0);
             } else if new.files().next().is_some() {
@@ -170,7 +172,7 @@ impl DatasetWriter {
         self.refusal(&format!("whose column {column:?} is {old}, and not {new}"), hint)
     }
 
-    /// Announces the commit to a concurrent abort, and then lists the files.
+    /// Writes the commit marker, which a concurrent abort looks for, and then lists the files.
     fn take_inventory(&self) -> Result<Inventory, DatasetError> {
         if is_url(&self.dir.root) && !self.dir.is_unconditional {
             self.dir.mark(&commit_marker(&self.run.id))?;
@@ -213,7 +215,8 @@ impl DatasetWriter {
                 hint: Some("nothing was committed; --direct needs a directory that this machine and all workers share"),
             });
         }
-        // Only now are the replaced partitions known. In an object store, `WorkerRun::recheck` relies on this.
+        // Check for overlaps here, because only now are the replaced partitions known. In an object store,
+        // `WorkerRun::recheck` relies on this check.
         if self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root)) {
             self.check_overlap(manifest)?;
         }
@@ -265,7 +268,7 @@ impl DatasetWriter {
         Err(DatasetError::Contended { root: self.dir.root.clone() })
     }
 
-    /// Adds to the error of an unreachable store that a write of the manifest may have succeeded.
+    /// If the store was unreachable, extends the error to say that the manifest may have been written anyway.
     fn in_doubt(&self, error: DatasetError) -> DatasetError {
         match error {
             DatasetError::Object { url, error: ObjectError::Unavailable(reason) } if self.may_count => {
@@ -282,7 +285,8 @@ impl DatasetWriter {
     pub(super) fn publish(&self, replaced: &Manifest) -> Result<(), DatasetError> {
         let cleanup = |error| DatasetError::Cleanup(Box::new(error));
         let failures = self.dir.reconcile(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
-        // Private files change no result, and an append is not at fault for the files of other runs.
+        // Ignore failures for files in `_quipu/`, which change no result. An append also ignores failures for the files
+        // of other runs.
         let is_own = |path: &str| run_of(path).map(identity_of) == Some(identity_of(&self.run.id));
         let matters = |path: &str| !path.starts_with(PRIVATE_DIR) && (self.mode.replaces_rows() || is_own(path));
         failures.into_iter().find(|(path, _)| matters(path)).map_or(Ok(()), |(_, error)| Err(cleanup(error)))

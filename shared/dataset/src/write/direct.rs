@@ -1,4 +1,4 @@
-//! Has workers write a job's files, and commits or aborts them on a worker.
+//! Direct writes: workers write a job's files, and one worker commits or aborts them.
 
 use super::{DatasetWriter, OutputTarget, WriteOptions, empty_results};
 use crate::dir::layout::is_final_path;
@@ -41,7 +41,7 @@ pub fn copied_group_rows(spec: &JobSpec, dirs: &SharedDirs, limits: &FormulaLimi
 }
 
 impl OutputTarget {
-    /// Has workers write and commit the results of `spec`. This process needs no access to the directory.
+    /// Changes `spec` so that workers write and commit its results. This process needs no access to the directory.
     pub fn delegate(&self, spec: &mut JobSpec, codec: Option<Codec>) {
         self.options.set_sink(spec, &self.location, self.mode, codec, "");
         spec.output_read = self.overwritten_read().or(spec.output_read.take());
@@ -50,7 +50,7 @@ impl OutputTarget {
 }
 
 impl DatasetWriter {
-    /// Has workers write and commit the results of `spec`, if the options say so.
+    /// Changes `spec` so that workers write and commit its results, if the options ask for a direct write.
     pub fn set_sink(&self, spec: &mut JobSpec) {
         if self.options.direct {
             self.options.set_sink(spec, &self.dir.root, self.mode, Some(self.splitter.codec), &self.run.id);
@@ -138,8 +138,8 @@ impl WorkerRun {
         self.check()
     }
 
-    /// Repeats [`Self::check`] before the commit of `file_list`. In an object store it omits what the commit checks itself, if
-    /// the writer of a file has passed [`Self::check_before_shard`].
+    /// Repeats [`Self::check`] before the commit of `file_list`. In an object store, it skips the checks that the
+    /// commit makes anyway, provided that a worker has written a file and so has passed [`Self::check_before_shard`].
     pub fn recheck(&self, file_list: &[u8]) -> Result<(), DatasetError> {
         let mut shards =
             serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok);
@@ -185,7 +185,8 @@ impl WorkerRun {
     /// # Errors
     /// [`DatasetError::Cleanup`] if the run is committed. After any other error, the call may be repeated.
     pub fn abort(self) -> Result<Option<ShardFiles>, DatasetError> {
-        // No attempt passes the check, and a fence would create directories in the other dataset.
+        // There is nothing to abort: no attempt can write here, and an abort marker would create directories inside the
+        // enclosing dataset.
         if self.0.is_off_limits() {
             return Ok(None);
         }

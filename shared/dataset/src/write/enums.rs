@@ -48,7 +48,7 @@ impl EnumColumns {
         self.conform(file, || stored_types(&DatasetDir::for_worker(sink, storage)?, run))
     }
 
-    /// Returns the Parquet file with the `ENUM` columns as bytes that the dataset has as bytes.
+    /// Returns the Parquet file, with each `ENUM` column changed to bytes if the dataset stores that column as bytes.
     pub(super) fn conform<'a>(
         &self,
         file: &'a [u8],

@@ -19,8 +19,8 @@ pub struct RunWatch {
 }
 
 impl RunWatch {
-    /// Removes the uncommitted files of the run if it has ended. To be called after an attempt has written files: an abort or a
-    /// commit that this call misses finds them itself. Blocks.
+    /// Removes the uncommitted files of the run if it has ended. Call it after an attempt has written files. If it
+    /// misses an abort or a commit, that abort or commit finds the files itself. Blocks.
     pub fn discard_late_files(
         &self,
         sink: &DatasetSink,
@@ -33,7 +33,8 @@ impl RunWatch {
         if !is_due && is_url(&dir.root) {
             return Ok(());
         }
-        // A commit moves the marker into the manifest, so this order misses neither.
+        // Check the abort marker before the manifest. A commit moves the abort from the marker into the manifest, so
+        // this order cannot miss it.
         if dir.is_marked_aborted(&sink.run)? {
             return dir.reclaim();
         }

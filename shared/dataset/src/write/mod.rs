@@ -164,8 +164,8 @@ impl OutputTarget {
         Self { key: Some(key.to_owned()), ..self }
     }
 
-    /// Notes the [versions](crate::OpenDataset::versions) of a table that the job reads. If one is of this dataset, an overwrite
-    /// fails after any other commit.
+    /// Records the [versions](crate::OpenDataset::versions) of a table that the job reads. If the job reads this
+    /// dataset, its overwrite fails if any other run commits in between.
     pub fn note_read(&mut self, versions: &[DatasetVersion]) {
         let own = versions.iter().filter(|version| version.is_of(&self.location, &SharedDirs::Any));
         self.read = own.chain(&self.read).min_by_key(|version| version.read_at).cloned();
@@ -294,13 +294,15 @@ impl DatasetWriter {
     pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         if !self.options.direct && !self.is_repeat {
             let Err(error) = self.write_results(results) else { return Ok(PendingCommit::new(move || self.commit())) };
-            // The commit of a concurrent run with the same key removes the files that this one is writing.
+            // Ignore the error if a concurrent run with the same idempotency key has committed, because that commit
+            // removes the files that this run is writing.
             if !self.dir.manifest().and_then(|seen| self.is_in(&seen.manifest)).unwrap_or(false) {
                 return Err(error);
             }
         }
         io::copy(results, &mut io::sink()).map_err(|error| DatasetError::data(error.to_string()))?;
-        // The run that this one repeats may have been killed before it had published its files.
+        // Publish anyway: an earlier run with the same idempotency key may have been killed before it published its
+        // files.
         Ok(PendingCommit::new(move || if self.options.direct { Ok(()) } else { self.publish(&Manifest::default()) }))
     }
 

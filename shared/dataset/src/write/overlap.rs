@@ -35,7 +35,8 @@ fn is_table(name: &str) -> bool {
     }
 }
 
-/// Returns the innermost dataset whose readers enter a directory, with the path from there and its manifest.
+/// Returns the innermost dataset above `dir` whose readers would also read `dir`, with the path from that dataset to
+/// `dir` and the dataset's manifest.
 fn dataset_above(dir: &DatasetDir) -> Option<(DatasetDir, String, Manifest)> {
     let mut visible = dir.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden));
     // The user may have no access to the directories above.
@@ -79,7 +80,7 @@ impl DatasetWriter {
         overlap.severity >= if self.dir.is_confined() { Severity::Suspect } else { Severity::Error }
     }
 
-    /// Returns whether no run has written here, and none may, because of a dataset above.
+    /// Returns whether the directory is still unused, and an enclosing dataset forbids writing to it.
     pub(super) fn is_off_limits(&self) -> bool {
         let is_used = |file: &StoredFile| file.path == MANIFEST || file.run().is_some();
         self.dir.list(Selection::Private).is_ok_and(|files| !files.iter().any(is_used))

@@ -31,7 +31,7 @@ pub(super) fn fingerprint(spec: &JobSpec) -> BTreeMap<String, String> {
     let bindings = Vec::from_iter(spec.bindings.iter().filter(|(name, _)| !is_converted(name)));
     let JobSpec { set, lets, select, over, draws, by, reductions, aggregates, results, .. } = spec;
     let mut job = json!([kind, bindings, set, lets, select, over, draws, by, reductions, aggregates, results]);
-    // Stored fingerprints lack these fields, so they count only where a job has one.
+    // Older stored fingerprints lack these fields, so the fields are hashed only if the job sets one of them.
     let shaping = json!([spec.by_names, spec.having, spec.order_by, spec.unique, spec.drop, spec.rename]);
     if shaping != json!([[], null, [], null, [], {}]) {
         job = json!([job, shaping]);

@@ -20,7 +20,7 @@ use std::io::{self, BufRead, Read};
 
 /// Buffered rows are written when they reach this size.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// The most partitions among the buffered rows; more would give tiny files.
+/// The maximum number of partitions among the buffered rows. More partitions would give tiny files.
 const PARTITIONS_MAX: usize = 1024;
 
 /// Receives a file: its partition directories (each with a trailing slash), its bytes and its row count.

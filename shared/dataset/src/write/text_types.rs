@@ -16,7 +16,7 @@ use quipu_spec::job::{ColumnType, RowFormat, TableFormat};
 const FILES_READ_MAX: usize = 8;
 
 impl DatasetWriter {
-    /// Fails if the values of a column in the last run of `manifest` fit those of none of the earlier runs.
+    /// Fails if a column of the last run in `manifest` has values whose type is incompatible with every earlier run.
     pub(super) fn check_text_types(&self, manifest: &Manifest) -> Result<(), DatasetError> {
         let format = match self.splitter.format {
             RowFormat::Csv => TableFormat::Csv,
@@ -65,7 +65,7 @@ fn type_in<'r>(run: &'r DatasetRun, column: &str) -> Option<&'r str> {
     run.columns.get(column).or_else(respelled).map(String::as_str)
 }
 
-/// Returns whether readers unite the types with these names. An unknown type is assumed to fit.
+/// Returns whether readers can find a common type for the two named types. An unknown type is assumed to be compatible.
 fn have_common_type(one: &str, other: &str) -> bool {
     one == other
         || ColumnType::named(one)

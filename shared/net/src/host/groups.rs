@@ -67,7 +67,7 @@ impl ControlGroups {
     /// has a CPU quota. Otherwise it competes with the whole host, whose pressure applies.
     pub(super) fn cpu_pressure(&self, read: impl Fn(&Path) -> Option<String>) -> Option<f32> {
         let has_quota = |dir: &PathBuf| read(&dir.join("cpu.max")).is_some_and(|max| !max.starts_with("max"));
-        // Of all groups, only the host's root lacks this file. So a mount that has it shows a container.
+        // Only the host's root cgroup lacks `cgroup.type`. If the root of the mount has that file, this is a container.
         let is_container = read(&self.dirs.last()?.join("cgroup.type")).is_some();
         if !is_container && !self.dirs.iter().any(has_quota) {
             return None;

@@ -39,7 +39,7 @@ pub(super) fn decode<T: WireMessage>(body: &Bytes) -> std::result::Result<T, Wir
     Ok(message)
 }
 
-/// Hands the bulk frames of a stream to its gate, and passes all others on.
+/// A reader that diverts the bulk frames of a stream to its [`Gate`], and passes all other frames through.
 pub(super) struct BulkReader<R> {
     stream: R,
     gate: Arc<Gate>,

@@ -66,7 +66,7 @@ impl Dialer {
                 let masters = masters.clone();
                 running.entry(address).or_insert_with(|| tasks.spawn(this.keep(address, masters)));
             }
-            // If an address returns while its task ends, the task is started again here.
+            // If an address is added again while its task is ending, this loop restarts the task.
             tokio::select! {
                 changed = masters.changed() => if changed.is_err() {
                     // The list of masters is closed. Keep the existing links until they end.
@@ -126,8 +126,8 @@ impl Dialer {
             }
         };
         stream.set_nodelay(true)?;
-        // The certificate is checked against the cluster's authorities, and its name with the preface, so the server's
-        // name is not needed here.
+        // The certificate is checked against the cluster's authorities, and its name is checked against the preface, so
+        // TLS needs no server name here.
         let mut stream = self.connector.connect(ServerName::IpAddress(address.ip().into()), stream).await?;
         let channel = Channel::from_client(stream.get_ref().1)?;
         let name = read_preface(&mut stream, Side::Server, &channel, &self.trust).await?;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 pub struct LinkConfig {
     pub trust: Arc<NodeTrust>,
     pub limits: LinkLimits,
-    /// For a master: the registry of workers without the secret. `None` means that none can join.
+    /// For a master: the registry of workers that join with a token. `None` means that no worker can join that way.
     pub registry: Option<Arc<dyn WorkerRegistry>>,
     /// For a master: the status that it reports to workers that dial it. When the status changes, its links must be
     /// closed ([`MasterLink::close_all`](super::MasterLink::close_all)), so that workers reconnect and read it again.

@@ -32,7 +32,7 @@ pub enum LinkEvent<In> {
     Connected {
         peer: PeerId,
         node_name: NodeName,
-        /// The identity in the certificate, if the peer is a worker without the secret.
+        /// The identity in the peer's certificate, if the peer is a worker that joined with a token.
         joined: Option<JoinedWorker>,
         /// The master's status, if this node dialed one.
         master: Option<LinkedMaster>,

@@ -39,8 +39,8 @@ pub(super) struct Gate {
     writer: AtomicWaker,
     inbound_bytes: AtomicUsize,
     inbound_bytes_max: usize,
-    /// Bulk frames that have arrived, and wait for their actor messages. The last does not count as inbound yet, so
-    /// that it cannot keep its own message from being read.
+    /// Bulk frames that have arrived, and wait for their actor messages. The newest frame does not count against the
+    /// inbound limit yet, so that it cannot block the read of its own message.
     bulk_bodies: Mutex<VecDeque<Bytes>>,
     /// The size of each message that is not flushed, and its bulk frame until the writer takes it.
     outbound: Mutex<VecDeque<(usize, Option<BulkFrame>)>>,
@@ -126,7 +126,7 @@ impl Gate {
         Ok(())
     }
 
-    /// Whether the owner is behind, so that reading has to pause.
+    /// Whether too many received bytes are not yet consumed, so that reading has to pause.
     fn is_full(&self) -> bool {
         self.inbound_bytes.load(Ordering::Acquire) > self.inbound_bytes_max
     }
@@ -224,7 +224,7 @@ struct GuardedRead<S> {
     preauth: Option<usize>,
     last: Instant,
     idle: Duration,
-    /// Whether reading is paused because the owner is behind.
+    /// Whether reading is paused because too many received bytes are not yet consumed.
     paused: bool,
     _admission: Box<dyn Send + Sync>,
 }
@@ -279,7 +279,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for GuardedRead<S> {
             return Poll::Pending;
         }
         if std::mem::take(&mut me.paused) {
-            // The peer's bytes were not read, so it does not count as silent.
+            // Restart the idle timer: reading was paused, so the peer does not count as silent.
             me.last = Instant::now();
         }
         if let Poll::Ready(read) = Pin::new(&mut me.stream).poll_read(cx, out) {

@@ -89,7 +89,7 @@ pub(super) struct Channel {
     pub(super) proof: [u8; 32],
     pub(super) token: SessionToken,
     pub(super) certified: CertificateNames,
-    /// The peer, if its certificate is one of a worker without the secret.
+    /// The peer's identity, if its certificate is that of a worker that joined with a token.
     pub(super) joined: Option<JoinedWorker>,
 }
 
@@ -119,7 +119,8 @@ impl Channel {
         Ok(channel)
     }
 
-    /// Returns the peer, if it is a worker without the secret and this node's authority signed its certificate.
+    /// Returns the peer's identity, if it is a worker that joined with a token and this node's authority signed its
+    /// certificate.
     pub(super) fn joined(&self, trust: &NodeTrust) -> Option<&JoinedWorker> {
         if trust.fingerprint().is_some() { self.joined.as_ref() } else { None }
     }
@@ -183,7 +184,7 @@ pub(super) async fn read_preface<S: AsyncRead + Unpin>(
         let (announced, certified) = (name.to_string(), channel.certified.to_string());
         return Err(HandshakeError::WrongName { announced, certified });
     }
-    // If one end has no secret, the certificates alone authenticate both.
+    // If either end lacks the cluster secret, both ends are authenticated by their certificates alone.
     let with_secret = joined.is_none() && trust.holds_secret();
     if with_secret && !trust.proof().check(side, &channel.proof, name.as_str(), proofs) {
         return Err(HandshakeError::WrongSecret(name.to_string()));

@@ -43,7 +43,7 @@ fn bump(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// An event for the owner, with its bytes in the peer's inbound budget.
+/// An event that waits for `recv`, with the bytes that it takes from the peer's inbound budget.
 type QueuedEvent<In> = (LinkEvent<In>, Option<(Arc<Gate>, usize)>);
 
 struct HubSession<In> {
@@ -282,7 +282,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         self.state.lock().sessions.values().for_each(|session| session.gate.close(reason));
     }
 
-    /// Closes the sessions of a worker without the secret.
+    /// Closes the sessions of the worker `node_id`, if it joined with a token.
     pub(super) fn close_joined(&self, node_id: &NodeId) {
         let is_its =
             |session: &&HubSession<In>| session.joined.as_ref().is_some_and(|joined| joined.node_id == *node_id);

@@ -46,7 +46,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_PAUSE_MIN, Duration::from_secs
 /// still a member. It is short, so that a revoked worker learns the cause before it reports a missing master.
 const RENEWAL_CHECK: Duration = Duration::from_secs(2);
 
-/// A master's registry of the workers without the secret.
+/// A master's registry of the workers that joined with a token instead of the cluster secret.
 #[async_trait]
 pub trait WorkerRegistry: Send + Sync + 'static {
     /// Counts a use of a join token and durably records the worker. Idempotent: a repeated request gets the same
@@ -198,7 +198,7 @@ pub enum JoinError {
     #[error("ask {master} for a certificate: {problem}")]
     Unanswered {
         master: String,
-        /// The error that occurred instead.
+        /// The error that prevented a trusted response.
         problem: String,
     },
     /// The certificate can't be created, or does not match the request.
@@ -231,8 +231,8 @@ async fn ask_leader(
     }
 }
 
-/// Requests a certificate from each master (`HOST:PORT`) in turn, retrying until one decides. Fails on a permanent
-/// refusal.
+/// Requests a certificate from each master (`HOST:PORT`) in turn, retrying until a master grants or refuses it. Fails
+/// on a permanent refusal.
 pub async fn join(masters: &[String], token: &JoinToken, node_id: &NodeId) -> Result<WorkerCredentials, JoinError> {
     let tls = join_client_config(token.authority)?;
     let made = CertificateRequest::new().map_err(TrustError::from)?;

@@ -57,7 +57,7 @@ impl PeerChannel {
     pub async fn connect(&self, address: SocketAddr) -> io::Result<(client::TlsStream<TcpStream>, NodeName)> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        // The certificate is checked against the cluster's authorities, and its name with the preface.
+        // The certificate is checked against the cluster's authorities, and its name is checked against the preface.
         let name = ServerName::IpAddress(address.ip().into());
         let mut stream = TlsConnector::from(Arc::clone(&self.client)).connect(name, stream).await?;
         let name = async {

@@ -29,7 +29,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 type MasterHub = Hub<WorkerEvent, WorkerCommand>;
 
 impl MasterLink {
-    /// Binds the address and starts to accept workers; port 0 takes a free one. Returns the bound address too.
+    /// Binds the address and starts to accept workers; port 0 picks a free port. Returns the bound address too.
     pub async fn start(bind: SocketAddr, config: LinkConfig) -> Result<(Self, SocketAddr), LinkError> {
         config.limits.check()?;
         let tls = config.trust.link_server_config()?;
@@ -53,12 +53,14 @@ impl MasterLink {
         Ok((Self::new(hub, events, node, server.run(listener)), local_addr))
     }
 
-    /// Closes every link, including those not yet connected. Workers reconnect and read this master's new status.
+    /// Closes every link, including links that are still being set up. Workers reconnect and read this master's new
+    /// status.
     pub fn close_all(&self) {
         self.hub.close_all("the master has begun or ceased to lead");
     }
 
-    /// Closes the links of a worker without the secret, including those not yet connected.
+    /// Closes all links of the worker `node_id`, if it joined with a token. This includes links that are still being
+    /// set up.
     pub fn close_joined(&self, node_id: &NodeId) {
         self.hub.close_joined(node_id);
     }
@@ -66,7 +68,7 @@ impl MasterLink {
 
 struct Acceptance {
     tls: Arc<ServerConfig>,
-    /// The registry of workers without the secret, and the TLS configuration for their certificate requests.
+    /// The registry of workers that join with a token, and the TLS configuration for their certificate requests.
     joining: Option<(Arc<dyn WorkerRegistry>, Arc<ServerConfig>)>,
     trust: Arc<NodeTrust>,
     status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
@@ -161,7 +163,7 @@ impl Acceptance {
         Ok(())
     }
 
-    /// Checks that a worker without the secret is still a member of the cluster.
+    /// Checks that a worker that joined with a token is still a member of the cluster.
     fn check_member(&self, joined: Option<&JoinedWorker>) -> Result<(), HandshakeError> {
         match joined {
             Some(worker) if !self.joining.as_ref().is_some_and(|(registry, _)| registry.has(worker)) => {

@@ -32,10 +32,11 @@ const SEED_PERIOD_JOINING: Duration = Duration::from_secs(1);
 /// Interval between requests to the seeds after joining. They heal a partition that lasted longer than
 /// [`FORGET_DOWN_AFTER`].
 const SEED_PERIOD_JOINED: Duration = Duration::from_secs(10);
-/// A node is still joining if its member list grew by more than `1 / GROWTH_PART` since it last asked the seeds. The
-/// answers were then too small for all members, or were sent too early.
+/// A node is still joining if its member list grew by more than `1 / GROWTH_PART` since it last asked the seeds. Such
+/// growth means that the seeds' answers could not hold all members, or were sent too early.
 const GROWTH_PART: usize = 8;
-/// Interval at which a random member is asked for its member list, and two down members whether they are back.
+/// Interval at which a random member is asked for its member list, and two down members are asked whether they are
+/// back.
 const SYNC_PERIOD: Duration = Duration::from_secs(5);
 /// How long a member that is down is remembered, and so can't return under the same identity.
 const FORGET_DOWN_AFTER: Duration = Duration::from_secs(600);
@@ -46,13 +47,14 @@ const PAUSE_PERIODS: u32 = 2;
 const SKEW_REPORT_PERIOD: Duration = Duration::from_secs(10);
 /// A larger jump of the wall clock against the monotonic clock means that the clock was set.
 const CLOCK_SET_MS: u64 = 1_000;
-/// How long after the clock was set a datagram sealed earlier may still be read, even on a busy machine.
+/// How long after a change of the clock a datagram with the old time may still arrive, even on a busy machine.
 const ON_THEIR_WAY: Duration = Duration::from_secs(10);
 /// Maximum number of senders whose last skew report is remembered.
 const SKEW_SENDERS_MAX: usize = 256;
-/// Minimum interval between two reports of one stranger.
+/// Minimum interval between two reports of the same node from outside the cluster.
 const STRANGER_REPORT_PERIOD: Duration = Duration::from_secs(60);
-/// Maximum strangers reported per interval. They are unauthenticated, and can use any address.
+/// Maximum number of nodes from outside the cluster that are reported per interval. They are unauthenticated, and can
+/// use any address.
 const STRANGERS_MAX: usize = 16;
 /// Number of direct notices that a suspect gets before it is declared down. With gossip alone and one datagram in five
 /// lost, a third of simulated runs evicted a live node within two minutes; with these messages, none did.
@@ -82,12 +84,13 @@ enum Envelope<'a> {
         incarnation: Incarnation,
         by: Peer,
     },
-    /// The answer to a knock. `newer` is the generation already known for the asker's address, if it is not older.
+    /// The answer to [`Self::Knock`]. `newer` is the generation that is already known for the asking node's address,
+    /// unless it is older than that node's own.
     Answer {
         me: Peer,
         newer: Option<Generation>,
     },
-    /// An observer's answer to a knock: the gossip addresses of the masters that it knows.
+    /// An observer's answer to [`Self::Knock`]: the gossip addresses of the masters that it knows.
     Referral(Vec<SocketAddr>),
 }
 
@@ -112,7 +115,7 @@ struct RelativeMessage {
 
 enum TimerTask {
     Protocol(Timer<Peer>),
-    /// Notify a suspect, `left` more times.
+    /// Notify a suspected member of the suspicion. `left` is the number of notices still to send.
     Appeal {
         suspect: Peer,
         incarnation: Incarnation,
@@ -145,7 +148,7 @@ pub(super) struct Driver {
     /// Until this time, datagrams may predate a pause or a change of the clock, so their timestamps prove no skew.
     outdated_until: Duration,
     relatives: Option<Relatives>,
-    /// When each stranger was last reported.
+    /// When each node from outside the cluster was last reported.
     strangers: BTreeMap<SocketAddr, Duration>,
     cluster_size: u32,
     reservations: Reservations,
@@ -204,7 +207,7 @@ impl Driver {
         Self { relatives: Some(relatives), ..self }
     }
 
-    /// Returns this node as others see it. Its generation is raised if the cluster knew a later one.
+    /// Returns this node as others see it. Its generation is raised if the cluster already knew a higher generation.
     pub(super) fn me(&self) -> &Member {
         &self.protocol.identity().member
     }
@@ -272,7 +275,8 @@ impl Driver {
         }
         while let Some(due) = self.timers.first_entry().filter(|timer| timer.key().0 <= now.mono) {
             match due.remove() {
-                // foca 2.0 tells a member that it is down even if it has refuted the suspicion: it would renew itself.
+                // Skip the timer of a refuted suspicion. foca 2.0 would still tell the member that it is down, and the
+                // member would then renew its identity.
                 TimerTask::Protocol(Timer::ChangeSuspectToDown { member_id, incarnation, .. })
                     if !self.is_suspect(&member_id, incarnation) => {}
                 TimerTask::Protocol(timer) => {
@@ -294,8 +298,8 @@ impl Driver {
         }
     }
 
-    /// Returns when to call [`Self::handle_timeout`]. For a member that is at most a period away, so that a pause of
-    /// the process is noticed. An observer sends no probes, and sleeps until it has to knock.
+    /// Returns when to call [`Self::handle_timeout`]. A member is woken at least once per period, so that it notices a
+    /// pause of the process. An observer sends no probes, and sleeps until it has to contact the seeds.
     pub(super) fn next_timeout(&self) -> Duration {
         let protocol = self.timers.first_key_value().map(|(key, _)| key.0);
         let tick = self.observer.is_none().then_some(self.tick_due);
@@ -400,7 +404,7 @@ impl Driver {
         for seed in contacts {
             if seed != me.member.gossip {
                 if self.reported.is_empty() {
-                    // Send this first, so that a receiver that can't open the knock can report this node's cluster id.
+                    // Send the cluster id first, so that a receiver that cannot decrypt the `Knock` can report it.
                     self.send_to_relative(now, seed, true);
                 }
                 self.send(now, seed, &Envelope::Knock(me.clone()));

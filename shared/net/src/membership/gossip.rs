@@ -35,13 +35,13 @@ const EVENTS_MAX: usize = 4096;
 
 #[derive(Clone)]
 pub struct GossipConfig {
-    /// Address to listen on; port 0 takes a free one.
+    /// Address to listen on; port 0 picks a free port.
     pub bind: SocketAddr,
-    /// Address at which others reach this node; required if `bind` is `0.0.0.0` or `[::]`. Port 0 means the bound one.
+    /// Address at which others reach this node; required if `bind` is `0.0.0.0` or `[::]`. Port 0 means the bound port.
     pub advertise: Option<SocketAddr>,
-    /// `HOST:PORT` of nodes to join through; this node's own is skipped.
+    /// `HOST:PORT` of the nodes to join through. This node's own address is skipped.
     pub seeds: Vec<String>,
-    /// The gossip keys. The first seals, and any of them opens.
+    /// The gossip keys. The first key encrypts, and all keys are tried for decryption.
     pub keys: Vec<[u8; 32]>,
     /// The cluster's id, which is reported to nodes with the same secret but another id.
     pub cluster_id: String,
@@ -287,7 +287,8 @@ impl Membership for GossipHandle {
             // The channel has capacity for all members.
             let _ = sender.try_send(MemberEvent::Up(member.clone()));
         }
-        // After the task's end nothing would drop the sender, and the receiver would wait for ever.
+        // Subscribe only while the gossip task runs. Afterwards nothing would drop the sender, and the receiver would
+        // wait for ever.
         if !self.commands.is_closed() {
             shared.subscribers.push(sender);
         }
@@ -400,7 +401,8 @@ impl GossipTask {
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
                 Err(error) => {
                     self.stats.receive_errors += 1;
-                    // The receiver of an earlier datagram refused it, which says nothing about this socket.
+                    // These errors mean that a peer refused an earlier datagram. They do not indicate a problem with
+                    // this socket.
                     let refused = std::io::ErrorKind::ConnectionRefused;
                     if error.kind() != refused && error.kind() != std::io::ErrorKind::ConnectionReset {
                         tracing::debug!(%error, "receive gossip");
@@ -451,7 +453,7 @@ impl Drop for GossipTask {
 fn log(me: &Member, event: &MemberEvent) {
     let is_worker = |member: &Member| member.identity.role == quipu_spec::ids::Role::Worker;
     match event {
-        // Only masters log workers, or the logs of a cluster would grow with the square of its size.
+        // Workers do not log the events of other workers, or a cluster's logs would grow with the square of its size.
         MemberEvent::Up(member)
         | MemberEvent::Down(member, _)
         | MemberEvent::NewGeneration { member, .. }

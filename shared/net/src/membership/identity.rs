@@ -14,7 +14,7 @@ pub const LABEL_BYTES_MAX: usize = 64;
 pub struct Identity {
     /// The node's name, unique in the cluster.
     pub node_id: NodeId,
-    /// Must rise on every start under the same name.
+    /// The node's generation, which must increase on every start under the same name.
     pub generation: Generation,
     pub role: Role,
     /// The address at which a master listens for workers.
@@ -39,7 +39,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Whether this is a master that claims to lead. One that does not replicate its store always does.
+    /// Whether this node is a master that claims to lead. A master without replication always claims to lead.
     pub(super) fn is_leader(&self) -> bool {
         self.role == Role::Master && (self.leads.is_some() || self.log.is_none())
     }

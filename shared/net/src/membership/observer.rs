@@ -18,8 +18,8 @@ const RESERVATION: Duration = Duration::from_secs(10);
 /// A searching observer forgets a master that no answer has listed for this long.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The list of masters that a member sends to a worker. It is appended to the answer to a knock, where releases without
-/// observers ignore it.
+/// The list of masters that a member sends to a worker. It is appended to the answer to a join request, where older
+/// releases without observers ignore it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ObservedMasters {
     pub(super) is_group_full: bool,

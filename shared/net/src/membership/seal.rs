@@ -64,7 +64,7 @@ pub(super) enum SealError {
     Replayed,
     /// Sent by this process.
     Own,
-    /// A table is at its limit.
+    /// The table of sessions or of incomplete messages is full.
     Full,
 }
 
@@ -84,7 +84,7 @@ pub struct SealStats {
     pub replayed: u64,
     /// Own datagrams that came back.
     pub own: u64,
-    /// Refused: a table was full.
+    /// Datagrams refused because the table of sessions or of incomplete messages was full.
     pub full: u64,
     /// Unfinished messages that were dropped.
     pub partials_dropped: u64,

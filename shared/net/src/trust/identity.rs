@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use uuid::Uuid;
 
-/// Interval between certificate checks. It is far shorter than their lifetime, so that one failure does no harm.
+/// Interval between renewal checks. It is far shorter than a certificate's lifetime, so one failed check does no harm.
 const RENEWAL_CHECK: Duration = Duration::from_secs(60 * 60);
 /// Interval at which the wall clock is polled for the next renewal check.
 const CLOCK_CHECK: Duration = Duration::from_secs(10);
@@ -75,8 +75,8 @@ pub(super) enum HttpSource {
 
 pub(super) enum CertificateSource {
     Derived {
-        /// The signing authority. Its certificate is sent with the link's to a joining worker, which knows only its
-        /// fingerprint.
+        /// The signing authority. Its certificate is sent along with the link certificate to a joining worker, which
+        /// knows only the authority's fingerprint.
         authority: Box<Authority>,
         /// Certificates of the authorities of all secrets.
         certificates: Vec<CertificateDer<'static>>,
@@ -162,7 +162,7 @@ impl NodeTrust {
         !matches!(self.source, CertificateSource::Master)
     }
 
-    /// Returns the fingerprint by which workers without the secret identify this cluster, or `None` if this node has no
+    /// Returns the fingerprint by which workers with a join token identify this cluster, or `None` if this node has no
     /// derived authority.
     pub fn fingerprint(&self) -> Option<Fingerprint> {
         match &self.source {

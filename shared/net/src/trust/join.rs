@@ -108,7 +108,7 @@ impl JoinToken {
     }
 }
 
-/// The identity of a worker without the secret, as stated in its certificate.
+/// The identity of a worker that joined with a token, as stated in its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedWorker {
     pub node_id: NodeId,
@@ -173,7 +173,7 @@ impl CertificateRequest {
     }
 }
 
-/// The credentials of a worker without the secret.
+/// The credentials of a worker that joined with a token instead of the cluster secret.
 pub struct WorkerCredentials {
     pub(super) key: PrivateKeyDer<'static>,
     pub(super) certificate: CertificateDer<'static>,

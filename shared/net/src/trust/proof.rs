@@ -39,7 +39,7 @@ impl SecretProof {
         Self { keys: secret.derive_all(cluster_id, INFO_LINK_PROOF) }
     }
 
-    /// Creates the proof of a node without the secret, which makes no proof and accepts none.
+    /// Creates the value for a node that lacks the cluster secret. It makes no proofs and accepts none.
     pub(super) fn none() -> Self {
         Self { keys: Vec::new() }
     }

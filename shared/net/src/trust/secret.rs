@@ -33,7 +33,7 @@ const MODE_GROUP_READS: u32 = 0o040;
 pub(crate) const INFO_GOSSIP: &str = "quipu/v1/gossip";
 /// HKDF info of the keys with which nodes that share a secret report differing cluster ids.
 const INFO_RELATIVES: &str = "quipu/v1/relatives";
-/// HKDF info of the mark that identifies a token with the same secret but another cluster id.
+/// HKDF info of a token's suffix (its mark), which reveals a token derived from the same secret for another cluster id.
 const INFO_TOKEN_MARK: &str = "quipu/v1/http-token-mark";
 /// Length of a token's mark in bytes. The mark grants no rights.
 const TOKEN_MARK_BYTES: usize = 9;
@@ -84,7 +84,8 @@ pub enum SecretError {
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 struct SecretBytes([u8; SECRET_BYTES]);
 
-/// The secrets of a cluster: the first signs, all are accepted, so that a secret can be replaced node by node.
+/// The secrets of a cluster. The first secret signs and all are accepted, so that a secret can be replaced node by
+/// node.
 ///
 /// Wiped from memory when dropped. `Debug` shows only the number of secrets.
 #[derive(Clone, PartialEq, Eq)]
@@ -206,7 +207,7 @@ impl ClusterSecret {
         self.keys.iter().map(|key| expand(key, cluster_id, info)).collect()
     }
 
-    /// Returns the gossip keys. The first seals, and any of them opens.
+    /// Returns the gossip keys. The first key encrypts, and all keys are tried for decryption.
     pub fn gossip_keys(&self, cluster_id: &str) -> Vec<[u8; 32]> {
         self.derive_all(cluster_id, INFO_GOSSIP)
     }

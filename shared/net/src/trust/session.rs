@@ -6,7 +6,8 @@ use base64::Engine;
 use quipu_aead::{AeadKey, NONCE_BYTES, TAG_BYTES};
 use std::fmt;
 
-/// Keys for browser cookies. The first seals, and any of them opens. Wiped from memory when dropped.
+/// Keys for browser cookies. The first key encrypts, and all keys are tried for decryption. Wiped from memory when
+/// dropped.
 pub struct SessionKeys(Vec<AeadKey>);
 
 impl fmt::Debug for SessionKeys {

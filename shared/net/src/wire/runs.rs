@@ -34,13 +34,13 @@ pub struct RunSource {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunHolder {
     pub node: NodeId,
-    /// How to reach the holder; `None` if it does not listen for other workers.
+    /// How to reach the worker that holds the run; `None` if it does not listen for other workers.
     pub access: Option<PeerAccess>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PeerAccess {
-    /// The name that the holder must prove.
+    /// The node name with which the worker that holds the run must authenticate.
     pub name: String,
     pub address: SocketAddr,
     pub ticket: RunTicket,
@@ -85,7 +85,7 @@ pub enum ExchangeCommand {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ExchangeEvent {
-    /// Follows each welcome, if the worker listens for other workers.
+    /// Sent after each [`Welcome`](super::WorkerCommand::Welcome), if the worker listens for other workers.
     PortOpened { address: SocketAddr, key: TicketKey },
     /// Asks the master to relay a chunk.
     RunWanted { lease: Lease, request: u64, holder: NodeId, part: RunPart },

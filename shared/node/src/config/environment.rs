@@ -7,7 +7,7 @@ use super::{ConfigError, ConfigSources};
 
 /// The prefix of all environment variables.
 const PREFIX: &str = "QUIPU_";
-/// Names a file to read instead of the searched ones.
+/// The environment variable that names a configuration file to read instead of the default files.
 pub(super) const FILE_VARIABLE: &str = "QUIPU_CONFIG";
 
 /// Short names of environment variables; `QUIPU_SECTION__KEY` works for every key.

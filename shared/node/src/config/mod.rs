@@ -94,13 +94,13 @@ impl Config {
         SharedDirs::Below(self.cluster.output_paths.iter().chain(own).cloned().collect())
     }
 
-    /// The released name of [`Self::shared_dirs`].
+    /// An alias of [`Self::shared_dirs`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn shared_folders(&self) -> SharedDirs {
         self.shared_dirs()
     }
 
-    /// The released name of [`Self::output_dirs`].
+    /// An alias of [`Self::output_dirs`], kept for backward compatibility.
     #[doc(hidden)]
     pub fn output_folders(&self) -> SharedDirs {
         self.output_dirs()
@@ -401,7 +401,8 @@ pub struct WorkerConfig {
 
 /// Memory for the runs of a worker with one slot. With all other allocations, the process stays under 512 MB.
 const SLOT_MEMORY_BYTES: u64 = 256 << 20;
-/// Memory for each further slot. It is smaller, because slots that need much memory wait for each other.
+/// Memory for each slot after the first. It is less than for the first slot, because slots that need much memory wait
+/// for each other.
 const FURTHER_SLOT_MEMORY_BYTES: u64 = 64 << 20;
 
 impl WorkerConfig {

@@ -24,7 +24,7 @@ static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
         "203.0.113.0/24",
         "224.0.0.0/3",
         "::/96",
-        // The next three embed IPv4 addresses.
+        // The next three IPv6 networks embed IPv4 addresses.
         "64:ff9b::/96",
         "64:ff9b:1::/48",
         "2002::/16",
@@ -57,7 +57,7 @@ impl Network {
 }
 
 impl FromStr for Network {
-    // The error type is part of the released interface.
+    // The error type stays `String` for backward compatibility.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {

@@ -13,9 +13,9 @@ const CLUSTER_ID_BYTES_MAX: usize = 64;
 const LEASE_TTL_MIN_MS: u64 = 3_000;
 /// More executors than this in one process are almost certainly a typo.
 pub const SLOTS_MAX: u32 = 1024;
-/// Row numbers up to here are exact in a double.
+/// The highest valid `limits.rows_max`. Row numbers up to this value are exact in a double.
 const ROWS_CEILING: u64 = 1 << 53;
-/// Ten years.
+/// The longest valid lifetime of a worker's certificate: ten years.
 const CERTIFICATE_CEILING_MS: u64 = 10 * 365 * 86_400_000;
 /// One day. A worker that should be excluded for longer is better stopped.
 const BREAKER_CEILING_MS: u64 = 86_400_000;
@@ -25,7 +25,7 @@ pub const WEIGHT_MAX: u32 = 1_000;
 /// With less memory, pages of typical size would not fit.
 pub(super) const WORKER_MEMORY_MIN: u64 = 64 << 20;
 
-/// About 1 GB of spans, if the collector is down.
+/// The highest valid `telemetry.queue_spans_max`. A full queue takes about 1 GB if the collector is down.
 const QUEUE_SPANS_CEILING: usize = 1 << 20;
 
 /// Limits for which 0 is valid: it disables retention, catch-up, the disk reserve, the wait or inline evaluation.

@@ -106,7 +106,7 @@ impl Listing {
 }
 
 impl ObjectStores {
-    /// The released form of [`Self::list_within`], with the default scope.
+    /// Like [`Self::list_within`], with the default scope. Kept for backward compatibility.
     #[doc(hidden)]
     pub fn list(
         &self,

@@ -227,7 +227,8 @@ impl ObjectStores {
                 answer => Ok(answer?.meta),
             }
         })?;
-        // No prefix allows such a URL, so nodes cannot read it.
+        // A URL without a valid key matches no allowed prefix, so nodes cannot read it. Dropping the ETag makes the
+        // caller download it.
         if !parsed.has_key() {
             meta.e_tag = None;
         }

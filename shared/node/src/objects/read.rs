@@ -69,7 +69,7 @@ impl ObjectStores {
     }
 
     fn cache(&self) -> &BlockCache {
-        // Few items mean few shards of the cache, each large enough for many blocks.
+        // A low estimate of the item count gives the cache few shards, each large enough for many blocks.
         let blocks = (self.cache_bytes / BLOCK_BYTES).clamp(1, 1024) as usize;
         self.cache.get_or_init(|| Cache::with_weighter(blocks, self.cache_bytes, BlockWeight))
     }

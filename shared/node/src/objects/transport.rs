@@ -32,9 +32,10 @@ const CONDITION_HEADERS: [&str; 3] = ["if-match", "if-none-match", "x-goog-if-ge
 /// A request extension that marks the read of an object.
 #[derive(Clone, Debug)]
 pub(super) enum ObjectRead {
-    /// From a web server, at exactly this URL.
+    /// A read from a web server, at exactly this URL.
     Web(Url),
-    /// From Google, which decompresses an object with `Content-Encoding: gzip` unless the request accepts it.
+    /// A read from Google Cloud Storage, which decompresses an object with `Content-Encoding: gzip` unless the request
+    /// accepts gzip.
     Google,
 }
 
@@ -101,7 +102,7 @@ impl HttpService for Transport {
         let is_tentative = request.extensions().get::<TentativeRequest>().is_some();
         let (mut head, mut body) = self.send(request).await?.into_parts();
         if is_conditional_write && head.status == StatusCode::NOT_IMPLEMENTED {
-            // Unlike a server error, this kind is not retried.
+            // Use the error kind `Unknown`, which is not retried, unlike a server error.
             return Err(HttpError::new(HttpErrorKind::Unknown, ObjectError::NoConditions));
         }
         drop_unreadable_headers(&mut head.headers);

@@ -1,4 +1,5 @@
-//! Requests to web servers that tenants name. They must not reach what only a node can reach.
+//! Requests to web servers that tenants name. These requests must not reach private addresses that only a node can
+//! reach.
 
 use crate::config::Network;
 use object_store::ClientOptions;

@@ -1,4 +1,4 @@
-//! Writes objects: whole, in parts, and on a condition.
+//! Writes objects, with single requests, multipart uploads and conditional writes.
 
 use super::transport::TentativeRequest;
 use super::{ObjectError, ObjectStores, ObjectUrl, wait};
@@ -12,7 +12,8 @@ use std::sync::atomic::Ordering;
 
 const SMALL_PART_BYTES: u64 = 8 * 1024 * 1024;
 const LARGE_PART_BYTES: u64 = 80 * 1024 * 1024;
-/// Stores accept 10,000 parts. The first half are small to save memory, and the rest raise the limit to 429 GiB.
+/// Stores accept 10,000 parts per upload. The first 5,000 parts are small to save memory, and the larger rest raise the
+/// maximum object size to 429 GiB.
 const SMALL_PARTS: u64 = 5000;
 /// The largest object in memory that is sent in one request. A retry sends all of it again.
 const WHOLE_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -157,7 +158,7 @@ impl ObjectStores {
             Ok(true) => self.try_replacing(url),
             refused => refused,
         };
-        // A user who may not delete can still append to a dataset.
+        // Ignore a failed deletion, so that a user without delete permission can still append to a dataset.
         let _ = self.delete(url);
         match kept {
             Err(ObjectError::NoConditions) => Ok(false),
@@ -177,7 +178,7 @@ impl ObjectStores {
         }
     }
 
-    /// Returns whether an existing object is replaced only on the right condition.
+    /// Returns whether the store replaces an existing object only when the write's precondition holds.
     fn try_replacing(&self, url: &str) -> Result<bool, ObjectError> {
         let (_, first) = self.get(url, 1)?;
         let is_accepted = |byte, version| self.is_accepted(url, byte, version);

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 /// Maximum number of a directory's entries that are searched for other datasets.
 const NEIGHBOURS_MAX: usize = 32;
-/// Attempts to create a mark, because another job may remove its directory concurrently.
+/// The maximum number of attempts to create a probe's marker file. Another job may remove its directory concurrently.
 const MARK_TRIES: u32 = 3;
 
-/// Returns the path of a mark.
+/// Returns the path of a probe's marker file, `levels_up` directories above the dataset's `_quipu/`.
 pub(super) fn mark_path(dir: &str, levels_up: u32, name: &str) -> Option<PathBuf> {
     Some(Path::new(dir).join(PRIVATE_DIRECTORY).ancestors().nth(levels_up as usize)?.join(name))
 }
@@ -62,7 +62,7 @@ impl<'a> OutputDirectory<'a> {
         Ok(Self { dir, root_path, root, path, directory, levels_up })
     }
 
-    /// Creates a mark, and returns its `levels_up` and its mount.
+    /// Creates a probe's marker file. Returns how many levels above the dataset's `_quipu/` it is, and its mount.
     pub(super) fn create_mark(allowed: &SharedDirs, dir: &str, name: &str) -> Result<(u32, Mount), StorageProblem> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         for _ in 0..MARK_TRIES {
@@ -96,7 +96,8 @@ impl<'a> OutputDirectory<'a> {
             return StorageContent::Dataset;
         }
         let parent = Path::new(self.dir).ancestors().nth(self.levels_up.saturating_sub(1).max(1) as usize);
-        // Datasets on another file system say nothing about this one.
+        // Look for neighbouring datasets only on the same mount. Datasets on another file system prove nothing about
+        // this mount.
         let is_on_mount = |parent: &&Path| self.mount().is_ok_and(|mount| parent.starts_with(mount.point));
         let parent = parent.filter(|parent| parent.starts_with(self.root_path)).filter(is_on_mount);
         let mut entries = parent.into_iter().flat_map(fs::read_dir).flatten().flatten().take(NEIGHBOURS_MAX);

@@ -25,7 +25,7 @@ use std::sync::Arc;
 const PRIVATE_DIRECTORY: &str = "_quipu/";
 const MANIFEST: &str = "_quipu/manifest.json";
 
-/// Returns the start of the names of a round's marks. Readers skip names that begin with a dot.
+/// Returns the name prefix of the marker files of one probe round. Readers skip names that begin with a dot.
 fn mark_prefix(probe: ProbeId) -> String {
     format!(".quipu-probe-{:016x}-", probe.0)
 }
@@ -40,7 +40,8 @@ pub struct ProbedStorage {
     pub inputs: SharedDirs,
     pub outputs: SharedDirs,
     pub stores: Arc<ObjectStores>,
-    /// False on a master, which has checked the job's URLs against those of its namespace.
+    /// Whether URLs are checked against the allowed prefixes. False on a master, which has already checked the job's
+    /// URLs against the prefixes of its namespace.
     pub checks_urls: bool,
 }
 
@@ -77,7 +78,7 @@ impl ProbedStorage {
         }
     }
 
-    /// Returns whether a mark is in the bucket that this node reaches now.
+    /// Returns whether a probe's marker object exists in the bucket that this node currently reaches.
     pub fn has_bucket_mark(&self, dir: &str, probe: ProbeId, number: u64) -> Result<bool, StorageProblem> {
         self.stores.outputs.check(dir, "cluster.output_urls").map_err(object_problem)?;
         match self.stores.head(&format!("{dir}{PRIVATE_DIRECTORY}{}", mark_name(probe, number))) {
@@ -94,7 +95,7 @@ impl ProbedStorage {
         Ok(())
     }
 
-    /// Creates a mark, and returns its `levels_up` and its mount.
+    /// Creates a probe's marker file. Returns how many levels above the dataset's `_quipu/` it is, and its mount.
     fn mark(&self, dir: &str, probe: ProbeId, number: u64) -> Result<(u32, Mount), StorageProblem> {
         let name = mark_name(probe, number);
         if !is_url(dir) {
@@ -137,7 +138,7 @@ impl ProbedStorage {
         let mount = directory.mount()?;
         let seen = seen(marks, own, |mark| directory.has_mark(mark.levels_up, &mark_name(probe, mark.number)));
         let (content, is_accepted) = (directory.content(), directory.has(ACCEPT_FILE));
-        // All findings must come from the mount that they name.
+        // Fail if the mount changed during the probe, because all findings must come from the mount that they report.
         if self.mount(dir)? != mount {
             return Err(StorageProblem::Remounted);
         }
@@ -180,7 +181,7 @@ impl ProbedStorage {
     }
 }
 
-/// Returns the first mark that exists, or all existing marks if the first is this node's own.
+/// Returns the first marker file that exists. If that marker is this node's own, returns all markers that exist.
 fn seen(marks: &[ProbeMark], own: Option<ProbeMark>, exists: impl Fn(&ProbeMark) -> bool) -> Vec<ProbeMark> {
     let mut found = marks.iter().copied().filter(exists);
     match found.next() {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Once a probe has run this long, further probes of the same directory or bucket fail without starting a thread.
 const STUCK_AFTER: Duration = Duration::from_secs(8);
 
-/// Answers probes, and removes their marks.
+/// Answers probes of shared storage, and removes their marker files.
 #[derive(Clone, Debug, Default)]
 pub struct Prober(Arc<Mutex<ProberState>>);
 
@@ -19,7 +19,7 @@ struct ProberState {
     /// The start of each running probe, by its configured directory or bucket and a serial number.
     running: BTreeMap<(String, u64), Instant>,
     started: u64,
-    /// The rounds that have not ended.
+    /// The probe rounds that have not ended.
     rounds: BTreeMap<ProbeId, Round>,
 }
 
@@ -62,7 +62,7 @@ impl Prober {
         }
     }
 
-    /// Ends all rounds, because their master is gone.
+    /// Ends all probe rounds, because the master that started them is gone.
     pub fn clean_all(&self, storage: &ProbedStorage) {
         let probes = Vec::from_iter(self.0.lock().rounds.keys().copied());
         for probe in probes {

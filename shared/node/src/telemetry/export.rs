@@ -125,7 +125,8 @@ pub fn stop() {
     }
 }
 
-/// Returns whether a span is sampled if its parent is. `OTEL_TRACES_SAMPLER` can name a sampler that decides alone.
+/// Returns whether a span inherits its parent's sampling decision. `OTEL_TRACES_SAMPLER` can name a sampler that
+/// ignores the parent.
 fn follows_parent() -> bool {
     let sampler = std::env::var("OTEL_TRACES_SAMPLER").unwrap_or_default().trim().to_ascii_lowercase();
     !["always_on", "always_off", "traceidratio"].contains(&sampler.as_str())

@@ -159,7 +159,8 @@ impl Resolver<'_> {
             return Err(refusal("is in neither ~/.aws/config nor ~/.aws/credentials; `aws configure` creates it"));
         };
         let keys = profile.get("aws_access_key_id").zip(profile.get("aws_secret_access_key"));
-        // As a source, a profile gives its keys rather than its role, so it can be its own source.
+        // A profile that is used as a `source_profile` supplies its keys rather than its role, so it can name itself as
+        // its source.
         if let Some(role) = profile.get("role_arn")
             && (depth == 0 || keys.is_none())
         {

@@ -168,7 +168,7 @@ async fn run(line: &str) -> Result<Vec<u8>, IssueError> {
     let words = shlex::split(line).unwrap_or_default();
     let (program, arguments) = words.split_first().ok_or(IssueError::CommandLine)?;
     let mut command = Command::new(program);
-    // Standard input may be the table.
+    // Do not pass on standard input, which may carry the input table.
     let mut child = command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut output = Vec::new();
     if let Some(stdout) = child.stdout.take() {
