@@ -8,8 +8,8 @@ use quipu_reduce::split_name;
 #[error("write it as OLD=NEW, such as qty=quantity")]
 pub struct RenameSyntaxError;
 
-/// Splits a group key `NAME=FORMULA` into its parts, which keep their blanks. A comparison has no name, and neither has a
-/// chain of assignments, or a formula with an `=` in a comment.
+/// Splits a group key `NAME=FORMULA` into its name and its formula, which keep their blanks. The key has no name if its
+/// `=` is part of a comparison, of a chain of assignments, or of a comment.
 pub(crate) fn parse_key(text: &str) -> (Option<String>, String) {
     let split = match leading_quoted(text) {
         Some((name, length)) => {
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_single_equals_sign_names_key() {
+    fn group_key_is_named_only_by_a_single_equals_sign() {
         for (text, name, formula) in [
             ("y=year(d)", Some("y"), "year(d)"),
             ("big=x == 1", Some("big"), "x == 1"),
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn any_header_can_be_renamed() {
+    fn column_with_any_header_can_be_renamed() {
         for (text, expected) in [
             ("a=b, c=d", vec![("a", "b"), ("c", "d")]),
             ("Last, First=name", vec![("Last, First", "name")]),

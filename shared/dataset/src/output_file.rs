@@ -16,8 +16,8 @@ use tempfile::NamedTempFile;
 const BUFFER_BYTES: usize = 128 * 1024;
 /// After this many bytes a file is synced in the background, so that little is left to do in the end.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
-/// Synced bytes beyond this offset leave the page cache. Their pages are reused, which is cheaper than allocating others,
-/// and the input is not evicted.
+/// Synced bytes beyond this file offset are dropped from the page cache. Reusing their pages is cheaper than allocating
+/// new pages, and keeps the input from being evicted.
 #[cfg(target_os = "linux")]
 const CACHED_BYTES_MAX: nix::libc::off_t = 1 << 30;
 
@@ -128,7 +128,7 @@ impl Syncing {
         }
         self.written = 0;
         if self.thread.is_none() {
-            // One request can wait, so that the disk does not idle between two syncs.
+            // The channel buffers one sync request, so that the disk does not idle between two syncs.
             let (file, (sender, requests)) = (file.try_clone()?, sync_channel(1));
             let sync = move |()| {
                 file.sync_data()?;
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn uncommitted_output_leaves_nothing() {
+    fn uncommitted_output_leaves_only_the_old_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("out.csv");
         fs::write(&path, "old").unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn background_sync_keeps_output_complete() {
+    fn output_file_is_complete_after_a_background_sync() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("out.csv");
         let mut out = OutputFile::create(&path).unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_written_in_place() {
+    fn device_file_is_written_without_a_temporary_file() {
         let mut out = OutputFile::create(Path::new("/dev/null")).unwrap();
         out.write_all(b"x").unwrap();
         assert_eq!(out.temporary(), None);

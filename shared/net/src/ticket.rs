@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// How many used tickets a holder remembers. Older ones are refused.
+/// How many used tickets a worker that holds runs remembers. Older tickets are refused.
 const REDEEMED_MAX: usize = 1 << 16;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct RunTicket {
     mac: [u8; 32],
 }
 
-/// Checks tickets for a holder.
+/// Checks the tickets that readers present to a worker that holds runs.
 #[derive(Debug, Default)]
 pub(crate) struct TicketGate {
     key: Option<TicketKey>,
@@ -76,7 +76,7 @@ mod tests {
     use quipu_spec::ids::{NodeId, Role};
 
     #[test]
-    fn forgotten_ticket_cannot_be_used_again() {
+    fn used_ticket_is_refused_even_after_its_record_is_evicted() {
         let reader = node_name(Role::Worker, &NodeId::random(Role::Worker), uuid::Uuid::nil());
         let mut gate = TicketGate::default();
         let key = gate.rotate();

@@ -82,7 +82,8 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
 pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
-    // A name in the formula of a group is a key or a result, and its outermost aggregates are not totals.
+    // Skip `having` and result formulas: their names refer to group keys or results, and their outermost aggregates are
+    // not totals.
     let is_group_formula = |text: &str| {
         spec.having.as_deref() == Some(text) || spec.results.iter().any(|own| own.formula.as_deref() == Some(text))
     };
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_beyond_limit_is_rejected() {
+    fn totals_or_windows_nested_too_deeply_are_rejected() {
         for (open, close, limit) in [("cumsum(", ")", 16), ("over(sum(", "), g)", 16), ("mean(x + ", ")", 64)] {
             let nested = |depth: usize| job(format!("{}x{}", open.repeat(depth), close.repeat(depth)));
             assert!(!is_refused(&nested(limit)), "{open}");
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_adds_up_through_named_formulas() {
+    fn nesting_depth_adds_up_through_named_formulas() {
         let chain = |depth: usize| JobSpec {
             lets: (0..depth).map(|level| (format!("a{level}"), format!("lag(a{})", level + 1))).collect(),
             ..job("a0".into())
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn user_defined_functions_do_not_count() {
+    fn user_defined_functions_do_not_add_to_nesting_depth() {
         let mut spec = job(format!("{}x{}", "rank(".repeat(60), ")".repeat(60)));
         spec.symbols.definitions.push("rank(a) = a + 1".into());
         assert!(!is_refused(&spec));

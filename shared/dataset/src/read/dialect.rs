@@ -23,7 +23,8 @@ pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
 /// The memory limit of the xz decoder, in KiB: somewhat more than its highest preset needs.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;
 
-/// How a text table deviates from UTF-8 CSV with a header. All but the spelling of cells cause a temporary copy.
+/// How a text table deviates from UTF-8 CSV with a header. Every deviation needs a temporary copy, except in how cell
+/// values are spelled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
     /// The first row is data, and the columns are named `c1`, `c2` and so on.
@@ -83,7 +84,7 @@ impl Arrangement {
         if let Self::Csv(layout) = self { Some(layout.delimiter) } else { None }
     }
 
-    /// Returns the doubts about the detected layout. `head` is the start of the decoded file.
+    /// Returns the uncertain guesses in the detected layout. `head` is the start of the decoded file.
     pub(super) fn guesses(&self, head: &[u8]) -> LayoutGuesses {
         let head = head.strip_prefix(BOM).unwrap_or(head);
         if let Self::Csv(layout) = self { LayoutGuesses::new(layout, head) } else { LayoutGuesses::default() }
@@ -163,7 +164,7 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     [(1, UTF_16LE), (0, UTF_16BE)].into_iter().find(|(side, _)| is_half_zero(*side)).map(|(_, encoding)| encoding)
 }
 
-/// Returns a delimiter that the header and the first rows all have equally often.
+/// Returns a delimiter that occurs equally often in the header and in each of the first rows.
 fn even_delimiter(text: &[u8]) -> Option<u8> {
     const LINES_MAX: usize = 20;
     let lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).take(LINES_MAX).collect();
@@ -264,7 +265,8 @@ impl Dialect {
         let uncommented = lines.collect::<Vec<_>>().concat();
         let text = with_standard_quotes(&uncommented, self.quote);
         let is_named = |name: &str| facts.usage.names(name);
-        // A file without tabs is one column, unless the job names a part of its header.
+        // A `.tsv` file without tabs is read as one column, unless the job names a column that another delimiter would
+        // split off the header.
         let header = String::from_utf8_lossy(text.split(|byte| *byte == b'\n').next().unwrap_or_default());
         let is_misnamed = !text.contains(&b'\t') && !is_named(&header) && header.split([',', ';', '|']).any(is_named);
         let is_tsv = facts.extension == "tsv" && !text.starts_with(b"sep=") && !is_misnamed;
@@ -486,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn dialects_become_plain_csv() {
+    fn csv_dialects_are_converted_to_standard_csv() {
         for (options, from, to) in [
             ("--no-header", "1,2\n3,4\n", "c1,c2\n1,2\n3,4\n"),
             ("--names a,b", "1,2\n3,4\n", "a,b\n1,2\n3,4\n"),
@@ -521,14 +523,14 @@ mod tests {
     }
 
     #[test]
-    fn endless_record_is_rejected() {
+    fn overlong_record_with_an_unclosed_quote_is_rejected() {
         let mut bytes = b"a,b\n1,\"2\n".to_vec();
         bytes.extend(b"x,y\n".repeat(RECORD_BYTES_MAX as usize / 2));
         assert!(copied("--null NA", &bytes).unwrap_err().contains("is a quote never closed?"));
     }
 
     #[test]
-    fn encodings_become_utf_8() {
+    fn text_encodings_are_converted_to_utf_8() {
         assert_eq!(copied("--encoding latin1", b"caf\xe9\n").as_deref(), Ok("café\n"));
         let utf_16: Vec<u8> = "\u{feff}é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "the magic bytes identify the format");
@@ -581,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_below_one_key_become_lines() {
+    fn array_under_a_json_key_is_converted_to_json_lines() {
         let document = br#"{"n":2,"tags":["x"],"data":[{"a":[{}]},{"a":2}],"meta":{"b":[{}]}}"#;
         assert_eq!(copied("", document).as_deref(), Ok("{\"a\":[{}]}\n{\"a\":2}\n"));
         let two = br#"{"x":[{"a":1}],"y":[{"a":2}]}"#;
@@ -592,12 +594,12 @@ mod tests {
     }
 
     #[test]
-    fn indented_objects_become_lines() {
+    fn indented_json_objects_are_converted_to_json_lines() {
         assert_eq!(copied("", b"{\n \"a\": 1\n}\n{\n \"a\": 2\n}").as_deref(), Ok("{\"a\":1}\n{\"a\":2}\n"));
     }
 
     #[test]
-    fn arrays_become_lines() {
+    fn json_array_is_converted_to_json_lines() {
         let lines = |text: &str| copied("", text.as_bytes());
         assert_eq!(lines("[]").as_deref(), Ok("\n"));
         let array = " [ {\"a\": [1, {\"b\": \"],\\\" }\"}]},\n{\"a\" : 2} , 3 ]\n";

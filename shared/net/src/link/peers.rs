@@ -57,7 +57,7 @@ impl PeerChannel {
     pub async fn connect(&self, address: SocketAddr) -> io::Result<(client::TlsStream<TcpStream>, NodeName)> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        // The certificate is checked against the cluster's authorities, and its name with the preface.
+        // The certificate is checked against the cluster's authorities, and its name is checked against the preface.
         let name = ServerName::IpAddress(address.ip().into());
         let mut stream = TlsConnector::from(Arc::clone(&self.client)).connect(name, stream).await?;
         let name = async {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_masters_with_secret_connect() {
+    async fn master_accepts_only_masters_with_the_same_secret_as_peers() {
         let (secret, other) = (ClusterSecret::generate().unwrap(), ClusterSecret::generate().unwrap());
         let there = || channel(&secret, Role::Master, b"a/1");
         let here = channel(&secret, Role::Master, b"a/1");

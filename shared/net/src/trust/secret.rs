@@ -33,7 +33,7 @@ const MODE_GROUP_READS: u32 = 0o040;
 pub(crate) const INFO_GOSSIP: &str = "quipu/v1/gossip";
 /// HKDF info of the keys with which nodes that share a secret report differing cluster ids.
 const INFO_RELATIVES: &str = "quipu/v1/relatives";
-/// HKDF info of the mark that identifies a token with the same secret but another cluster id.
+/// HKDF info of a token's suffix (its mark), which reveals a token derived from the same secret for another cluster id.
 const INFO_TOKEN_MARK: &str = "quipu/v1/http-token-mark";
 /// Length of a token's mark in bytes. The mark grants no rights.
 const TOKEN_MARK_BYTES: usize = 9;
@@ -84,7 +84,8 @@ pub enum SecretError {
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 struct SecretBytes([u8; SECRET_BYTES]);
 
-/// The secrets of a cluster: the first signs, all are accepted, so that a secret can be replaced node by node.
+/// The secrets of a cluster. The first secret signs and all are accepted, so that a secret can be replaced node by
+/// node.
 ///
 /// Wiped from memory when dropped. `Debug` shows only the number of secrets.
 #[derive(Clone, PartialEq, Eq)]
@@ -206,7 +207,7 @@ impl ClusterSecret {
         self.keys.iter().map(|key| expand(key, cluster_id, info)).collect()
     }
 
-    /// Returns the gossip keys. The first seals, and any of them opens.
+    /// Returns the gossip keys. The first key encrypts, and all keys are tried for decryption.
     pub fn gossip_keys(&self, cluster_id: &str) -> Vec<[u8; 32]> {
         self.derive_all(cluster_id, INFO_GOSSIP)
     }
@@ -383,7 +384,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn webhooks_use_hmac_key_per_namespace() {
+    fn webhooks_are_signed_with_one_hmac_key_per_namespace() {
         let key = |namespace: &str| ClusterSecret::from_bytes([1; 32]).webhook_key("test", namespace);
         // python3 -c 'import hmac; print(hmac.new(b"key", b"7.body", "sha256").hexdigest())'
         let known = super::WebhookKey(zeroize::Zeroizing::new("key".into()));
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_confined_to_directory() {
+    fn systemd_credential_must_be_in_the_credentials_directory() {
         let dir = Some(OsStr::new("/run/credentials/quipu.service"));
         assert!(is_credential(Path::new("/run/credentials/quipu.service/secret"), dir));
         assert!(!is_credential(Path::new("/run/credentials/quipu.service/../secret"), dir));
@@ -403,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn private_mode_allows_group_only_for_root() {
+    fn secret_file_may_be_group_readable_only_if_root_owns_it() {
         for (mode, owner, private) in [
             (0o600, 1000, true),
             (0o400, 0, true),
@@ -419,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_hold_all_secrets_in_order() {
+    fn all_secrets_are_written_as_lines_in_order() {
         let (one, two) = (ClusterSecret::from_bytes([1; 32]), ClusterSecret::from_bytes([2; 32]));
         let text = format!("# old one last\n{}\n\n{}\n", *two.to_line(), *one.to_line());
         let both = ClusterSecret::parse(text.as_bytes(), Path::new("x")).unwrap();

@@ -6,7 +6,8 @@ use base64::Engine;
 use quipu_aead::{AeadKey, NONCE_BYTES, TAG_BYTES};
 use std::fmt;
 
-/// Keys for browser cookies. The first seals, and any of them opens. Wiped from memory when dropped.
+/// Keys for browser cookies. The first key encrypts, and all keys are tried for decryption. Wiped from memory when
+/// dropped.
 pub struct SessionKeys(Vec<AeadKey>);
 
 impl fmt::Debug for SessionKeys {
@@ -53,7 +54,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn cookies_open_only_within_their_cluster() {
+    fn session_cookies_are_valid_only_in_their_own_cluster() {
         let (one, two) = (ClusterSecret::from_bytes([1; 32]), ClusterSecret::from_bytes([2; 32]));
         let sealed = one.session_keys("a").seal(*b"plain").unwrap();
         assert_eq!(one.session_keys("a").open(&sealed), Some(*b"plain"), "at any master");

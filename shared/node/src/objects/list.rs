@@ -106,7 +106,7 @@ impl Listing {
 }
 
 impl ObjectStores {
-    /// The released form of [`Self::list_within`], with the default scope.
+    /// Like [`Self::list_within`], with the default scope. Kept for backward compatibility.
     #[doc(hidden)]
     pub fn list(
         &self,
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_keys_are_removed_from_page() {
+    fn unreadable_object_keys_are_removed_from_a_listing_page() {
         let blob = |name: &str, bytes: u8| {
             format!("<Blob><Name>{name}</Name><Properties><Content-Length>{bytes}</Content-Length></Properties></Blob>")
         };
