@@ -1,4 +1,5 @@
-//! Exponential backoff with jitter. Pure: the caller counts the retries, draws the random number and sleeps.
+//! Exponential backoff with jitter. This module only computes delays: the caller counts the retries, draws the random
+//! number and sleeps.
 
 use std::time::Duration;
 
@@ -12,9 +13,9 @@ pub struct Backoff {
 /// The range from which a delay is drawn, so that nodes that failed together do not retry together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Jitter {
-    /// From 0.5 to 1 times the delay. Never exceeds the maximum.
+    /// From 0.5 to 1 times the delay, so the result never exceeds the backoff's maximum.
     UpperHalf,
-    /// From 0.5 to 1.5 times the delay. Keeps the mean, and may exceed the maximum by half.
+    /// From 0.5 to 1.5 times the delay. The mean is unchanged, and the result may be 1.5 times the backoff's maximum.
     Centred,
 }
 

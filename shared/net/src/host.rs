@@ -12,8 +12,9 @@ use std::sync::LazyLock;
 
 pub use quipu_spec::scheduling::HostLoad;
 
-/// Reads `/proc`: pressure stall information, or if the kernel has none, the load average for the processors (and
-/// for memory only the available bytes). Values that can't be read count as no pressure.
+/// Measures the host's load from the pressure stall information (PSI) in `/proc`. If the kernel has no PSI, CPU
+/// pressure is estimated from the load average, and only the available bytes are reported for memory. Values that can't
+/// be read count as no pressure.
 pub fn measure_load() -> HostLoad {
     let groups = control_groups();
     let in_container = groups.as_ref().and_then(|groups| groups.cpu_pressure(read_text));
@@ -34,7 +35,8 @@ pub fn measure_load() -> HostLoad {
     }
 }
 
-/// The number of the host's CPUs, which its load average refers to. A container may have fewer.
+/// The number of CPUs of the whole host, because the load average covers the whole host. A container may have fewer
+/// CPUs.
 static HOST_CORES: LazyLock<usize> =
     LazyLock::new(|| procfs_core::CpuInfo::from_file("/proc/cpuinfo").map_or(1, |info| info.num_cores()).max(1));
 
@@ -51,7 +53,8 @@ fn host_memory() -> Option<procfs_core::Meminfo> {
     procfs_core::Meminfo::from_file("/proc/meminfo").ok()
 }
 
-/// Reads a kernel file. Such files report no size, so `fs::read_to_string` would use many small reads.
+/// Reads a procfs or cgroup file into a preallocated buffer. These files report no size, so `fs::read_to_string` would
+/// use many small reads.
 fn read_text(path: &Path) -> Option<String> {
     let mut text = String::with_capacity(8192);
     File::open(path).ok()?.read_to_string(&mut text).ok().map(|_| text)

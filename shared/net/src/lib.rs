@@ -22,5 +22,5 @@ pub mod ticket;
 pub mod trust;
 pub mod wire;
 
-/// Version of the messages in [`wire`]; nodes of other versions are refused with a message that names both.
+/// The version of the messages in [`wire`]. A node with another version is refused, and the error states both versions.
 pub const PROTOCOL_VERSION: u32 = 19;

@@ -22,7 +22,8 @@ impl LogRateLimiter {
         Self { lines_per_s, window: Mutex::default() }
     }
 
-    /// Returns `None` if a line must be suppressed now, or else the number suppressed since the last line.
+    /// Returns `None` if a log line must be suppressed now. Otherwise returns the number of lines suppressed since the
+    /// last line that was logged.
     pub fn pass(&self, now: Instant) -> Option<u64> {
         let mut window = self.window.lock();
         if window.begun.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {

@@ -1,5 +1,5 @@
 //! Resolves the host names of other nodes. Each name is resolved independently, because a name server may take many
-//! seconds to fail for a machine that is gone, and the others must be found meanwhile.
+//! seconds to fail for a machine that is gone, and that must not delay the other names.
 
 use crate::tasks;
 use futures_util::future::join_all;
@@ -11,12 +11,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// The interval at which a name is resolved after a failure, and while there is no leader.
+/// The interval at which a host name is resolved again after a failed lookup, and while the node knows no leader.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Watches the addresses of these `HOST:PORT` names, and resolves them again each `period`. A name that fails to
-/// resolve keeps its earlier addresses. While `is_urgent`, names are resolved every second, and watchers are woken each
-/// time.
+/// Resolves the `HOST:PORT` strings in `names` every `period`, and returns a receiver of their addresses. A name that
+/// fails to resolve keeps its earlier addresses. While `is_urgent` returns true, names are resolved every second, and
+/// the receiver is notified each time.
 pub fn watch_addresses(
     names: Vec<String>,
     period: Duration,

@@ -1,4 +1,4 @@
-//! The JSON in which specs are sent and stored.
+//! Converts job and schedule specs to and from JSON, the format in which they are sent and stored.
 //!
 //! Serde generates hundreds of kilobytes of code for a spec, in every crate that calls it. These functions are not
 //! generic, so they are compiled once.

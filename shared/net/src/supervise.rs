@@ -1,8 +1,8 @@
-//! One-for-one supervision with a restart intensity.
+//! One-for-one supervision of actors, with a limit on the rate of restarts.
 //!
 //! `ractor` reports the events, and this actor applies the policy: a child that ends is restarted by its start
-//! function, unless more than [`RestartIntensity::restarts_max`] children ended within the window. Then the supervisor
-//! fails too, and its own supervisor decides. Children start in order and stop in reverse.
+//! function, unless more than [`RestartIntensity::restarts_max`] children ended within the window. In that case the
+//! supervisor fails too, and its own supervisor handles the failure. Children start in order and stop in reverse.
 
 use futures_util::future::BoxFuture;
 use ractor::{
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Starts one child under the given supervisor.
 pub type StartChild = Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync>;
 
-/// How to start a child, the first time and after each end.
+/// The name and start function of a child actor. The function is called at first, and again whenever the child ends.
 pub struct ChildSpec {
     pub name: String,
     pub start: StartChild,
@@ -32,14 +32,14 @@ impl ChildSpec {
 /// The highest rate of restarts that a supervisor tolerates.
 #[derive(Clone, Copy, Debug)]
 pub struct RestartIntensity {
-    /// Maximum restarts within the window. The supervisor gives up after one more.
+    /// The maximum number of restarts within `window`. If another restart is needed, the supervisor fails.
     pub restarts_max: usize,
     pub window: Duration,
 }
 
 impl Default for RestartIntensity {
-    /// Allows 20 restarts in 10 s: a poison shard may kill an executor four times before it is abandoned, on every slot
-    /// of a host.
+    /// Allows 20 restarts in 10 s, because a shard that always crashes its executor may do so four times before it is
+    /// abandoned, and this can happen in every slot of a host.
     fn default() -> Self {
         Self { restarts_max: 20, window: Duration::from_secs(10) }
     }
@@ -56,7 +56,7 @@ impl RestartLog {
         Self { intensity, at: VecDeque::new() }
     }
 
-    /// Records a restart. Returns false if the intensity is exceeded.
+    /// Records a restart. Returns false if the window now holds more restarts than allowed.
     fn admit(&mut self, now: Instant) -> bool {
         while self.at.front().is_some_and(|then| now.duration_since(*then) > self.intensity.window) {
             self.at.pop_front();
@@ -93,10 +93,10 @@ impl SupervisorState {
     }
 }
 
-/// Stops a supervisor and its children, in reverse order of their start. Waits at most `time_limit` for the children, and
-/// as long again for the supervisor.
+/// Stops a supervisor's children in the reverse order of their start, and then the supervisor. Waits at most
+/// `time_limit` for the children, and at most `time_limit` more for the supervisor.
 pub async fn shut_down(supervisor: &ActorRef<SupervisorMessage>, time_limit: Duration) {
-    // A supervisor that is gone has stopped its children already.
+    // Ignore the error: a supervisor that no longer exists has already stopped its children.
     let _ = ractor::call_t!(
         supervisor,
         SupervisorMessage::Shutdown,

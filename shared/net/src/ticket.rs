@@ -1,7 +1,7 @@
 //! Tickets, by which a master lets one worker read the runs of one job from another worker.
 //!
-//! The holder of the runs gives its master a random key. A ticket is a MAC under that key, so it is valid at one
-//! holder, and only until that holder links to a master again.
+//! The worker that holds the runs gives its master a random key. A ticket is a MAC under that key, so only that worker
+//! accepts it, and only until that worker reconnects to a master and replaces its key.
 
 use crate::trust::NodeName;
 use quipu_spec::access::Namespace;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// How many used tickets a worker that holds runs remembers. Older tickets are refused.
+/// The number of used tickets that a worker remembers. Tickets that are older than all remembered ones are refused.
 const REDEEMED_MAX: usize = 1 << 16;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ impl fmt::Debug for TicketKey {
 }
 
 impl TicketKey {
-    /// Issues a ticket for `reader`. `serial` must rise with each ticket under this key.
+    /// Issues a ticket for `reader`. `serial` must increase with each ticket that is issued with this key.
     pub fn issue(&self, reader: &NodeName, namespace: &Namespace, job: JobId, serial: u64) -> RunTicket {
         // Serialising to memory cannot fail.
         let claims = postcard::to_stdvec(&(reader.as_str(), namespace, job, serial)).unwrap_or_default();
@@ -39,11 +39,11 @@ pub struct RunTicket {
     mac: [u8; 32],
 }
 
-/// Checks the tickets that readers present to a worker that holds runs.
+/// Checks the tickets that other workers present when they fetch this worker's runs.
 #[derive(Debug, Default)]
 pub(crate) struct TicketGate {
     key: Option<TicketKey>,
-    /// The connection on which each ticket was first presented, by serial.
+    /// Maps the serial number of each used ticket to the connection on which the ticket was first presented.
     redeemed: BTreeMap<u64, u64>,
 }
 

@@ -1,7 +1,7 @@
-//! The messages of master and worker, over the link or within a process.
+//! The messages between a master and a worker, over the link or within a process.
 //!
-//! Commands are imperative, events past tense. The receiver counts and drops bytes that do not decode; they never stop
-//! its actor.
+//! Commands are imperative, events past tense. The receiver counts and drops bytes that do not decode; invalid bytes
+//! never stop the receiving actor.
 
 mod runs;
 
@@ -24,11 +24,12 @@ use ractor::BytesConvertable;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
-/// Largest output that is part of [`WorkerEvent::ShardCompleted`]; larger ones are pulled in chunks.
+/// The maximum size of a shard's output that is sent inside [`WorkerEvent::ShardCompleted`]. The master fetches a
+/// larger output in chunks.
 pub const INLINE_BYTES_MAX: usize = 256 * 1024;
-/// Size of a pulled chunk of input or output.
+/// The size of the chunks in which a shard's input or output is fetched.
 pub const CHUNK_BYTES: usize = 256 * 1024;
-/// Maximum concurrent chunks of one transfer.
+/// The maximum number of chunks of one transfer that are in flight at the same time.
 pub const CHUNKS_IN_FLIGHT: usize = 2;
 
 /// Why received bytes are not a message.
@@ -40,7 +41,8 @@ pub(crate) enum WireDecodeError {
     NoChunk,
 }
 
-/// Carries any serde value as postcard; bytes that do not decode are an error value, not a panic.
+/// A wrapper that encodes any serde value with postcard. Bytes that do not decode produce an `Err` inside the wrapper,
+/// not a panic.
 #[derive(Debug, Clone)]
 pub(crate) struct Wire<T>(pub Result<T, WireDecodeError>);
 
@@ -86,15 +88,15 @@ impl<T: Serialize + DeserializeOwned> BytesConvertable for Wire<T> {
     }
 }
 
-/// The identity of a worker; sent first on every connection.
+/// The identity and state of a worker. It is the worker's first message on every connection.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Hello {
     pub node_id: NodeId,
     pub generation: Generation,
-    /// Identifies this process's start; part of its node name on the link.
+    /// A UUID that is new for each start of the worker's process. It is part of the worker's node name on the link.
     pub boot_id: uuid::Uuid,
     pub slots: u32,
-    /// The number of shards that the worker holds at once.
+    /// The maximum number of shards that the worker accepts at the same time.
     pub credits: u32,
     /// The failure domain, for display and placement.
     pub zone: String,
@@ -102,50 +104,51 @@ pub struct Hello {
     pub weight: u32,
     /// Version of the product.
     pub version: String,
-    /// [`crate::PROTOCOL_VERSION`].
+    /// The worker's [`crate::PROTOCOL_VERSION`].
     pub protocol: u32,
-    /// `quipu_calc::NUMERICS_VERSION`.
+    /// The worker's `quipu_calc::NUMERICS_VERSION`.
     pub numerics: u32,
-    /// The store of the master that granted the leases in `held`; `None` before the first welcome.
+    /// The store id of the master that granted the leases in `held`; `None` if no master has welcomed this worker yet.
     pub store: Option<uuid::Uuid>,
-    /// Attempts that run here, or have finished and were not acknowledged.
+    /// The attempts that are running on the worker, or have finished but were not acknowledged by the master.
     pub held: Vec<HeldShard>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum WorkerCommand {
-    /// Answer to [`Hello`]: the worker gets leases from now on.
+    /// Accepts the worker's [`Hello`]. From now on the master sends leases to the worker.
     Welcome {
-        /// The epoch of this master; commands of older epochs are refused from now on.
+        /// The master's epoch. From now on the worker refuses commands from older epochs.
         epoch: Epoch,
-        /// How long a lease lives without progress.
+        /// The time after which a lease expires if the worker reports no progress.
         lease_ttl_ms: u64,
-        /// The store of this master: leases of an older epoch of the same store may be adopted.
+        /// The id of the master's store. Leases from an older epoch can be adopted only if they come from the same
+        /// store.
         store: uuid::Uuid,
     },
-    /// Continue an attempt whose lease is of an older epoch, under a new lease.
+    /// Tells the worker to continue an attempt from an older epoch under a new lease.
     AdoptShard {
-        /// The lease in [`Hello`].
+        /// The old lease, as the worker reported it in [`Hello`].
         held: Lease,
         /// The new lease.
         lease: Lease,
     },
-    /// Answer to [`Hello`]: the worker is refused, for a reason that names both versions.
+    /// Rejects the worker's [`Hello`]. The reason states the versions of both the master and the worker.
     Refuse {
         reason: String,
     },
     /// Announces a job before its first shard on this connection.
     OpenJob {
         job: JobId,
-        /// The spec; the `formulas` of an `eval` are left out and come with each shard.
+        /// The job's spec. For an `eval` job, `formulas` is omitted, because each shard carries its own formulas.
         #[serde(with = "as_json")]
         spec: Arc<JobSpec>,
-        /// The master's limits on its formulas.
+        /// The master's limits on the job's formulas.
         limits: FormulaLimits,
         /// W3C trace context of the client's command.
         traceparent: Option<String>,
     },
-    /// The job has ended: forget it, and stop its attempts.
+    /// Tells the worker that the job has ended, so the worker must stop the job's attempts and drop its state.
     CloseJob {
         job: JobId,
     },
@@ -159,19 +162,20 @@ pub enum WorkerCommand {
         deadline_ms: Option<u64>,
         /// The trace context of the lease's span, if spans are exported.
         trace: Option<TraceParent>,
-        /// Identifies the output storage, if the job writes a dataset. The attempt is valid only if it writes to that
-        /// storage.
+        /// Identifies the output storage that the worker has probed, if the job writes a dataset. The attempt is valid
+        /// only if it writes to the same storage.
         proof: Option<Box<OutputProof>>,
     },
-    /// Stop an attempt: another one won, or the lease has ended.
+    /// Tells the worker to stop an attempt, because another attempt of the shard completed first or the lease has
+    /// ended.
     CancelAttempt {
         lease: Lease,
     },
-    /// The completion is recorded or not needed: drop its output.
+    /// Tells the worker to drop a completed shard's output, because the master has recorded it or does not need it.
     AcknowledgeShard {
         lease: Lease,
     },
-    /// Send a chunk of a completed shard's output.
+    /// Asks the worker to send a chunk of a completed shard's output.
     FetchOutput {
         lease: Lease,
         offset: u64,
@@ -181,17 +185,20 @@ pub enum WorkerCommand {
         lease: Lease,
         /// Byte offset within the shard's input.
         offset: u64,
-        /// The bytes; empty if the master no longer has them.
+        /// The chunk's bytes; empty if the master no longer has the input.
         bytes: Bytes,
     },
-    /// Accept no more leases, finish the running shards, and leave. Also the answer to [`WorkerEvent::DrainStarted`].
+    /// Tells the worker to accept no more leases, finish its running shards, and leave the cluster. The master also
+    /// sends this in answer to [`WorkerEvent::DrainStarted`].
     DrainWorker,
-    /// Follows [`Self::OpenJob`] if the job makes another pass over its rows. Each shard begins with this partial.
+    /// Sent after [`Self::OpenJob`] if the job makes another pass over its rows. `start` is the partial (intermediate
+    /// result) from which each shard of the pass starts.
     BeginPass {
         job: JobId,
         start: Bytes,
     },
-    /// The answer to [`WorkerEvent::LookupWanted`]: a chunk of one table, empty if the master no longer has it.
+    /// The answer to [`WorkerEvent::LookupWanted`]: a chunk of a lookup table. The chunk is empty if the master no
+    /// longer has the table.
     DeliverLookup {
         lease: Lease,
         offset: u64,
@@ -209,14 +216,15 @@ pub enum WorkerCommand {
         address: std::net::SocketAddr,
     },
     Exchange(ExchangeCommand),
-    /// Probe shared storage, and answer with [`WorkerEvent::StorageProbed`].
+    /// Tells the worker to probe shared storage, and to answer with [`WorkerEvent::StorageProbed`].
     ProbeStorage {
         probe: ProbeId,
         request: ProbeRequest,
     },
 }
 
-/// A spec travels as JSON, as it is stored: it omits the options that are not set, which postcard cannot represent.
+/// Serialises a spec as a JSON string, the format in which it is also stored. Postcard cannot be used, because a spec's
+/// serialisation omits unset options.
 mod as_json {
     use super::{Arc, JobSpec};
     use crate::spec_json::SpecJson;
@@ -233,26 +241,27 @@ mod as_json {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ShardInput {
-    /// Generated from the spec alone (sweep, sample).
+    /// The worker generates the shard's rows from the spec alone, as for a sweep or a sample.
     Generated,
-    /// Formulas of an `eval`, in order.
+    /// The shard's formulas of an `eval` job, in order.
     Formulas(Vec<String>),
     /// A byte range of a file that the worker can open.
     File(FileRange),
     /// Bytes that the worker pulls from the master.
     Pulled { len: u64 },
-    /// A byte range of a text file whose records are to be found.
+    /// A byte range of a text file that is not indexed yet. The worker has to find the record boundaries in it.
     Unindexed(FileRange),
-    /// Groups that are to be merged and written.
+    /// The key ranges whose groups the worker has to merge and write.
     Groups(Vec<KeyRange>),
 }
 
-/// Identifies the shared output storage that a worker's probe has confirmed, so that the worker can recognise it again.
+/// Identifies the shared output storage that a worker confirmed in a probe, so that the worker can check later that it
+/// is writing to the same storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputProof {
     pub mount: Mount,
-    /// The probe round and number of the worker's marker object in a bucket, because two stores may have the same
-    /// `mount`.
+    /// For a bucket: the probe id and the number of the marker object that the worker created. The marker is needed
+    /// because two different object stores may have the same `mount`.
     pub mark: Option<(ProbeId, u64)>,
 }
 
@@ -262,14 +271,14 @@ pub struct FileRange {
     /// The directory that symbolic links in the path must not leave; `None` if master and worker are one process.
     #[serde(rename = "folder")]
     pub dir: Option<String>,
-    /// The expected version of the file. Any other is refused.
+    /// The expected version of the file. The worker refuses to read a file with another version.
     pub version: Option<FileVersion>,
-    /// First byte of the first record.
+    /// The offset of the first byte of the range's first record.
     pub offset: u64,
-    /// Bytes up to the end of the last record.
+    /// The length in bytes from `offset` to the end of the range's last record.
     pub len: u64,
-    /// How many records to skip after the given start and after the given end to reach the real bounds of the range. An
-    /// index that workers built has the offsets of only some records.
+    /// The numbers of records to skip after `offset` and after `offset + len` to reach the true start and end of the
+    /// range. Skipping is needed because an index that workers built has the offsets of only some records.
     pub records_after: [u8; 2],
 }
 
@@ -277,23 +286,23 @@ pub struct FileRange {
 pub enum WorkerEvent {
     Joined(Hello),
     ShardAccepted(Lease),
-    /// The worker has no credit for the lease, or is draining.
+    /// The worker rejects the lease, because it has no free capacity (credit) or is draining.
     ShardRejected {
         lease: Lease,
         reason: String,
     },
-    /// Sent each second for each running attempt; renews its lease.
+    /// Sent every second for each running attempt. It renews the attempt's lease.
     ShardProgressed {
         lease: Lease,
         rows_done: u64,
     },
     ShardCompleted {
         lease: Lease,
-        /// Execution time, for the worker's rate.
+        /// The shard's execution time in microseconds, from which the master estimates the worker's throughput.
         busy_us: u64,
         output: ShardOutput,
     },
-    /// The attempt failed (its executor panicked, its input was lost); the shard has to run again.
+    /// The attempt failed, for example because its executor panicked or its input was lost. The shard has to run again.
     ShardFailed {
         lease: Lease,
         reason: String,
@@ -309,16 +318,16 @@ pub enum WorkerEvent {
     OutputDelivered {
         lease: Lease,
         offset: u64,
-        /// The bytes; empty if the worker no longer has them.
+        /// The chunk's bytes; empty if the worker no longer has the output.
         bytes: Bytes,
     },
     /// The load of the worker's host; sent each second.
     HostReported(HostLoad),
-    /// The worker has begun to drain and hands back the leases that it has not begun.
+    /// The worker has started to drain, and returns the leases of the shards that it has not started.
     DrainStarted {
         returned: Vec<Lease>,
     },
-    /// A shard waits for a table of its job's lookups.
+    /// Requests a chunk of the job's lookup tables, which a shard is waiting for.
     LookupWanted {
         lease: Lease,
         /// Byte offset within the concatenation of all lookup tables, ordered by name.
@@ -326,7 +335,7 @@ pub enum WorkerEvent {
     },
     /// Asks a follower for the leader's address.
     LeaderWanted,
-    /// The attempt has ended because a run that it reads is missing or damaged.
+    /// The attempt has ended because a run (intermediate data of an earlier stage) that it reads is missing or damaged.
     RunLost {
         lease: Lease,
         source: RunSource,
@@ -336,15 +345,18 @@ pub enum WorkerEvent {
         probe: ProbeId,
         answer: ProbeAnswer,
     },
-    /// The attempt has ended because this worker cannot use the job's shared storage. Another worker may.
+    /// The attempt has ended because this worker cannot use the job's shared storage. Another worker may still be able
+    /// to use that storage.
     StorageFailed {
         lease: Lease,
         fault: StorageFault,
     },
-    /// The attempt at a commit has ended because files of the job are not in the shared storage.
+    /// An attempt to commit the job's output has failed, because some of the output files are missing from the shared
+    /// storage.
     FilesLost {
         lease: Lease,
-        /// The position in the name of each lost file: a row of its shard, or its key range.
+        /// For each missing file, the number in the file's name. It identifies a row of the shard that wrote the file,
+        /// or the file's key range.
         positions: Vec<u64>,
         reason: String,
     },
@@ -378,11 +390,11 @@ impl WorkerEvent {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ShardOutput {
-    /// The tier that evaluated most of its rows.
+    /// The execution tier that evaluated most of the shard's rows.
     pub tier: EvalTier,
     pub rows: u64,
-    /// Rows at the end of the shard that are not part of the output, because it would have become too long. They get a
-    /// new shard.
+    /// The number of rows at the end of the shard that were left out, because the output would have become too large.
+    /// These rows get a new shard.
     pub rows_left: u64,
     pub failed: u64,
     /// The first failed rows, in row order; at most [`quipu_spec::block::ERRORS_KEPT_MAX`].
@@ -391,7 +403,7 @@ pub struct ShardOutput {
     pub run_bytes: RunBytes,
 }
 
-/// The bytes of runs that a shard has read and written, for display only.
+/// The number of bytes of runs (intermediate data) that a shard has read and written. Used only for display.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunBytes {
     pub read: u64,
@@ -415,7 +427,7 @@ impl RunBytes {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Payload {
     Inline(Bytes),
-    /// The worker keeps the bytes until they are acknowledged.
+    /// The output is ready to be fetched. The worker keeps the bytes until the master acknowledges the shard.
     Ready {
         len: u64,
         /// The BLAKE3 hash of the bytes.

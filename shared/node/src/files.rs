@@ -1,7 +1,8 @@
 //! Tables on a file system that all nodes share: which paths may be read, and how they are opened.
 //!
-//! Tenants choose the paths, and may write to the directories. So each open resolves the path again below its shared
-//! directory, and the kernel refuses a link that escapes it, even if entries are swapped concurrently.
+//! Tenants choose the paths, and may write to the directories. So every time a file is opened, the kernel resolves its
+//! path relative to the shared directory, and refuses a symbolic link that leads out of that directory, even if
+//! directory entries are swapped concurrently.
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -69,15 +70,16 @@ impl SharedDirs {
         }
         let is_plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
         let around = dirs.iter().filter(|dir| is_plain && path.starts_with(dir));
-        // Choose the outermost, because a link may lead from a shared directory into an enclosing one.
+        // If shared directories are nested, choose the outermost, so that a symbolic link may lead from an inner shared
+        // directory into an enclosing one.
         around.min_by_key(|dir| dir.components().count()).map(|dir| Some(&**dir)).ok_or_else(|| {
             let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
             SharedFileError::Outside { path: path.display().to_string(), dirs: dirs.join(", ") }
         })
     }
 
-    /// Opens a file below a shared directory. `dir` is the directory that another node chose for the file, and can
-    /// only narrow the confinement.
+    /// Opens a file below a shared directory. `dir` is the directory to which another node confined the file. It is
+    /// used only if it lies within this node's own shared directory.
     pub fn open(&self, dir: Option<&Path>, path: &Path) -> Result<File, SharedFileError> {
         match self.dir_of(path)? {
             Some(own) => open_below(dir.filter(|dir| dir.starts_with(own)).unwrap_or(own), path),
@@ -85,7 +87,8 @@ impl SharedDirs {
         }
     }
 
-    /// Returns the metadata of a file or directory below a shared directory. Follows links that stay within it.
+    /// Returns the metadata of a file or directory below a shared directory. Follows symbolic links that stay within
+    /// the shared directory.
     pub fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         match self.dir_of(path)? {
             Some(dir) => open_entry_below(dir, path)?.metadata(),
@@ -97,7 +100,7 @@ impl SharedDirs {
     /// followed.
     pub fn read_dir(&self, path: &Path, count_max: usize) -> io::Result<Vec<(OsString, Metadata)>> {
         let directory = self.dir_of(path)?.map(|dir| open_entry_below(dir, path)).transpose()?;
-        // Unlike the path, the descriptor cannot be redirected after the check.
+        // List the directory through its open descriptor, because the path could be redirected after it was checked.
         let opened =
             directory.as_ref().map(|directory| PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd())));
         let mut entries = Vec::new();
@@ -113,19 +116,21 @@ impl SharedDirs {
     }
 }
 
-/// Makes a network file system look up an absolute path on its server again. Its client may otherwise report for a minute that
-/// a file is missing which another machine has created, or open one that was replaced. Changes nothing.
+/// Forces a network file system to look up an absolute path on its server again, without modifying any file. Otherwise
+/// its cache may, for up to a minute, report a file as missing that another machine has created, or open a file that
+/// was replaced.
 pub fn revalidate(path: &Path) {
     let Some(parent) = path.parent() else { return };
-    // NFS checks the attributes of a directory when it is opened, and drops its cached entries if it has changed.
+    // Open the parent directory. NFS then checks the directory's attributes, and drops its cached entries if the
+    // directory has changed.
     let open_parent =
         || nix::fcntl::open(parent, OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty());
     if matches!(open_parent(), Err(Errno::ENOENT | Errno::ESTALE)) {
         revalidate(parent);
         let _ = open_parent();
     }
-    // Make FUSE look the name up again: it bypasses its cache for a name that is about to be created. The call creates
-    // nothing, because a hard link to a directory always fails.
+    // Attempt to create a hard link at `path`, because FUSE bypasses its cache when it looks up a name that is about to
+    // be created. The call creates nothing, because a hard link to a directory always fails.
     let _ = std::fs::hard_link("/", path.components().as_path());
 }
 
@@ -145,7 +150,7 @@ fn open_entry_below(dir: &Path, path: &Path) -> Result<File, SharedFileError> {
         .map_err(|_| SharedFileError::Outside { path: name(), dirs: dir.display().to_string() })?;
     let within = if within.as_os_str().is_empty() { Path::new(".") } else { within };
     let top = File::open(dir).map_err(|error| SharedFileError::Io { path: dir.display().to_string(), error })?;
-    // Opening a pipe without a writer must not block the thread.
+    // Use `O_NONBLOCK`, so that opening a named pipe without a writer does not block the thread.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let mut opened = open_beneath(&top, within, flags, true);
     if matches!(opened, Err(Errno::ENOENT | Errno::ESTALE)) {
@@ -158,7 +163,8 @@ fn open_entry_below(dir: &Path, path: &Path) -> Result<File, SharedFileError> {
     })
 }
 
-/// Opens a relative path, unless a link on it leads out of `directory`. Without `follows_links`, any link is refused.
+/// Opens a path relative to `directory`, and fails if a symbolic link leads out of `directory`. If `follows_links` is
+/// false, every symbolic link is refused.
 #[cfg(target_os = "linux")]
 pub(crate) fn open_beneath(directory: &File, path: &Path, flags: OFlag, follows_links: bool) -> nix::Result<File> {
     use nix::fcntl::{OpenHow, ResolveFlag, openat2};
@@ -167,7 +173,7 @@ pub(crate) fn open_beneath(directory: &File, path: &Path, flags: OFlag, follows_
     openat2(directory, path, how).map(File::from)
 }
 
-/// Only nodes confine paths, and they run on Linux.
+/// Always fails. This stub is enough, because only nodes confine paths, and nodes run on Linux.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn open_beneath(_: &File, _: &Path, _: OFlag, _: bool) -> nix::Result<File> {
     Err(Errno::ENOSYS)

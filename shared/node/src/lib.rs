@@ -1,5 +1,5 @@
-//! The common parts of all processes: [`config`], [`telemetry`], [`live`] settings, [`private`] directories,
-//! shared [`files`], stores of [`objects`], and a [`probe`] of both.
+//! The common parts of all processes: [`config`], [`telemetry`], [`live`] settings, [`private`] directories, shared
+//! [`files`], object stores ([`objects`]), and probes of shared files and object stores ([`probe`]).
 //!
 //! Belongs here: the configuration of a process, its logs and traces. Does not belong here: what any component does
 //! with its settings.

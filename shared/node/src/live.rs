@@ -1,4 +1,4 @@
-//! A value that may be replaced while others read it.
+//! A shared value that may be replaced while other threads read it.
 
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -19,7 +19,6 @@ impl<T> Live<T> {
     }
 
     pub fn get(&self) -> Arc<T> {
-        // Code under this lock does not panic.
         Arc::clone(&self.0.read())
     }
 

@@ -20,13 +20,13 @@ pub enum ObjectError {
     /// The bucket is not in the configured region. Holds the bucket's region, if the store names it.
     #[error("the bucket is in another region; set AWS_REGION={}", .0.as_deref().unwrap_or("REGION"))]
     WrongRegion(Option<String>),
-    /// A listing selects a key that cannot be requested.
+    /// A listing matched an object whose key is not valid in a request.
     #[error(
         "the key {0:?} has a control character, or a part that is empty, . or ..; rename it, or use a pattern that \
          excludes it"
     )]
     UnreadableKey(String),
-    /// A condition of the request does not hold.
+    /// A precondition of the request failed, because the object has changed.
     #[error("the object was written to concurrently")]
     Changed,
     #[error("the server does not support range requests")]

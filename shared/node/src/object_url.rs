@@ -1,4 +1,4 @@
-//! Addresses of objects, and which of them nodes may use for tenants.
+//! URLs of objects, and the check of which URLs a node may access on behalf of tenants.
 
 use crate::object_error::ObjectError;
 use object_store::path::Path;
@@ -17,7 +17,7 @@ pub fn is_url(text: &str) -> bool {
     })
 }
 
-/// A store, and a key or a prefix in it.
+/// A parsed URL: a bucket or web server, and an object key or key prefix in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectUrl {
     /// The scheme and authority, such as `s3://bucket` or `https://host:port`. Aliases such as `s3a` are replaced by
@@ -25,7 +25,7 @@ pub struct ObjectUrl {
     pub(crate) root: String,
     /// The key or prefix. Empty for a web URL whose path is not a valid key.
     pub(crate) key: Path,
-    /// For a web server, the URL to request. A key cannot express every path.
+    /// For a web server, the exact URL to request. It is kept because `key` cannot represent every URL path.
     pub(crate) web: Option<Url>,
 }
 
@@ -90,7 +90,8 @@ impl ObjectUrl {
     }
 }
 
-/// Returns `None` for a path with an empty part or an encoded slash, which servers interpret in different ways.
+/// Converts the path of a web URL to an object key. Returns `None` for a path with an empty segment or an encoded
+/// slash, which servers interpret in different ways.
 fn web_key(url: &Url) -> Option<Path> {
     let is_ambiguous = url.path().contains("//") || url.path().to_ascii_lowercase().contains("%2f");
     if is_ambiguous { None } else { Path::from_url_path(url.path()).ok() }

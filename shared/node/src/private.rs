@@ -1,4 +1,5 @@
-//! Private directories: only their owner can access a node's files, whatever the umask was when they were created.
+//! Creates private directories, so that only the owner can access a node's files, whatever the umask was when the files
+//! were created.
 
 use std::fs::{self, DirBuilder, Metadata, Permissions};
 use std::io;
@@ -7,7 +8,8 @@ use std::path::Path;
 
 /// Permission bits of group and others.
 const MODE_OTHERS: u32 = 0o077;
-/// The directory that a new file system has in its root.
+/// The directory that a new file system has in its root. Its presence does not mean that a directory is shared with
+/// other users.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// Creates a directory if needed, and denies group and others access to it and its contents.
@@ -35,8 +37,8 @@ pub fn own_dir(dir: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<()> {
         Ok(()) => {
             tracing::warn!(path = %dir.display(), mode = octal(&metadata), "this directory was accessible to other users; its permissions are now restricted");
         }
-        // The root of a volume often has another owner. Its contents are restricted by now, but their names are
-        // visible.
+        // The root directory of a volume often has another owner, so its mode can't be changed. Only warn: the node's
+        // files in it are already restricted, although their names remain visible.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(%error, "other users can list this directory");
         }
@@ -45,8 +47,9 @@ pub fn own_dir(dir: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Restricts a file or directory to its owner. A directory is restricted after its contents, so an interrupted run is
-/// repeated, and a restricted directory can be skipped: its contents are unreachable.
+/// Restricts a file or directory tree to its owner. A directory is restricted after its contents, so that the next call
+/// resumes an interrupted one. A directory that is already restricted is skipped, because other users cannot reach its
+/// contents.
 fn close(path: &Path) -> io::Result<()> {
     let metadata = match fs::metadata(path) {
         // The entry was removed meanwhile, or is a dangling link.
@@ -59,7 +62,7 @@ fn close(path: &Path) -> io::Result<()> {
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            // A link's own mode has no effect, and its target is out of scope here.
+            // Skip symbolic links: a link's own mode has no effect, and its target is not this function's concern.
             if !entry.file_type()?.is_symlink() {
                 close(&entry.path())?;
             }

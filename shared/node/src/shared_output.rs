@@ -1,7 +1,8 @@
 //! Writes files into a directory that all nodes share.
 //!
-//! Tenants name the paths and may write to the directories, so the kernel resolves each path below its allowed directory,
-//! as in [`crate::files`]. No link is followed, because one could lead to the directory of another namespace.
+//! Tenants name the paths and may write to the directories, so the kernel resolves each path below its allowed
+//! directory, as in [`crate::files`]. No symbolic link is followed, because a link could lead to the directory of
+//! another namespace.
 
 use crate::files::{SharedDirs, SharedFileError};
 use nix::errno::Errno;
@@ -13,7 +14,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// The permission bits that a file takes from its directory.
+/// The permission bits that a new file inherits from its directory.
 const FILE_BITS: u32 = 0o664;
 /// The mode bits of a group-shared directory: set-group-id, and write access for the group.
 const SHARED_BITS: u32 = 0o2020;
@@ -23,13 +24,13 @@ const GROUP_BITS: u32 = 0o070;
 struct OutputRoot<'a> {
     path: &'a Path,
     directory: File,
-    /// Whether a node is writing for a tenant. The node's umask would hide the files from that tenant, so they inherit
-    /// their directory's permissions. A user's own files inherit only the group bits, and only in a group-shared
-    /// directory.
+    /// Whether a node is writing on behalf of a tenant. New files then inherit their directory's permissions, because
+    /// the node's umask would make them unreadable for the tenant. Otherwise new files inherit only the group bits, and
+    /// only in a group-shared directory.
     is_confined: bool,
 }
 
-/// A file written under a temporary name. Dropping it before the commit removes it.
+/// A file that is written under a temporary name. If it is dropped before it is committed, the file is removed.
 pub struct StagedFile<'a> {
     dirs: &'a SharedDirs,
     file: File,
@@ -38,15 +39,17 @@ pub struct StagedFile<'a> {
 }
 
 impl StagedFile<'_> {
-    /// Starts the writeback of dirty pages, and frees clean ones, so that outputs do not evict inputs from the page cache.
+    /// Starts the writeback of dirty pages, and frees clean ones, so that outputs do not evict inputs from the page
+    /// cache.
     pub fn release_pages(&self) {
         #[cfg(target_os = "linux")]
         let _ = nix::fcntl::posix_fadvise(&self.file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED);
     }
 
-    /// Makes the files durable under their names.
+    /// Syncs the files to disk, renames them to their final paths, and syncs their directories.
     pub fn commit_all(files: &[Self]) -> Result<(), SharedFileError> {
-        // Run each step for all files before the next, so that they share the commits of the file system's journal.
+        // Run each step for all files before starting the next step, so that the files share the commits of the file
+        // system's journal.
         let steps: [fn(&Self, OutputRoot<'_>) -> io::Result<()>; 3] = [
             |own, _| own.file.sync_all().map(|()| own.release_pages()),
             |own, root| root.rename(&own.temporary, &own.path),
@@ -61,14 +64,15 @@ impl StagedFile<'_> {
 
 impl Drop for StagedFile<'_> {
     fn drop(&mut self) {
-        // After a commit the temporary name no longer exists. `quipu dataset clean` removes any leftover file.
+        // Ignore the error: after a commit the temporary file no longer exists, and `quipu dataset clean` removes any
+        // leftover file.
         let _ = self.dirs.remove(&self.temporary);
     }
 }
 
 impl SharedDirs {
-    /// Durably writes a file, which appears complete or not at all, and creates missing directories. Both paths are
-    /// absolute, and `temporary` is a unique name on the same file system.
+    /// Writes a file atomically and durably, and creates missing directories. Both paths are absolute, and `temporary`
+    /// is a unique name on the same file system as `path`.
     pub fn write(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<(), SharedFileError> {
         let staged = self.write_temporary(path, temporary, bytes)?;
         self.in_root(path, |root| {
@@ -78,8 +82,8 @@ impl SharedDirs {
         })
     }
 
-    /// Writes the temporary file of [`Self::write`], without syncing or renaming it. The kernel writes it back in the
-    /// background.
+    /// Writes `bytes` to `temporary` like [`Self::write`], but does not sync or rename the file. The kernel writes the
+    /// data to disk in the background.
     pub fn stage(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
         self.write_temporary(path, temporary, bytes).inspect(StagedFile::release_pages)
     }
@@ -96,7 +100,8 @@ impl SharedDirs {
         })
     }
 
-    /// Creates the directory of a file if it is missing, and checks that this process may write there. Returns its device.
+    /// Creates the parent directory of `path` if it is missing, and checks that this process may write there. Returns
+    /// the directory's device number.
     pub fn prepare_directory_of(&self, path: &Path) -> Result<u64, SharedFileError> {
         self.in_root(path, |root| {
             let (directory, _) = root.parent_of(root.within(path)?)?;
@@ -105,17 +110,18 @@ impl SharedDirs {
         })
     }
 
-    /// Renames a file, and creates missing directories. Call [`Self::sync_directory_of`] on `to` to make that durable.
+    /// Renames a file, and creates missing directories. Call [`Self::sync_directory_of`] on `to` to make the rename
+    /// durable.
     pub fn rename(&self, from: &Path, to: &Path) -> Result<(), SharedFileError> {
         self.in_root(to, |root| root.parent_of(root.within(to)?).and_then(|_| root.rename(from, to)))
     }
 
-    /// Makes the entries in the directory of a file durable.
+    /// Syncs the parent directory of `path`, so that its entries are durable.
     pub fn sync_directory_of(&self, path: &Path) -> Result<(), SharedFileError> {
         self.in_root(path, |root| root.entry(path)?.0.sync_all())
     }
 
-    /// Opens a file of an output for reading.
+    /// Opens an output file for reading.
     pub fn open_output(&self, path: &Path) -> Result<File, SharedFileError> {
         self.in_root(path, |root| {
             let (directory, name) = root.entry(path)?;
@@ -130,14 +136,15 @@ impl SharedDirs {
             let open = |flags| open_in(&directory, name, flags);
             match open(OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL) {
                 Ok(file) => root.inherit(&file, &directory, FILE_BITS).map(|()| file),
-                // Only NFS needs write access for a lock, and the file may be another user's.
+                // Fall back to opening the file read-only, because it may belong to another user, and only NFS needs
+                // write access for a lock.
                 Err(Errno::EEXIST) => Ok(open(OFlag::O_WRONLY).or_else(|_| open(OFlag::O_RDONLY))?),
                 Err(errno) => Err(errno.into()),
             }
         })
     }
 
-    /// Removes a file of an output.
+    /// Removes an output file.
     pub fn remove(&self, path: &Path) -> Result<(), SharedFileError> {
         self.in_root(path, |root| {
             let (directory, name) = root.entry(path)?;
@@ -145,7 +152,7 @@ impl SharedDirs {
         })
     }
 
-    /// Runs an operation in the allowed directory of `path`.
+    /// Opens the shared directory that contains `path`, and calls `operation` with it.
     fn in_root<T>(
         &self,
         path: &Path,
@@ -180,7 +187,8 @@ impl OutputRoot<'_> {
         path.strip_prefix(self.path).map_err(io::Error::other)
     }
 
-    /// Opens the existing directory of an absolute path, and returns it with the last component.
+    /// Opens the parent directory of an absolute path, which must exist. Returns the directory and the path's last
+    /// component.
     fn entry<'p>(&self, path: &'p Path) -> io::Result<(File, &'p Path)> {
         let (parent, name) = split(self.within(path)?)?;
         Ok((self.open(parent)?, name))
@@ -191,7 +199,8 @@ impl OutputRoot<'_> {
         Ok(renameat(&source, old_name, &target, new_name)?)
     }
 
-    /// Opens or creates the directory of a relative path, and returns it with the last component.
+    /// Opens the parent directory of a relative path, creating it if needed. Returns the directory and the path's last
+    /// component.
     fn parent_of<'p>(&self, path: &'p Path) -> io::Result<(File, &'p Path)> {
         let (parent, name) = split(path)?;
         let directory = match self.open(parent) {
@@ -230,7 +239,7 @@ impl OutputRoot<'_> {
             return file.set_permissions(Permissions::from_mode(around & bits));
         }
         if around & SHARED_BITS == SHARED_BITS {
-            // Some file systems have one mode for all files, and refuse to change it.
+            // Ignore the error, because some file systems have one fixed mode for all files and refuse to change it.
             let _ =
                 file.set_permissions(Permissions::from_mode(file.metadata()?.mode() | (around & bits & GROUP_BITS)));
         }

@@ -1,7 +1,7 @@
 //! Logs and traces.
 //!
-//! Logs go to stderr, or to the file of `log.file`; stdout is for data. A line has a constant lower-case message and its
-//! data in fields, which have the same names everywhere:
+//! Logs go to stderr, or to the file of `log.file`; stdout is for data. A line has a constant lower-case message and
+//! its data in fields, which have the same names everywhere:
 //!
 //! | field | meaning |
 //! |---|---|
@@ -11,13 +11,13 @@
 //! | `error` | the error, formatted with `%` |
 //! | `trace_id` | ties together what one command caused, on all nodes |
 //!
-//! ERROR means that a person must act, WARN that a person may want to know, INFO reports normal events, one line for
-//! each job or node and none for each shard; DEBUG has the shards.
+//! ERROR means that a person must act, WARN that a person may want to know, INFO reports normal events, with lines per
+//! job or node but not per shard. Events of single shards are logged at DEBUG.
 //!
 //! One trace id connects the client's command with the executor's span. The client creates a [`TraceParent`], or takes
-//! its caller's, and sends it with the job; each process passes it on or, where it exports traces, passes on the
-//! context of its own [`spans::TraceSpan`], which has the same trace id. Log lines have that id in a field, so that a
-//! line leads to its trace and back, whether or not traces are exported ([`export`]).
+//! its caller's, and sends it with the job. Each process passes it on, except that a process that exports traces passes
+//! on the context of its own [`spans::TraceSpan`], which has the same trace id. Log lines have that id in a field, so
+//! that lines and traces can be matched, whether or not traces are exported ([`export`]).
 
 pub mod export;
 mod file;
@@ -37,13 +37,14 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 
 /// Prefix of the log targets of our own crates.
 const OWN: &str = "quipu";
-/// Filter for dependencies, whose INFO and DEBUG messages only help their authors. `ractor_cluster` warns whenever a
-/// connection closes, even as planned; the link logs that itself, with the reason. `openraft` reports every unanswered
-/// message; masters themselves log leader changes and why the job log stopped.
+/// The log filter for dependencies, whose INFO and DEBUG messages only help their authors. `ractor_cluster` is limited
+/// to errors, because it warns even about planned disconnects, which the link already logs with their reason.
+/// `openraft` is off, because it reports every unanswered message, and masters already log leader changes and why the
+/// job log stopped.
 const LIBRARIES: &str = "warn,ractor_cluster=error,openraft=off";
 
 static LEVEL: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
-/// Where logs go, if not to stderr.
+/// The log file; unset if logs go to stderr.
 static FILE: OnceLock<Mutex<LogFile>> = OnceLock::new();
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +62,7 @@ pub enum TelemetryError {
     Collector { endpoint: String, problem: String },
 }
 
-/// Writes a line of the log.
+/// Writes log lines to the log file if there is one, and otherwise to stderr.
 struct LogWriter;
 
 impl Write for LogWriter {
@@ -84,7 +85,7 @@ impl Write for LogWriter {
 /// be written, or logging has already started.
 pub fn init(config: &LogConfig, level: &str) -> Result<(), TelemetryError> {
     let (filter, handle) = reload::Layer::new(filter(level)?);
-    // A second call fails at `try_init` below, so this error can be ignored.
+    // Ignore the error if `LEVEL` is already set: a second call of `init` fails at `try_init` below.
     let _ = LEVEL.set(handle);
     if let Some(path) = &config.file {
         let file = LogFile::open(path, config.file_bytes_max)
@@ -122,7 +123,7 @@ pub fn set_level(level: &str) -> Result<(), TelemetryError> {
 /// names them.
 fn filter(level: &str) -> Result<EnvFilter, TelemetryError> {
     let bad = |source| TelemetryError::BadLevel { level: level.to_owned(), source };
-    // Parse the original first, because rewriting it could hide that it is invalid.
+    // Validate `level` as it was given, because the rewriting below could hide a syntax error.
     EnvFilter::try_new(level).map_err(bad)?;
     let directives = level.split(',').map(|directive| match directive.trim().parse::<LevelFilter>() {
         Ok(own) if own >= LevelFilter::WARN && !directive.trim().is_empty() => format!("{LIBRARIES},{OWN}={own}"),
@@ -136,11 +137,13 @@ fn colours(terminal: bool, no_color: Option<&std::ffi::OsStr>) -> bool {
     terminal && no_color.is_none_or(std::ffi::OsStr::is_empty)
 }
 
-/// Begins a trace, marked as sampled with probability `sample_ratio`. An exporter's sampler selects the same traces.
+/// Begins a new trace, which is marked as sampled with probability `sample_ratio`. The decision is the same that the
+/// OpenTelemetry SDK's sampler makes for the trace id.
 pub fn new_trace(sample_ratio: f64) -> TraceParent {
-    // All bits are random, because samplers use the lower ones. Zero is not a valid id.
+    // All bits of the trace id are random, because samplers decide by its low bits. Zero is not a valid trace id.
     let trace_id = rand::random::<u128>().max(1);
-    // Like the SDK, sample by 63 bits of the trace id, for which a double is precise enough.
+    // Like the OpenTelemetry SDK, sample by comparing 63 bits of the trace id with a bound. An `f64` is precise enough
+    // to compute the bound.
     let bound = (sample_ratio.clamp(0.0, 1.0) * (1_u64 << 63) as f64) as u64;
     let flags = if (trace_id as u64) >> 1 < bound { TraceParent::SAMPLED } else { 0 };
     TraceParent { trace_id, parent_id: rand::random::<u64>().max(1), flags }
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_used_only_on_a_terminal_with_no_color_unset() {
+    fn log_colours_need_a_terminal_and_can_be_disabled_by_the_environment() {
         let set = |value: &'static str| Some(std::ffi::OsStr::new(value));
         assert!(colours(true, None));
         assert!(colours(true, set("")));

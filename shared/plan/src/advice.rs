@@ -8,8 +8,9 @@ use std::path::Path;
 const ADVISED_BYTES_MIN: u64 = 50_000_000;
 
 impl Planner {
-    /// Notes that `--shared` would save the upload of a large table, and which configuration that needs. If a probe job
-    /// has already tried to read the table in place, reports only missing configuration.
+    /// Tells the user that `--shared` would avoid uploading a large table, and which configuration `--shared` needs. If
+    /// a probe job has already tried to read the table in place (`was_probed`), the note is given only if configuration
+    /// is missing.
     pub(crate) async fn advise_shared(&self, table: &OpenTable, was_probed: bool) {
         if !self.is_remote || table.shared || table.has_copies() {
             return;
@@ -41,7 +42,8 @@ impl Planner {
         ));
     }
 
-    /// Notes that `--direct` would keep this many bytes of results off the master, and which configuration that needs.
+    /// Tells the user that with `--direct`, the `bytes` bytes of results would not pass through the master, and which
+    /// configuration `--direct` needs.
     pub async fn advise_direct(&self, bytes: u64) {
         let storage = self.service.storage(self.config.client.namespace.as_ref()).await.unwrap_or_default();
         let advice = match storage.output_paths.iter().chain(&storage.output_urls).next() {

@@ -1,5 +1,6 @@
-//! Columns whose meaning a job does not know, such as months that pandas stores as ints. A file's schema or the host program
-//! describes them, and only the compiled job tells whether they matter.
+//! Warnings and errors about columns that a job would misinterpret, such as months that pandas stores as ints. These
+//! caveats come from a file's schema or from the host program, and the job must be compiled to see whether it uses the
+//! columns.
 
 use quipu_calc::program::{JobProgram, sort_column};
 use quipu_calc::render::OutputCell;
@@ -21,15 +22,16 @@ pub struct ColumnCaveat {
     pub message: String,
     /// Whether the job is refused. Otherwise the message is a warning.
     pub is_error: bool,
-    /// Whether the caveat also applies if the column is copied to an output without Arrow's types, such as CSV.
+    /// Whether the caveat also applies if the column is only copied to an output format without Arrow types, such as
+    /// CSV.
     pub applies_to_text: bool,
 }
 
-/// Returns the warnings that apply to a job, from the `known` caveats and from its schemas. `keeps_types` says whether
-/// its output has Arrow's types.
+/// Returns the warnings that apply to a job, from the `known` caveats and from the schemas of the job's tables.
+/// `keeps_types` says whether the job's output format preserves Arrow types.
 ///
 /// # Errors
-/// A caveat applies that refuses the job.
+/// A caveat with `is_error` applies to the job.
 pub fn column_warnings(
     spec: &JobSpec,
     known: &[ColumnCaveat],
@@ -57,7 +59,7 @@ pub fn column_warnings(
     caveats.iter().filter(applies).map(warning).collect()
 }
 
-/// Returns the caveats of the job's table and lookups that their schemas reveal.
+/// Returns the caveats that can be detected from the schemas of the job's table and lookups.
 fn schema_caveats(spec: &JobSpec) -> Vec<ColumnCaveat> {
     let own = if let JobKind::Map { schema, .. } = &spec.kind { Some((None, schema)) } else { None };
     let lookups = spec.lookups.iter().map(|(name, lookup)| (Some(name), &lookup.table.schema));
@@ -85,7 +87,7 @@ struct UsedColumns {
 }
 
 impl UsedColumns {
-    /// Returns `None` for a job without a table, and for one that will be refused.
+    /// Finds the input columns that the job uses. Returns `None` if the job has no table or does not compile.
     fn new(spec: &JobSpec, limits: &FormulaLimits) -> Option<Self> {
         let JobKind::Map { schema, .. } = &spec.kind else { return None };
         let unsorted = JobSpec { sort: Vec::new(), ..spec.clone() };
@@ -107,12 +109,12 @@ impl UsedColumns {
     }
 }
 
-/// Whether the column is a key of the lookup, or the job names it.
+/// Returns whether the job uses the column `header` of the lookup `name`, either as a join key or in a formula.
 fn reads_lookup_column(spec: &JobSpec, name: &str, header: &str) -> bool {
     let Some(lookup) = spec.lookups.get(name) else { return false };
     let columns = &lookup.table.schema.columns;
     let Some(column) = columns.iter().find(|column| column.name == header) else { return false };
-    // Names match in any letter case, and with or without blanks and underscores.
+    // Compare names ignoring letter case, spaces, underscores and backticks.
     let folded = |text: &str| text.to_lowercase().replace([' ', '_', '`'], "");
     let keys = lookup.join.compared().map(|key| &key.column).chain(&lookup.join.to);
     let keys: BTreeSet<String> = keys.map(|key| folded(key)).collect();

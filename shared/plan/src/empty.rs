@@ -1,4 +1,4 @@
-//! Types for columns that have no value in the sampled rows.
+//! Chooses types for empty columns: columns that have no value in the sampled rows, so that no type can be inferred.
 
 use crate::lookups::OpenLookups;
 use quipu_calc::program::{CompileError, JobProgram};
@@ -10,7 +10,7 @@ use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 
-/// The types that are tried, in this order.
+/// The types that are tried for an empty column, in this order.
 const TYPES: [ColumnType; 6] = [
     ColumnType::Float,
     ColumnType::String,
@@ -19,17 +19,19 @@ const TYPES: [ColumnType; 6] = [
     ColumnType::Int,
     ColumnType::Boolean,
 ];
-/// The maximum number of type combinations to compile. It bounds the time that a job takes to be refused if no types fit.
+/// The maximum number of type combinations to compile. It bounds the time that a job takes to be refused if no types
+/// fit.
 const ATTEMPTS_MAX: usize = 2_500;
-/// The number of repeats of an error after which the search also changes columns that the error does not name. It equals
-/// the number of type pairs.
+/// Once a compile error has recurred this many times, the search also changes the types of columns that the error does
+/// not mention. The value is the number of pairs of types.
 const REPEATS_BEFORE_OTHERS: usize = TYPES.len().pow(2);
 
 /// Identifies a column by the name of its lookup (`None` for the job's own table) and its index in the schema.
 type EmptyColumn = (Option<String>, usize);
 
-/// If the job does not compile, searches for types for its empty string columns that make it compile. `empty` lists the
-/// empty columns of its own table, and `lookups` holds the open tables of its lookups.
+/// If the job does not compile, searches for types for the empty columns (provisionally typed as strings) with which
+/// the job compiles. `empty` holds the indexes of the empty columns in the job's input table, and `lookups` holds the
+/// open lookup tables.
 pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &OpenLookups, limits: &FormulaLimits) {
     let compile = |spec: &JobSpec| JobProgram::compile(&spec.shard_spec(), limits, TierChoice::Auto).map(drop);
     let mut columns: Vec<EmptyColumn> = empty.iter().map(|index| (None, *index)).collect();
@@ -40,7 +42,8 @@ pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &O
     if columns.is_empty() || fit(spec, &columns, &compile) || !has_earlier_pass(spec, limits) {
         return;
     }
-    // Some jobs compile only once their totals are bound, such as one that also has a window function.
+    // Retry with placeholders for the job's totals, because some jobs compile only after their totals are bound, such
+    // as a job that also has a window function.
     fit(spec, &columns, &|spec: &JobSpec| compile(&with_placeholders(spec, limits)?.0));
 }
 
@@ -88,11 +91,12 @@ fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -
     is_found
 }
 
-/// Calls `attempt` with an index into [`TYPES`] for each column until it succeeds, and returns whether it did.
+/// Searches for a combination of column types for which `attempt` succeeds, and returns whether one was found.
+/// `attempt` gets one index into [`TYPES`] per column.
 ///
-/// This is a best-first search that changes one type at a time. It continues first from errors that it has not seen
-/// before, and with the columns that they name, so the work grows with the number of columns and not with that of their
-/// combinations.
+/// This is a best-first search that changes one column's type at a time. It prefers combinations that failed with a new
+/// error, and first changes the columns that the error mentions. The work therefore grows with the number of columns,
+/// not with the number of type combinations.
 fn search(names: &[String], mut attempt: impl FnMut(&[usize]) -> Result<(), String>) -> bool {
     let (mut tried, mut repeats, mut queue) = (HashSet::new(), HashMap::<String, usize>::new(), BinaryHeap::new());
     let (mut candidates, mut depth) = (vec![vec![0; names.len()]], 0);

@@ -9,7 +9,7 @@ use quipu_spec::error::{Code, ErrorKind, ServiceError};
 use std::fmt::Display;
 use std::io;
 
-/// Why a query could not be planned. Messages name options as the command line spells them.
+/// Why a query could not be planned. Error messages refer to options by their command-line names.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PlanError {
     /// The query or one of its tables is invalid.
@@ -34,7 +34,8 @@ impl PlanError {
         DatasetError::Read { path: path.to_string(), error }.into()
     }
 
-    /// Converts an error of lowering a query. Fields that do not fit together are invalid input, and not a compiler error.
+    /// Converts an error from lowering a query to a job spec. A conflict between the query's fields is reported as
+    /// invalid input, not as a compiler error.
     pub(crate) fn from_lowering(error: CompileError) -> Self {
         if error.code() == Code::BadField { Self::Input { error: error.into(), hint: None } } else { error.into() }
     }

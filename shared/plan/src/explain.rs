@@ -38,7 +38,7 @@ impl PlanStage {
         Self { kind, steps: Vec::new() }
     }
 
-    /// Adds a step, unless it has no items.
+    /// Adds an operation whose detail is the comma-separated `items`. Does nothing if there are no items.
     fn push(&mut self, operation: &'static str, items: impl IntoIterator<Item = String>) {
         let detail = Vec::from_iter(items).join(", ");
         self.steps.extend((!detail.is_empty()).then_some(PlanOperation { operation, detail }));
@@ -127,8 +127,8 @@ fn scanned(call: &WindowCall) -> String {
     }
 }
 
-/// Adds the stages of a job's window functions to `earlier`, and returns the job's own stage, with the operations up to
-/// its row formulas.
+/// Appends the stages for the job's window functions to `earlier`. Returns the job's own stage, filled with its
+/// operations from reading the input to computing the row formulas.
 fn begin_stage(
     kind: &'static str,
     job: &JobSpec,

@@ -1,7 +1,8 @@
 //! Decides whether a cluster can read a client's files in place, although the client has not said that they are shared.
 //!
-//! Equal paths prove nothing, so a probe job reads the first row. The master then records the size and modification time
-//! of each file, and leases the job only to a worker that sees the same.
+//! The same path may refer to different files on different machines, so a probe job reads the table's first row. The
+//! master then records the size and modification time of each file, and leases the job only to a worker that sees the
+//! same size and time.
 
 use crate::{OpenTable, Planner};
 use quipu_api::driver::collect_results;
@@ -12,7 +13,8 @@ use quipu_spec::job::{JobKind, JobSpec, OnError, QueueOptions, Reduction, TableI
 use std::fs::File;
 use std::path::Path;
 
-/// The smallest table that is probed. Uploading a smaller one is faster than the probe.
+/// The minimum size of a table for which a probe job tests reading in place. Uploading a smaller table is faster than
+/// running the probe.
 const PROBED_BYTES_MIN: u64 = 1 << 20;
 /// How long the probe may wait for a worker.
 const PROBE_DEADLINE_MS: u64 = 3_000;
@@ -71,7 +73,7 @@ impl Planner {
         let job = self.service.submit(request).await?.id;
         let ended = collect_results(&*self.service, job, |_| Ok::<_, ServiceError>(())).await;
         let detail = self.service.job_detail(job).await;
-        // If deleting the probe fails, it expires soon anyway.
+        // Ignore a failure to delete the probe job, because the job expires soon anyway.
         let _ = self.service.forget(job).await;
         ended.and(detail).map(|detail| detail.spec.kind)
     }

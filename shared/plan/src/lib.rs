@@ -2,7 +2,7 @@
 //!
 //! | step | function | runs on |
 //! |---|---|---|
-//! | lower the query to a `JobSpec` with unresolved tables | [`lower`] | any side; it is pure |
+//! | lower the query to a `JobSpec` with unresolved tables | [`lower`] | a client or a master; no I/O |
 //! | list files, infer schemas, prune partitions | [`TableOpener`] | a client, or a master through [`resolve_shared`] |
 //! | upload what the cluster cannot read in place | [`Planner::prepare`] | a client |
 //!

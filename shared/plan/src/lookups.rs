@@ -1,4 +1,4 @@
-//! Opens the tables of lookups, and fits their keys to the job's table.
+//! Opens the tables of lookups, and adapts the types of their join keys to the job's input table.
 
 use crate::{JobTables, OpenTable, PlanError, TableOpener};
 use quipu_calc::lookup::{LoadedLookup, check_size, describe_table, with_lookup_options};
@@ -17,16 +17,18 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The maximum total size of lookups that are tested against the table's first rows. The test builds each index again.
+/// The maximum total size of the lookup tables for which the planner checks that the first input rows have a match. It
+/// is limited because the check builds each lookup's index an extra time.
 const PROBED_BYTES_MAX: u64 = 4 << 20;
 /// The number of bytes that are sampled to detect whether a lookup is UTF-8.
 const SAMPLED_BYTES_MAX: u64 = 1 << 20;
 
-/// Open tables by the names of their lookups.
+/// The open lookup tables, keyed by lookup name.
 pub(crate) type OpenLookups = BTreeMap<String, OpenTable>;
 
 impl TableOpener {
-    /// Opens these lookups of a job, and sets their schemas. `input` is the job's own table, whose dialect they inherit.
+    /// Opens the lookup tables in `sources`, and records their schemas in `spec`. `input` is the job's input table,
+    /// whose dialect the lookup tables inherit.
     pub(crate) fn open_lookups(
         &self,
         spec: &mut JobSpec,
@@ -52,7 +54,8 @@ impl TableOpener {
         Ok(opened)
     }
 
-    /// Opens the table of a lookup with its `own` options, and those of the job's `input` that fit it.
+    /// Opens the lookup table `own`. A CSV lookup table inherits the dialect options that it does not set, such as the
+    /// number format, from the job's `input` table.
     pub(crate) fn open_lookup(
         &self,
         own: &TableSource,
@@ -71,7 +74,8 @@ impl TableOpener {
         if has_number_format(own) || !has_number_format(&source) {
             return Ok(table);
         }
-        // Also try the default number format: a lookup's table often comes from another source than the job's.
+        // The number format was inherited from the job's input. Also try the default format, because a lookup table
+        // often comes from a different source.
         let plain = self.open(&TableSource { decimal: None, thousands: None, ..source }, usage);
         let fit = |table: &OpenTable| {
             let columns = &table.schema.columns;
@@ -98,7 +102,8 @@ impl TableOpener {
         own
     }
 
-    /// Returns whether the start of a file is UTF-8 that is not plain ASCII, or all of a short file is UTF-8.
+    /// Returns whether a file appears to be UTF-8. The sampled start of the file must be valid UTF-8, and must either
+    /// contain a non-ASCII character or be the whole file.
     fn starts_as_utf8(&self, path: &Path) -> bool {
         let mut bytes = Vec::new();
         let file = self.storage.folders.open(None, path);
@@ -113,7 +118,8 @@ impl TableOpener {
         }
     }
 
-    /// Fits the types of the keys of the `lookups` to those in the job's `table`, and reports the warnings that remain.
+    /// Adapts the types of the join keys in `lookups` to the matching columns of the job's `table`, and then reports
+    /// each lookup's remaining warnings.
     pub(crate) fn match_keys(&self, spec: &mut JobSpec, table: &OpenTable, lookups: &mut OpenLookups) {
         for (name, lookup) in &mut spec.lookups {
             let Some(own) = lookups.get_mut(name) else { continue };
@@ -125,7 +131,7 @@ impl TableOpener {
         }
     }
 
-    /// Warns about each lookup in which none of the first rows of the job's table finds a row.
+    /// Warns about each lookup that has no match for any of the first rows of the job's table.
     pub(crate) fn warn_of_unmatched(
         &self,
         spec: &JobSpec,
@@ -164,7 +170,8 @@ impl TableOpener {
         Ok(LookupBytes { path, file, bytes })
     }
 
-    /// Describes a lookup that the master opens by its path.
+    /// Returns the description of a lookup table (schema, size, digest and path) for a master that opens the file by
+    /// its path.
     pub(crate) fn describe_lookup(&self, table: &OpenTable) -> Result<LookupTable, PlanError> {
         let LookupBytes { path, file, bytes } = self.lookup_file(table)?;
         let described = describe_table(table.schema.clone(), file.take(bytes));
@@ -202,7 +209,7 @@ pub(crate) struct LookupBytes<'t> {
     pub(crate) bytes: u64,
 }
 
-/// Keeps a join key of the job's table as text if the matching column of the lookup is stored as text too.
+/// Ensures that a join key of the job's table stays text if the lookup stores the matching column as text.
 pub(crate) fn keep_text_keys(usage: &mut TableUse, spec: &JobSpec, opened: &OpenLookups) {
     for (name, lookup) in &spec.lookups {
         // An uploaded lookup is not open here, so only its schema shows whether a key is text.

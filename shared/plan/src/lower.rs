@@ -1,4 +1,5 @@
-//! Lowers a query to a job whose tables are unresolved, and decides where its rows are limited. Nothing here reads a file.
+//! Lowers a query to a job spec whose tables are not resolved yet, and decides where the row limit is applied. Nothing
+//! in this module reads a file.
 
 use quipu_calc::lower::lower_without_row_limit;
 use quipu_dataset::encode::SortLimit;
@@ -6,11 +7,11 @@ use quipu_spec::error::ServiceError;
 use quipu_spec::job::JobSpec;
 use quipu_spec::query::Query;
 
-/// Returns the job of a query, for a cluster to run without a client. Its tables are in [`JobSpec::sources`], and its totals
-/// are not bound.
+/// Converts a query to a job spec that a cluster can run without a client. The job's tables are left unresolved in
+/// [`JobSpec::sources`], and its totals have no values yet.
 ///
 /// # Errors
-/// Fields of the query exclude each other, or a result does not parse.
+/// The query has fields that are mutually exclusive, or one of its result expressions does not parse.
 pub fn lower(query: &Query) -> Result<JobSpec, ServiceError> {
     let mut spec = lower_without_row_limit(query)?;
     limit_rows(&mut spec, query.limit);
@@ -21,13 +22,13 @@ pub fn lower(query: &Query) -> Result<JobSpec, ServiceError> {
 pub fn limit_rows(spec: &mut JobSpec, limit: Option<u64>) {
     let is_prefix = !spec.reduces() && spec.keeps_all_rows() && spec.sort.is_empty();
     spec.end_row = if is_prefix { limit } else { None };
-    // With a sink, `end_row` suffices, because shards write the files of a prefix themselves. Without one, `limit`
-    // stops the job early.
+    // If the output is a prefix of the input and goes to a sink, `end_row` is enough, because the shards write the
+    // files themselves. Without a sink, `limit` is needed too, to stop the job early.
     spec.limit = if !is_prefix || spec.sink.is_none() { limit } else { None };
 }
 
-/// Moves the sort order out of a job whose rows a client sorts and limits as they arrive. Returns `None` if the client
-/// has nothing to sort or limit.
+/// Removes the sort order from `spec` and returns it with `limit`, so that the client can sort and limit the rows as
+/// they arrive. Returns `None` if the client has nothing to sort or limit.
 pub fn take_row_window(spec: &mut JobSpec, limit: Option<u64>) -> Option<SortLimit> {
     let is_needed = !spec.reduces() && (limit.is_some() || !spec.sort.is_empty());
     is_needed.then(|| SortLimit { limit: limit.unwrap_or(u64::MAX), sort: std::mem::take(&mut spec.sort) })

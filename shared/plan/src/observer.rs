@@ -5,13 +5,14 @@ use quipu_dataset::OpenDataset;
 
 /// Receives the planner's warnings and progress. It may be called from any thread.
 pub trait PlanObserver: Send + Sync {
-    /// Reports a reason why the result may not be what the user means. The same text may be reported again.
+    /// Reports a warning that the result may not be what the user intended. The same text may be reported more than
+    /// once.
     fn warn(&self, text: &str);
 
     /// Reports progress, such as the start of an upload.
     fn note(&self, _text: &str) {}
 
-    /// Reports that the job's own table is open. The table's warnings follow.
+    /// Reports that the job's input table has been opened. It is called before the table's warnings are reported.
     fn opened(&self, _table: &OpenDataset) {}
 }
 

@@ -8,7 +8,7 @@ use quipu_spec::query::{AsciiChar, TableSource};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-/// Opens tables within the storage that it may read. Its methods block.
+/// Opens tables, restricted to the directories and URLs that `storage` allows. Its methods block.
 #[derive(Clone)]
 pub struct TableOpener {
     /// The storage that may be read.
@@ -21,12 +21,13 @@ pub struct TableOpener {
     pub observer: Arc<dyn PlanObserver>,
 }
 
-/// An open dataset, and how it reaches the cluster. It may be a temporary copy, so it must outlive its job.
+/// An open dataset, with a flag for whether the cluster reads it in place or needs an upload. The dataset may be a
+/// temporary copy that is deleted on drop, so this value must outlive the job.
 pub struct OpenTable {
     dataset: OpenDataset,
     /// Whether the nodes open the table's files by path, so that nothing is uploaded.
     pub(crate) shared: bool,
-    /// Whether the table was named by a directory or a pattern, which may have more files later.
+    /// Whether the table was specified as a directory or a glob pattern, which may match more files later.
     pub(crate) is_listed: bool,
 }
 
@@ -53,14 +54,15 @@ impl TableOpener {
     /// Opens a table, without reporting its warnings.
     ///
     /// # Errors
-    /// An input is missing, malformed or not allowed, or the options do not fit it.
+    /// An input is missing, malformed or not allowed, or the read options are not valid for the input.
     pub fn open(&self, source: &TableSource, usage: TableUse) -> Result<OpenTable, PlanError> {
         let options = read_options(source, usage, &self.limits)?;
         let dataset = quipu_dataset::open_within(&source.paths, &options, self.storage.clone(), &self.cancel)?;
         Ok(OpenTable { dataset, shared: source.shared, is_listed: !source.paths.iter().all(|path| path.is_file()) })
     }
 
-    /// Opens a table other than the input of a `map`, and reports its warnings with its name.
+    /// Opens a table, and reports its warnings prefixed with the table's name. It is used for all tables except the
+    /// input of a `map` job.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -73,7 +75,7 @@ impl TableOpener {
     }
 }
 
-/// Returns the encoding that a table names.
+/// Parses the `encoding` option of a table, if it is set.
 pub(crate) fn encoding(source: &TableSource) -> Result<Option<TextEncoding>, PlanError> {
     let known = |name: &String| {
         TextEncoding::for_label(name).ok_or_else(|| {

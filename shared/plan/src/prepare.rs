@@ -1,4 +1,5 @@
-//! Plans a query on a client: resolves the tables that it must, uploads them, and leaves the rest to the master.
+//! Plans a query on a client. The client resolves and uploads the tables that the master cannot read, and leaves the
+//! other tables for the master to resolve.
 
 use crate::lower::limit_rows;
 use crate::resolve::ResolveHints;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 /// Plans queries for one cluster.
 #[derive(Clone)]
 pub struct Planner {
-    /// The cluster.
+    /// The API of the cluster that will run the jobs.
     pub service: Arc<dyn JobService>,
     /// Whether the cluster is in another process, and so needs uploads.
     pub is_remote: bool,
@@ -42,7 +43,7 @@ pub struct Planner {
 /// When a job may start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JobStart {
-    /// The job starts after its whole input is ready.
+    /// The job starts only after its whole input has been copied or uploaded.
     #[default]
     AfterInput,
     /// The job starts after the columns that it reads are uploaded. The spec's schema may then have fewer columns than
@@ -54,19 +55,22 @@ pub enum JobStart {
     DuringCopy,
 }
 
-/// When the shared tables of a job are resolved. Uploads are always snapshots.
+/// When a job's shared tables are resolved, which means listing their files and inferring their schemas. Uploaded
+/// tables are always snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Resolution {
-    /// Resolved now, for a client that follows the job. That client binds its totals, and sorts and limits its rows.
+    /// The tables are resolved during planning, for a client that waits for the job. That client also binds the job's
+    /// totals, and sorts and limits the result rows.
     #[default]
     Foreground,
-    /// Resolved once, now, for all runs.
+    /// The tables are resolved once, during planning, and all runs of the job use that result.
     Frozen,
-    /// Resolved now for the first run, and again for each retry.
+    /// The tables are resolved during planning for the first run, and again for each retry.
     FirstRun,
-    /// Resolved when the job starts, because the jobs that it waits for may write the tables.
+    /// The tables are resolved when the job starts, because the jobs that it depends on may write them.
     AfterDependencies,
-    /// Resolved at the start of each run of a schedule. If the tables exist now, the job is checked against them.
+    /// The tables are resolved at the start of each run of a schedule. If they already exist during planning, the job
+    /// is also checked against them then.
     EachRun,
 }
 
@@ -83,18 +87,19 @@ pub struct PlanOptions {
     pub is_repeatable: bool,
 }
 
-/// A job whose tables the cluster can read. Its totals are not bound.
+/// A job whose tables the cluster can read. The values of its totals have not been computed yet.
 pub struct PreparedJob {
-    /// The job.
+    /// The job's spec.
     pub spec: JobSpec,
     /// The tables that this process has opened for the job.
     pub tables: JobTables,
-    /// Set if the upload of the job's table is still under way.
+    /// A future for the end of the upload, if the job's table is still being uploaded.
     pub upload: Option<UploadEnd>,
 }
 
 impl Planner {
-    /// Returns the job of a query. If the future is dropped, cancel [`TableOpener::cancel`] to end the work on files.
+    /// Converts a query to a job, and uploads the tables that the cluster cannot read in place. A caller that drops the
+    /// future should trigger [`TableOpener::cancel`] to stop the file operations that are still running.
     ///
     /// # Errors
     /// The query is invalid, a table is missing or malformed, or an upload fails.
@@ -151,7 +156,7 @@ impl Planner {
         Some(spec.queue.namespace.clone()).filter(|own| !own.is_default()).or(self.config.client.namespace.clone())
     }
 
-    /// Adds the definitions of the cluster's functions that a job calls.
+    /// Adds to `spec` the definitions of the functions that the job calls and that are stored on the cluster.
     pub(crate) async fn add_cluster_functions(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
         let functions = self.service.functions(Some(&self.namespace(spec).unwrap_or_default())).await?;
         add_definitions(spec, &functions.into_iter().map(|function| function.definition).collect());
@@ -175,8 +180,8 @@ impl Planner {
         }
         let has_totals = has_earlier_pass(&spec, limits);
         if self.is_remote && (has_totals || !spec.sort.is_empty()) {
-            // A user-defined function on the cluster shadows a total or window function of the same name, and a sort
-            // needs the function's result type.
+            // Fetch the cluster's user-defined functions now, because one of them may shadow a total or window function
+            // of the same name, and because sorting needs their result types.
             self.add_cluster_functions(&mut spec).await?;
         }
         self.provide_lookups(&mut spec, &tables).await?;
@@ -187,8 +192,8 @@ impl Planner {
             (tables, spec) = self.blocking(probe).await?;
         }
         let mut upload = None;
-        // Probe for reading in place only in the foreground, because a detached job needs a snapshot, and only without
-        // an idempotency key, which requires the same spec every time.
+        // Probe whether the table can be read in place only for a foreground job without an idempotency key. A detached
+        // job needs a snapshot of the table, and an idempotency key requires the same spec every time.
         let may_probe = options.resolution == Resolution::Foreground && !options.is_repeatable;
         if let Some(table) = &tables.table
             && !(may_probe && self.proves_in_place(table, &spec).await)
@@ -215,7 +220,8 @@ impl Planner {
     async fn provide_lookups(&self, spec: &mut JobSpec, tables: &JobTables) -> Result<(), PlanError> {
         for (name, lookup) in &mut spec.lookups {
             let Some(table) = tables.lookups.get(name) else { continue };
-            // Cached results are found by the digest of the table's bytes.
+            // A job with `cache` needs the digest of the lookup table even in-process, because cached results are keyed
+            // by that digest.
             let location = if self.is_remote || spec.queue.cache {
                 self.provide_lookup(table).await?
             } else {
@@ -242,13 +248,15 @@ impl Planner {
                     .err()
                     .is_none_or(|error| error.kind() == ErrorKind::NotFound))
             };
-            // `FirstRun` skips `needs_no_copy`, because it opens the table later anyway and finds out then.
+            // Skip the `needs_no_copy` check for `FirstRun`, which opens the table later anyway and then learns whether
+            // a copy is needed.
             table.shared = resolution == Resolution::FirstRun || self.blocking(needs_no_copy).await?;
         }
         Ok(marked)
     }
 
-    /// Returns those of `sources` that the master can resolve, with absolute paths, or `None` if there are none.
+    /// Returns the subset of `sources` that the master can resolve, with their paths made absolute. Returns `None` if
+    /// the subset is empty.
     async fn shared_sources(&self, spec: &JobSpec, sources: &JobSources) -> Result<Option<JobSources>, PlanError> {
         let is_table_shared = sources.table.as_ref().map(|table| table.shared);
         if !self.is_remote || is_table_shared == Some(false) || !sources.tables().any(|table| table.shared) {
@@ -279,7 +287,8 @@ impl Planner {
         self.blocking(select).await
     }
 
-    /// Uploads the lookups that are not `shared`, and leaves the other tables to the master.
+    /// Uploads the lookup tables that are not in `shared`, and leaves the tables in `shared` for the master to resolve
+    /// later.
     async fn defer(
         &self,
         mut spec: JobSpec,
@@ -312,7 +321,7 @@ pub(crate) fn add_definitions(spec: &mut JobSpec, library: &FunctionLibrary) {
     spec.symbols.definitions = definitions;
 }
 
-/// Reports the errors and warnings that a run of a schedule would have now.
+/// Checks a scheduled job against the current files, and reports the errors and warnings that a run would have now.
 fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSources) -> Result<(), PlanError> {
     match opener.resolve(&mut spec, sources, &ResolveHints::default()) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -321,15 +330,15 @@ fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSourc
         }
         resolved => resolved?,
     };
-    // The cluster applies its own limits to each run.
+    // Check against the highest possible limits, because the cluster applies its own limits to each run.
     let limits = &FormulaLimits::CEILING;
     JobProgram::compile(&with_placeholders(&spec, limits)?.0.shard_spec(), limits, TierChoice::Auto)?;
     job_warnings(&spec, limits)?.iter().for_each(|warning| opener.observer.warn(warning));
     Ok(())
 }
 
-/// Makes the paths of a table independent of the working directory. Symbolic links that nodes can follow within `dirs`
-/// stay, because a later run may find a new target.
+/// Makes the paths of a table absolute. Symbolic links that nodes can follow within `dirs` are not resolved, because
+/// they may point to a new target in a later run.
 fn make_absolute(table: &mut TableSource, dirs: &SharedDirs) -> Result<(), PlanError> {
     let needs_resolving = |path: &Path| {
         let is_absolute_link = path.read_link().is_ok_and(|target| target.is_absolute());

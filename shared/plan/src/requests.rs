@@ -8,7 +8,7 @@ use quipu_spec::job::{JobSpec, MissedRuns, Overlap, ScheduleSpec};
 use quipu_spec::query::Query;
 use serde::Deserialize;
 
-/// A line of a batch: a [`SubmitRequest`] that may have a `query` in place of its `spec`.
+/// One line of a batch submission: a [`SubmitRequest`] that may have a `query` in place of its `spec`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchJob {
@@ -19,7 +19,7 @@ pub struct BatchJob {
 }
 
 impl BatchJob {
-    /// Returns the request, with its query lowered.
+    /// Converts this line to a [`SubmitRequest`], lowering its query to a job spec if it has one.
     ///
     /// # Errors
     /// The line does not have exactly one of `spec` and `query`, or [`lower`] fails.
@@ -52,7 +52,7 @@ fn utc() -> String {
 }
 
 impl ScheduleRequest {
-    /// Returns the schedule, with its query lowered.
+    /// Converts this request to a [`ScheduleSpec`], lowering its query to a job spec if it has one.
     ///
     /// # Errors
     /// The request does not have exactly one of `job` and `query`, or [`lower`] fails.

@@ -1,4 +1,5 @@
-//! Resolves the tables of a job: opens them, and fits the job to their schemas. Clients and masters run the same code.
+//! Resolves the tables of a job: opens them, and adapts the job's spec to their schemas. Clients and masters run the
+//! same code.
 
 use crate::empty::fit_empty_columns;
 use crate::lookups::{OpenLookups, keep_text_keys};
@@ -12,10 +13,10 @@ use quipu_spec::job::{JobKind, JobSpec, RowFormat, Scalar, TableFormat, TableSch
 use quipu_spec::query::JobSources;
 use std::collections::BTreeMap;
 
-/// The open tables of a job. They may be temporary copies, so they must outlive it.
+/// The open tables of a job. They may be temporary copies that are deleted on drop, so this value must outlive the job.
 #[derive(Default)]
 pub struct JobTables {
-    /// The table of a `map`, or the points of a sweep.
+    /// The input table of a `map` job, or the table that lists the points of a sweep.
     pub table: Option<OpenTable>,
     /// The tables of the job's lookups, by name.
     pub lookups: BTreeMap<String, OpenTable>,
@@ -28,7 +29,7 @@ impl JobTables {
     }
 }
 
-/// Facts about the use of a table that the spec does not record.
+/// Information about how a job uses its table that is needed to open the table, but is not recorded in the spec.
 #[derive(Default)]
 pub(crate) struct ResolveHints {
     /// The columns by which a client partitions the output.
@@ -38,7 +39,8 @@ pub(crate) struct ResolveHints {
 }
 
 impl TableOpener {
-    /// Opens `sources`, and gives `spec` their schemas and its table's path. The caller sets the locations of the lookups.
+    /// Opens the tables in `sources`, and records their schemas and the input table's location in `spec`. The caller
+    /// must set the locations of the lookup tables.
     pub(crate) fn resolve(
         &self,
         spec: &mut JobSpec,
@@ -82,15 +84,15 @@ impl TableOpener {
         let reads_computed =
             |text: &String| spec.set.keys().any(|name| text.to_lowercase().contains(&name.to_lowercase()));
         if has_totals || reads_row_number(spec) || condition.as_ref().is_some_and(reads_computed) {
-            // Prune no partition: a total may need every file, and a computed column may replace the values of a
-            // partition.
+            // Disable partition pruning, because a total may need every file, and a computed column may replace the
+            // values of a partition column.
             usage.condition = Conjuncts::default();
         }
         usage.may_overlap = hints.may_overlap && !has_totals && spec.lookups.is_empty();
         usage
     }
 
-    /// Adds to `spec` the facts about its input that workers need in order to write its output.
+    /// Adds to `spec` the information about the input tables that workers need in order to write the job's output.
     pub(crate) fn fit_sink(&self, spec: &mut JobSpec, tables: &JobTables) {
         let (Some(sink), dirs) = (&spec.sink, &self.storage.folders) else { return };
         if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
@@ -100,13 +102,14 @@ impl TableOpener {
     }
 }
 
-/// Lets `--set` name the column that it replaces by its header.
+/// Lets `--set` refer to an existing column by its header: each name in `spec.set` that matches a header is replaced
+/// with that column's variable name.
 fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(), PlanError> {
     for (name, formula) in std::mem::take(&mut spec.set) {
         let header = quipu_calc::syntax::unquoted(&name).unwrap_or(name);
         let exact = schema.columns.iter().find(|column| column.name.trim() == header.trim());
-        // If a formula reads the name that it sets, that name must be an existing column, so match it in any letter
-        // case.
+        // If a formula reads the same name that it assigns, the name must refer to an existing column, so match the
+        // header case-insensitively.
         let reads_itself = quipu_calc::table::words(&formula).any(|word| word == header);
         let column = exact.or_else(|| {
             if !reads_itself {
@@ -122,7 +125,8 @@ fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(),
     Ok(())
 }
 
-/// Binds the values of `null_as`. A binding with the name of a column replaces that column's nulls.
+/// Adds the replacement values in `null_as` to the job's bindings. A binding with the name of a column replaces that
+/// column's nulls.
 fn bind_nulls(spec: &mut JobSpec, schema: &TableSchema, null_as: &[(String, Scalar)]) -> Result<(), PlanError> {
     let columns = || schema.columns.iter();
     if let Some((name, _)) = spec.bindings.iter().find(|(name, _)| columns().any(|own| own.variable == *name)) {

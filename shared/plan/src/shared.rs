@@ -1,4 +1,4 @@
-//! Resolves a job's tables on a master, which reads for a tenant.
+//! Resolves a job's tables on a master, which may read only what the job's namespace is allowed to read.
 
 use crate::resolve::ResolveHints;
 use crate::warnings::{job_warnings, stored_warnings};
@@ -18,15 +18,15 @@ use quipu_spec::job::{JobKind, JobSpec};
 use quipu_spec::query::JobSources;
 use std::sync::Arc;
 
-/// The memory budget in bytes for probing a job's lookups against the first block of its table on a master.
+/// The memory that a master may use to check that the first block of a job's table has matches in the job's lookups.
 const PROBE_BYTES_MAX: u64 = 128 << 20;
 
 /// The directories and URLs that the jobs of a namespace may read in place.
 #[derive(Clone)]
 pub struct TableAccess {
-    /// The namespace's directories.
+    /// The directories that the namespace may read.
     pub dirs: SharedDirs,
-    /// The namespace's prefixes in object stores and on web servers.
+    /// The URL prefixes in object stores and on web servers that the namespace may read.
     pub urls: SharedUrls,
     /// The master's clients of object stores and web servers.
     pub stores: Arc<ObjectStores>,
@@ -44,10 +44,11 @@ impl TableAccess {
     }
 }
 
-/// Checks a job with `sources` without accessing them.
+/// Validates a job whose tables are still unresolved in `spec.sources`, without accessing the tables.
 ///
 /// # Errors
-/// The sources do not fit the job, exceed a limit, or name a path or URL outside `access`; or a formula does not parse.
+/// The sources are not valid for the job, exceed a limit, or name a path or URL outside `access`; or a formula does not
+/// parse.
 pub fn check_sources(spec: &JobSpec, access: &TableAccess) -> Result<(), ServiceError> {
     check_locations(spec, access)?;
     Ok(check_syntax(spec, &access.limits.formula)?)
@@ -79,7 +80,8 @@ fn check_locations(spec: &JobSpec, access: &TableAccess) -> Result<(), ServiceEr
     Ok(sources.tables().try_for_each(|table| crate::open::encoding(table).map(drop))?)
 }
 
-/// Parses the row formulas. Skips jobs with a total, whose argument may be a header that does not parse.
+/// Checks that the job's row formulas parse. A job with a total is skipped, because the total's argument may be a
+/// column header that is not a valid formula.
 fn check_syntax(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     if has_earlier_pass(spec, limits) {
         return Ok(());
@@ -90,8 +92,8 @@ fn check_syntax(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileErr
     })
 }
 
-/// Resolves the `sources` of a job against the current files, and removes them from it. Replaces an earlier resolution with
-/// its warnings, and returns the new warnings. Blocks.
+/// Resolves the tables in `spec.sources` against the current files, and clears `spec.sources`. The results and warnings
+/// of any earlier resolution are discarded. Returns the new warnings. Blocks.
 ///
 /// Nothing outside `access` is listed or opened, and nothing is written.
 ///

@@ -25,15 +25,18 @@ use tokio::sync::watch;
 
 /// Bytes per chunk of an upload.
 const UPLOAD_BYTES: u64 = 256 * 1024;
-/// The smallest file of which only the needed columns are uploaded.
+/// The minimum file size for uploading only the needed columns. A smaller file is uploaded whole.
 const PROJECTED_BYTES_MIN: u64 = 4 << 20;
-/// The maximum number of attempts at an upload whose master becomes unreachable or loses its leadership.
+/// The maximum number of attempts at an upload. An upload is retried if the master becomes unreachable or loses its
+/// leadership.
 const UPLOAD_TRIES_MAX: u32 = 5;
-/// The pause between attempts, unless the cluster specifies one.
+/// The pause between upload attempts, unless the cluster's error specifies a delay.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The longest plausible election. An attempt that finds no leader for longer is not retried.
+/// The longest plausible duration of a leader election. An upload that has found no leader for longer than this is not
+/// retried.
 const ELECTION_MAX: Duration = Duration::from_secs(20);
-/// The number of sent bytes after which the master must have begun to receive an upload. It exceeds the socket buffers.
+/// After this many bytes have been sent, the master is known to have started receiving an upload, because the socket
+/// buffers cannot hold this much.
 const UPLOAD_BEGUN_BYTES: usize = 16 << 20;
 
 /// A future for the completion of an upload that continues while its job runs.
@@ -42,7 +45,7 @@ pub type UploadEnd = Shared<BoxFuture<'static, Result<Upload, ServiceError>>>;
 type Chunks = BoxStream<'static, io::Result<Bytes>>;
 
 impl Planner {
-    /// Makes a table readable for the cluster.
+    /// Uploads a table unless the cluster can read it in place, and returns the location to put in the job's spec.
     ///
     /// # Errors
     /// A file cannot be read, or the upload fails.
@@ -50,15 +53,15 @@ impl Planner {
         let mut parts = table.parts().to_vec();
         let upload = if self.uploads(table) { self.upload_parts(&table.name, &mut parts).await? } else { None };
         Ok(match (table.local_file(), upload) {
-            // A directory or pattern stays a dataset even with one file, so that the master can detect new files that a
-            // retry would miss.
+            // A table that was specified as a directory or pattern is described as a dataset even if it has only one
+            // file, so that the master can detect new files that a retry would miss.
             (_, None) if !(self.is_remote && table.is_listed) => table.input(),
             (Some(_), Some(digest)) => TableInput::Uploaded { digest },
             (_, upload) => TableInput::Dataset(Dataset { parts, upload }),
         })
     }
 
-    /// Makes the table of a lookup readable for the master.
+    /// Uploads a lookup table if the cluster is remote, and returns the description by which the master finds it.
     ///
     /// # Errors
     /// The table is not a single local file, is too large or unreadable, or the upload fails.
@@ -76,7 +79,8 @@ impl Planner {
         self.is_remote && !table.shared
     }
 
-    /// Uploads only the columns that `spec` reads, and returns them as a table. Returns `None` if that does not apply.
+    /// Uploads only the columns that `spec` reads, and returns the location and schema of the reduced table. Returns
+    /// `None` if the table is not uploaded at all, or has to be uploaded whole.
     pub(crate) async fn upload_columns(
         &self,
         table: &OpenTable,
@@ -89,7 +93,8 @@ impl Planner {
         let is_large = |file: &fs::File| file.metadata().is_ok_and(|file| file.len() >= PROJECTED_BYTES_MIN);
         let Some(source) = source.filter(is_large) else { return Ok(None) };
         let Some(projection) = projection_for(spec, &self.opener.limits.formula) else { return Ok(None) };
-        // After any error the whole file is uploaded, and the job reports what is wrong with it.
+        // Ignore errors in extracting the columns: the whole file is then uploaded, and the job reports what is wrong
+        // with the file.
         let write = move |_: &TableOpener| {
             let file = tempfile::tempfile().ok().filter(|out| projection.write(source, out).is_ok());
             Ok(file.map(|file| (Arc::new(file), projection.schema)))
@@ -101,8 +106,8 @@ impl Planner {
         Ok(Some((TableInput::Uploaded { digest: upload.digest }, schema)))
     }
 
-    /// Like `provide_table`, but for a single text file returns as soon as a job may start to read the upload. That
-    /// upload is not retried.
+    /// Like `provide_table`, but if the table is a single text file, returns as soon as a job can start reading the
+    /// upload, while the upload continues in the background. A background upload is not retried.
     pub(crate) async fn begin_upload(&self, table: &OpenTable) -> Result<(TableInput, Option<UploadEnd>), PlanError> {
         let is_early = self.uploads(table) && !table.schema.format.is_columnar();
         let path = if is_early { table.local_file() } else { None };
@@ -132,7 +137,7 @@ impl Planner {
         Ok((TableInput::Uploaded { digest }, Some(end)))
     }
 
-    /// Uploads the local parts as one blob, and records their offsets in it.
+    /// Uploads the table's local files as one concatenated blob, and records each file's offset in `parts`.
     async fn upload_parts(&self, name: &str, parts: &mut [TablePart]) -> Result<Option<String>, PlanError> {
         let (mut files, mut offset) = (Vec::new(), 0);
         for part in parts {
@@ -156,10 +161,10 @@ impl Planner {
         Ok(Some(upload.digest))
     }
 
-    /// Uploads the stream that `open` returns, and restarts after a leader change. Uploading the same bytes twice yields one
-    /// upload.
+    /// Uploads the stream that `open` returns, and restarts with a new stream after a leader change. Restarting is
+    /// safe, because identical bytes are stored as one upload.
     async fn upload(&self, open: &(dyn Fn() -> Chunks + Sync)) -> Result<Upload, ServiceError> {
-        // The default namespace stands for the client's own namespace, if it has one.
+        // Pass the default namespace, which the client replaces with its own namespace if it has one.
         let (namespace, mut tries) = (Namespace::default(), 1);
         loop {
             let begun = Instant::now();
@@ -177,7 +182,8 @@ impl Planner {
     }
 }
 
-/// Streams a file from its start, up to `bytes_max`. It uses no file position, so a retry can share the file.
+/// Streams up to `bytes_max` bytes from the start of a file. The reads are positional, so a retry can use the same file
+/// handle.
 fn chunks(file: Arc<fs::File>, bytes_max: u64) -> Chunks {
     let next = move |offset: u64| {
         let file = Arc::clone(&file);
@@ -204,7 +210,8 @@ fn projection_for(spec: &JobSpec, limits: &FormulaLimits) -> Option<TableProject
     let named = (0..schema.columns.len()).filter(|index| words.contains(&schema.columns[*index].variable));
     let mut columns: BTreeSet<usize> = named.chain(whole.source_columns().iter().copied()).collect();
     if columns.is_empty() {
-        // Any column gives the row count. Prefer one that is not text, because its cells are short.
+        // The job reads no column, but one is needed for the row count. Prefer a non-text column, because its cells are
+        // short.
         columns.insert(schema.columns.iter().position(|column| column.ty != ColumnType::String).unwrap_or(0));
     }
     if 2 * columns.len() > schema.columns.len() {

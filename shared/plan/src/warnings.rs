@@ -7,15 +7,17 @@ use quipu_spec::error::ServiceError;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, WARNING_BYTES_MAX, WARNINGS_MAX};
 
-/// Returns jobs that compile without reading a row, and that together have all formulas of `spec`: the passes of its
-/// totals, then the job with placeholders for them. Returns none for a job that is unresolved or will be refused.
+/// Returns jobs that can be compiled without reading any rows, and that together contain all formulas of `spec`: one
+/// job for each pass that computes totals, followed by the main job with placeholders for the totals. The list is empty
+/// if `spec` is unresolved or will be refused.
 pub fn checkable_jobs(spec: &JobSpec, limits: &FormulaLimits) -> Vec<JobSpec> {
     let checkable = Some(spec).filter(|spec| !spec.is_unresolved()).and_then(|own| with_placeholders(own, limits).ok());
     let Some((job, passes)) = checkable else { return Vec::new() };
     passes.into_iter().map(|pass| pass.job).chain([job]).collect()
 }
 
-/// Returns the warnings about the formulas and columns of a job whose totals may be unbound. Some may repeat.
+/// Returns the warnings about the formulas and columns of a job whose totals need not have values yet. The list may
+/// contain duplicates.
 ///
 /// # Errors
 /// As [`column_warnings`].
@@ -34,14 +36,14 @@ pub fn job_warnings(spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<String
     Ok(warnings)
 }
 
-/// Returns as many of the warnings as a spec can carry.
+/// Truncates the number and length of `warnings` to the limits for storing them in a job spec.
 pub fn stored_warnings(warnings: &[String]) -> Vec<String> {
     let shortened = |text: &String| text[..text.floor_char_boundary(WARNING_BYTES_MAX)].to_owned();
     warnings.iter().take(WARNINGS_MAX).map(shortened).collect()
 }
 
-/// Returns the warnings about the formulas of a job. A job that does not compile has none, because the cluster's error
-/// explains more.
+/// Returns the warnings about the formulas of a job. If the job does not compile, returns no warnings, because the
+/// cluster will report a more helpful error.
 pub fn formula_warnings(spec: &JobSpec, limits: &FormulaLimits, is_strict: bool) -> Vec<String> {
     let Ok(program) = JobProgram::compile(spec, limits, TierChoice::Auto) else { return Vec::new() };
     match &spec.kind {
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn formula_over_the_configured_limits_gets_no_warning() {
+    fn formula_warnings_are_skipped_if_the_formula_is_too_large_to_compile() {
         let long = sweep_spec(&format!("x / 2{}", " + x".repeat(1_000)), "x=0:10:1");
         assert_eq!(formula_warnings(&long, &FormulaLimits::default(), false), Vec::<String>::new());
         assert_eq!(formula_warnings(&long, &FormulaLimits::CEILING, false).len(), 1);

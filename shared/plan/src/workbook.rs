@@ -14,7 +14,8 @@ use quipu_spec::query::TableSource;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Returns what a workbook does with the columns of its tables. A client partitions its output by `partition_by`.
+/// Returns how a workbook uses the columns of its tables: in formulas, as keys or for sorting. The columns in
+/// `partition_by`, by which the client partitions the output, also count as keys.
 pub fn workbook_table_use(book: &Workbook, partition_by: &[String], limits: &FormulaLimits) -> TableUse {
     let (mut keys, sorted) = (Vec::from_iter(book.keys()), book.sort_keys());
     keys.extend(partition_by.iter().map(String::as_str));
@@ -29,8 +30,8 @@ pub fn workbook_table_use(book: &Workbook, partition_by: &[String], limits: &For
     usage
 }
 
-/// Adds to `tables` those that a workbook names by absolute paths, or by URLs with `shared = true`. One that is outside
-/// `access` or cannot be opened becomes an error of the workbook. Blocks.
+/// Opens the tables that a workbook names by absolute paths, or by URLs with `shared = true`, and adds them to
+/// `tables`. If a table is outside `access` or cannot be opened, the error is recorded in `book`. Blocks.
 pub fn open_shared_tables(book: &mut Workbook, tables: &mut WorkbookTables, access: &TableAccess) {
     let warnings = Arc::new(CollectedWarnings::default());
     let opener = TableOpener {
@@ -54,7 +55,8 @@ pub fn open_shared_tables(book: &mut Workbook, tables: &mut WorkbookTables, acce
     tables.warnings = stored_warnings(&warnings.texts());
 }
 
-/// Opens the table of `lookup`, or the input if `lookup` is `None`.
+/// Opens the table of the lookup named `lookup`, or the workbook's input table if `lookup` is `None`, and adds it to
+/// `tables`.
 fn open_table(
     opener: &TableOpener,
     book: &Workbook,

@@ -10,11 +10,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// The directory of a workbook, which none of its paths may leave. Its methods block.
+/// The directory of a workbook. All files that the workbook refers to must be inside this directory. Its methods block.
 #[derive(Clone)]
 pub struct WorkbookDir(pub PathBuf);
 
-/// Why a path of a workbook has no location.
+/// Why a path in a workbook cannot be resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkbookPathError {
     /// The workbook's directory is missing or unreadable.
@@ -26,7 +26,8 @@ pub enum WorkbookPathError {
 }
 
 impl WorkbookDir {
-    /// Returns the location of a path of the workbook, whose text was checked when the workbook was read.
+    /// Resolves a path that appears in the workbook against the workbook's directory. The path's syntax was already
+    /// checked when the workbook was read.
     ///
     /// # Errors
     /// The directory is missing, or a symbolic link leads out of it.
@@ -45,7 +46,7 @@ impl WorkbookDir {
         }
     }
 
-    /// Reads a workbook of this directory from its text.
+    /// Parses a workbook from `text`, and reads the files that it includes from this directory.
     pub fn read(&self, name: &str, text: &str, limits: &FormulaLimits) -> Workbook {
         Workbook::read(name, text, limits, &|path| self.read_included(path, limits))
     }
@@ -67,7 +68,8 @@ impl WorkbookDir {
             |path: &str| self.resolve(path).map_err(|error| PlanError::new(Code::BadField, error.to_string()));
         let paths = table.paths.iter().map(|path| resolve(path)).collect::<Result<_, _>>()?;
         let opened = opener.open_and_warn(&TableSource { paths, ..table.options.clone() }, usage)?;
-        // A directory or a pattern may have links among its files.
+        // Check every file of the table too, because a directory or glob pattern may contain symbolic links that lead
+        // out of the workbook's directory.
         for name in opened.names() {
             let within = Path::new(name).strip_prefix(&self.0).ok().and_then(Path::to_str);
             resolve(within.unwrap_or(name))?;
@@ -75,8 +77,8 @@ impl WorkbookDir {
         Ok(opened)
     }
 
-    /// Opens the tables that `schemas` lacks, and adds their schemas. A table that cannot be opened becomes an error of
-    /// the workbook.
+    /// Opens the workbook's tables that are not yet in `schemas`, and adds their schemas. If a table cannot be opened,
+    /// the error is recorded in `book`.
     pub fn open_missing(&self, opener: &TableOpener, book: &mut Workbook, schemas: &mut BookSchemas) -> JobTables {
         let (mut tables, usage) = (JobTables::default(), workbook_table_use(book, &[], &opener.limits.formula));
         for (name, table) in book.tables() {
@@ -104,7 +106,8 @@ impl WorkbookDir {
     }
 }
 
-/// Returns the text of a file of a workbook, or enough of it to show that it is too long. Blocks.
+/// Returns the text of a workbook file. An oversized file is read only to one byte past the limit, so that the caller
+/// can reject it. Blocks.
 ///
 /// # Errors
 /// `path` is not a readable UTF-8 file.

@@ -1,4 +1,4 @@
-//! Fetches runs from other workers, over one connection to each.
+//! Fetches runs (intermediate data of shards) from other workers, with one connection per worker.
 
 use super::{FOUND, MISSING, in_time};
 use crate::link::PeerChannel;
@@ -38,7 +38,7 @@ impl ExchangeClient {
         Self { channel, peers: Mutex::default() }
     }
 
-    /// Fetches a part of a run, which must not be empty.
+    /// Fetches a byte range of a run from another worker. The range must not be empty.
     pub fn fetch(&self, access: PeerAccess, part: RunPart) -> BoxFuture<'static, RunAnswer> {
         let (channel, peer) =
             (self.channel.clone(), Arc::clone(self.peers.lock().entry(access.name.clone()).or_default()));
@@ -56,7 +56,7 @@ impl ExchangeClient {
         .boxed()
     }
 
-    /// Closes idle connections, and forgets old failures.
+    /// Closes connections that have been idle for `RETENTION`, and forgets dial or request failures that are as old.
     pub fn sweep(&self) {
         self.peers.lock().retain(|_, peer| match peer.try_lock().as_deref() {
             Ok(PeerConnection::Open(_, at) | PeerConnection::Unreachable(at)) if at.elapsed() < RETENTION => true,

@@ -1,8 +1,8 @@
-//! Byte ranges of runs between workers, over mutual TLS.
+//! Transfers byte ranges of runs (intermediate data of shards) between workers, over mutual TLS.
 //!
 //! A request is a 16-bit length and the postcard encoding of a [ticket](crate::ticket) and a
-//! [`RunPart`](crate::wire::RunPart). The response is a status byte, and then the bytes. This is not an actor, because
-//! every peer of `ractor_cluster` can call every remotable actor.
+//! [`RunPart`](crate::wire::RunPart). The response is a status byte, and then the bytes. The server is not an actor,
+//! because every peer of `ractor_cluster` can call every remotable actor.
 
 mod client;
 mod server;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The ALPN name for [`PeerChannel`](crate::link::PeerChannel).
 pub const PROTOCOL: &[u8] = b"quipu-exchange/1";
-/// How long a handshake or one chunk may take.
+/// The timeout for a handshake, or for the transfer of one chunk.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 const FOUND: u8 = 0;

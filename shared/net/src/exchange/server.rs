@@ -20,19 +20,20 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
-/// Maximum number of unauthenticated connections. Further ones wait in the listener's backlog.
+/// Maximum number of connections that are still in their handshake. Further connections wait in the listener's backlog.
 const HANDSHAKES_MAX: usize = 64;
-/// Maximum number of connections. Each reader needs one, which buffers at most one chunk.
+/// Maximum number of open connections. Each fetching worker needs one connection, which buffers at most one chunk.
 const CONNECTIONS_MAX: usize = 4096;
-/// How long a connection may be idle. Readers close theirs sooner.
+/// How long the server keeps an idle connection open. Clients close their idle connections sooner.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after a failed accept, which usually means that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Reads a part of a run, if it belongs to this job of this namespace. May block.
+/// A callback that reads a byte range of a run, or returns `None` unless the run belongs to the given namespace and
+/// job. It may block.
 pub type ReadRun = Arc<dyn Fn(&Namespace, JobId, RunPart) -> Option<Vec<u8>> + Send + Sync>;
 
-/// The server of a worker's runs. It stops when dropped.
+/// Serves this worker's runs to other workers. The server stops when it is dropped.
 pub struct ExchangeServer {
     service: Arc<RunService>,
     task: AbortHandle,

@@ -1,5 +1,6 @@
-//! Reads the memory limits and the CPU pressure of a process's control groups. A container is such a group, and the
-//! groups around it may have limits too. `std::thread::available_parallelism` reads their CPU limits.
+//! Reads the memory limits and the CPU pressure of a process's control groups (cgroups). A container is a cgroup, and
+//! its ancestors may have limits too. CPU limits are not read here, because `std::thread::available_parallelism` covers
+//! them.
 
 use procfs_core::process::{MountInfo, MountInfos};
 use procfs_core::{CpuPressure, FromBufRead, ProcessCGroup, ProcessCGroups};
@@ -27,19 +28,19 @@ pub(super) struct GroupMemory {
     pub available_bytes: Option<u64>,
 }
 
-/// The cgroups that can limit a process's memory, from its own up to the root.
+/// The cgroups that can limit a process's memory: the process's own cgroup, then its ancestors up to the root.
 pub(super) struct ControlGroups {
     dirs: Vec<PathBuf>,
     files: &'static GroupFiles,
 }
 
 impl ControlGroups {
-    /// Finds the groups from the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`.
+    /// Finds the process's cgroups from the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`.
     pub(super) fn find(groups: &str, mounts: &str) -> Option<Self> {
         let groups = ProcessCGroups::from_buf_read(groups.as_bytes()).ok()?.0;
         let mounts = MountInfos::from_buf_read(mounts.as_bytes()).ok()?.0;
         let has_memory = |group: &&ProcessCGroup| group.controllers.iter().any(|name| name == "memory");
-        // Both versions may be mounted: the controller belongs to one of them.
+        // Cgroup v1 and v2 may both be mounted. Use the version that has the memory controller.
         let (group, mount, files) = match groups.iter().find(has_memory) {
             Some(group) => {
                 let is_its =
@@ -51,7 +52,8 @@ impl ControlGroups {
                 (unified, mounts.iter().find(|mount| mount.fs_type == "cgroup2")?, &VERSION_2)
             }
         };
-        // In a container the group's path may be the host's, and the mount begins at the container's group.
+        // In a container, the cgroup's path may be relative to the host's root, while the mount starts at the
+        // container's cgroup. Make the path relative to the mount.
         let path = Path::new(&group.pathname).strip_prefix(&mount.root).unwrap_or(Path::new(""));
         let names: PathBuf = path.components().filter(|part| matches!(part, Component::Normal(_))).collect();
         let dirs = names.ancestors().map(|part| mount.mount_point.join(part)).collect();
@@ -63,8 +65,9 @@ impl ControlGroups {
         self.dirs.first().map(PathBuf::as_path)
     }
 
-    /// Returns the percentage of time in which the process's own group waits for a CPU, if that group is a container or
-    /// has a CPU quota. Otherwise it competes with the whole host, whose pressure applies.
+    /// Returns the percentage of time in which the process's cgroup waits for a CPU, if that cgroup is in a container
+    /// or has a CPU quota. Otherwise returns `None`: the process competes with the whole host, so the host's pressure
+    /// applies.
     pub(super) fn cpu_pressure(&self, read: impl Fn(&Path) -> Option<String>) -> Option<f32> {
         let has_quota = |dir: &PathBuf| read(&dir.join("cpu.max")).is_some_and(|max| !max.starts_with("max"));
         // Only the host's root cgroup lacks `cgroup.type`. If the root of the mount has that file, this is a container.
@@ -76,19 +79,19 @@ impl ControlGroups {
         CpuPressure::from_buf_read(text.as_bytes()).ok().map(|pressure| pressure.some.avg10)
     }
 
-    /// Returns the tightest limits. `read` returns the contents of a file, if it exists.
+    /// Returns the tightest memory limits among the cgroups. `read` returns the contents of a file, if it exists.
     pub(super) fn memory(&self, read: impl Fn(&Path) -> Option<String>) -> GroupMemory {
         let mut tightest = GroupMemory::default();
         for dir in &self.dirs {
             let number = |file: &str| read(&dir.join(file))?.trim().parse::<u64>().ok();
-            // An unlimited group has "max", or a number larger than any real memory.
+            // The limit file of an unlimited cgroup contains "max", or a number larger than any real memory.
             let Some(limit) = self.files.limits.iter().filter_map(|file| number(file)).min() else { continue };
             let stat = read(&dir.join("memory.stat")).unwrap_or_default();
             let stat_value =
                 |key: &str| stat.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok());
             let used =
                 number(self.files.used).unwrap_or(0).saturating_sub(stat_value(self.files.droppable).unwrap_or(0));
-            // In version 1, this key also covers the groups outside the container.
+            // In cgroup v1, `hierarchical_memory_limit` also includes the limits of cgroups outside the container.
             let limit = stat_value("hierarchical_memory_limit").map_or(limit, |outer: u64| outer.min(limit));
             let least = |known: Option<u64>, new: u64| Some(known.map_or(new, |known| known.min(new)));
             tightest.limit_bytes = least(tightest.limit_bytes, limit);

@@ -2,7 +2,8 @@
 //! them several times.
 //!
 //! A bulk frame has the length prefix of ractor_cluster with the top bit set, the encoded message without its chunk,
-//! and the chunk. An actor message without a payload follows it, and gives it its position among the other messages.
+//! and the chunk. Each bulk frame is followed by an actor message without a payload, a placeholder that keeps the bulk
+//! frame in order with the other messages.
 
 use super::frames::{FrameWalk, HEADER_BYTES};
 use super::guard::Gate;
@@ -16,7 +17,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};
 use tokio_util::io::poll_read_buf;
 
-/// Shorter chunks stay in their message.
+/// The minimum size of a chunk that is sent in a bulk frame. A shorter chunk is sent inside its actor message.
 const BULK_BYTES_MIN: usize = 16 << 10;
 const BULK_FLAG: u64 = 1 << 63;
 
@@ -45,7 +46,7 @@ pub(super) struct BulkReader<R> {
     gate: Arc<Gate>,
     bytes_max: usize,
     frames: FrameWalk,
-    /// The bulk frame that is arriving, with its length prefix.
+    /// The bytes received so far of the current bulk frame, including its length prefix.
     bulk: Option<Vec<u8>>,
 }
 

@@ -24,9 +24,11 @@ use tokio_rustls::TlsConnector;
 type WorkerHub = Hub<WorkerCommand, WorkerEvent>;
 
 impl WorkerLink {
-    /// Keeps one link to each master among these addresses, which may change.
+    /// Starts a worker's link, which keeps one connection to each address in `masters`. The set of addresses may
+    /// change.
     ///
-    /// An address that is removed is no longer dialed; an existing link is kept, since gossip is only a hint.
+    /// An address that is removed is no longer dialed, but an existing connection to it is kept, since the addresses
+    /// come from gossip, which is only a hint.
     pub async fn start(config: LinkConfig, masters: watch::Receiver<BTreeSet<SocketAddr>>) -> Result<Self, LinkError> {
         config.limits.check()?;
         let connector = TlsConnector::from(config.trust.link_client_config()?);
@@ -54,7 +56,7 @@ struct Dialer {
 }
 
 impl Dialer {
-    /// Runs one task for each address, as long as it is in the list.
+    /// Runs one dialing task for each address, for as long as the address is in `masters`.
     async fn run(self: Arc<Self>, mut masters: watch::Receiver<BTreeSet<SocketAddr>>) {
         let mut tasks = JoinSet::new();
         let mut running: HashMap<SocketAddr, tokio::task::AbortHandle> = HashMap::new();
@@ -69,7 +71,7 @@ impl Dialer {
             // If an address is added again while its task is ending, this loop restarts the task.
             tokio::select! {
                 changed = masters.changed() => if changed.is_err() {
-                    // The list of masters is closed. Keep the existing links until they end.
+                    // The sender of `masters` was dropped. Keep the existing links until they end.
                     while tasks.join_next().await.is_some() {}
                     return;
                 },
@@ -126,8 +128,8 @@ impl Dialer {
             }
         };
         stream.set_nodelay(true)?;
-        // The certificate is checked against the cluster's authorities, and its name is checked against the preface, so
-        // TLS needs no server name here.
+        // TLS needs no real server name here: the master's certificate is checked against the cluster's authorities,
+        // and the name in the certificate is checked against the master's preface.
         let mut stream = self.connector.connect(ServerName::IpAddress(address.ip().into()), stream).await?;
         let channel = Channel::from_client(stream.get_ref().1)?;
         let name = read_preface(&mut stream, Side::Server, &channel, &self.trust).await?;
@@ -145,8 +147,8 @@ impl Dialer {
     }
 }
 
-/// The delay between dials. It doubles up to a maximum, with jitter in its upper half, so that workers do not all dial
-/// a restarted master at once.
+/// The delay between dials. It doubles up to a maximum, and is scaled by a random factor from 0.5 to 1, so that workers
+/// do not all dial a restarted master at once.
 struct Pause {
     backoff: Backoff,
     failures: u32,

@@ -12,12 +12,12 @@ use uuid::Uuid;
 pub struct LinkConfig {
     pub trust: Arc<NodeTrust>,
     pub limits: LinkLimits,
-    /// For a master: the registry of workers that join with a token. `None` means that no worker can join that way.
+    /// For a master: the registry of workers that join with a token. With `None`, no worker can join with a token.
     pub registry: Option<Arc<dyn WorkerRegistry>>,
     /// For a master: the status that it reports to workers that dial it. When the status changes, its links must be
     /// closed ([`MasterLink::close_all`](super::MasterLink::close_all)), so that workers reconnect and read it again.
     pub status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
-    /// For a master: the leader's address for workers, if another master leads.
+    /// For a master: returns the address at which workers can dial the leader, if another master is the leader.
     pub leader: Arc<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
     /// Source IP of dialed connections; the system chooses it by default.
     pub local: Option<IpAddr>,
@@ -36,12 +36,13 @@ impl LinkConfig {
     }
 }
 
-/// A master's store and term, as reported to workers.
+/// The store id and the leadership term that a master reports to workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MasterStatus {
     /// The id of the master's store.
     pub store: Uuid,
-    /// The term in which the master leads, or `None` if it does not lead. A store's only master leads in term 0.
+    /// The term in which this master is the leader, or `None` if it is not the leader. A master without replicas is the
+    /// leader in term 0.
     pub leads: Option<u64>,
 }
 
@@ -54,18 +55,20 @@ impl Default for MasterStatus {
 /// Limits of a link. All sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkLimits {
-    /// Timeout for TLS and the preface together, which need three round trips.
+    /// Timeout for the TLS handshake plus the exchange of prefaces, which together need three round trips.
     pub handshake_timeout: Duration,
-    /// Maximum concurrent handshakes. A further one evicts the oldest, so that silent clients cannot block others.
+    /// Maximum concurrent handshakes. At the limit, a new handshake evicts the oldest, so that silent clients cannot
+    /// block others.
     pub handshakes_max: usize,
-    /// Maximum log lines per second about refused connections. The next line counts the suppressed ones.
+    /// Maximum log lines per second about refused connections. The next line that is logged reports how many were
+    /// suppressed.
     pub refusals_logged_per_s_max: u32,
-    /// Maximum concurrent peers. A further one is refused.
+    /// Maximum number of connected peers. At the limit, new peers are refused.
     pub peers_max: usize,
-    /// Maximum bytes read from a peer before ractor_cluster authenticates it. That handshake takes about 400 bytes; the
-    /// rest is for what a peer sends right after it.
+    /// Maximum bytes read from a peer before ractor_cluster authenticates the peer. Authentication takes about 400
+    /// bytes; the remainder allows for the messages that a peer sends right afterwards.
     pub preauth_bytes_max: usize,
-    /// Timeout for ractor_cluster to authenticate the peer, from when it gets the stream.
+    /// Timeout for ractor_cluster to authenticate the peer, measured from when the stream is handed to ractor_cluster.
     pub preauth_timeout: Duration,
     /// How long a peer may be silent before the link is closed. Peers ping every 1 to 5 s.
     pub idle_timeout: Duration,
@@ -73,12 +76,14 @@ pub struct LinkLimits {
     pub write_stall_timeout: Duration,
     /// Largest inbound frame; a larger one closes the link.
     pub frame_bytes_max: usize,
-    /// Largest encoded message, well below the frame limit. `send` refuses a larger one without affecting the link.
+    /// The maximum size of an encoded message, well below `frame_bytes_max`. `send` refuses a larger message, and the
+    /// link stays open.
     pub message_bytes_max: usize,
     /// Maximum bytes queued for one peer and not yet written. `send` refuses more, because ractor_cluster's own queue
     /// is unbounded.
     pub outbound_bytes_max: usize,
-    /// Maximum bytes from one peer that `recv` has not yet returned. Above this, the socket is not read.
+    /// Maximum bytes received from one peer that `recv` has not yet returned. Above this limit, reading from the peer's
+    /// socket pauses.
     pub inbound_bytes_max: usize,
     /// Shortest pause between two dials of one address.
     pub redial_pause_min: Duration,

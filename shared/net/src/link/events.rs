@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use uuid::Uuid;
 
-/// One connection of one peer, numbered from 1 in this process: a peer that reconnects gets a new one.
+/// Identifies one connection to a peer. Ids count from 1 in each process, and a peer that reconnects gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerId(pub u64);
 
@@ -20,7 +20,8 @@ impl fmt::Display for PeerId {
 pub struct LinkedMaster {
     /// The id of the master's store.
     pub store: Uuid,
-    /// The term in which the master leads, if it does. The link closes when that changes.
+    /// The term in which the master is the leader, or `None` if it is not the leader. The link closes when this value
+    /// changes.
     pub leads: Option<u64>,
     /// The address that was dialed.
     pub address: SocketAddr,
@@ -34,17 +35,17 @@ pub enum LinkEvent<In> {
         node_name: NodeName,
         /// The identity in the peer's certificate, if the peer is a worker that joined with a token.
         joined: Option<JoinedWorker>,
-        /// The master's status, if this node dialed one.
+        /// The master's status, if the peer is a master that this node dialed.
         master: Option<LinkedMaster>,
     },
     Frame {
         peer: PeerId,
         message: In,
     },
-    /// The peer is gone. Frames in flight may be lost, and none follows this event.
+    /// The peer has disconnected. Frames in flight may be lost, and no frame from this peer follows this event.
     Disconnected {
         peer: PeerId,
-        /// Whether the same process has reconnected, which shows that it is alive.
+        /// Whether a newer connection from the same process replaced this one, which shows that the peer is alive.
         is_replaced: bool,
     },
 }
@@ -56,10 +57,10 @@ pub enum SendError {
     /// The message is larger than allowed; the link is not affected.
     #[error("a message of {bytes} bytes is larger than the link's limit of {max} bytes")]
     TooLarge { bytes: usize, max: usize },
-    /// The peer reads messages more slowly than they are sent.
+    /// The peer's outbound queue is full, because the peer reads messages more slowly than they are sent.
     #[error("{queued_bytes} bytes wait for peer {peer} already")]
     QueueFull { peer: PeerId, queued_bytes: usize },
-    /// The message can't be encoded, which is a defect.
+    /// The message can't be encoded, which indicates a bug.
     #[error("a message can't be encoded")]
     Unencodable,
 }
@@ -79,11 +80,11 @@ pub struct LinkStats {
     /// Messages that were refused because the peer's outbound queue was full.
     pub frames_refused: u64,
     pub frames_undecodable: u64,
-    /// Messages without a live session.
+    /// Messages that were dropped because their session had ended or was not authenticated.
     pub frames_stale: u64,
     pub handshakes_failed: u64,
-    /// Handshakes that were replaced by newer ones.
+    /// Handshakes that were aborted to make room for newer handshakes.
     pub handshakes_evicted: u64,
-    /// Sessions that were closed because their name was not that of their certificate.
+    /// Sessions that were closed because the peer announced a name other than the name in its certificate.
     pub impostors: u64,
 }

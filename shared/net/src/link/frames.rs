@@ -1,16 +1,16 @@
-//! Finds the frames of ractor_cluster in a stream: a length (8 bytes, big endian), and a protobuf message whose first
-//! byte has its type.
+//! Finds the boundaries of ractor_cluster's frames in a stream. A frame is a length (8 bytes, big endian) followed by a
+//! protobuf message, whose first byte identifies the message type.
 
 /// The protobuf tag of a frame that carries an actor message.
 pub(super) const TAG_NODE: u8 = 0x12;
-/// Bytes of a frame's length.
+/// The size of a frame's length prefix.
 pub(super) const HEADER_BYTES: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct FrameWalk {
     header: [u8; HEADER_BYTES],
     header_len: usize,
-    /// Remaining bytes of the body; valid once the header is complete.
+    /// The number of bytes of the frame's body that are still to come. Valid only once the header is complete.
     body_left: u64,
     tag: Option<u8>,
 }
@@ -30,7 +30,7 @@ impl FrameWalk {
         &bytes[..len.min(bytes.len() as u64) as usize]
     }
 
-    /// Returns how many actor messages end within these bytes.
+    /// Consumes the next `bytes` of the stream, and returns how many actor messages end within them.
     pub(super) fn advance(&mut self, mut bytes: &[u8]) -> usize {
         let mut ended = 0;
         while !bytes.is_empty() {

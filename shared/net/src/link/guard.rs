@@ -1,8 +1,9 @@
 //! Wraps the stream that ractor_cluster reads and writes.
 //!
-//! The wrapper limits a peer's bytes and time before authentication; closes a link that is silent or stalled; stops
-//! reading while the link's owner is behind; counts messages that are queued and not yet written; and can be closed
-//! from outside. Both halves and the hub share the state in [`Gate`].
+//! The wrapper limits the bytes and the time that a peer may use before authentication, and closes a link that is
+//! silent or stalled. It pauses reading while too many received messages are unconsumed, counts messages that are
+//! queued and not yet written, and can be closed by the hub. The read half, the write half and the hub share the state
+//! in [`Gate`].
 
 use super::bulk::{BulkFrame, BulkReader};
 use super::config::LinkLimits;
@@ -24,12 +25,13 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 use tokio_util::io::poll_write_buf;
 
-/// Enough for two TLS records, because ractor_cluster makes small reads.
+/// The size of the read buffer, enough for two TLS records. Reads are buffered because ractor_cluster makes small
+/// reads.
 const READ_BUFFER_BYTES: usize = 32 * 1024;
-/// Bytes of one read before authentication; a handshake message is smaller.
+/// The maximum size of one read before authentication. Every handshake message is smaller than this.
 const PREAUTH_READ_BYTES: usize = 1024;
 
-/// State of one stream, shared by its halves and the hub.
+/// The state of one stream, shared by its read half, its write half and the hub.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     authenticated: AtomicBool,
@@ -39,10 +41,11 @@ pub(super) struct Gate {
     writer: AtomicWaker,
     inbound_bytes: AtomicUsize,
     inbound_bytes_max: usize,
-    /// Bulk frames that have arrived, and wait for their actor messages. The newest frame does not count against the
-    /// inbound limit yet, so that it cannot block the read of its own message.
+    /// Received bulk frames whose placeholder actor messages have not been handled yet. The newest frame does not count
+    /// against the inbound limit yet, because it could otherwise pause reading before its own placeholder is read.
     bulk_bodies: Mutex<VecDeque<Bytes>>,
-    /// The size of each message that is not flushed, and its bulk frame until the writer takes it.
+    /// One entry for each message that is not flushed yet: its size, and its bulk frame if the writer has not taken
+    /// that yet.
     outbound: Mutex<VecDeque<(usize, Option<BulkFrame>)>>,
     outbound_bytes: AtomicUsize,
     outbound_bulk_frames: AtomicUsize,
@@ -60,7 +63,7 @@ impl Gate {
         self.reader.wake();
     }
 
-    /// Closes both halves. Only the first reason is kept.
+    /// Closes the read and write halves of the stream. If the stream is closed repeatedly, the first `reason` is kept.
     pub(super) fn close(&self, reason: &'static str) {
         self.reason.lock().get_or_insert(reason);
         self.closed.store(true, Ordering::Release);
@@ -74,7 +77,7 @@ impl Gate {
         *self.reason.lock()
     }
 
-    /// Counts a received message until the link's owner takes it.
+    /// Counts a received message against the inbound limit, until `take_inbound` releases its bytes.
     pub(super) fn add_inbound(&self, bytes: usize) {
         self.inbound_bytes.fetch_add(bytes, Ordering::AcqRel);
     }
@@ -101,14 +104,15 @@ impl Gate {
         Some(body)
     }
 
-    /// Takes the bulk frame of a message, by its index among those that are not flushed.
+    /// Takes the bulk frame of an outbound message. `index` is the message's position among the unflushed messages.
     fn take_bulk_frame(&self, index: usize) -> Option<BulkFrame> {
         let frame = self.outbound.lock().get_mut(index)?.1.take()?;
         self.outbound_bulk_frames.fetch_sub(1, Ordering::AcqRel);
         Some(frame)
     }
 
-    /// Counts a message that is about to be queued. If that would exceed `max`, fails with the bytes already queued.
+    /// Counts a message that is about to be queued for sending. If the queue would exceed `max` bytes, returns the
+    /// number of bytes already queued as the error.
     pub(super) fn add_outbound(
         &self,
         bytes: usize,
@@ -177,7 +181,7 @@ pub(super) struct Guard<S> {
     pub(super) label: String,
     pub(super) gate: Arc<Gate>,
     pub(super) limits: LinkLimits,
-    /// The session's admission to the hub, which is released when the stream is dropped.
+    /// The session's registration in the hub, which is released when the stream is dropped.
     pub(super) admission: Box<dyn Send + Sync>,
 }
 
@@ -236,7 +240,8 @@ impl<S> Drop for GuardedRead<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> GuardedRead<S> {
-    /// Reads within the budget before authentication; the deadline is fixed, and bytes do not extend it.
+    /// Reads at most `budget` bytes from a peer that is not authenticated yet. The deadline for authentication is
+    /// fixed: receiving bytes does not extend it.
     fn poll_preauth(&mut self, cx: &mut Context<'_>, out: &mut ReadBuf<'_>, budget: usize) -> Poll<Result<()>> {
         if self.alarm.as_mut().poll(cx).is_ready() {
             return self.gate.fail(ErrorKind::TimedOut, "the peer did not authenticate in time");
@@ -244,7 +249,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedRead<S> {
         let mut bytes = [0; PREAUTH_READ_BYTES];
         let capacity = budget.min(out.remaining()).min(PREAUTH_READ_BYTES);
         if capacity == 0 {
-            // With the budget used up, the stream waits for `authenticate`, `close` or the deadline.
+            // The peer has used up its byte budget, so the read waits for `authenticate`, `close` or the deadline.
             return Poll::Pending;
         }
         let mut small = ReadBuf::new(&mut bytes[..capacity]);
@@ -286,7 +291,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for GuardedRead<S> {
             me.last = Instant::now();
             return Poll::Ready(read);
         }
-        // Resetting the timer at every read would cost more than the read, so it is only corrected when it fires.
+        // Resetting the idle timer at every read would cost more than the read, so its deadline is only updated when it
+        // fires.
         while me.alarm.as_mut().poll(cx).is_ready() {
             let deadline = me.last + me.idle;
             if Instant::now() >= deadline {
@@ -305,9 +311,9 @@ struct GuardedWrite<S> {
     stall: Duration,
     stalled: bool,
     frames: FrameWalk,
-    /// The rest of the bulk frame that precedes the next message.
+    /// The unwritten part of a bulk frame, which must be written before the next actor message.
     bulk: Option<BulkFrame>,
-    /// Messages that are at least partly in the TLS library's buffer.
+    /// The number of messages written since the last flush, which are at least partly in the TLS library's buffer.
     unflushed: usize,
 }
 
@@ -348,7 +354,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for GuardedWrite<S> {
         let me = &mut *self;
         me.poll_open(cx)?;
         if me.gate.outbound_bulk_frames.load(Ordering::Acquire) > 0 {
-            // ractor_cluster offers whole frames. They are written one by one, so that bulk frames fit in between.
+            // ractor_cluster passes whole frames to this method. Write them one at a time, so that bulk frames can be
+            // inserted between them.
             if me.bulk.is_none() && me.frames.is_between_frames() && bytes.get(HEADER_BYTES) == Some(&TAG_NODE) {
                 me.bulk = me.gate.take_bulk_frame(me.unflushed);
             }

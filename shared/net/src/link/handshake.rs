@@ -1,8 +1,8 @@
-//! The handshake of both ends right after TLS, before ractor_cluster gets the stream.
+//! The exchange of prefaces, which follows the TLS handshake and precedes handing the stream to ractor_cluster.
 //!
-//! The accepting end sends first: its name, its clock, and its proofs of the cluster's secret. The dialing end then
-//! sends the same. So a worker that is already linked to this master closes the connection before the master does any
-//! work for it.
+//! The accepting end sends its preface first: its name, its clock, and its proofs that it knows the cluster's secret.
+//! The dialing end then sends its own. Because of this order, a worker that is already linked to the master can close
+//! the connection before the master does any work for it.
 
 use super::LINK_VERSION;
 use super::config::MasterStatus;
@@ -19,11 +19,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use uuid::Uuid;
 
-/// First bytes of a preface: distinguishes another protocol from another version.
+/// The first bytes of a preface. They let a node tell a foreign protocol from another version of this protocol.
 const MAGIC: [u8; 4] = *b"QLNK";
-/// A larger clock skew is logged, because gossip drops datagrams that are older than this.
+/// The clock skew between peers above which a warning is logged, because gossip drops datagrams that are older than
+/// this.
 const CLOCK_SKEW_S_MAX: u64 = 60;
-/// TLS exporter label (RFC 8446, section 7.5); its context distinguishes the two uses.
+/// The TLS exporter label (RFC 8446, section 7.5) for both the proof and the session token, which use different
+/// exporter contexts.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-quipu-link";
 
 /// Why a connection did not become a link.
@@ -63,11 +65,12 @@ pub(super) enum HandshakeError {
     LeaderChanged,
 }
 
-/// Returns advice for a refused certificate.
+/// Returns a hint to append to the message of `error` if a certificate was rejected, and otherwise an empty string.
 fn certificate_hint(error: &io::Error) -> &'static str {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
-        // Derived authorities are named after their cluster.
+        // A certificate authority that is derived from the secret is named after its cluster, so an unknown issuer
+        // suggests another cluster id.
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
             ": the peer has another cluster id, or other authorities"
         }
@@ -147,7 +150,7 @@ pub(super) async fn write_preface<S: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// Reads and checks the peer's preface; `side` is the peer's. Reads no byte after it.
+/// Reads and checks the peer's preface, without reading past its end. `side` is the peer's side of the connection.
 pub(super) async fn read_preface<S: AsyncRead + Unpin>(
     stream: &mut S,
     side: Side,
@@ -205,7 +208,7 @@ pub(super) async fn write_status<S: AsyncWrite + Unpin>(
     status: MasterStatus,
 ) -> Result<(), HandshakeError> {
     stream.write_all(status.store.as_bytes()).await?;
-    // 0 means that this master does not lead.
+    // The term is sent as `term + 1`, and 0 means that this master is not the leader.
     stream.write_u64(status.leads.map_or(0, |term| term.saturating_add(1))).await?;
     stream.flush().await?;
     Ok(())

@@ -1,7 +1,8 @@
 //! The sessions of a link, and the order of their events.
 //!
-//! Frames come from the port, connects and disconnects from the node server: two actors, whose messages may overtake
-//! each other. The hub keeps frames until their peer is connected and drops them after it has disconnected.
+//! Frames come from the port actor, while connect and disconnect events come from the node server actor, so they can
+//! arrive out of order. The hub buffers a peer's frames until the peer is connected, and drops frames that arrive after
+//! the peer has disconnected.
 
 use super::bulk;
 use super::config::LinkLimits;
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, mpsc};
 
-/// The close reason for a session that a newer one from the same process replaces.
+/// The reason for closing a session when the same process opens a newer session.
 pub(super) const REPLACED: &str = "the worker has a newer link";
 
 #[derive(Default)]
@@ -43,7 +44,7 @@ fn bump(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// An event that waits for `recv`, with the bytes that it takes from the peer's inbound budget.
+/// An event that `recv` has not returned yet, with the number of bytes that it counts against the peer's inbound limit.
 type QueuedEvent<In> = (LinkEvent<In>, Option<(Arc<Gate>, usize)>);
 
 struct HubSession<In> {
@@ -52,7 +53,7 @@ struct HubSession<In> {
     master: Option<LinkedMaster>,
     token: SessionToken,
     gate: Arc<Gate>,
-    /// The remote port; `None` until the peer is connected.
+    /// The peer's port actor; `None` until the peer is connected.
     port: Option<ActorCell>,
     authenticated: bool,
     held: Vec<(In, usize)>,
@@ -62,11 +63,12 @@ struct HubState<In> {
     sessions: HashMap<PeerId, HubSession<In>>,
     by_token: HashMap<SessionToken, PeerId>,
     last_id: u64,
-    /// `None` once the link has stopped.
+    /// The sender of the events that `recv` returns; `None` once the link has stopped.
     events: Option<mpsc::UnboundedSender<QueuedEvent<In>>>,
 }
 
-/// A session in the hub, before and while the node server has its stream.
+/// A session's registration in the hub. It is created before the node server gets the stream, and dropped with the
+/// stream.
 pub(super) struct Admitted<In: WireMessage, Out: WireMessage> {
     hub: Arc<Hub<In, Out>>,
     pub(super) peer: PeerId,
@@ -107,7 +109,8 @@ pub(super) type Events<In> = tokio::sync::Mutex<mpsc::UnboundedReceiver<QueuedEv
 
 impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     pub(super) fn new(limits: LinkLimits) -> (Arc<Self>, Events<In>) {
-        // Unbounded in number, but not in bytes: a session is not read while too many of its messages wait.
+        // The channel is unbounded, but its memory is limited: reading from a peer pauses while too many of the peer's
+        // bytes are queued.
         let (sender, receiver) = mpsc::unbounded_channel();
         let state = HubState { sessions: HashMap::new(), by_token: HashMap::new(), last_id: 0, events: Some(sender) };
         let hub = Self {
@@ -161,8 +164,8 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     pub(super) fn authenticated(&self, event: &NodeServerSessionInformation) {
         let mut state = self.state.lock();
         let Some(peer) = Self::peer_of(event) else {
-            // This session was opened through ractor_cluster and not by our handshake. Its frames would be refused
-            // anyway; close it.
+            // This session was opened directly through ractor_cluster, without the link's handshake. Close it, since
+            // its frames would be refused anyway.
             bump(&self.counters.impostors);
             tracing::warn!(peer_addr = %event.peer_addr, "closed a session that did not arrive over the link");
             event.actor.stop(Some("not a link".to_owned()));
@@ -217,8 +220,8 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         }
     }
 
-    /// Removes an unauthenticated session whose stream ended. The node server reports the end too, but not for a
-    /// session that it never opened.
+    /// Removes a session whose stream ended before authentication. The node server also reports ended sessions, but
+    /// only those that it opened.
     fn stream_ended(&self, peer: PeerId) {
         self.remove(peer, |session| !session.authenticated);
     }
@@ -242,12 +245,12 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         self.changed.notify_waiters();
     }
 
-    /// Waits until there is no session of this name.
+    /// Waits until the hub has no session with the node `name`.
     pub(super) async fn gone(&self, name: &NodeName) {
         self.until(|state| state.sessions.values().all(|session| session.name != *name)).await;
     }
 
-    /// Waits until this session has ended; returns whether it was connected.
+    /// Waits until the session of `peer` has ended. Returns whether the session had reached the connected state.
     pub(super) async fn ended(&self, peer: PeerId) -> bool {
         let mut connected = false;
         self.until(|state| match state.sessions.get(&peer) {
@@ -300,7 +303,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         }
     }
 
-    /// Closes everything; `recv` returns the remaining events and then `None`.
+    /// Closes all sessions. Afterwards `recv` returns the remaining events and then `None`.
     pub(super) fn stop(&self) {
         let peers: Vec<PeerId> = {
             let state = self.state.lock();
@@ -326,7 +329,8 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         let state = self.state.lock();
         let found = state.sessions.get(&peer).and_then(|session| session.port.as_ref().map(|port| (session, port)));
         let Some((session, port)) = found else { return Err(SendError::NotConnected(peer)) };
-        // Count under the lock, so that the gate sees messages in the order of their frames.
+        // Count the message while holding the hub's lock, so that the gate records messages in the order in which they
+        // are sent.
         if let Err(queued_bytes) = session.gate.add_outbound(bytes, bulk, self.limits.outbound_bytes_max) {
             bump(&self.counters.frames_refused);
             return Err(SendError::QueueFull { peer, queued_bytes });

@@ -34,16 +34,17 @@ use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
-/// Largest request or answer: a few certificates.
+/// The maximum size of a join request or response, which holds at most a few certificates.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
-/// How long a master may take to answer, which includes a disk sync.
+/// How long a master may take to answer a join request, including the time to sync its record to disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest delay between two requests to the masters.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The delay between two rounds of join requests.
 const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_PAUSE_MIN, Duration::from_secs(5));
-/// Interval at which a worker checks whether its certificate is due for renewal or, if it has no link, whether it is
-/// still a member. It is short, so that a revoked worker learns the cause before it reports a missing master.
+/// The interval at which a worker checks whether its certificate is due for renewal. A worker without a link also
+/// checks whether it is still a member. The interval is short, so that a revoked worker learns of its revocation before
+/// it reports that the master is missing.
 const RENEWAL_CHECK: Duration = Duration::from_secs(2);
 
 /// A master's registry of the workers that joined with a token instead of the cluster secret.
@@ -54,7 +55,7 @@ pub trait WorkerRegistry: Send + Sync + 'static {
     async fn join(&self, application: JoinApplication<'_>) -> Result<JoinedWorker, JoinRefusal>;
     /// Records the renewal of a worker's certificate.
     async fn renew(&self, worker: &JoinedWorker) -> Result<(), JoinRefusal>;
-    /// Whether a worker belongs to the cluster now.
+    /// Returns whether the worker is currently a member of the cluster.
     fn has(&self, worker: &JoinedWorker) -> bool;
     /// Returns the lifetime of the certificates that are issued.
     fn certificate_life(&self) -> Duration;
@@ -67,7 +68,7 @@ pub struct JoinApplication<'a> {
     /// Digest of the token's secret.
     pub secret: [u8; 32],
     pub node_id: &'a NodeId,
-    /// Digest of the request, whose key only the worker has.
+    /// The digest of the certificate signing request. Only the worker has the request's private key.
     pub request: [u8; 32],
 }
 
@@ -101,10 +102,10 @@ impl JoinRefusal {
 
 #[derive(Serialize, Deserialize)]
 struct JoinRequest {
-    /// The id and secret of the join token; `None` if a certificate is presented instead.
+    /// The id and secret of the join token; `None` for a renewal, where the worker presents its current certificate.
     token: Option<(TokenId, String)>,
     node_id: NodeId,
-    /// PKCS #10, DER.
+    /// The certificate signing request, as DER-encoded PKCS #10.
     request: Vec<u8>,
 }
 
@@ -127,7 +128,7 @@ async fn read_message<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)
     if len > MESSAGE_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a message of {len} bytes")));
     }
-    // The message may contain a token's secret.
+    // Zero the buffer on drop, because the message may contain a token's secret.
     let mut bytes = Zeroizing::new(vec![0; len]);
     stream.read_exact(&mut bytes).await?;
     postcard::from_bytes(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -160,7 +161,7 @@ pub(super) async fn answer(
         (None, None) => Err(JoinRefusal::BadToken),
     };
     let decided = decided.map_err(|refusal| match (refusal, leader) {
-        // A follower may not have replicated a new token yet.
+        // Redirect the worker to the leader, because this follower may not have replicated a new token yet.
         (JoinRefusal::Unavailable(_) | JoinRefusal::BadToken, Some(leader)) => JoinRefusal::NotLeader(leader),
         (refusal, _) => refusal,
     });
@@ -194,7 +195,7 @@ pub enum JoinError {
     /// The master refused the request.
     #[error("the master refuses this worker: {0}")]
     Refused(#[from] JoinRefusal),
-    /// No response, or an untrusted one.
+    /// The master did not respond, or its response could not be trusted.
     #[error("ask {master} for a certificate: {problem}")]
     Unanswered {
         master: String,
@@ -269,7 +270,7 @@ pub async fn join(masters: &[String], token: &JoinToken, node_id: &NodeId) -> Re
     }
 }
 
-/// Requests a new certificate from one master, authenticating with the current one.
+/// Requests a new certificate from one master, authenticating with the worker's current certificate.
 pub(super) async fn renew(
     address: SocketAddr,
     trust: &NodeTrust,
@@ -283,9 +284,9 @@ pub(super) async fn renew(
     }
 }
 
-/// Renews a joined worker's certificate and saves it to `file`. Returns only when the worker is no longer a member, and
-/// then removes the file so that the next start joins again. `is_linked` reports whether there is a link; a revoked
-/// worker has none.
+/// Keeps renewing the certificate of a worker that joined with a token, and saves each new certificate to `file`.
+/// Returns only when the worker is no longer a member, after removing the file so that the worker joins again at its
+/// next start. `is_linked` returns whether the worker is connected to a master, which a revoked worker never is.
 pub async fn keep_joined(
     trust: Arc<NodeTrust>,
     credentials: WorkerCredentials,
@@ -308,7 +309,7 @@ async fn keep_renewed(
     is_linked: impl Fn() -> bool,
 ) -> JoinRefusal {
     let node_id = credentials.worker().node_id.clone();
-    // Assume a link at first, because connecting takes a moment after startup.
+    // Assume at first that the worker is linked, because connecting takes a moment after startup.
     let mut was_linked = true;
     loop {
         tokio::time::sleep(renewal_check(&credentials)).await;

@@ -1,4 +1,5 @@
-//! The link between workers and masters: ractor_cluster over mutual TLS, with the limits and checks that it lacks.
+//! The link between workers and masters: ractor_cluster over mutual TLS, plus the limits and checks that ractor_cluster
+//! lacks.
 //!
 //! ```text
 //!  worker                                            master
@@ -14,11 +15,12 @@
 //! ```
 //!
 //! ractor_cluster carries frames between authenticated streams and finds the peer's [`port`] through a process group.
-//! Authentication is done before it: its own listener is bound to loopback and refuses every handshake, and its cookie
-//! is a constant. A frame names its session by a token that both ends export from their TLS session, so that a frame of
-//! an old or foreign session is dropped, whatever path it took. Chunks of data travel beside its frames ([`bulk`]).
+//! Peers are authenticated before ractor_cluster gets their streams, so its own listener is bound to loopback and
+//! refuses every handshake, and its cookie is a constant. A frame identifies its session by a token that both ends
+//! export from their TLS session, so that a frame of an old or foreign session is dropped, whatever path it took.
+//! Chunks of data travel in separate frames that bypass ractor_cluster ([`bulk`]).
 //!
-//! A worker without the secret has a certificate instead, which a master has signed ([`mod@join`]); then the
+//! A worker that lacks the cluster secret has a certificate signed by a master instead ([`mod@join`]); then the
 //! certificates alone authenticate both ends.
 //!
 //! Masters connect to each other for other protocols, with the same handshake ([`PeerChannel`]).
@@ -53,9 +55,9 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-/// Version of the link's preface; nodes of other versions are refused with a message that names both.
+/// The version of the link's preface. A node with another version is refused, and the error states both versions.
 pub(crate) const LINK_VERSION: u8 = 3;
-/// Encrypted bytes that may wait for the socket, so that a chunk takes one system call.
+/// The size of the TLS send buffer. It holds a whole encrypted chunk, so that writing a chunk takes one system call.
 const TLS_BUFFER_BYTES: usize = CHUNK_BYTES + 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +68,7 @@ pub enum LinkError {
     Trust(#[from] crate::trust::TrustError),
     #[error("start the link's {what}: {problem}")]
     Start { what: &'static str, problem: String },
-    /// The registries behind the link are global to the process.
+    /// This process already has a link. There can be only one, because ractor's registries are global to the process.
     #[error("this process has a link already: stop it before starting another")]
     AlreadyRunning,
     #[error("link limit {key}: {problem}")]
@@ -81,13 +83,13 @@ pub struct Link<In: WireMessage, Out: WireMessage> {
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// The worker's end, with all masters that it knows.
+/// The worker's end of the link, which holds its connections to all masters that it knows.
 pub type WorkerLink = Link<WorkerCommand, WorkerEvent>;
-/// The master's end, with all its workers.
+/// The master's end of the link, which holds its connections to all its workers.
 pub type MasterLink = Link<WorkerEvent, WorkerCommand>;
 
 impl<In: WireMessage, Out: WireMessage> Link<In, Out> {
-    /// Creates a link. `connect` establishes its connections until the link stops.
+    /// Creates a link, and spawns `connect`, the task that dials or accepts connections until the link stops.
     fn new(
         hub: Arc<Hub<In, Out>>,
         events: Events<In>,
@@ -96,7 +98,7 @@ impl<In: WireMessage, Out: WireMessage> Link<In, Out> {
     ) -> Self {
         let mut tasks = JoinSet::new();
         tasks.spawn(connect);
-        // The hub stops when the node server fails, so that the owner learns of it.
+        // If the node server fails, stop the hub, so that `recv` returns `None` and its caller learns of the failure.
         let (watched, stopped) = (node.clone(), hub.clone());
         tasks.spawn(async move {
             watched.failed().await;
@@ -120,8 +122,8 @@ impl<In: WireMessage, Out: WireMessage> Link<In, Out> {
         self.hub.flush(peer).await
     }
 
-    /// Closes the link to a peer at once; its queued messages are lost. A worker dials again, as long as the master's
-    /// address is in its list.
+    /// Closes the connection to a peer at once, and discards the messages queued for the peer. The worker reconnects as
+    /// long as the master's address is in the worker's list of masters.
     pub fn close(&self, peer: PeerId) {
         self.hub.close(peer);
     }

@@ -1,4 +1,4 @@
-//! The process's node server. It only gets the streams that the link gives it.
+//! Runs the process's ractor_cluster node server, which gets its streams only from the link's own handshake.
 
 use super::LinkError;
 use super::config::LinkConfig;
@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio_rustls::TlsAcceptor;
 
-/// The cookie of ractor_cluster's handshake. It is a constant, because TLS and the preface have already authenticated
-/// the peer. That handshake is no protection: it can be reflected, and a single cookie would prevent rotating the
-/// secret.
+/// The cookie for ractor_cluster's handshake. It is a constant, because TLS and the preface have already authenticated
+/// the peer. A secret cookie would not help: the cookie handshake is open to reflection attacks, and its single cookie
+/// per process would prevent rotating the secret.
 const COOKIE: &str = "quipu/v1/link";
 
 /// Returns a node's name for ractor_cluster. The name is also used as the host, because ractor_cluster treats equal
@@ -33,7 +33,7 @@ pub(super) fn cluster_name(name: &NodeName) -> String {
 /// Whether this process has a link.
 static RUNNING: AtomicBool = AtomicBool::new(false);
 
-/// The right to be the process's only link; released on drop.
+/// A guard that ensures that a process has only one link. Dropping it allows another link to start.
 struct Claim;
 
 impl Claim {
@@ -90,12 +90,13 @@ impl Node {
         Ok(node)
     }
 
-    /// Hands an accepted or dialed stream to the node server. If that is gone, the stream is dropped and so closed.
+    /// Hands an accepted or dialed stream to the node server. If the node server has stopped, the stream is dropped,
+    /// which closes it.
     pub(super) fn open(&self, stream: Box<dyn ClusterBidiStream>, is_server: bool) {
         let _ = self.server.cast(NodeServerMessage::ConnectionOpenedExternal { stream, is_server });
     }
 
-    /// Waits until the node server stops unexpectedly. That is a bug, and the link no longer works afterwards.
+    /// Waits until the node server stops unexpectedly, which indicates a bug and leaves the link unusable.
     pub(super) async fn failed(&self) {
         let _ = self.server.wait(None).await;
     }

@@ -1,5 +1,5 @@
-//! Connections between nodes of the same role, for any protocol: mutual TLS, and then the prefaces of links, which
-//! authenticate the names of both ends.
+//! Connections between nodes of the same role, for any protocol. They use mutual TLS, followed by the same exchange of
+//! prefaces as on a link, which authenticates the names of both ends.
 
 use super::handshake::{Channel, HandshakeError, read_preface, write_preface};
 use crate::trust::proof::Side;
@@ -38,7 +38,8 @@ impl PeerChannel {
         hello.alpn().is_some_and(|mut protocols| protocols.any(|name| name == self.protocol))
     }
 
-    /// Completes a connection that a node of the same role has opened, and returns its name.
+    /// Completes the handshake of a connection that a node of the same role has opened. Returns the stream and the
+    /// peer's name.
     pub async fn accept<S>(&self, begun: StartHandshake<S>) -> io::Result<(server::TlsStream<S>, NodeName)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -57,7 +58,8 @@ impl PeerChannel {
     pub async fn connect(&self, address: SocketAddr) -> io::Result<(client::TlsStream<TcpStream>, NodeName)> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        // The certificate is checked against the cluster's authorities, and its name is checked against the preface.
+        // TLS needs no real server name: the peer's certificate is checked against the cluster's authorities, and the
+        // name in the certificate is checked against the peer's preface.
         let name = ServerName::IpAddress(address.ip().into());
         let mut stream = TlsConnector::from(Arc::clone(&self.client)).connect(name, stream).await?;
         let name = async {

@@ -1,16 +1,17 @@
 //! The only actor of a process that peers can call.
 //!
-//! Any peer can call every actor whose messages are serialisable, so there is exactly one, which only passes bytes to
-//! the hub. It has no supervisor and never fails: any bytes from a peer decode to some message.
+//! With ractor_cluster, any peer can call every actor whose messages are serialisable. So the port is the only such
+//! actor, and it only passes bytes to the hub. It has no supervisor and never fails, because invalid bytes decode to
+//! `PortMessage::Malformed`.
 
 use super::handshake::SessionToken;
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, Message, pg};
 use std::sync::Arc;
 
-/// Process group through which peers find each other's port.
+/// The ractor process group through which peers find each other's port actor.
 const GROUP: &str = "quipu.link";
-/// Name of the only message; others are malformed.
+/// The variant name of the only valid serialised message. A message with any other name is malformed.
 const VARIANT: &str = "frame";
 
 /// Receives the messages of peers.
@@ -20,13 +21,14 @@ pub(super) trait Inbox: Send + Sync + 'static {
     fn malformed(&self);
 }
 
-/// Messages of peers. Local actors send none.
+/// The messages that the port actor receives from peers. Local actors never send it any.
 pub(super) enum PortMessage {
     Frame { token: SessionToken, payload: Vec<u8> },
     Malformed,
 }
 
-// Implemented by hand: the decoder that ractor_cluster derives panics on malformed bytes, and would not count them.
+// This is implemented by hand, because ractor_cluster's derived decoder panics on malformed bytes, and malformed
+// messages should be counted instead.
 impl Message for PortMessage {
     fn serializable() -> bool {
         true
@@ -84,14 +86,14 @@ impl Actor for Port {
     }
 }
 
-/// Returns the port at the other end of a session, once it is known.
+/// Returns the peer's port actor for a session, or `None` if that actor is not known yet.
 pub(super) fn remote_port(session_node: ractor_cluster::NodeId) -> Option<ActorCell> {
     pg::get_members(&GROUP.to_owned())
         .into_iter()
         .find(|cell| matches!(cell.get_id(), ActorId::Remote { node_id, .. } if node_id == session_node))
 }
 
-/// Sends a message to a remote port; false if it is gone.
+/// Sends a message to a peer's port actor. Returns false if that actor no longer exists.
 pub(super) fn send(port: &ActorCell, token: SessionToken, payload: Vec<u8>) -> bool {
     PortMessage::Frame { token, payload }.serialize().is_ok_and(|message| port.send_serialized(message).is_ok())
 }

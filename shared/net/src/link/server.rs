@@ -23,7 +23,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio_rustls::LazyConfigAcceptor;
 
-/// Pause after a failed accept. The process is out of file descriptors, and retrying at once would only spin.
+/// The pause after a failed accept. A failure usually means that the process is out of file descriptors, so retrying at
+/// once would busy-loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 type MasterHub = Hub<WorkerEvent, WorkerCommand>;
@@ -76,7 +77,7 @@ struct Acceptance {
     limits: LinkLimits,
     hub: Arc<MasterHub>,
     node: Arc<Node>,
-    /// Rate limit for logging refusals, which any client can cause without limit.
+    /// The rate limit for logging refused connections, of which any client can cause an unlimited number.
     refusals: LogRateLimiter,
 }
 
@@ -149,11 +150,13 @@ impl Acceptance {
         }
         let joined = channel.joined(&self.trust).cloned();
         self.check_member(joined.as_ref())?;
-        // A worker dials a master again only after it has given up its old link, which may still be half open here.
+        // Close any old session with this worker. A worker redials only after it has abandoned its old connection,
+        // which may still be half-open on this side.
         self.hub.close_name(&name, hub::REPLACED);
         self.hub.gone(&name).await;
         let admission = self.hub.admit(&name, channel.token, joined.clone())?;
-        // Check again: a revocation since the first check found no session to close.
+        // Check the membership again: if the worker was revoked since the first check, the revocation found no session
+        // to close.
         self.check_member(joined.as_ref())?;
         if (self.status)() != announced {
             return Err(HandshakeError::LeaderChanged);

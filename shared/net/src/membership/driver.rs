@@ -1,9 +1,10 @@
-//! SWIM without socket, clock and random source: bytes, time and seeds are arguments; bytes, timers and events are
-//! results.
+//! The SWIM membership protocol as a state machine without a socket, a clock or a random source. Received bytes, the
+//! time and random seeds are arguments; datagrams to send, timers and events are results.
 //!
-//! The foca crate implements the protocol. This module adds sealing, joining through seeds, telling a leave from a
-//! failure and an old incarnation from a new one, and a grace period after this process was paused. A caller calls
-//! `handle_*`, then drains `poll_*`, and calls [`Driver::handle_timeout`] when [`Driver::next_timeout`] is due.
+//! The foca crate implements the protocol. This module adds encryption, joining through seeds, distinguishing a
+//! graceful leave from a failure and an old incarnation from a new one, and a grace period after this process was
+//! paused. A caller calls `handle_*`, then drains `poll_*`, and calls [`Driver::handle_timeout`] when
+//! [`Driver::next_timeout`] is due.
 
 use super::Now;
 use super::events::{DownReason, DriverStats, MemberCounts, MemberEvent};
@@ -29,35 +30,38 @@ use uuid::Uuid;
 const PACKET_BYTES_MAX: usize = 8 * 1024;
 /// Interval between requests to the seeds while this node knows no members, or is learning of many new ones.
 const SEED_PERIOD_JOINING: Duration = Duration::from_secs(1);
-/// Interval between requests to the seeds after joining. They heal a partition that lasted longer than
-/// [`FORGET_DOWN_AFTER`].
+/// Interval between requests to the seeds after joining. These requests heal a network partition that lasted longer
+/// than [`FORGET_DOWN_AFTER`].
 const SEED_PERIOD_JOINED: Duration = Duration::from_secs(10);
-/// A node is still joining if its member list grew by more than `1 / GROWTH_PART` since it last asked the seeds. Such
-/// growth means that the seeds' answers could not hold all members, or were sent too early.
+/// A node counts as still joining if its member list grew by more than `1 / GROWTH_PART` since it last asked the seeds.
+/// Fast growth means that the seeds' answers could not hold all members, or were sent before other members had joined.
 const GROWTH_PART: usize = 8;
 /// Interval at which a random member is asked for its member list, and two down members are asked whether they are
 /// back.
 const SYNC_PERIOD: Duration = Duration::from_secs(5);
-/// How long a member that is down is remembered, and so can't return under the same identity.
+/// How long a member that was declared down is remembered. During this time it can't return under the same identity.
 const FORGET_DOWN_AFTER: Duration = Duration::from_secs(600);
-/// A gap of more than this many periods between two calls means that this process was paused, not that its peers were
-/// silent. No member is declared failed for the same number of periods afterwards.
+/// If the driver is not called for more than this many probe periods, it assumes that this process was paused, not that
+/// its peers were silent. It then declares no member failed for the same number of periods.
 const PAUSE_PERIODS: u32 = 2;
 /// Minimum interval between two clock skew reports for one sender.
 const SKEW_REPORT_PERIOD: Duration = Duration::from_secs(10);
-/// A larger jump of the wall clock against the monotonic clock means that the clock was set.
+/// If the wall clock jumps by more than this relative to the monotonic clock, the driver assumes that the wall clock
+/// was set.
 const CLOCK_SET_MS: u64 = 1_000;
-/// How long after a change of the clock a datagram with the old time may still arrive, even on a busy machine.
+/// How long after the wall clock is set a datagram with a timestamp from before the change may still arrive, even on a
+/// busy machine.
 const ON_THEIR_WAY: Duration = Duration::from_secs(10);
-/// Maximum number of senders whose last skew report is remembered.
+/// Maximum number of senders for which the time of the last clock skew report is remembered.
 const SKEW_SENDERS_MAX: usize = 256;
 /// Minimum interval between two reports of the same node from outside the cluster.
 const STRANGER_REPORT_PERIOD: Duration = Duration::from_secs(60);
-/// Maximum number of nodes from outside the cluster that are reported per interval. They are unauthenticated, and can
-/// use any address.
+/// Maximum number of nodes from outside the cluster that are reported per [`STRANGER_REPORT_PERIOD`]. The limit is
+/// needed because those nodes are unauthenticated, and can use any address.
 const STRANGERS_MAX: usize = 16;
-/// Number of direct notices that a suspect gets before it is declared down. With gossip alone and one datagram in five
-/// lost, a third of simulated runs evicted a live node within two minutes; with these messages, none did.
+/// The number of direct notices that a suspected member gets before it is declared down. In simulations with 20%
+/// datagram loss, a third of the runs evicted a live node within two minutes without these notices, and none did with
+/// them.
 const APPEALS: u32 = 4;
 /// Number of times that a leaving node announces its departure to three random members.
 const GOODBYES: usize = 3;
@@ -66,26 +70,26 @@ const GOODBYES: usize = 3;
 pub(super) struct Timing {
     /// Time between two probes, each of a different member.
     pub period: Duration,
-    /// How long a suspect has to answer before it is declared down.
+    /// How long a suspected member has to answer before it is declared down.
     pub suspicion: Duration,
 }
 
-/// Messages between drivers. The protocol itself needs the receiver's identity, but a joining node only knows an
-/// address.
+/// A message between the drivers of two nodes. It wraps foca's messages, which require the receiver's identity, and
+/// adds messages for a joining node that only knows an address.
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "few are alive at a time")]
 enum Envelope<'a> {
     Protocol(#[serde(serialize_with = "as_bytes")] &'a [u8]),
     /// Announces the sender's identity, and asks for the receiver's.
     Knock(Peer),
-    /// Notifies a member that it is suspected, so that it can refute that.
+    /// Notifies a member that it is suspected of having failed, so that it can refute the suspicion.
     Suspicion {
         suspect: Peer,
         incarnation: Incarnation,
         by: Peer,
     },
-    /// The answer to [`Self::Knock`]. `newer` is the generation that is already known for the asking node's address,
-    /// unless it is older than that node's own.
+    /// The answer to [`Self::Knock`]. `newer` is the generation of an earlier process at the asking node's address, if
+    /// that generation is at least as high as the asking node's.
     Answer {
         me: Peer,
         newer: Option<Generation>,
@@ -94,13 +98,14 @@ enum Envelope<'a> {
     Referral(Vec<SocketAddr>),
 }
 
-/// Writes a slice with one copy. The encoding in postcard is that of a sequence, which serde would write byte by byte.
+/// Serialises a byte slice with a single copy. Postcard encodes the result like a sequence, which serde would write
+/// byte by byte.
 fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }
 
-/// A channel to nodes with the same secret but another cluster id. They can't read each other's gossip, so they report
-/// the mismatch under keys that they all share.
+/// A channel to relatives: nodes with the same secret but another cluster id. Relatives can't decrypt each other's
+/// gossip, so they report the mismatch with keys that are derived from the secret alone.
 pub(super) struct Relatives {
     /// This node's cluster id.
     pub cluster_id: String,
@@ -130,7 +135,7 @@ pub(super) struct Driver {
     protocol: Protocol,
     runtime: AccumulatingRuntime<Peer>,
     sealer: Sealer,
-    /// Timers by due time, then by order of creation.
+    /// The pending timers, ordered by due time and then by creation.
     timers: BTreeMap<(Duration, u64), TimerTask>,
     timers_made: u64,
     seeds: Vec<SocketAddr>,
@@ -145,18 +150,19 @@ pub(super) struct Driver {
     skews: BTreeMap<SocketAddr, Duration>,
     /// The wall-clock time at the origin of the monotonic clock.
     origin_ms: u64,
-    /// Until this time, datagrams may predate a pause or a change of the clock, so their timestamps prove no skew.
+    /// Clock skew is not reported until this time, because incoming datagrams may have been sent before a pause of this
+    /// process or a change of its clock.
     outdated_until: Duration,
     relatives: Option<Relatives>,
     /// When each node from outside the cluster was last reported.
     strangers: BTreeMap<SocketAddr, Duration>,
     cluster_size: u32,
     reservations: Reservations,
-    /// Set for a worker that found the group full.
+    /// The state of an observer: a worker that did not join because the gossip group was full. `None` for a member.
     observer: Option<Observer>,
     has_joined: bool,
     is_linked: bool,
-    /// Addresses that are asked once, together with the seeds.
+    /// Addresses learned from referrals. Each is contacted once, the next time that the seeds are contacted.
     referrals: Vec<SocketAddr>,
     left: bool,
     outbox: VecDeque<(SocketAddr, Vec<u8>)>,
@@ -165,8 +171,8 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Creates a node that knows no other members yet. `sealer` must have a fresh session; `seed` determines which
-    /// members are probed.
+    /// Creates the driver of a node that knows no other members yet. `sealer` must have a fresh session. The random
+    /// `seed` determines which members are probed.
     pub(super) fn new(now: Now, me: Member, timing: Timing, sealer: Sealer, seed: u64) -> Self {
         let protocol = Foca::new(Peer::new(me), foca_config(timing, 1), StdRng::seed_from_u64(seed), PostcardCodec);
         Self {
@@ -235,7 +241,7 @@ impl Driver {
         counts
     }
 
-    /// Replaces the addresses that this node joins through, and asks them at once.
+    /// Replaces the seed addresses through which this node joins, and contacts them at once.
     pub(super) fn set_seeds(&mut self, now: Now, seeds: Vec<SocketAddr>) {
         self.notice_pause(now);
         self.seeds = seeds;
@@ -275,8 +281,8 @@ impl Driver {
         }
         while let Some(due) = self.timers.first_entry().filter(|timer| timer.key().0 <= now.mono) {
             match due.remove() {
-                // Skip the timer of a refuted suspicion. foca 2.0 would still tell the member that it is down, and the
-                // member would then renew its identity.
+                // Ignore the timer of a suspicion that has been refuted. Otherwise foca 2.0 would tell the member that
+                // it is down, and the member would renew its identity.
                 TimerTask::Protocol(Timer::ChangeSuspectToDown { member_id, incarnation, .. })
                     if !self.is_suspect(&member_id, incarnation) => {}
                 TimerTask::Protocol(timer) => {
@@ -306,8 +312,8 @@ impl Driver {
         [protocol, self.cautious_until, tick].into_iter().flatten().fold(self.seeds_due, Duration::min)
     }
 
-    /// Tells others that this node leaves. Afterwards the driver ignores all input; send the datagrams that
-    /// [`Self::poll_datagram`] still has.
+    /// Tells other members that this node is leaving. Afterwards the driver ignores all input, but the caller must
+    /// still send the datagrams that [`Self::poll_datagram`] returns.
     pub(super) fn leave(&mut self, now: Now) {
         if self.left {
             return;
@@ -343,7 +349,7 @@ impl Driver {
             return;
         };
         match envelope {
-            // These messages are meant for an earlier member at this address.
+            // An observer is not a member, so these messages are meant for an earlier member that had the same address.
             Envelope::Protocol(_) | Envelope::Suspicion { .. } if self.observer.is_some() => {}
             Envelope::Protocol(bytes) => {
                 let result = self.protocol.handle_data(bytes, &mut self.runtime);
@@ -365,7 +371,7 @@ impl Driver {
         }
     }
 
-    /// Joins the group through `peer`, or observes it if it is full.
+    /// Joins the gossip group through `peer`, or becomes an observer if the group is full.
     fn handle_answer(&mut self, now: Now, peer: Peer, list: Option<ObservedMasters>) {
         let is_newcomer = !self.has_joined && self.protocol.num_members() == 0;
         if is_newcomer && list.as_ref().is_some_and(|list| list.is_group_full) {
@@ -384,7 +390,8 @@ impl Driver {
         }
     }
 
-    /// Asks all seeds for their identity. An observer also asks the masters, and only while it has no leader.
+    /// Asks all seeds for their identity. An observer also asks the masters that it knows, but sends nothing while it
+    /// is linked to a leader.
     fn knock(&mut self, now: Now) {
         let mut contacts: BTreeSet<SocketAddr> = self.referrals.drain(..).chain(self.seeds.iter().copied()).collect();
         if let Some(observer) = &mut self.observer {
@@ -404,7 +411,8 @@ impl Driver {
         for seed in contacts {
             if seed != me.member.gossip {
                 if self.reported.is_empty() {
-                    // Send the cluster id first, so that a receiver that cannot decrypt the `Knock` can report it.
+                    // Send the cluster id first, so that a receiver that cannot decrypt the `Knock` can report the
+                    // sender's cluster id.
                     self.send_to_relative(now, seed, true);
                 }
                 self.send(now, seed, &Envelope::Knock(me.clone()));
@@ -420,7 +428,8 @@ impl Driver {
         }
     }
 
-    /// Handles a datagram from outside this cluster, or one with a known key that was damaged in transit.
+    /// Handles a datagram that could not be decrypted: it comes from outside this cluster, or has a known key id but
+    /// was damaged in transit.
     fn handle_stranger(&mut self, now: Now, from: SocketAddr, datagram: &mut [u8], has_unknown_key: bool) {
         let Some(relatives) = &mut self.relatives else { return };
         let cluster_id = match relatives.sealer.open(now, datagram) {
@@ -453,7 +462,8 @@ impl Driver {
             }
             return self.send(now, to, &Envelope::Referral(masters));
         }
-        // If the clock was set back, a restarted node has a lower generation than before.
+        // If its clock was set back, a restarted peer has a lower generation than before. Report the earlier
+        // generation, so that the peer can raise its own.
         let newer = self
             .protocol
             .iter_membership_state()
@@ -481,7 +491,7 @@ impl Driver {
         }
     }
 
-    /// Announces this node's store, and the term in which it leads.
+    /// Gossips the id of this master's store, and the term in which it is the leader, if any.
     pub(super) fn announce(&mut self, now: Now, store: Option<Uuid>, leads: Option<u64>) {
         let mut me = self.protocol.identity().clone();
         let said = &mut me.member.identity;
@@ -491,19 +501,20 @@ impl Driver {
         (said.store, said.leads) = (store, leads);
         me.renewal = me.renewal.saturating_add(1);
         let result = self.protocol.change_identity(me, &mut self.runtime);
-        // Apply an empty update: the members are already known, so probing resumes at once.
+        // Apply an empty update, which makes foca resume probing the known members at once after the identity change.
         let result = result.and_then(|()| self.protocol.apply_many(std::iter::empty(), false, &mut self.runtime));
         self.settle(now, result);
     }
 
-    /// Returns whether a suspicion still holds. A member refutes one by raising its incarnation.
+    /// Returns whether `peer` is still suspected at `incarnation`. A member refutes a suspicion by raising its
+    /// incarnation.
     fn is_suspect(&self, peer: &Peer, incarnation: Incarnation) -> bool {
         self.protocol
             .iter_members()
             .any(|known| known.id() == peer && known.state() == State::Suspect && known.incarnation() == incarnation)
     }
 
-    /// Notifies a suspect of the suspicion, unless it has been refuted.
+    /// Notifies a member that it is suspected, and schedules the next notice, unless the suspicion has been refuted.
     fn appeal(&mut self, now: Now, suspect: Peer, incarnation: Incarnation, left: u32) {
         if left == 0 || !self.is_suspect(&suspect, incarnation) {
             return;
@@ -514,7 +525,7 @@ impl Driver {
         self.schedule(due, TimerTask::Appeal { suspect, incarnation, left: left - 1 });
     }
 
-    /// Refutes a suspicion to random members, and to the member that sent it.
+    /// Refutes a suspicion of this node, by notifying random members and the member `by` that reported the suspicion.
     fn refute(&mut self, now: Now, incarnation: Incarnation, by: Peer) {
         let suspicion = foca::Member::new(self.protocol.identity().clone(), incarnation, State::Suspect);
         let result = self.protocol.apply_many(std::iter::once(suspicion), false, &mut self.runtime);
@@ -523,7 +534,7 @@ impl Driver {
         self.settle(now, result);
     }
 
-    /// Carries out foca's requests.
+    /// Processes the output of a call to foca: sends its messages, schedules its timers and handles its notifications.
     fn settle(&mut self, now: Now, result: Result<(), foca::Error>) {
         if result.is_err() {
             self.stats.refused_messages += 1;
@@ -579,7 +590,7 @@ impl Driver {
         }
     }
 
-    /// Reports the changes of foca's list since the last call.
+    /// Queues events for the changes in foca's member list since the last call.
     fn compare(&mut self, now: Now) {
         if self.left {
             return;
@@ -623,8 +634,9 @@ impl Driver {
         }
     }
 
-    /// Detects a change of the wall clock or a pause of this process. After a pause, all timers move by its length, and
-    /// no member is declared failed until the queued datagrams are read and every suspect has had time to answer.
+    /// Detects a change of the wall clock or a pause of this process. After a pause, all timers are postponed by the
+    /// length of the pause, and no member is declared failed until the queued datagrams are read and every suspect has
+    /// had time to answer.
     fn notice_pause(&mut self, now: Now) {
         let origin_ms = origin_ms(now);
         if std::mem::replace(&mut self.origin_ms, origin_ms).abs_diff(origin_ms) > CLOCK_SET_MS {
@@ -671,8 +683,8 @@ impl Driver {
         self.skews.insert(from, now.mono);
         let sender = match postcard::from_bytes(bytes) {
             Ok(Envelope::Knock(peer)) => {
-                // Answer although the clocks differ: the sender refuses the answer for the same reason and then reports
-                // the clock difference on its side.
+                // Answer although the clocks differ. The sender will reject the answer for its timestamp too, and so
+                // will also report the clock skew.
                 self.answer(now, from, &peer);
                 Some(peer)
             }

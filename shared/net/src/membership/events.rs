@@ -15,12 +15,12 @@ pub enum MemberEvent {
         member: Member,
         previous: Member,
     },
-    /// A member announced a change, such as that it now leads.
+    /// A member announced a change to its identity, for example that it is now the leader.
     Changed(Member),
     /// An authentic datagram was refused for its timestamp: the sender's clock or ours is wrong, or an old datagram was
     /// replayed.
     ClockSkew {
-        /// The sender's name, if the datagram has it.
+        /// The sender's node id, if the datagram contains it.
         node: Option<NodeId>,
         from: SocketAddr,
         /// The sender's clock minus ours.
@@ -29,7 +29,7 @@ pub enum MemberEvent {
     /// A node outside this cluster sent gossip.
     Stranger {
         from: SocketAddr,
-        /// The stranger's cluster id, if it has the same secret.
+        /// The sender's cluster id, which is known only if the sender has the same secret as this node.
         cluster_id: Option<String>,
     },
 }
@@ -45,7 +45,7 @@ pub struct DriverStats {
     pub seal: SealStats,
     /// Authentic messages that the protocol refused.
     pub refused_messages: u64,
-    /// Times that this node came back after it was wrongly declared down.
+    /// The number of times that this node rejoined after it was wrongly declared down.
     pub renewals: u64,
     pub pauses: u64,
     pub clock_skews: u64,
@@ -56,6 +56,6 @@ pub struct DriverStats {
 pub struct MemberCounts {
     pub alive: u64,
     pub suspect: u64,
-    /// Members that have left or failed are remembered for a while.
+    /// The number of members that have left or failed, and are still remembered.
     pub down: u64,
 }

@@ -1,8 +1,8 @@
 //! The task that owns the gossip socket.
 //!
-//! The caller supervises it: [`GossipHandle::ended`] resolves when it ends, through [`Membership::leave`] or a panic,
-//! and a new start with a later generation replaces it. Errors in received datagrams are counted and never end the
-//! task.
+//! The caller supervises the task: [`GossipHandle::ended`] resolves when the task ends, through [`Membership::leave`]
+//! or a panic. To replace the task, start a new one with a later generation. Errors in received datagrams are counted
+//! and never end the task.
 
 use super::Now;
 use super::driver::{Driver, Relatives, Timing};
@@ -22,15 +22,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use uuid::Uuid;
 
-/// How often names of seeds are resolved again, so that a seed may move.
+/// How often the host names of seeds are resolved again, so that a seed can change its address.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(60);
 /// Maximum datagrams that are handled before timers are checked.
 const BATCH_MAX: usize = 64;
-/// Pause after a socket error, so that a persistent error does not spin.
+/// The pause after a socket error, so that a persistent error does not cause a busy loop.
 const SOCKET_RETRY: Duration = Duration::from_millis(20);
 /// Interval at which members are counted by state. Counting scans all of them, which is too slow for every datagram.
 pub(crate) const MEMBERS_COUNTED_EVERY: Duration = Duration::from_secs(1);
-/// Maximum number of events that a subscriber may fall behind before its stream ends.
+/// Maximum number of unread events of a subscriber. If the subscriber falls further behind, its stream is closed.
 const EVENTS_MAX: usize = 4096;
 
 #[derive(Clone)]
@@ -47,16 +47,16 @@ pub struct GossipConfig {
     pub cluster_id: String,
     /// The keys shared by all nodes with this secret, whatever their cluster id.
     pub relative_keys: Vec<[u8; 32]>,
-    /// The identity of this node. An address on `0.0.0.0` is announced with the advertised IP.
+    /// The identity of this node. In its addresses, the wildcard IP `0.0.0.0` is replaced by the advertised IP.
     pub identity: Identity,
     /// Time between two probes.
     pub period_ms: u64,
-    /// How long a suspect has to answer before it is declared down.
+    /// How long a suspected member has to answer before it is declared down.
     pub suspicion_ms: u64,
 }
 
 impl GossipConfig {
-    /// Returns the time after which all members see a dead member as down.
+    /// Returns how long it takes until all members have declared a failed member down.
     pub fn verdict_after(&self) -> Duration {
         Duration::from_millis(2 * self.suspicion_ms + 4 * self.period_ms)
     }
@@ -88,7 +88,7 @@ pub enum GossipError {
 /// the receiver falls [`EVENTS_MAX`] events behind.
 pub type MemberEvents = mpsc::Receiver<MemberEvent>;
 
-/// The members of the cluster, whatever mechanism finds them.
+/// Provides the members of the cluster, independently of the discovery mechanism.
 #[async_trait]
 pub trait Membership: Send + Sync + 'static {
     fn me(&self) -> Member;
@@ -100,13 +100,13 @@ pub trait Membership: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipStats {
     pub driver: DriverStats,
-    /// The members by state, at most `MEMBERS_COUNTED_EVERY` old.
+    /// The counts of members by state, which are refreshed every `MEMBERS_COUNTED_EVERY`.
     pub members: MemberCounts,
     pub sent: u64,
     /// Bytes sent, without the headers of UDP and IP.
     pub sent_bytes: u64,
     pub send_errors: u64,
-    /// Datagrams received, good and bad.
+    /// The number of datagrams received, including invalid ones.
     pub received: u64,
     pub receive_errors: u64,
 }
@@ -190,7 +190,7 @@ fn check(config: &GossipConfig) -> Result<(), GossipError> {
 }
 
 impl GossipError {
-    /// Returns whether the error needs a change of the configuration.
+    /// Returns whether the error can only be fixed by changing the configuration.
     pub fn is_of_configuration(&self) -> bool {
         match self {
             Self::Bind { source, .. } => source.kind() == std::io::ErrorKind::AddrNotAvailable,
@@ -201,13 +201,13 @@ impl GossipError {
 }
 
 pub fn is_seed(text: &str) -> bool {
-    // An IPv6 address needs no brackets, but a port.
+    // The brackets around an IPv6 address are optional, but the port is required.
     let is_host = |host: &str| !host.is_empty() && (!host.contains(':') || host.parse::<Ipv6Addr>().is_ok());
     let port = text.rsplit_once(':').filter(|(host, _)| is_host(host)).map(|(_, port)| port.parse::<u16>());
     matches!(port, Some(Ok(1..))) || text.parse::<SocketAddrV6>().is_ok_and(|address| address.port() != 0)
 }
 
-/// A running gossip task. Clones share it; when the last one is dropped the task ends without telling other members.
+/// A handle to a running gossip task. When the last clone is dropped, the task ends without notifying other members.
 #[derive(Clone)]
 pub struct GossipHandle {
     local: SocketAddr,
@@ -240,20 +240,21 @@ impl GossipHandle {
         while ended.changed().await.is_ok() {}
     }
 
-    /// Tells all members which store this master has, and in which term it leads.
+    /// Tells all members the id of this master's store, and the term in which it is the leader, if any.
     pub async fn announce(&self, store: Option<Uuid>, leads: Option<u64>) {
-        // An error means that the task has ended.
+        // Ignore the error, which means that the gossip task has ended.
         let _ = self.commands.send(Order::Announce { store, leads }).await;
     }
 
     /// Sets whether this worker is linked to a leader. An observer looks for masters only while it is not linked.
     pub async fn set_linked(&self, is_linked: bool) {
-        // An error means that the task has ended.
+        // Ignore the error, which means that the gossip task has ended.
         let _ = self.commands.send(Order::Linked(is_linked)).await;
     }
 
-    /// Calls the callback for each member and each change, until gossip ends. `None` means that the full member list follows.
-    /// It comes first, and again whenever the caller fell behind.
+    /// Calls `on_event` for each current member and then for each change, until gossip ends. A call with `None`
+    /// announces that the full member list follows, which happens at the start and whenever the caller has fallen
+    /// behind.
     pub async fn follow(&self, mut on_event: impl FnMut(Option<MemberEvent>)) {
         loop {
             let mut events = self.events();
@@ -284,7 +285,7 @@ impl Membership for GossipHandle {
         let mut shared = self.shared.lock();
         let (sender, receiver) = mpsc::channel(EVENTS_MAX + shared.members.len());
         for member in shared.members.values() {
-            // The channel has capacity for all members.
+            // This cannot fail, because the channel has capacity for all members.
             let _ = sender.try_send(MemberEvent::Up(member.clone()));
         }
         // Subscribe only while the gossip task runs. Afterwards nothing would drop the sender, and the receiver would
@@ -296,7 +297,7 @@ impl Membership for GossipHandle {
     }
 
     async fn leave(&self) {
-        // An error means that the task has ended already.
+        // Ignore the error, which means that the gossip task has already ended.
         let _ = self.commands.send(Order::Leave).await;
         self.ended().await;
     }
@@ -358,7 +359,7 @@ struct GossipTask {
 
 impl GossipTask {
     async fn run(mut self) {
-        // One byte more than the largest datagram, to recognise larger ones.
+        // The buffer is one byte longer than the largest valid datagram, so that oversized datagrams can be detected.
         let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
         loop {
             let wake = self.clock.0 + self.driver.next_timeout();
@@ -385,7 +386,7 @@ impl GossipTask {
 
     fn take_seeds(&mut self) {
         let mut seeds = Vec::from_iter(self.seeds.borrow_and_update().iter().copied());
-        // A socket can't send to the other address family.
+        // Keep only the seeds of the socket's address family (IPv4 or IPv6), because it can't send to the other family.
         seeds.retain(|seed| self.socket.local_addr().is_ok_and(|local| local.is_ipv4() == seed.is_ipv4()));
         self.driver.set_seeds(self.clock.now(), seeds);
     }
@@ -401,8 +402,8 @@ impl GossipTask {
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
                 Err(error) => {
                     self.stats.receive_errors += 1;
-                    // These errors mean that a peer refused an earlier datagram. They do not indicate a problem with
-                    // this socket.
+                    // `ConnectionRefused` and `ConnectionReset` mean that a peer refused an earlier datagram. They do
+                    // not indicate a problem with this socket.
                     let refused = std::io::ErrorKind::ConnectionRefused;
                     if error.kind() != refused && error.kind() != std::io::ErrorKind::ConnectionReset {
                         tracing::debug!(%error, "receive gossip");
@@ -453,7 +454,8 @@ impl Drop for GossipTask {
 fn log(me: &Member, event: &MemberEvent) {
     let is_worker = |member: &Member| member.identity.role == quipu_spec::ids::Role::Worker;
     match event {
-        // Workers do not log the events of other workers, or a cluster's logs would grow with the square of its size.
+        // A worker logs the events of other workers only at debug level. Otherwise a cluster's logs would grow with the
+        // square of its size.
         MemberEvent::Up(member)
         | MemberEvent::Down(member, _)
         | MemberEvent::NewGeneration { member, .. }

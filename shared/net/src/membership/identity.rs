@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use uuid::Uuid;
 
-/// Longest zone and version, in bytes: one message contains dozens of identities.
+/// The maximum length in bytes of a node's zone and version strings. They must be short, because one message contains
+/// dozens of identities.
 pub const LABEL_BYTES_MAX: usize = 64;
 
-/// The properties of a node that rarely change. Those that change every second (load, rates, draining) are sent on the
-/// link instead.
+/// The properties of a node that rarely change. Properties that change every second (load, rates, draining) are sent on
+/// the link instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The node's name, unique in the cluster.
@@ -21,7 +22,8 @@ pub struct Identity {
     pub rpc: Option<SocketAddr>,
     /// The address at which a master serves clients.
     pub http: Option<SocketAddr>,
-    /// The store that a master leads. Masters of different stores know nothing of each other's jobs.
+    /// The id of the store for which this master is the leader. Masters of different stores know nothing of each
+    /// other's jobs.
     pub store: Option<Uuid>,
     /// The number of executors; 0 for a master.
     pub slots: u32,
@@ -29,12 +31,12 @@ pub struct Identity {
     pub zone: String,
     /// Version of the product; at most [`LABEL_BYTES_MAX`] bytes.
     pub version: String,
-    /// Identifies this start of the process.
+    /// A UUID that is new for each start of the node's process.
     pub boot_id: Uuid,
     /// The Raft address of a master that replicates its log.
     pub log: Option<LogAddress>,
-    /// The term in which a master leads its replicated log. Only the highest term counts, since a deposed leader may
-    /// not know yet.
+    /// The term in which this master is the leader of its replicated log. Only the claim with the highest term is
+    /// valid, since a deposed leader may not know yet that it was replaced.
     pub leads: Option<u64>,
 }
 
@@ -48,7 +50,7 @@ impl Identity {
 /// A master's member id and address in its replicated log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogAddress {
-    /// The member id, which belongs to the master's data directory.
+    /// The master's Raft member id, which is tied to its data directory.
     pub member: u64,
     pub address: SocketAddr,
 }
@@ -65,20 +67,21 @@ impl Member {
         &self.identity.node_id
     }
 
-    /// Whether both are the same start of the same process.
+    /// Returns whether `self` and `other` describe the same run of a process: the same boot id and generation.
     pub(crate) fn is_same_incarnation(&self, other: &Self) -> bool {
         self.identity.boot_id == other.identity.boot_id && self.identity.generation == other.identity.generation
     }
 }
 
-/// A member in foca's list. Its gossip address is the key; if two members have the same address, the later one wins.
+/// A member as stored in foca's list, which is keyed by gossip address. If two members have the same address, the newer
+/// identity replaces the older.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Peer {
     pub(super) member: Member,
-    /// How often this incarnation announced a change, or rejoined after being wrongly declared down. An identity that
-    /// is down stays down, so rejoining needs a new one.
+    /// The number of times that this incarnation announced a change, or rejoined after being wrongly declared down.
+    /// foca never revives an identity that is down, so rejoining needs a new identity.
     pub(super) renewal: u32,
-    /// Set before a node leaves, so that others can distinguish that from a failure.
+    /// Set before a node leaves, so that other members can distinguish a graceful leave from a failure.
     pub(super) leaving: bool,
 }
 
@@ -87,7 +90,8 @@ impl Peer {
         Self { member, renewal: 0, leaving: false }
     }
 
-    /// Orders the identities that one name or address has had; the highest is the current one.
+    /// Returns a sort key for the successive identities of one node name or address. The identity with the highest key
+    /// is the current one.
     pub(super) fn age(&self) -> (Generation, u32, Uuid) {
         (self.member.identity.generation, self.renewal, self.member.identity.boot_id)
     }

@@ -1,9 +1,10 @@
 //! Cluster membership by gossip: which nodes exist, and a hint of which have failed.
 //!
-//! Bottom up: `seal` turns messages into datagrams that only nodes with the cluster's key can make or read;
-//! `identity` has the facts that a node announces; `driver` is SWIM (the crate foca) without socket and clock;
-//! `observer` bounds the size of the group; `gossip` is the task that owns the socket; [`probe`] diagnoses a seed
-//! that does not answer. Leases decide what happens to work; gossip only finds nodes and gives hints.
+//! The modules, from the lowest layer up: `seal` turns messages into datagrams that only nodes with the cluster's key
+//! can create or read; `identity` has the facts that a node announces; `driver` is SWIM (the crate foca) without a
+//! socket or a clock; `observer` bounds the size of the group; `gossip` is the task that owns the socket; [`probe`]
+//! diagnoses a seed that does not answer. Only leases decide when work is reassigned; gossip finds nodes and hints at
+//! failures.
 
 mod driver;
 mod events;
@@ -23,7 +24,7 @@ pub use seal::SealStats;
 
 use std::time::Duration;
 
-/// The time, as an argument of pure code.
+/// The current time, passed as an argument to code that does not read the clock itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Now {
     /// Monotonic time since any fixed origin.

@@ -1,8 +1,9 @@
 //! Bounds the gossip group, so that a node's traffic does not grow with the cluster.
 //!
-//! In SWIM every member learns of every other, so a start of n nodes spreads n² updates. Workers only need the masters.
-//! Once the group has [`GROUP_SIZE`] members, a further worker becomes an observer: it does not join, and asks for the
-//! list of masters only while it has no leader. The leader knows it by its link.
+//! In SWIM every member learns of every other, so starting n nodes spreads n² updates. Workers only need to know the
+//! masters. Once the group has [`GROUP_SIZE`] members, a further worker becomes an observer: it does not join, and asks
+//! for the list of masters only while it has no leader. The leader learns of an observer when the observer connects
+//! over the link.
 
 use super::identity::Peer;
 use quipu_spec::ids::NodeId;
@@ -13,20 +14,20 @@ use std::time::Duration;
 
 /// Maximum size of the gossip group. Each seed admits workers until it knows this many members; masters always join.
 pub(super) const GROUP_SIZE: usize = 64;
-/// How long an admitted worker's membership is reserved.
+/// How long an admitted worker counts towards the group's size while it has not appeared in the member list.
 const RESERVATION: Duration = Duration::from_secs(10);
-/// A searching observer forgets a master that no answer has listed for this long.
+/// While an observer is searching for a leader, it forgets a master that no answer has listed for this long.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The list of masters that a member sends to a worker. It is appended to the answer to a join request, where older
-/// releases without observers ignore it.
+/// The list of masters that a member sends to a worker. It is appended to the answer to a join request, so that older
+/// releases, which have no observers, ignore it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ObservedMasters {
     pub(super) is_group_full: bool,
     pub(super) masters: Vec<Peer>,
 }
 
-/// The workers that a member has admitted recently, and when.
+/// The gossip addresses of the workers that this member has admitted recently, with the time of each admission.
 #[derive(Default)]
 pub(super) struct Reservations(BTreeMap<SocketAddr, Duration>);
 
@@ -43,7 +44,7 @@ impl Reservations {
     }
 }
 
-/// The masters that an observer knows, and when each was last listed.
+/// The masters that an observer knows, each with the last time that an answer listed it.
 #[derive(Default)]
 pub(super) struct Observer(BTreeMap<NodeId, (Peer, Duration)>);
 
@@ -64,7 +65,8 @@ impl Observer {
         }
     }
 
-    /// Restarts the timeouts, since no list was requested before `now`.
+    /// Restarts the expiry timeout of every known master. The observer requested no lists of masters before `now`, so
+    /// the old times say nothing about failures.
     pub(super) fn start_search(&mut self, now: Duration) {
         self.0.values_mut().for_each(|(_, listed)| *listed = now);
     }

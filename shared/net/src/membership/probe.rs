@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
-/// Timeout for each step of a probe: several round trips around the world.
+/// The timeout for each step of probing a seed. It allows for several round trips around the world.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]

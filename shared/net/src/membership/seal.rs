@@ -1,33 +1,38 @@
-//! Sealed datagrams: authentic, fresh, never seen before, and small enough for every path.
+//! Seals (encrypts and authenticates) gossip messages into datagrams that fit the MTU of every network path. Opening a
+//! datagram rejects forged, stale and replayed ones.
 //!
 //! ```text
 //! 0  magic "qG" | 2 version | 3 key id | 4 session (16) | 20 counter (u64, little endian)    header: associated data
 //! 28 XChaCha20-Poly1305( unix_ms u64 | message u32 | fragment u16 | fragments u16 | bytes ) | tag (16)
 //! ```
 //!
-//! The nonce is session and counter, so a session must be random for every start of a process. Pure: the time and the
-//! session are arguments. Nothing that comes from the network can grow a table beyond its constant.
+//! The nonce consists of the session id and the counter, so the session id must be random for every start of a process.
+//! This module does no I/O: the time and the session id are arguments. No input from the network can grow a table
+//! beyond its fixed limit.
 
 use super::Now;
 use quipu_aead::{AeadKey, NONCE_BYTES, TAG_BYTES};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Largest datagram: IPv6's minimum MTU (1,280) minus the IPv6 (40) and UDP (8) headers, so no path fragments or drops
-/// it.
+/// The maximum size of a datagram: IPv6's minimum MTU (1,280) minus the IPv6 (40) and UDP (8) headers, so that no
+/// network path fragments a datagram or drops it for its size.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 1232;
-/// Largest message. Twice what the driver sends, so that a newer driver may send more.
+/// The maximum size of a message. It is twice the size of the driver's largest message, so that a later release can
+/// send larger messages.
 pub(super) const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// Bytes that sealing adds to each datagram.
 pub(super) const OVERHEAD_BYTES: usize = HEADER_BYTES + INNER_BYTES + TAG_BYTES;
-/// How far the sender's clock may be off. The replay window must remember datagrams for this long; older ones are
-/// stale.
+/// The maximum difference between a datagram's timestamp and this node's clock. The replay window must remember
+/// datagrams for this long; older datagrams are rejected as stale.
 pub(super) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
-/// Maximum sessions tracked against replay; about 300 bytes each. Datagrams of further nodes are refused.
+/// The maximum number of sender sessions that have a replay window, at about 300 bytes each. At the limit, datagrams
+/// from new sessions are refused.
 pub(super) const SESSIONS_MAX: usize = 8192;
 /// Maximum incomplete messages. With [`MESSAGE_BYTES_MAX`] this bounds reassembly at 4 MiB.
 pub(super) const PARTIALS_MAX: usize = 256;
-/// Maximum incomplete messages of one session, so that one sender can't evict all others.
+/// The maximum number of incomplete messages per session, so that one sender can't evict the incomplete messages of all
+/// other senders.
 pub(super) const PARTIALS_PER_SESSION_MAX: usize = 16;
 /// How long an incomplete message waits for its missing fragments.
 const PARTIAL_TTL: Duration = Duration::from_secs(3);
@@ -46,23 +51,24 @@ const FRAGMENTS_MAX: usize = MESSAGE_BYTES_MAX.div_ceil(CHUNK_BYTES);
 /// Why a datagram was not opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SealError {
-    /// Wrong length, magic or version.
+    /// The datagram has the wrong length, magic bytes or version.
     Format,
-    /// Sealed with a key that is not on the list (another cluster, or a rotation that has not reached this node).
+    /// The datagram was sealed with a key that this node lacks. It comes from another cluster, or a key rotation has
+    /// not reached this node yet.
     UnknownKey,
-    /// Forged or damaged.
+    /// The datagram failed authentication, so it is forged or damaged.
     Forged,
-    /// Authentic, but its timestamp is more than [`CLOCK_SKEW_MAX`] from this clock: the sender's clock or ours is
-    /// wrong, or an old datagram is replayed.
+    /// The datagram is authentic, but its timestamp differs from this node's clock by more than [`CLOCK_SKEW_MAX`].
+    /// Either one of the two clocks is wrong, or an old datagram is being replayed.
     Stale {
         /// The sender's clock minus ours.
         skew_ms: i64,
-        /// The first fragment's bytes, only to find the sender's name.
+        /// The payload of the message's first fragment, used only to find the sender's name.
         bytes: Vec<u8>,
     },
-    /// Seen before, or too far behind its session's newest datagram.
+    /// The datagram was received before, or its counter is too far behind the newest counter of its session.
     Replayed,
-    /// Sent by this process.
+    /// The datagram was sent by this process itself.
     Own,
     /// The table of sessions or of incomplete messages is full.
     Full,
@@ -72,21 +78,21 @@ pub(super) enum SealError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SealStats {
     pub sealed: u64,
-    /// Opened: authentic, fresh, new.
+    /// Datagrams that were accepted: authentic, recent and not replayed.
     pub opened: u64,
-    /// Refused: wrong length, magic or version.
+    /// Datagrams refused for a wrong length, magic bytes or version.
     pub bad_format: u64,
-    /// Refused: sealed with an unknown key.
+    /// Datagrams refused because they were sealed with an unknown key.
     pub unknown_key: u64,
-    /// Refused: forged or damaged.
+    /// Datagrams refused because they were forged or damaged.
     pub forged: u64,
     pub stale: u64,
     pub replayed: u64,
-    /// Own datagrams that came back.
+    /// Datagrams that this process sent and then received itself.
     pub own: u64,
     /// Datagrams refused because the table of sessions or of incomplete messages was full.
     pub full: u64,
-    /// Unfinished messages that were dropped.
+    /// Incomplete messages that were dropped before all their fragments arrived.
     pub partials_dropped: u64,
 }
 
@@ -105,7 +111,7 @@ pub(super) struct Sealer {
 type PartialId = ([u8; 16], u32);
 
 struct SealKey {
-    /// One byte of a one-way function of the key, which tells a receiver which key to try.
+    /// A one-byte hash of the key. It is sent in each datagram, and tells the receiver which key to try.
     id: u8,
     aead: AeadKey,
 }
@@ -117,8 +123,8 @@ struct Partial {
 }
 
 impl Sealer {
-    /// Creates a sealer. The first key seals, and any key opens; without keys, nothing is sealed or opened. `session`
-    /// must be random and new for every start of a process.
+    /// Creates a sealer. The first key encrypts, and all keys are tried for decryption; without keys, nothing is sealed
+    /// or opened. `session` must be random and new for every start of a process.
     pub(super) fn new(keys: &[[u8; 32]], session: [u8; 16]) -> Self {
         let keys = keys
             .iter()
@@ -140,7 +146,8 @@ impl Sealer {
         self.stats
     }
 
-    /// Seals a message into one or more datagrams; none if it is larger than [`MESSAGE_BYTES_MAX`].
+    /// Seals a message into one or more datagrams. Returns no datagrams if the message is larger than
+    /// [`MESSAGE_BYTES_MAX`].
     pub(super) fn seal(&mut self, now: Now, message: &[u8]) -> Vec<Vec<u8>> {
         let key = if message.len() <= MESSAGE_BYTES_MAX { self.keys.first() } else { None };
         let Some(key) = key else {
@@ -213,7 +220,8 @@ impl Sealer {
         let fragments = usize::from(u16::from_le_bytes(array(&body[14..16]).ok_or(SealError::Format)?));
         let chunk = &body[INNER_BYTES..];
         if sent_ms.abs_diff(now.unix_ms) > CLOCK_SKEW_MAX.as_millis() as u64 {
-            // A known counter means a replay; only a new datagram says anything about a clock.
+            // If the counter was seen before, report a replay. Only a new datagram with a wrong timestamp indicates
+            // clock skew.
             if self.sessions.get(&session).is_some_and(|window| !window.is_new(counter)) {
                 return Err(SealError::Replayed);
             }
@@ -249,7 +257,7 @@ impl Sealer {
     /// Returns a session's replay window, and creates it if the table has capacity.
     fn window(&mut self, now: Now, session: [u8; 16]) -> Result<&mut Window, SealError> {
         if self.sessions.len() >= SESSIONS_MAX && !self.sessions.contains_key(&session) {
-            // Datagrams of a session that is idle this long are stale, so removing it allows no replay.
+            // Remove idle sessions. This allows no replay, because their old datagrams would now be rejected as stale.
             self.sessions.retain(|_, window| now.mono.saturating_sub(window.seen) <= CLOCK_SKEW_MAX * 2);
             if self.sessions.len() >= SESSIONS_MAX {
                 return Err(SealError::Full);
@@ -285,7 +293,8 @@ impl Sealer {
         Ok(self.partials.remove(&id).map(|done| done.fragments.into_iter().flatten().flatten().collect()))
     }
 
-    /// Drops messages that have waited too long, and the oldest one if a limit is reached.
+    /// Drops the incomplete messages that have expired, and the oldest incomplete message if the per-session or total
+    /// limit is reached.
     fn evict_partials(&mut self, now: Now, session: [u8; 16]) {
         let oldest = now.mono.saturating_sub(PARTIAL_TTL);
         let expired = |id| self.partials.get(id).is_none_or(|partial: &Partial| partial.born < oldest);

@@ -1,4 +1,5 @@
-//! The derived certificate authority: every node with the secret gets the same certificate, byte for byte.
+//! The certificate authority that is derived from the cluster secret. Every node with the secret derives the same
+//! certificate, byte for byte.
 
 use super::join::JoinedWorker;
 use super::secret::{ClusterSecret, INFO_CA};
@@ -56,7 +57,7 @@ pub struct Signed {
 }
 
 impl Authority {
-    /// Derives the authorities of all secrets. The first signs, and all are trusted.
+    /// Derives one certificate authority from each secret. The first authority signs certificates, and all are trusted.
     pub fn derive_all(secret: &ClusterSecret, cluster_id: &str) -> Result<Vec<Self>, NodeKeyError> {
         secret.derive_all(cluster_id, INFO_CA).into_iter().map(|seed| Self::from_seed(seed, cluster_id)).collect()
     }
@@ -71,7 +72,8 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name = name(cluster_id);
         params.serial_number = Some(SerialNumber::from_slice(&[CA_SERIAL]));
-        // Fixed dates give the same bytes everywhere; the authority is valid as long as the secret.
+        // The dates are fixed, so that all nodes derive an identical certificate, which stays valid for as long as the
+        // secret is used.
         params.not_before = rcgen::date_time_ymd(2000, 1, 1);
         params.not_after = rcgen::date_time_ymd(2200, 1, 1);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -88,7 +90,8 @@ impl Authority {
         self.certificate.pem()
     }
 
-    /// Signs arbitrary bytes. They must not be mistakable for a certificate, which begins with 0x30.
+    /// Signs arbitrary bytes with the authority's key. The bytes must not look like a certificate, which begins with
+    /// 0x30.
     pub fn sign_bytes(&self, bytes: &[u8]) -> Result<Vec<u8>, NodeKeyError> {
         self.key.sign(bytes).map_err(|error| NodeKeyError::new("a signature", error))
     }
@@ -99,8 +102,8 @@ impl Authority {
         self.sign(node_name, &[node_name.to_owned()], usages, now)
     }
 
-    /// Issues a certificate for a worker's signing request (PKCS #10, DER). It is valid only for dialing a master. Only
-    /// the public key is taken from the request.
+    /// Issues a certificate for a worker's signing request (PKCS #10, DER). The certificate is valid only for dialing a
+    /// master. Only the public key is taken from the request.
     pub(crate) fn sign_worker(
         &self,
         request: &[u8],
@@ -137,7 +140,7 @@ impl Authority {
         now: SystemTime,
     ) -> Result<Signed, NodeKeyError> {
         let fail = |error: rcgen::Error| NodeKeyError::new("a certificate", error);
-        // P-256, which every TLS client supports.
+        // Generate a P-256 key, because every TLS client supports that curve.
         let key = KeyPair::generate().map_err(fail)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = name(common_name);

@@ -21,22 +21,24 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 #[derive(Clone, Debug)]
 pub enum Pki {
     Derived,
-    /// The operator's certificate, from files. The derived authority is then not trusted.
+    /// The node uses a certificate that the operator supplies in files. The authority derived from the secret is then
+    /// not trusted.
     Own(OwnCertificate),
 }
 
-/// `--tls-cert`, `--tls-key` and `--tls-ca`: PEM files, for the link and for HTTP.
+/// The PEM files from `--tls-cert`, `--tls-key` and `--tls-ca`, which are used for the link and for HTTP.
 ///
 /// One DNS name of the certificate must have the node's id as its first label, and the certificate must be valid for
 /// server and client use.
 #[derive(Clone, Debug)]
 pub struct OwnCertificate {
     pub files: CertificateFiles,
-    /// The authorities that are trusted.
+    /// The PEM file with the trusted certificate authorities.
     pub authorities: PathBuf,
 }
 
-/// A certificate in PEM files. They are reread regularly, so writing new files renews it.
+/// The PEM files of a certificate and its key. The files are reread regularly, so overwriting them renews the
+/// certificate.
 #[derive(Clone, Debug)]
 pub struct CertificateFiles {
     pub certificate: PathBuf,
@@ -107,7 +109,7 @@ impl CertifiedIdentity {
         *self.current.write() = Current { key: Arc::new(key), made_at };
     }
 
-    /// Rereads the files. Returns whether the certificate changed.
+    /// Rereads the certificate and its key from `files`. Returns whether the certificate changed.
     pub(super) fn reread(
         &self,
         files: &CertificateFiles,

@@ -24,9 +24,9 @@ use uuid::Uuid;
 
 /// Interval between renewal checks. It is far shorter than a certificate's lifetime, so one failed check does no harm.
 const RENEWAL_CHECK: Duration = Duration::from_secs(60 * 60);
-/// Interval at which the wall clock is polled for the next renewal check.
+/// The interval at which the wall clock is polled to see whether the next renewal check is due.
 const CLOCK_CHECK: Duration = Duration::from_secs(10);
-/// Number of days before an operator's certificate expires at which daily warnings begin.
+/// Daily warnings begin this many days before an operator-supplied certificate expires.
 const WARNING_DAYS: f64 = 14.0;
 const DAY_S: f64 = 86_400.0;
 
@@ -49,7 +49,7 @@ pub enum TrustError {
 /// The remaining lifetime of a certificate that this node presents.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct CertificateLife {
-    /// `link` or `http`.
+    /// The use of the certificate: `link` or `http`.
     pub certificate: &'static str,
     /// Whether the operator supplies the certificate, and so must renew it.
     pub is_own: bool,
@@ -57,7 +57,8 @@ pub struct CertificateLife {
     pub days_left: f64,
 }
 
-/// Everything that a node needs for mutual trust: its certificates, the cluster's authorities, and the secret's proof.
+/// Everything that a node needs for mutual authentication: its certificates, the cluster's certificate authorities, and
+/// the keys that prove that it knows the secret.
 pub struct NodeTrust {
     name: NodeName,
     pub(super) source: CertificateSource,
@@ -78,7 +79,7 @@ pub(super) enum CertificateSource {
         /// The signing authority. Its certificate is sent along with the link certificate to a joining worker, which
         /// knows only the authority's fingerprint.
         authority: Box<Authority>,
-        /// Certificates of the authorities of all secrets.
+        /// The certificates of the derived authorities, one for each cluster secret.
         certificates: Vec<CertificateDer<'static>>,
     },
     Own(OwnCertificate),
@@ -125,7 +126,7 @@ impl NodeTrust {
                 certify(authority.sign_node(name.as_str(), now)?, &provider)?
             }
             CertificateSource::Own(own) => certify_own(&own.files, &provider, now)?,
-            // Only `for_joined_worker` creates this source.
+            // This case cannot occur, because only `for_joined_worker` creates `CertificateSource::Master`.
             CertificateSource::Master => {
                 return Err(NodeKeyError::new("a node's certificate", "it holds no secret").into());
             }
@@ -138,7 +139,8 @@ impl NodeTrust {
         Ok(trust)
     }
 
-    /// Creates the trust of a worker that joined without the secret, under the node id in its certificate.
+    /// Creates the `NodeTrust` of a worker that joined with a token instead of the secret. The node id is taken from
+    /// the worker's certificate.
     pub fn for_joined_worker(credentials: &WorkerCredentials, boot_id: Uuid) -> Result<Self, TrustError> {
         let provider = crypto_provider();
         let mut roots = RootCertStore::empty();
@@ -181,7 +183,8 @@ impl NodeTrust {
         }
     }
 
-    /// Signs the request of an admitted worker. Returns its certificate and the authorities that it must trust.
+    /// Signs the certificate request of a worker that was admitted to the cluster. Returns the worker's certificate,
+    /// and the authorities that the worker must trust.
     pub(crate) fn sign_worker(
         &self,
         request: &[u8],
@@ -199,7 +202,8 @@ impl NodeTrust {
         }
     }
 
-    /// Reports an operator's certificate with the wrong name at startup, rather than at the first refused connection.
+    /// Checks that the node's certificate matches the node's name, so that a wrong operator-supplied certificate is
+    /// reported at startup rather than at the first refused connection.
     fn check_own_name(&self) -> Result<(), TrustError> {
         let current = self.link.current();
         let names = current.cert.first().map_or_else(
@@ -218,7 +222,7 @@ impl NodeTrust {
         })
     }
 
-    /// Returns a copy that announces a name which its certificate does not cover.
+    /// Returns a copy of this identity that announces `name`, although the certificate does not cover that name.
     #[cfg(test)]
     pub(crate) fn posing_as(&self, name: NodeName) -> Self {
         let Self { roots, provider, proof, link, .. } = self;
@@ -239,12 +243,13 @@ impl NodeTrust {
         &self.link
     }
 
-    /// Whether a peer's certificate lets it announce this name.
+    /// Returns whether a peer whose certificate contains `names` may identify itself as `announced`.
     pub(crate) fn accepts_name(&self, names: &CertificateNames, announced: &NodeName) -> bool {
         match self.source {
             CertificateSource::Derived { .. } => names.is_exactly(announced),
             CertificateSource::Own(_) => names.begins_with(announced),
-            // Only a holder of the secret can sign a master's name.
+            // A joined worker trusts the name, because only a node with the cluster secret can sign a certificate for a
+            // master's name.
             CertificateSource::Master => names.is_exactly(announced) && announced.role() == Role::Master,
         }
     }
@@ -288,15 +293,16 @@ impl NodeTrust {
         [life("link", is_own, &self.link)].into_iter().chain(http).flatten().collect()
     }
 
-    /// Returns the certificates that the operator should renew.
+    /// Returns the operator-supplied certificates that expire within [`WARNING_DAYS`].
     fn ends_soon(&self, now: SystemTime) -> Vec<CertificateLife> {
         let mut lives = self.lives(now);
         lives.retain(|life| life.is_own && life.days_left < WARNING_DAYS);
         lives
     }
 
-    /// Replaces derived certificates that are past half their lifetime, and rereads the operator's. Returns whether any
-    /// changed. After an error the old certificate stays in use, and the others are still renewed.
+    /// Replaces derived certificates that are past half their lifetime, and rereads operator-supplied certificates.
+    /// Returns whether any certificate changed. If renewing one certificate fails, its old version stays in use, and
+    /// the other certificates are still renewed.
     pub(crate) fn renew_if_due(&self, now: SystemTime) -> Result<bool, TrustError> {
         let mut outcomes = vec![self.renew_link(now)];
         let http = self.http.lock();
@@ -334,8 +340,9 @@ impl NodeTrust {
     }
 }
 
-/// Waits for [`RENEWAL_CHECK`] on the monotonic or the wall clock, whichever is first. After a host sleeps or its clock
-/// is set, its certificates are older than the monotonic clock says, and may have expired.
+/// Waits until [`RENEWAL_CHECK`] has passed on either the monotonic clock or the wall clock. The wall clock is checked
+/// because certificates may expire while the host is suspended or when its clock is set, and the monotonic clock shows
+/// neither.
 pub(super) async fn until_next_check(clock: impl Fn() -> SystemTime) {
     let (begun, begun_at) = (tokio::time::Instant::now(), clock());
     let has_passed = |now: SystemTime| now.duration_since(begun_at).map_or(true, |passed| passed >= RENEWAL_CHECK);

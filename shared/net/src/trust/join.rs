@@ -1,8 +1,9 @@
 //! The join token and the certificate of a worker without the cluster's secret.
 //!
-//! A join token names the authority by its fingerprint, so that the first contact is mutually authenticated. The worker
-//! generates its own key; the master signs a certificate for its node id and zone, valid only for dialing a link. Such
-//! a worker never learns the secret, and so neither the gossip keys, the authority's key nor the cluster's token.
+//! A join token contains the fingerprint of the cluster's certificate authority, so that the first connection is
+//! mutually authenticated. The worker generates its own key; the master signs a certificate for its node id and zone,
+//! valid only for dialing a link. The worker never learns the secret, so it cannot derive the gossip keys, the
+//! authority's key or the cluster's token.
 
 use super::authority::NodeKeyError;
 use super::identity::TrustError;
@@ -23,7 +24,8 @@ use zeroize::Zeroizing;
 
 /// The prefix of a join token, by which people and secret scanners recognise it.
 const JOIN_TOKEN_PREFIX: &str = "qpj";
-/// Last label of the name in a joined worker's certificate. Names of nodes that hold the secret have no dots.
+/// The last DNS label of the name in the certificate of a worker that joined with a token. The names of nodes that hold
+/// the secret have no dots, so the two kinds cannot be confused.
 const JOINED_LABEL: &str = "joined";
 
 /// SHA-256 of an authority's certificate, as `openssl x509 -fingerprint -sha256` prints it, without the colons.
@@ -58,19 +60,20 @@ impl FromStr for Fingerprint {
     }
 }
 
-/// The error for text that is not a join token. It does not quote the text.
+/// The error for text that is not a join token. The message does not quote the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a join token from `quipu token join`")]
 pub struct JoinTokenError;
 
-/// The right to join as a worker: `qpj.ID.FINGERPRINT.SECRET`.
+/// A token that lets a worker join the cluster. Its text format is `qpj.ID.FINGERPRINT.SECRET`.
 #[derive(Clone)]
 pub struct JoinToken {
-    /// The token's id at the master.
+    /// The id under which the master stores the token.
     pub id: TokenId,
-    /// The authority whose masters are to be trusted.
+    /// The fingerprint of the cluster's certificate authority. The worker trusts only masters that this authority has
+    /// certified.
     pub authority: Fingerprint,
-    /// 256 random bits as text. The master keeps its digest.
+    /// The token's secret: 256 random bits as text. The master stores only the digest of the secret.
     pub secret: Zeroizing<String>,
 }
 
@@ -112,9 +115,9 @@ impl JoinToken {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedWorker {
     pub node_id: NodeId,
-    /// The number that distinguishes this join from others under the same node id.
+    /// A number that distinguishes this worker from others that joined with the same node id.
     pub number: u64,
-    /// The zone from its join token.
+    /// The worker's zone, which its join token determined.
     pub zone: String,
 }
 
@@ -143,10 +146,10 @@ impl JoinedWorker {
     }
 }
 
-/// A key that has no certificate yet, and the request for one.
+/// A newly generated private key, and the certificate signing request for it.
 pub(crate) struct CertificateRequest {
     key: KeyPair,
-    /// PKCS #10, DER.
+    /// The certificate signing request, as DER-encoded PKCS #10.
     pub der: Vec<u8>,
 }
 
@@ -155,13 +158,13 @@ impl CertificateRequest {
     pub(crate) fn new() -> Result<Self, NodeKeyError> {
         let fail = |error: rcgen::Error| NodeKeyError::new("a certificate request", error);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(fail)?;
-        // The request has no names, because the master assigns them all.
+        // The request contains no subject names, because the master assigns all names in the certificate.
         let der = CertificateParams::default().serialize_request(&key).map_err(fail)?.der().to_vec();
         Ok(Self { key, der })
     }
 
-    /// Combines the key with the signed certificate and the master's authorities. Fails if the certificate is not that
-    /// of a joined worker.
+    /// Combines the key with the signed certificate and the master's authorities. Fails if the certificate does not
+    /// name a worker that joined with a token.
     pub(crate) fn granted(
         self,
         certificate: Vec<u8>,
@@ -235,7 +238,7 @@ impl WorkerCredentials {
         text
     }
 
-    /// Saves the credentials for the next start.
+    /// Writes the credentials to `path`, so that the worker can reuse them after a restart.
     pub fn write(&self, path: &Path) -> Result<(), SecretError> {
         write_guarded(path, self.to_pem().as_bytes())
     }
@@ -255,7 +258,8 @@ impl WorkerCredentials {
         self.expires_at
     }
 
-    /// Returns whether half of the certificate's lifetime has passed, or the clock is far behind the signing master's.
+    /// Returns whether the certificate should be renewed: half of its lifetime has passed, or `now` is far earlier than
+    /// the time at which the master signed it.
     pub fn is_due(&self, now: SystemTime) -> bool {
         let life = self.expires_at.duration_since(self.made_at).unwrap_or_default();
         now.duration_since(self.made_at).map_or_else(|early| early.duration() > life / 4, |age| age >= life / 2)

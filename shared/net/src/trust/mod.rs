@@ -1,9 +1,9 @@
-//! Trust between nodes, which is based on one secret of the cluster.
+//! Trust between nodes, which is based on the shared cluster secret.
 //!
 //! From the cluster secret every node derives the same keys and the same certificate authority, byte for byte, and
-//! signs its own certificate with it. So an operator distributes only a secret file, whose holder has full access to
-//! the cluster. With the operator's certificates ([`Pki::Own`]) the derived authority is not trusted; the secret is
-//! still needed, since both ends of a link prove that they have it (`proof`).
+//! signs its own certificate with that authority. So an operator distributes only a secret file, whose holder has full
+//! access to the cluster. With the operator's certificates ([`Pki::Own`]) the derived authority is not trusted; the
+//! secret is still needed, since both ends of a link prove that they have it (`proof`).
 //!
 //! A worker can run without the secret: a master signs a certificate that is valid only for that worker's links
 //! (`join`).
@@ -36,14 +36,16 @@ pub use verify::{NodeName, NodeNameError, is_signed_by, node_name};
 use rustls::crypto::CryptoProvider;
 use std::sync::Arc;
 
-/// Returns the crypto provider of every TLS configuration here. None uses the process's default.
+/// Returns the crypto provider that every TLS configuration in this crate uses instead of the process's default
+/// provider.
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// Installs the same provider as the process default, for libraries that need one (reqwest). Idempotent.
+/// Installs the provider that [`crypto_provider`] returns as the process default, for libraries that need a default
+/// (reqwest). Idempotent.
 pub fn install_crypto_provider() {
-    // An error means that there is a default already.
+    // Ignore the error, which means that a default provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 }
 

@@ -1,9 +1,10 @@
-//! Proves that a peer has the cluster's secret, bound to one TLS session.
+//! Proves that a peer knows the cluster's secret. Each proof is bound to one TLS session.
 //!
-//! ractor_cluster's own cookie handshake can be reflected by a party without the cookie, and allows one cookie for each
-//! process, so that a secret could not be replaced node by node. So each end of a link sends one MAC for each of its
-//! secrets over the session's exported key, its side and its name; one match is enough. A reflected proof has the wrong
-//! side, a relayed one the wrong session.
+//! ractor_cluster's own cookie handshake is not enough: a party without the cookie can pass it by a reflection attack,
+//! and it allows only one cookie per process, so a secret could not be replaced node by node. Instead, each end of a
+//! link sends one MAC per secret, computed over the session's exported key, the sender's side and the sender's name.
+//! One matching MAC is enough. A reflected proof fails because it has the wrong side, and a relayed proof because it
+//! has the wrong session.
 
 use super::secret::{ClusterSecret, INFO_LINK_PROOF};
 use std::fmt;
@@ -39,7 +40,8 @@ impl SecretProof {
         Self { keys: secret.derive_all(cluster_id, INFO_LINK_PROOF) }
     }
 
-    /// Creates the value for a node that lacks the cluster secret. It makes no proofs and accepts none.
+    /// Creates a `SecretProof` without keys, for a node that lacks the cluster secret. It makes no proofs and accepts
+    /// none.
     pub(super) fn none() -> Self {
         Self { keys: Vec::new() }
     }
@@ -53,7 +55,8 @@ impl SecretProof {
         let mut good = false;
         for key in &self.keys {
             let expected = mac(key, side, channel, node_name);
-            // Comparing BLAKE3 hashes takes constant time; all proofs are compared for the same reason.
+            // Avoid a timing side channel: BLAKE3 hashes are compared in constant time, and all proofs are compared
+            // even after a match.
             good |= proofs.iter().fold(false, |found, proof| found | (expected == blake3::Hash::from_bytes(*proof)));
         }
         good

@@ -16,7 +16,7 @@ use std::path::{Component, Path, PathBuf};
 use subtle::{Choice, ConstantTimeEq};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-/// Bytes of a secret: a full HKDF-SHA256 key, so that it can't be guessed.
+/// The length of a secret in bytes. It is a full HKDF-SHA256 key, so that it can't be guessed.
 pub(crate) const SECRET_BYTES: usize = 32;
 /// Maximum secrets in one file. A rotation needs two, so more than this is a mistake.
 pub(crate) const SECRETS_MAX: usize = 8;
@@ -24,18 +24,20 @@ pub(crate) const SECRETS_MAX: usize = 8;
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The environment variable that names a systemd service's credentials directory.
 const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
-/// Permission bits of group and others, none of which a secret file may have.
+/// The file permission bits for the group and for other users. A secret file must not have them set.
 const MODE_OTHERS: u32 = 0o077;
 /// The permission bit by which the group may read.
 const MODE_GROUP_READS: u32 = 0o040;
 
 /// HKDF info of the keys that seal gossip.
 pub(crate) const INFO_GOSSIP: &str = "quipu/v1/gossip";
-/// HKDF info of the keys with which nodes that share a secret report differing cluster ids.
+/// The HKDF info string for the keys that nodes with the same secret use to tell each other that their cluster ids
+/// differ.
 const INFO_RELATIVES: &str = "quipu/v1/relatives";
-/// HKDF info of a token's suffix (its mark), which reveals a token derived from the same secret for another cluster id.
+/// The HKDF info string for a token's mark. The mark is a suffix that is independent of the cluster id, so a master can
+/// recognise a token that was derived from the same secret for another cluster id.
 const INFO_TOKEN_MARK: &str = "quipu/v1/http-token-mark";
-/// Length of a token's mark in bytes. The mark grants no rights.
+/// The length in bytes of a token's mark, the suffix that identifies the secret. The mark grants no rights.
 const TOKEN_MARK_BYTES: usize = 9;
 /// HKDF info of the certificate authority's seed.
 pub(crate) const INFO_CA: &str = "quipu/v1/ca";
@@ -45,10 +47,10 @@ pub(crate) const INFO_HTTP_TOKEN: &str = "quipu/v1/http-token";
 const INFO_WEBHOOK: &str = "quipu/v1/webhook/";
 /// HKDF info of the keys that seal browsers' sessions.
 const INFO_SESSION: &str = "quipu/v1/session";
-/// HKDF info of the key that proves the secret on the link.
+/// HKDF info of the key with which a node proves to its link peer that it knows the secret.
 pub(crate) const INFO_LINK_PROOF: &str = "quipu/v1/link-proof";
 
-/// base64url; padding is neither written nor required, and accepted where another tool wrote it.
+/// The base64url codec. It writes no padding, but accepts padding that another tool wrote.
 pub(super) const BASE64URL: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new().with_encode_padding(false).with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -70,7 +72,7 @@ pub enum SecretError {
          `quipu secret new` prints): {problem}"
     )]
     Line { path: PathBuf, line: usize, problem: String },
-    /// The file has only blanks and comments.
+    /// The secret file contains only blank lines and comments.
     #[error("secret file {path} holds no secret: put the line that `quipu secret new` prints into it")]
     Empty { path: PathBuf },
     #[error("secret file {path} holds more than {SECRETS_MAX} secrets: delete those that are no longer in use")]
@@ -84,8 +86,8 @@ pub enum SecretError {
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 struct SecretBytes([u8; SECRET_BYTES]);
 
-/// The secrets of a cluster. The first secret signs and all are accepted, so that a secret can be replaced node by
-/// node.
+/// The secrets of a cluster. The first secret is used for signing and all secrets are accepted for verification, so
+/// that a secret can be replaced node by node.
 ///
 /// Wiped from memory when dropped. `Debug` shows only the number of secrets.
 #[derive(Clone, PartialEq, Eq)]
@@ -118,7 +120,7 @@ impl ClusterSecret {
 
     /// Returns all secrets as newline-terminated lines, the format in which a node reads them from standard input.
     pub fn to_lines(&self) -> Zeroizing<String> {
-        // Reserve the full size, because a reallocation would leave a copy in memory.
+        // Reserve the full size, because a reallocation would leave a copy of the secrets in freed memory.
         let mut lines = Zeroizing::new(String::with_capacity(self.keys.len() * (SECRET_BYTES.div_ceil(3) * 4 + 1)));
         for key in &self.keys {
             lines.push_str(&Zeroizing::new(BASE64URL.encode(key.0)));
@@ -136,7 +138,7 @@ impl ClusterSecret {
         Self::parse(&read_guarded(path)?, path)
     }
 
-    /// Parses the content of a secret file; `path` is for messages.
+    /// Parses the content of a secret file. `path` is only used in error messages.
     pub fn parse(text: &[u8], path: &Path) -> Result<Self, SecretError> {
         let mut keys: Vec<SecretBytes> = Vec::new();
         for (index, line) in text.split(|&byte| byte == b'\n').enumerate() {
@@ -145,7 +147,7 @@ impl ClusterSecret {
                 continue;
             }
             let refuse = |problem: String| SecretError::Line { path: path.to_owned(), line: index + 1, problem };
-            // The decoder's own error would quote a character of the secret.
+            // Discard the base64 decoder's error, because it would quote a character of the secret.
             let bytes = Zeroizing::new(BASE64URL.decode(line).map_err(|_| refuse("it is not base64url".to_owned()))?);
             let bytes: [u8; SECRET_BYTES] =
                 bytes.as_slice().try_into().map_err(|_| refuse(format!("it has {} bytes", bytes.len())))?;
@@ -163,7 +165,7 @@ impl ClusterSecret {
 
     /// Reads a secret file, or creates one with a new secret (mode 0600).
     ///
-    /// Two processes that start at once get the same secret: the file appears complete, and only once.
+    /// Two processes that start at once get the same secret, because the file is created atomically and never replaced.
     pub fn load_or_create(path: &Path) -> Result<Self, SecretError> {
         match Self::read(path) {
             Err(SecretError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
@@ -183,7 +185,7 @@ impl ClusterSecret {
                 File::open(dir).and_then(|dir| dir.sync_all()).map_err(io)?;
                 Ok(secret)
             }
-            // Another process won the race, so its secret is the cluster's.
+            // Another process created the file first, so use the secret in that file.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Self::read(path),
             Err(error) => Err(io(error)),
         }
@@ -231,7 +233,7 @@ impl ClusterSecret {
         SessionKeys::new(&self.derive_all(cluster_id, INFO_SESSION))
     }
 
-    /// Returns the key with which a receiver verifies this cluster's webhook requests. Each namespace has its own,
+    /// Returns the key with which a receiver verifies this cluster's webhook requests. Each namespace has its own key,
     /// because any party that can verify a signature can also forge one.
     pub fn webhook_key(&self, cluster_id: &str, namespace: &str) -> WebhookKey {
         let key = Zeroizing::new(expand(&self.keys[0], cluster_id, &format!("{INFO_WEBHOOK}{namespace}")));
@@ -239,7 +241,8 @@ impl ClusterSecret {
     }
 }
 
-/// Signs webhook requests. The HMAC key is the text that receivers are given.
+/// A key that signs webhook requests. The HMAC is keyed with the base64url text that receivers are given, not with the
+/// decoded bytes.
 pub struct WebhookKey(Zeroizing<String>);
 
 impl fmt::Debug for WebhookKey {
@@ -249,14 +252,15 @@ impl fmt::Debug for WebhookKey {
 }
 
 impl WebhookKey {
-    /// Returns the key as text, for a receiver.
+    /// Returns the key as the text that is given to webhook receivers.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Returns the hex HMAC-SHA256 of the time, a dot and the body. The time lets receivers reject replayed requests.
+    /// Returns the HMAC-SHA256, in hex, of the timestamp `at_s`, a dot and `body`. The timestamp lets receivers reject
+    /// replayed requests.
     pub fn sign(&self, at_s: u64, body: &[u8]) -> String {
-        // HMAC takes keys of any length.
+        // This cannot fail, because HMAC accepts keys of any length.
         let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(self.0.as_bytes()) else { return String::new() };
         mac.update(format!("{at_s}.").as_bytes());
         mac.update(body);
@@ -290,7 +294,7 @@ pub(super) fn write_guarded(path: &Path, text: &[u8]) -> Result<(), SecretError>
         File::open(dir)?.sync_all()
     };
     write().map_err(|source| {
-        // The temporary file may not exist.
+        // Ignore the error, because the temporary file may not exist.
         let _ = std::fs::remove_file(&fresh);
         SecretError::Io { doing: "write", path: path.to_owned(), source }
     })
@@ -306,8 +310,9 @@ pub fn random_token(prefix: &str) -> Result<Zeroizing<String>, SecretError> {
     Ok(text)
 }
 
-/// Whether systemd guards this file (`LoadCredential=`). It gives the service's user access by an access control list,
-/// whose mask appears as the group's permissions.
+/// Returns whether `path` is a systemd credential (`LoadCredential=`) in `dir`. The mode of a credential can look too
+/// permissive: systemd grants the service's user access through an access control list, whose mask appears as the
+/// group's permissions.
 fn is_credential(path: &Path, dir: Option<&OsStr>) -> bool {
     let plain = path.components().all(|part| part != Component::ParentDir);
     plain && dir.map(Path::new).is_some_and(|dir| dir.is_absolute() && path.starts_with(dir))
@@ -315,7 +320,7 @@ fn is_credential(path: &Path, dir: Option<&OsStr>) -> bool {
 
 /// Refuses a secret file that other users can access.
 pub(super) fn check_mode(path: &Path, file: &File) -> Result<(), SecretError> {
-    // Check the open file, not the path, so that the file can't be swapped in between.
+    // Check the open file, not the path, so that the file can't be swapped between the check and the read.
     let metadata =
         file.metadata().map_err(|source| SecretError::Io { doing: "read", path: path.to_owned(), source })?;
     let mode = metadata.mode() & 0o7777;
@@ -339,8 +344,8 @@ fn expand(key: &SecretBytes, cluster_id: &str, info: &str) -> [u8; 32] {
     out
 }
 
-/// Bearer tokens, one for each secret: `TOKEN.MARK`, where the mark is the same for all cluster ids. `Debug` shows only
-/// their number.
+/// The cluster's bearer tokens, one for each secret. A token has the format `TOKEN.MARK`, where `MARK` depends on the
+/// secret but not on the cluster id. `Debug` shows only the number of tokens.
 #[derive(Clone)]
 pub struct HttpTokens {
     tokens: Vec<Zeroizing<String>>,
@@ -358,18 +363,19 @@ impl HttpTokens {
         &self.tokens[0]
     }
 
-    /// Returns whether a client's token is one of these, in constant time.
+    /// Returns whether `presented` is one of the cluster's tokens. The comparison takes constant time.
     pub fn verify(&self, presented: &str) -> bool {
         let mut found = Choice::from(0);
         for token in &self.tokens {
-            // Earlier versions printed tokens without the mark.
+            // Also accept the token without its `.MARK` suffix, because earlier versions printed it that way.
             let bare = token.split('.').next().unwrap_or_default();
             found |= token.as_bytes().ct_eq(presented.as_bytes()) | bare.as_bytes().ct_eq(presented.as_bytes());
         }
         found.into()
     }
 
-    /// Returns whether an invalid token was derived from one of these secrets, but for another cluster id.
+    /// Returns whether the rejected token `presented` was derived from one of the cluster's secrets, but for another
+    /// cluster id.
     pub fn is_relative(&self, presented: &str) -> bool {
         let Some((_, presented)) = presented.split_once('.') else { return false };
         let marks = self.tokens.iter().filter_map(|token| token.split_once('.'));

@@ -1,4 +1,5 @@
-//! Seals browser session cookies. Only a holder of the cluster's secret can read or create one.
+//! Encrypts and authenticates browser session cookies. Only a holder of the cluster's secret can read or create a
+//! cookie.
 
 use super::SecretError;
 use super::secret::BASE64URL;
@@ -21,11 +22,11 @@ impl SessionKeys {
         Self(keys.iter().map(AeadKey::new).collect())
     }
 
-    /// Seals bytes into text, with a fresh nonce each time. Fails if the operating system provides no random bytes, or
-    /// there is no key.
+    /// Encrypts `plain` with a fresh nonce, and encodes the result as text. Fails if the operating system provides no
+    /// random bytes, or there is no key.
     pub fn seal<const N: usize>(&self, mut plain: [u8; N]) -> Result<String, SecretError> {
         let failed = |problem: &str| SecretError::Random(problem.to_owned());
-        // The nonce is long enough that random ones never repeat.
+        // A random nonce is safe, because the nonce is long enough never to repeat.
         let mut nonce = [0; NONCE_BYTES];
         getrandom::fill(&mut nonce).map_err(|error| failed(&error.to_string()))?;
         let key = self.0.first().ok_or_else(|| failed("there is no key"))?;
@@ -33,7 +34,8 @@ impl SessionKeys {
         Ok(BASE64URL.encode([&nonce[..], &plain, &tag].concat()))
     }
 
-    /// Opens sealed text. Returns `None` if it is forged, or was sealed with a key that is no longer in use.
+    /// Decrypts text from [`Self::seal`]. Returns `None` if the text is forged, or was sealed with a key that is no
+    /// longer in use.
     pub fn open<const N: usize>(&self, sealed: &str) -> Option<[u8; N]> {
         if sealed.len() > (NONCE_BYTES + N + TAG_BYTES).div_ceil(3) * 4 {
             return None;

@@ -30,7 +30,8 @@ impl NodeTrust {
             .map_err(|error| fail(error.to_string()))?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(self.link.clone());
-        // Links are long-lived, so resuming sessions saves nothing, and every session must present its certificate.
+        // Disable TLS session resumption: it saves nothing on long-lived links, and every session must present its
+        // certificate.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
@@ -75,7 +76,7 @@ impl NodeTrust {
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(self.link.clone());
         config.resumption = Resumption::disabled();
-        // The server is addressed by IP, not by name; see `ChainVerifier`.
+        // Send no SNI, because the server is dialed by IP address, not by name; see `ChainVerifier`.
         config.enable_sni = false;
         Ok(Arc::new(config))
     }
@@ -84,7 +85,7 @@ impl NodeTrust {
     /// certificate, else one that the derived authority signs for `hosts`.
     ///
     /// It allows TLS 1.2 and 1.3, without client certificates. A derived authority signs with Ed25519, which browsers
-    /// do not accept, so they need `files`.
+    /// do not accept, so serving browsers requires `files`.
     pub fn http_server_config(
         &self,
         hosts: &[String],
@@ -136,7 +137,8 @@ pub fn http_client_config(ca_pem: &[u8]) -> Result<ClientConfig, TrustError> {
         .with_no_client_auth())
 }
 
-/// Returns the client configuration of a joining worker, which trusts masters of the authority with this fingerprint.
+/// Returns the TLS client configuration of a joining worker. It trusts only masters certified by the authority that has
+/// the given fingerprint.
 pub(crate) fn join_client_config(authority: Fingerprint) -> Result<Arc<ClientConfig>, TrustError> {
     let provider = crypto_provider();
     let verifier = Arc::new(ChainVerifier { anchor: TrustAnchor::Fingerprint(authority), provider: provider.clone() });
@@ -152,7 +154,8 @@ pub(crate) fn join_client_config(authority: Fingerprint) -> Result<Arc<ClientCon
     Ok(Arc::new(config))
 }
 
-/// Serves the link's certificate, followed by its authority's.
+/// A certificate resolver that presents the node's link certificate, followed by the certificate of the authority that
+/// signed it.
 #[derive(Debug)]
 struct WithAuthority {
     link: Arc<CertifiedIdentity>,

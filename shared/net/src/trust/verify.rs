@@ -19,9 +19,10 @@ pub(crate) const NODE_NAME_BYTES_MAX: usize = 6 + 1 + 64 + 1 + UUID_CHARS;
 /// Characters of a UUID with hyphens.
 const UUID_CHARS: usize = 36;
 
-/// Returns the name of one start of a node: its role, its id and its boot id. A restarted node thus has a new name.
+/// Returns the name of a node, which consists of its role, its id and its boot id. A restarted node thus has a new
+/// name.
 ///
-/// A random node id already begins with its role. A chosen id may not, and then gets the role as a prefix.
+/// The role is added as a prefix only if the id does not already begin with it. Randomly generated ids always do.
 pub fn node_name(role: Role, id: &NodeId, boot_id: Uuid) -> NodeName {
     let role_text = role.to_string();
     let named = id.as_str().strip_prefix(&role_text).is_some_and(|rest| rest.starts_with('-'));
@@ -99,7 +100,7 @@ pub fn is_signed_by(authorities_pem: &[u8], bytes: &[u8], signature: &[u8]) -> b
 pub(crate) struct CertificateNames(Vec<String>);
 
 impl CertificateNames {
-    /// Reads the names of a verified certificate; empty if it has none.
+    /// Reads the DNS names of a verified certificate. The list is empty if the certificate has none.
     pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Self(Vec::new()) };
         let Ok(Some(names)) = parsed.subject_alternative_name() else { return Self(Vec::new()) };
@@ -110,7 +111,8 @@ impl CertificateNames {
         Self(dns.collect())
     }
 
-    /// Whether the certificate was made for exactly this start of this node, as those of a derived authority are.
+    /// Returns whether the certificate's only name is `name`, including the boot id. A derived authority issues
+    /// certificates in this form.
     pub(crate) fn is_exactly(&self, name: &NodeName) -> bool {
         self.0 == [name.as_str()]
     }
@@ -120,8 +122,8 @@ impl CertificateNames {
         matches!(&self.0[..], [name] if NodeName::parse(name).is_ok_and(|name| name.role() == Role::Master))
     }
 
-    /// Returns whether the first label of any name is this node's id, with or without its role. The operator's
-    /// authority can't know the boot id.
+    /// Returns whether the first label of any DNS name in the certificate is the node id in `name`, with or without the
+    /// role prefix. The boot id is ignored, because the operator's certificate authority can't know it.
     pub(crate) fn begins_with(&self, name: &NodeName) -> bool {
         let with_role = name.without_boot();
         let bare = with_role.split_once('-').map_or(with_role, |(_, id)| id);
@@ -138,7 +140,7 @@ impl fmt::Display for CertificateNames {
     }
 }
 
-/// The authority that a server's certificate has to come from.
+/// The certificate authority that must have signed a server's certificate.
 #[derive(Debug)]
 pub(crate) enum TrustAnchor {
     /// The cluster's authorities.
@@ -147,15 +149,17 @@ pub(crate) enum TrustAnchor {
     Fingerprint(Fingerprint),
 }
 
-/// Verifies that a server's certificate chains to its anchor. Names are checked after the handshake, against the name
-/// that the peer announces: links are dialed by address.
+/// Verifies that a server's certificate chains to the trust anchor, without checking a host name, because links are
+/// dialed by address. After the handshake, the certificate's names are checked against the name that the peer
+/// announces.
 #[derive(Debug)]
 pub(crate) struct ChainVerifier {
     pub(crate) anchor: TrustAnchor,
     pub(crate) provider: Arc<CryptoProvider>,
 }
 
-/// Returns the authority with this fingerprint, from the chain that a master sent.
+/// Finds the authority with the fingerprint `wanted` in the server's certificate chain, and returns it as the only
+/// trusted root. Fails if the server is not a master.
 fn authority_of_master(
     wanted: Fingerprint,
     end_entity: &CertificateDer<'_>,
@@ -164,7 +168,8 @@ fn authority_of_master(
     let authority = chain.iter().find(|certificate| Fingerprint::from_certificate(certificate) == wanted);
     let mut roots = RootCertStore::empty();
     roots.add(authority.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned())?;
-    // Only a holder of the secret can sign a master's name.
+    // Require a master's name in the certificate. Only a holder of the cluster secret can sign a certificate with such
+    // a name.
     if !CertificateNames::from_certificate(end_entity).is_of_a_master() {
         return Err(CertificateError::ApplicationVerificationFailure.into());
     }

@@ -1,4 +1,4 @@
-//! The messages about runs, which workers hold for the later stages of a job.
+//! The messages about runs: the intermediate data that workers hold for the later stages of a job.
 
 use super::{CHUNK_BYTES, Lease};
 use crate::ticket::{RunTicket, TicketKey};
@@ -9,7 +9,7 @@ use quipu_spec::stage::{Stage, StageRun};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// Maximum concurrent fetches of one attempt.
+/// The maximum number of requests for runs that one attempt has in flight at the same time.
 pub const FETCHES_PER_SLOT: usize = 4;
 
 /// The runs that a shard reads.
@@ -25,9 +25,10 @@ pub struct RunSource {
     /// The stage that computes the run.
     pub stage: Stage,
     pub run: StageRun,
-    /// An index into [`RunSources::holders`], if its worker is known.
+    /// The index in [`RunSources::holders`] of the worker that holds the run, if that worker is known.
     pub holder: Option<u32>,
-    /// How often the run has been recomputed, which distinguishes a new loss from a late report.
+    /// The number of times that the run has been lost and recomputed. It lets the master distinguish a new loss from a
+    /// late report of an earlier loss.
     pub losses: u32,
 }
 
@@ -67,30 +68,31 @@ impl RunPart {
 pub enum RunAnswer {
     Found(Bytes),
     Missing,
-    /// The ticket or the lease is not valid.
+    /// The request was refused, because its ticket or lease is not valid.
     Refused,
-    /// The holder cannot be asked at present.
+    /// The worker that holds the run cannot be reached at present.
     Unreachable,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ExchangeCommand {
-    /// Send a chunk, which the master relays to another worker.
+    /// Asks the worker to send a chunk of a run, which the master relays to another worker.
     ReadRun { request: u64, namespace: Namespace, job: JobId, part: RunPart },
     /// The answer to [`ExchangeEvent::RunWanted`].
     DeliverRun { request: u64, answer: RunAnswer },
-    /// The answer to [`ExchangeEvent::RunsHeld`], if some of those jobs have ended.
+    /// Tells the worker to drop the runs of jobs that have ended. Sent in answer to [`ExchangeEvent::RunsHeld`].
     DropRuns { jobs: Vec<JobId> },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ExchangeEvent {
-    /// Sent after each [`Welcome`](super::WorkerCommand::Welcome), if the worker listens for other workers.
+    /// Reports the address at which the worker serves its runs, and its key for tickets. Sent after each
+    /// [`Welcome`](super::WorkerCommand::Welcome), if the worker listens for other workers.
     PortOpened { address: SocketAddr, key: TicketKey },
-    /// Asks the master to relay a chunk.
+    /// Asks the master to fetch a chunk of a run from the worker `holder`, and to relay it.
     RunWanted { lease: Lease, request: u64, holder: NodeId, part: RunPart },
     /// The answer to [`ExchangeCommand::ReadRun`].
     RunRead { request: u64, bytes: Option<Bytes> },
-    /// Sent each second while the worker holds runs.
+    /// Lists the jobs for which the worker holds runs. Sent every second while it holds any.
     RunsHeld { jobs: Vec<JobId> },
 }

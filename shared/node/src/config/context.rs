@@ -1,7 +1,7 @@
 //! Contexts: named clusters for client commands.
 //!
-//! A context is a configuration file in the user's directory, and a file beside it names the current one. `quipu up`
-//! provides the context [`LOCAL`], and holds a lock on its file while it runs.
+//! A context is a configuration file in the user's directory, and another file in that directory records which context
+//! is current. `quipu up` provides the context [`LOCAL`], and holds a lock on that context's file while it runs.
 
 use super::{Config, ConfigError, ConfigSources};
 use crate::private::own_dir;
@@ -82,8 +82,8 @@ impl Contexts {
         fs::rename(new, path)
     }
 
-    /// Saves the context of `quipu up`, which lasts until the returned file is closed. Returns `None` if another local
-    /// cluster holds the name.
+    /// Saves the `local` context for `quipu up`. The context is valid until the returned file is closed. Returns `None`
+    /// if another local cluster is already using the context.
     pub fn hold_local(&self, config: &Config) -> io::Result<Option<File>> {
         own_dir(&self.dir, |_| true)?;
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(self.file(LOCAL))?;
@@ -95,7 +95,7 @@ impl Contexts {
         Ok(Some(file))
     }
 
-    /// Makes `name` the current context, or selects none.
+    /// Makes `name` the current context. With `None`, no context is current.
     pub fn choose(&self, name: Option<&str>) -> io::Result<()> {
         match name {
             Some(name) => {
@@ -120,11 +120,12 @@ impl Contexts {
     }
 }
 
-/// The keys that a context always sets, so that another cluster's token or namespace is never sent to its cluster.
+/// The configuration keys that a context always overrides, so that a token or namespace that is configured for another
+/// cluster is never sent to the context's cluster.
 pub(super) const KEYS: [&str; 6] =
     ["client.cluster", "client.token_file", "client.ca_file", "client.namespace", "cluster.id", "cluster.secret_file"];
 
-/// Returns the contents of a context's file.
+/// Returns the connection settings of `config` as the text of a context file.
 fn text(config: &Config) -> String {
     let leaves = super::keys::leaves(config);
     let mut text = String::new();

@@ -10,7 +10,8 @@ const PREFIX: &str = "QUIPU_";
 /// The environment variable that names a configuration file to read instead of the default files.
 pub(super) const FILE_VARIABLE: &str = "QUIPU_CONFIG";
 
-/// Short names of environment variables; `QUIPU_SECTION__KEY` works for every key.
+/// The short names of environment variables, each with the configuration key that it sets. Every key can also be set as
+/// `QUIPU_SECTION__KEY`.
 const VARIABLES: [(&str, &str); 14] = [
     ("QUIPU_CLUSTER", "client.cluster"),
     ("QUIPU_TOKEN_FILE", "client.token_file"),
@@ -28,7 +29,8 @@ const VARIABLES: [(&str, &str); 14] = [
     ("QUIPU_OTLP_ENDPOINT", "telemetry.otlp_endpoint"),
 ];
 
-/// Secrets must be in files: the environment of a process is visible to its children, in crash reports and in `ps`.
+/// Environment variables that are rejected, each with the variable to use instead. Secrets must be in files, because
+/// the environment of a process is visible to its children, in crash reports and in `ps`.
 const SECRET_VARIABLES: [(&str, &str); 2] =
     [("QUIPU_SECRET", "QUIPU_SECRET_FILE"), ("QUIPU_TOKEN", "QUIPU_TOKEN_FILE")];
 
@@ -59,7 +61,8 @@ pub(super) fn variables(
                 let nearest = nearest(&key, KNOWN_KEYS.keys().map(String::as_str));
                 return Err(ConfigError::UnknownKey { key, origin: name.clone(), nearest });
             }
-            // Only warn, because other programs set such variables too, as Kubernetes does for a service named quipu.
+            // An unknown `QUIPU_*` variable only causes a warning, because other programs also set variables with this
+            // prefix. Kubernetes does so for a service named quipu.
             None => {
                 if let Some(nearest) = nearest(name, VARIABLES.iter().map(|(variable, _)| *variable)) {
                     warnings.push(format!("environment variable {name} is not known; did you mean {nearest}?"));
@@ -67,7 +70,7 @@ pub(super) fn variables(
             }
         }
     }
-    // Full names override short ones, regardless of alphabetical order.
+    // Sort the `QUIPU_SECTION__KEY` variables last, so that they override the short names.
     found.sort_by_key(|(name, ..)| name.contains("__"));
     Ok(found)
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// A file exists (or was asked for) and can't be read.
+    /// A configuration file can't be read, although it exists or the user named it explicitly.
     #[error("read configuration {}: {source}", path.display())]
     Read { path: PathBuf, source: std::io::Error },
     #[error("configuration {} is not valid TOML: {problem}", path.display())]
@@ -17,7 +17,7 @@ pub enum ConfigError {
     #[error("{origin}: unknown key {key}; {}", suggestion(nearest.as_deref()))]
     UnknownKey {
         key: String,
-        /// The file, variable or flag.
+        /// The file, environment variable or flag that set the key.
         origin: String,
         /// The most similar known key.
         nearest: Option<String>,
@@ -26,15 +26,15 @@ pub enum ConfigError {
     #[error("{origin}: {key} is invalid: {problem}")]
     BadValue {
         key: String,
-        /// The file, variable or flag.
+        /// The file, environment variable or flag that set the value.
         origin: String,
-        /// The problem, and a correct example.
+        /// What is wrong with the value, and an example of a valid value.
         problem: String,
     },
     #[error("{origin}: there is no profile {name:?}; there are {}", known.join(", "))]
     UnknownProfile {
         name: String,
-        /// The variable or flag.
+        /// The environment variable or flag that selected the profile.
         origin: String,
         /// The defined profiles.
         known: Vec<String>,
@@ -46,11 +46,11 @@ pub enum ConfigError {
     })]
     UnknownContext {
         name: String,
-        /// The variable, flag or file.
+        /// The environment variable, flag or file that selected the context.
         origin: String,
         known: Vec<String>,
     },
-    /// The variable contains a secret, not the name of its file.
+    /// An environment variable contains a secret itself, instead of the path of a file with the secret.
     #[error("{variable} is not read; write the secret to a file that only you can read, and set {instead} to its path")]
     SecretInEnvironment {
         variable: &'static str,

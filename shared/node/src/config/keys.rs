@@ -9,12 +9,13 @@ use std::sync::LazyLock;
 /// The section whose subsections have user-chosen names.
 const NAMESPACES: &str = "namespaces";
 
-/// Keys of earlier releases that no longer have an effect, as section and name. Files and variables may still set them.
+/// Configuration keys of earlier releases, as (section, name). They no longer have an effect, but files and environment
+/// variables may still set them.
 pub(super) const RETIRED_KEYS: [(&str, &str); 1] = [("limits", "sessions_max")];
 
 pub(super) static KNOWN_KEYS: LazyLock<BTreeMap<String, serde_json::Value>> = LazyLock::new(known_keys);
 
-/// Returns every key with its default. User-chosen names appear as `*`.
+/// Returns every configuration key with its default value. The namespace name in `namespaces.NAME.KEY` appears as `*`.
 pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
     let any = Namespace::default();
     let mut config = Config::default();
@@ -24,7 +25,7 @@ pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
     leaves(&config).into_iter().map(|(key, value)| (rename(key), value)).collect()
 }
 
-/// Replaces the user-chosen name in a key by `*`.
+/// Replaces the namespace name in a key such as `namespaces.NAME.weight` with `*`.
 pub(super) fn generic(key: &str) -> String {
     let mut parts: Vec<&str> = key.split('.').collect();
     if let [NAMESPACES, name, ..] = &mut parts[..] {
@@ -53,7 +54,7 @@ pub(super) fn leaves(config: &impl Serialize) -> BTreeMap<String, serde_json::Va
 
 /// Returns the known name or section that is most similar to `name`, if any is close.
 pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
-    // For typing errors only; more distant suggestions would confuse.
+    // The maximum edit distance of a suggestion. It covers only typos, because less similar suggestions would confuse.
     const EDITS_MAX: usize = 2;
     known
         .flat_map(|key| [Some(key), key.split_once('.').map(|(section, _)| section)])

@@ -1,4 +1,5 @@
-//! Reads the layers, merges them, and remembers where each value came from.
+//! Reads the layers of the configuration (files, context, environment and flags), merges them, and records where each
+//! value came from.
 
 use super::Config;
 use super::context::{self, CONTEXT_VARIABLE, Contexts};
@@ -19,8 +20,8 @@ const FILE_NAME: &str = "quipu.toml";
 /// Directory of the system-wide configuration file.
 const SYSTEM_DIR: &str = "/etc/quipu";
 
-/// Keys whose values are paths. In a file, a relative path is resolved against that file's directory, because the
-/// working directory of a service is arbitrary.
+/// The configuration keys whose values are paths. A relative path in a configuration file is resolved against that
+/// file's directory, because the working directory of a service is arbitrary.
 const PATH_KEYS: [&str; 12] = [
     "worker.cache_dir",
     "worker.spill_dir",
@@ -49,12 +50,12 @@ pub struct Overrides {
 /// How a command uses contexts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ContextUse {
-    /// Ignores contexts: the command starts a node, or changes no cluster.
+    /// The command ignores contexts, because it starts a node or changes no cluster.
     #[default]
     Never,
     /// Uses the selected context, if any.
     Chosen,
-    /// Uses the selected context, or else the local one, because the command needs a cluster.
+    /// The command needs a cluster. It uses the selected context, or the `local` context if none is selected.
     OrLocal,
 }
 
@@ -84,14 +85,14 @@ impl Overrides {
         self
     }
 
-    /// Reads just this file instead of the searched ones, if given.
+    /// If `path` is given, reads only that configuration file instead of searching the default locations.
     pub fn file(&mut self, path: Option<PathBuf>) -> &mut Self {
         self.file = path;
         self
     }
 }
 
-/// The sources of the layers.
+/// The directories and environment variables from which the configuration is read.
 #[derive(Clone, Debug)]
 pub struct ConfigSources {
     /// The directory of `./quipu.toml`.
@@ -101,7 +102,8 @@ pub struct ConfigSources {
 }
 
 impl ConfigSources {
-    /// Returns the sources of the current process.
+    /// Returns the configuration sources of the current process: its working directory, its environment variables and
+    /// the system's configuration directory.
     pub fn from_process() -> Self {
         let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
         Self {
@@ -125,7 +127,7 @@ impl ConfigSources {
         }
     }
 
-    /// Returns the files to search, lowest precedence first.
+    /// Returns the paths of the default configuration files, lowest precedence first.
     fn files(&self) -> Vec<PathBuf> {
         let dirs = [Some(self.system_dir.clone()), self.user_dir(), Some(self.working_dir.clone())];
         dirs.into_iter().flatten().map(|dir| dir.join(FILE_NAME)).collect()
@@ -138,12 +140,12 @@ pub struct Loaded {
     pub config: Config,
     /// The origin of each value that is not a default, by key.
     pub(super) sources: BTreeMap<String, String>,
-    /// Probable mistakes that are not errors, for stderr.
+    /// Warnings about probable mistakes in the configuration, to be printed on stderr.
     pub warnings: Vec<String>,
     pub profile: Option<String>,
     /// Name of the context that selected the cluster.
     pub context: Option<String>,
-    /// Files that were read, or searched for.
+    /// The configuration files that were read, or looked for and not found.
     pub files: Vec<PathBuf>,
 }
 
@@ -248,7 +250,8 @@ impl Config {
     }
 }
 
-/// Applies `layers` to the defaults and validates the result. Returns it with the source of each key that a layer sets.
+/// Applies `layers` to the defaults and validates the result. Returns the configuration, and the source of each key
+/// that a layer sets.
 fn resolve(layers: Figment) -> Result<(Config, BTreeMap<String, String>), ConfigError> {
     if layers.metadata().next().is_none() {
         return Ok((Config::default(), BTreeMap::new()));
@@ -269,12 +272,13 @@ fn resolve(layers: Figment) -> Result<(Config, BTreeMap<String, String>), Config
 struct Chosen {
     name: String,
     layer: Layer,
-    /// Whether `--context` selected it, in which case it overrides environment variables.
+    /// Whether `--context` selected this context, in which case the context overrides environment variables.
     is_flag: bool,
 }
 
-/// Selects the context from the flag, the variable, the current context or the local one, in that order. An explicitly
-/// given cluster overrides all but the flag, because the context's token is not meant for that cluster.
+/// Selects a context from, in order of precedence: `--context`, `QUIPU_CONTEXT`, the current context, and the `local`
+/// context. If a flag or variable sets the cluster (`is_given`), only `--context` can select a context, because a
+/// context's token is not meant for another cluster.
 fn chosen_context(
     config_sources: &ConfigSources,
     overrides: &Overrides,
@@ -314,7 +318,7 @@ fn chosen_context(
     Ok(Some(Chosen { name, layer, is_flag: origin == "--context" }))
 }
 
-/// The values of one source.
+/// The configuration values from one source, such as a file, an environment variable or a flag.
 struct Layer {
     origin: String,
     values: Dict,
@@ -406,8 +410,8 @@ fn refuse_unknown(layer: &Layer) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Parses a variable's text as the type of the key's default. A key without a default is text, unless it accepts a
-/// number.
+/// Parses the text of an environment variable as a value of the same type as the key's default. If the key has no
+/// default, the value is parsed as a number if the key accepts numbers, and is otherwise kept as text.
 fn from_text(key: &str, text: &str, default: Option<&serde_json::Value>) -> Result<Value, String> {
     let whole_number =
         || text.trim().parse::<u64>().map(Value::from).map_err(|_| format!("{text:?} is not a whole number"));
@@ -417,7 +421,7 @@ fn from_text(key: &str, text: &str, default: Option<&serde_json::Value>) -> Resu
             Value::from(text.trim().parse::<f64>().map_err(|_| format!("{text:?} is not a number"))?)
         }
         Some(serde_json::Value::Number(_)) => whole_number()?,
-        // A key without a default shows its type only by what it accepts.
+        // The type of a key without a default is unknown, so test whether the key accepts a number.
         Some(serde_json::Value::Null) if accepts_number() => whole_number()?,
         Some(serde_json::Value::Bool(_)) => match text.trim() {
             "1" | "true" => Value::from(true),

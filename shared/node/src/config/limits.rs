@@ -3,7 +3,8 @@
 use quipu_spec::evaluation::FormulaLimits;
 use serde::{Deserialize, Serialize};
 
-/// Limits on the work that is accepted; more is refused with the limit's name.
+/// Limits on the work that a node accepts. A request that exceeds a limit is refused with an error that names the
+/// limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
@@ -29,7 +30,8 @@ pub struct LimitsConfig {
     pub labels_max: usize,
     /// Missed runs that a schedule catches up on. Older ones are skipped.
     pub catch_up_max: u32,
-    /// Disk space that results and uploads leave free. Below half of it, new work is rejected.
+    /// Disk space that results and uploads must leave free. New work is rejected when the free space falls below half
+    /// of this value.
     pub disk_free_min_bytes: u64,
     /// Time a job waits for disk space before it fails.
     pub disk_wait_ms: u64,
@@ -37,7 +39,7 @@ pub struct LimitsConfig {
     pub formulas_per_job_max: usize,
     /// Rows per job. The default keeps row numbers exact in any JSON parser.
     pub rows_max: u64,
-    /// Files per table after partition pruning. A command lists up to 20 times as many.
+    /// Maximum files per table after partition pruning. Before pruning, a command lists up to 20 times this number.
     pub table_files_max: usize,
     /// Size of the client's temporary copies of decompressed, converted or piped input.
     pub table_copy_bytes_max: u64,
@@ -65,7 +67,7 @@ pub struct LimitsConfig {
     pub schedules_max: usize,
     /// Total size of the specs of all schedules.
     pub schedule_bytes_max: u64,
-    /// Namespace functions in the cluster. One namespace can have half.
+    /// Maximum namespace functions in the cluster. One namespace can use half of this limit.
     pub library_functions_max: usize,
     /// Total size of namespace functions, including WebAssembly modules.
     pub library_bytes_max: u64,
@@ -75,8 +77,8 @@ pub struct LimitsConfig {
     pub body_memory_bytes_max: u64,
     /// Memory for shard outputs that are not yet on disk. Further outputs wait.
     pub output_memory_bytes_max: u64,
-    /// Memory for the merged partials and table indexes of running jobs. One namespace can use half. Beyond it, groups
-    /// spill to disk and other jobs fail.
+    /// Memory for the merged partials and table indexes of running jobs. One namespace can use half. When this memory
+    /// is exhausted, jobs with groups spill to disk and other jobs fail.
     pub job_memory_bytes_max: u64,
     /// Concurrent requests per client address.
     pub requests_per_client_max: usize,
@@ -88,14 +90,15 @@ pub struct LimitsConfig {
     pub tokens_max: usize,
     /// Workers that have joined with a token.
     pub joined_workers_max: u32,
-    /// Lifetime of a joined worker's certificate. It renews at half this time.
+    /// Lifetime of the certificate of a worker that joined with a token. The worker renews the certificate after half
+    /// this time.
     pub worker_certificate_ms: u64,
     /// Messages per second from a joined worker before it is disconnected.
     pub worker_messages_per_s_max: u32,
     /// Default rate limit and burst size per token. The admin token is exempt.
     pub token_requests_per_s_max: u32,
-    /// Rejections per second per token. Further ones are delayed by a second. Unauthenticated requests share one
-    /// budget.
+    /// Maximum rejected requests per second per token. Above this rate, each rejection is delayed by a second.
+    /// Unauthenticated requests share one limit.
     pub refusals_per_s_max: u32,
     /// Concurrent job event streams.
     pub event_streams_max: usize,
@@ -117,7 +120,7 @@ pub struct LimitsConfig {
     pub anonymous_body_ms: u64,
     /// Minimum transfer rate of any request body.
     pub body_bytes_per_s_min: u64,
-    /// Window over which that minimum rate is measured.
+    /// Time window over which `limits.body_bytes_per_s_min` is measured.
     pub body_idle_ms: u64,
     /// Log lines per second caused by unauthenticated peers.
     pub stranger_logs_per_s_max: u32,
@@ -143,11 +146,13 @@ pub struct LimitsConfig {
     pub eval_bytes_max: usize,
     /// Size of the cache of parsed formulas, and of the cache of values.
     pub eval_cache_bytes_max: u64,
-    /// Synchronous requests waiting for a thread. Beyond it, the token with the most is asked to retry.
+    /// Maximum synchronous requests waiting for a thread. When the queue is full, the token with the most queued
+    /// requests is asked to retry.
     pub eval_queue_max: usize,
     /// Timeout of a synchronous request.
     pub eval_deadline_ms: u64,
-    /// Estimated cost up to which a request skips the thread pool; 0 sends all to the pool.
+    /// Maximum estimated cost of a synchronous request that is evaluated without the thread pool; 0 sends all requests
+    /// to the pool.
     pub eval_inline_cost_ns_max: u32,
     /// Limits per formula. They cannot exceed [`FormulaLimits::CEILING`].
     pub formula: FormulaLimits,
@@ -191,14 +196,14 @@ impl Default for LimitsConfig {
             body_memory_bytes_max: 256 << 20,
             output_memory_bytes_max: 192 << 20,
             job_memory_bytes_max: 192 << 20,
-            // One request on each of a client's 64 connections, plus some for interactive use.
+            // This allows one request on each of a client's 64 connections, plus some for interactive use.
             requests_per_client_max: 96,
             namespaces_max: 10_000,
             namespaces_per_token_max: 1_000,
             tokens_max: 10_000,
             joined_workers_max: 10_000,
             worker_certificate_ms: 24 * 3_600_000,
-            // Several times the rate of a worker with a hundred slots that runs the smallest shards.
+            // This is several times the message rate of a worker with a hundred slots that runs the smallest shards.
             worker_messages_per_s_max: 20_000,
             token_requests_per_s_max: 10_000,
             refusals_per_s_max: 500,
@@ -209,7 +214,7 @@ impl Default for LimitsConfig {
             operator_requests_max: 16,
             anonymous_requests_max: 64,
             logins_per_minute_max: 60,
-            // 16 MiB at 1 Mbit/s.
+            // This is the time to send a body of 16 MiB at 1 Mbit/s.
             body_ms: 135_000,
             anonymous_body_ms: 5_000,
             body_bytes_per_s_min: 128,
@@ -222,14 +227,14 @@ impl Default for LimitsConfig {
             webhooks_in_flight_max: 32,
             audit_bytes_max: 64 << 20,
             batch_jobs_max: 10_000,
-            // An idle connection takes 20 to 30 kB.
+            // Each idle connection uses 20 to 30 kB of memory.
             connections_max: 8_192,
             eval_batch_max: 1_000,
             eval_bytes_max: 1 << 20,
             eval_cache_bytes_max: 32 << 20,
             eval_queue_max: 256,
             eval_deadline_ms: 2_000,
-            // About the cost of a round trip to another thread.
+            // This is about the cost of handing a request to another thread and getting the result back.
             eval_inline_cost_ns_max: 20_000,
             formula: FormulaLimits::default(),
         }

@@ -69,15 +69,15 @@ pub struct Config {
     pub worker: WorkerConfig,
     /// Limits on the work that is accepted.
     pub limits: LimitsConfig,
-    /// How work is cut and watched.
+    /// How jobs are divided into shards, and how their execution is monitored.
     pub scheduler: SchedulerSettings,
-    /// The number of workers that is reported to autoscalers.
+    /// Settings for the desired number of workers that is reported to autoscalers.
     pub scale: ScaleConfig,
-    /// Quotas of namespaces, by name. One that is not named may take what the limits leave.
+    /// Quotas of namespaces, by name. A namespace that is not listed is bound only by `limits`.
     pub namespaces: BTreeMap<Namespace, NamespaceQuota>,
     /// What is logged and how.
     pub log: LogConfig,
-    /// Where traces go.
+    /// Settings for exporting traces.
     pub telemetry: TelemetryConfig,
 }
 
@@ -159,7 +159,7 @@ pub struct ClientSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FunctionsConfig {
-    /// User-defined functions, one per line. A master's are available to all its clients.
+    /// User-defined functions, one per line. Functions defined on a master are available to all its clients.
     pub define: String,
 }
 
@@ -167,11 +167,11 @@ pub struct FunctionsConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OutputFormat {
-    /// One value a line.
+    /// One value per line.
     Plain,
     /// One JSON document.
     Json,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Ndjson,
     /// Comma-separated values with a header.
     Csv,
@@ -184,7 +184,7 @@ pub enum OutputFormat {
 pub struct ClusterConfig {
     /// Cluster name. It separates clusters that share a secret.
     pub id: String,
-    /// File of secrets, one per line. The first signs; all are accepted.
+    /// File of cluster secrets, one per line. The first secret is used for signing; all are accepted for verification.
     pub secret_file: Option<PathBuf>,
     /// This node's certificate (PEM), in place of a derived one.
     pub tls_cert: Option<PathBuf>,
@@ -200,7 +200,7 @@ pub struct ClusterConfig {
     pub shared_paths: Vec<PathBuf>,
     /// URL prefixes that nodes may read, such as `s3://lake/sales`.
     pub shared_urls: Vec<String>,
-    /// Private networks in which those URLs' web servers may be, such as `10.0.0.0/8`.
+    /// Private networks, such as `10.0.0.0/8`, in which nodes may contact the web servers of `cluster.shared_urls`.
     pub shared_networks: Vec<Network>,
     /// Shared directories in which workers may write with `--direct`.
     pub output_paths: Vec<PathBuf>,
@@ -285,7 +285,8 @@ pub struct MasterConfig {
     /// Listen address for other masters. Setting it enables replication.
     #[serde(deserialize_with = "optional_address::<_, PEERS_PORT>")]
     pub peers: Option<SocketAddr>,
-    /// Number of masters. They found a job log together, and one with an empty directory replaces its former self.
+    /// Expected number of masters. They create a new job log together. A master that restarts with an empty data
+    /// directory replaces its earlier membership.
     pub expect: Option<u16>,
     /// Join the existing masters. The first start needs an empty data directory.
     pub join: bool,
@@ -375,7 +376,7 @@ pub struct WorkerConfig {
     pub zone: String,
     /// Relative share of shards under `weighted` placement.
     pub weight: u32,
-    /// Time to wait for the previous master before serving one with another store.
+    /// Time a worker waits for its previous master to return before it switches to a master with a different store.
     pub master_wait_ms: u64,
     /// Time a draining worker has to finish its shards.
     pub drain_ms: u64,
@@ -392,17 +393,18 @@ pub struct WorkerConfig {
     /// Directory for the intermediate data of groups, sorts and window functions. If unset, it is the temporary
     /// directory, or `/var/tmp` if that is in memory.
     pub spill_dir: Option<PathBuf>,
-    /// Size of that data. On a cluster, one namespace may take half.
+    /// Maximum size of the data in `worker.spill_dir`. On a cluster, one namespace may use half.
     pub spill_bytes_max: u64,
-    /// Memory shared by all slots, at least 64 MiB. 0 means 256 MiB plus 64 MiB per additional slot, capped at half of the host's or
-    /// container's memory.
+    /// Memory shared by all slots, at least 64 MiB. 0 means 256 MiB plus 64 MiB per additional slot, capped at half of
+    /// the host's or container's memory.
     pub memory_bytes_max: u64,
 }
 
-/// Memory for the runs of a worker with one slot. With all other allocations, the process stays under 512 MB.
+/// The default memory for intermediate data of a worker with one slot. Including all other allocations, the worker's
+/// process then stays under 512 MB.
 const SLOT_MEMORY_BYTES: u64 = 256 << 20;
-/// Memory for each slot after the first. It is less than for the first slot, because slots that need much memory wait
-/// for each other.
+/// The default memory for each slot after the first. It is less than for the first slot, because slots share their
+/// memory, and slots that need a lot wait for each other.
 const FURTHER_SLOT_MEMORY_BYTES: u64 = 64 << 20;
 
 impl WorkerConfig {
@@ -445,7 +447,7 @@ impl Default for WorkerConfig {
     }
 }
 
-/// The number of workers that is reported to autoscalers.
+/// Settings for the desired number of workers that is reported to autoscalers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ScaleConfig {
@@ -453,9 +455,9 @@ pub struct ScaleConfig {
     pub workers_min: u32,
     /// The most workers to ask for.
     pub workers_max: u32,
-    /// Time from submission in which a job should end, unless its deadline is earlier.
+    /// Target time from a job's submission to its end, unless the job's deadline is earlier.
     pub finish_within_ms: u64,
-    /// Time for which fewer workers must suffice before the number falls.
+    /// Time for which fewer workers must suffice before the desired number of workers is lowered.
     pub down_after_ms: u64,
 }
 
@@ -492,11 +494,11 @@ impl Default for LogConfig {
 pub enum LogFormat {
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Where traces go.
+/// Settings for exporting traces.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetryConfig {

@@ -44,7 +44,8 @@ static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
 pub struct Network(IpNet);
 
 impl Network {
-    /// Whether a node may connect to `address` for a tenant: it is public, or in a network that an operator has listed.
+    /// Returns whether a node may connect to `address` on behalf of a tenant. The address must be public, or in one of
+    /// the `listed` networks.
     pub fn may_reach(listed: &[Self], address: IpAddr) -> bool {
         let is_in = |networks: &[Self]| networks.iter().any(|network| network.contains(address));
         !is_in(&NOT_PUBLIC) || is_in(listed)

@@ -11,7 +11,7 @@ const RATIO: &str = "telemetry.sample_ratio";
 const SAMPLER: &str = "OTEL_TRACES_SAMPLER";
 const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
 
-/// Applies the variables. They override files, and yield to flags and to Quipu's own variables.
+/// Applies the `OTEL_*` environment variables. They override configuration files, but not flags or `QUIPU_*` variables.
 pub(super) fn apply(config_sources: &ConfigSources, loaded: &mut Loaded) {
     let Loaded { config, sources, warnings, .. } = loaded;
     let is_own = |key: &str| sources.get(key).is_some_and(|from| from.starts_with("QUIPU_") || from.starts_with("--"));
@@ -37,13 +37,15 @@ impl<'a> Variables<'a> {
         self.config_sources.variable(name).map(|value| value.trim().to_ascii_lowercase())
     }
 
-    /// Returns the variable and value of an exporter option. The variable for traces overrides the general one.
+    /// Returns the name and value of the environment variable that sets an OTLP exporter option.
+    /// `OTEL_EXPORTER_OTLP_TRACES_*` overrides `OTEL_EXPORTER_OTLP_*`.
     fn exporter_option(&self, option: &str) -> Option<(String, &'a str)> {
         let names = ["TRACES_", ""].map(|signal| format!("OTEL_EXPORTER_OTLP_{signal}{option}"));
         names.into_iter().find_map(|name| self.config_sources.variable(&name).map(|value| (name, value.trim())))
     }
 
-    /// Sets or clears the endpoint. Returns the name of the variable responsible, if any.
+    /// Sets or clears the OTLP endpoint according to the `OTEL_*` variables. Returns the name of the variable that
+    /// decided it, if any.
     fn set_endpoint(&mut self, telemetry: &mut TelemetryConfig) -> Option<String> {
         if self.lowercase("OTEL_SDK_DISABLED").as_deref() == Some("true") {
             telemetry.otlp_endpoint = None;
@@ -65,7 +67,7 @@ impl<'a> Variables<'a> {
         let problem = match self.exporter_option("PROTOCOL") {
             Some((name, protocol)) if !protocol.eq_ignore_ascii_case("grpc") => format!("{name} is {protocol}"),
             _ if url.starts_with("https:") => "it needs TLS".into(),
-            // The value is not repeated, because it may contain a password.
+            // The warning does not quote the URL, because the URL may contain a password.
             _ if !is_collector_url(&url) => "it is not of the form http://HOST:PORT".into(),
             _ => {
                 telemetry.otlp_endpoint = Some(url);

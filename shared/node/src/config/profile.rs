@@ -14,7 +14,7 @@ pub(super) const BUILT_IN: [&str; 2] = ["dev", "prod"];
 
 /// Returns the defaults that a profile overrides, by key:
 /// - `dev` enables Quipu's debug logs.
-/// - `prod` generates nothing: a node does not start without a secret, nor a master without a data directory.
+/// - `prod` makes a node refuse to start without a secret, and a master also without a data directory.
 pub(super) fn built_in(profile: &str) -> Vec<(&'static str, Value)> {
     match profile {
         "dev" => vec![("log.level", Value::from("info,quipu=debug,quipu_master=debug,quipu_worker=debug"))],

@@ -5,7 +5,7 @@ use super::keys::leaves;
 use quipu_spec::ids::Role;
 use std::collections::BTreeSet;
 
-/// Keys that take effect at once; `SECTION.*` stands for all keys of a section. Every other one needs a restart.
+/// The configuration keys whose changes take effect without a restart. `SECTION.*` stands for all keys of a section.
 const LIVE_KEYS: [&str; 24] = [
     "log.level",
     "limits.jobs_pending_max",
@@ -42,13 +42,14 @@ const OTHERS: [(Role, &[&str]); 2] = [
 /// A key whose value has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// For example `limits.rows_max`.
+    /// The full name of the key, such as `limits.rows_max`.
     pub key: String,
-    /// The old value in TOML; empty if it was not set. (A secret is never a value: keys name files.)
+    /// The old value in TOML; empty if it was not set. It is never a secret, because the configuration holds only the
+    /// paths of secret files.
     pub before: String,
     /// The new value in TOML; empty if it is not set.
     pub after: String,
-    /// Whether it takes effect without a restart.
+    /// Whether the change takes effect without a restart.
     pub is_live: bool,
 }
 

@@ -9,26 +9,30 @@ use std::path::{Component, PathBuf};
 
 /// Maximum length of a cluster's name, which is an input of every key derivation.
 const CLUSTER_ID_BYTES_MAX: usize = 64;
-/// A lease shorter than three progress reports (one per second) would expire when a single report is late.
+/// The lowest valid `scheduler.lease_ttl_ms`: three progress reports, at one per second. A shorter lease would expire
+/// when a single report is late.
 const LEASE_TTL_MIN_MS: u64 = 3_000;
-/// More executors than this in one process are almost certainly a typo.
+/// The maximum number of slots of a worker. A larger number is almost certainly a typo.
 pub const SLOTS_MAX: u32 = 1024;
 /// The highest valid `limits.rows_max`. Row numbers up to this value are exact in a double.
 const ROWS_CEILING: u64 = 1 << 53;
 /// The longest valid lifetime of a worker's certificate: ten years.
 const CERTIFICATE_CEILING_MS: u64 = 10 * 365 * 86_400_000;
-/// One day. A worker that should be excluded for longer is better stopped.
+/// The longest valid quarantine of a worker: one day. A worker that has to be excluded for longer should be stopped
+/// instead.
 const BREAKER_CEILING_MS: u64 = 86_400_000;
-/// With a larger weight, one worker (or namespace) would have to get a thousand shards before another gets its first.
+/// The maximum weight of a worker or namespace. With a larger weight, one of them could get over a thousand shards
+/// before another gets its first.
 pub const WEIGHT_MAX: u32 = 1_000;
 
-/// With less memory, pages of typical size would not fit.
+/// The lowest valid `worker.memory_bytes_max`. With less memory, table pages of typical size would not fit.
 pub(super) const WORKER_MEMORY_MIN: u64 = 64 << 20;
 
 /// The highest valid `telemetry.queue_spans_max`. A full queue takes about 1 GB if the collector is down.
 const QUEUE_SPANS_CEILING: usize = 1 << 20;
 
-/// Limits for which 0 is valid: it disables retention, catch-up, the disk reserve, the wait or inline evaluation.
+/// The keys of `limits` that may be 0. The value 0 disables the feature: retention of jobs, catching up on missed runs,
+/// the disk reserve, waiting for disk space, or inline evaluation.
 const LIMITS_ZERO: [&str; 6] =
     ["jobs_kept_max", "retention_ms", "catch_up_max", "disk_free_min_bytes", "disk_wait_ms", "eval_inline_cost_ns_max"];
 
@@ -141,8 +145,8 @@ impl Config {
         level.map(|_| ())
     }
 
-    /// Checks that directories are safe to share: every user who may submit jobs can read or write the files below
-    /// them.
+    /// Checks that `dirs` are safe to share, given that every user who may submit jobs can read or write the files
+    /// below them. They must be absolute, and must not overlap the node's secret, keys or data directory.
     fn check_shared_paths<'a>(&self, key: &str, mut dirs: impl Iterator<Item = &'a PathBuf>) -> Checked {
         let own = [&self.cluster.secret_file, &self.cluster.data_dir, &self.cluster.tls_key, &self.master.http_key];
         dirs.try_for_each(|dir| {
@@ -204,7 +208,7 @@ impl Config {
     }
 }
 
-/// Whether `path` is a base path that needs no escaping in links and cookies.
+/// Returns whether `path` is a valid `master.base_path`, which must need no escaping in links and cookies.
 fn is_base_path(path: &str) -> bool {
     let is_segment = |segment: &str| {
         let is_plain = segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._~-".contains(&byte));
@@ -282,7 +286,8 @@ fn check_scheduler(scheduler: &SchedulerSettings) -> Checked {
     })
 }
 
-/// Returns whether a URL names a gRPC port without TLS. TLS is left to a collector beside the node.
+/// Returns whether `url` is a valid collector address: a gRPC endpoint without TLS. Users who need TLS can run a
+/// collector next to the node.
 pub(super) fn is_collector_url(url: &str) -> bool {
     let host = url.strip_prefix("http://").unwrap_or_default().trim_end_matches('/');
     !host.is_empty() && host.bytes().all(|b| b.is_ascii_graphic() && b != b'/') && reqwest::Url::parse(url).is_ok()

@@ -6,12 +6,13 @@ use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
 
 impl Config {
-    /// Returns the stores of a master, with the default prefixes for namespaces that have none of their own.
+    /// Returns a master's object stores. They allow the cluster-wide URL prefixes, which apply to namespaces without
+    /// prefixes of their own.
     pub fn master_stores(&self) -> ObjectStores {
         self.stores_with(&BTreeMap::new())
     }
 
-    /// Returns the stores of a worker, with the prefixes of all namespaces.
+    /// Returns a worker's object stores. They allow the cluster-wide URL prefixes and the prefixes of every namespace.
     pub fn worker_stores(&self) -> ObjectStores {
         self.stores_with(&self.namespaces)
     }

@@ -1,4 +1,4 @@
-//! Identifies the service that this process reaches under a URL.
+//! Identifies the storage service to which a bucket URL resolves in this process's environment.
 
 use super::{ObjectError, ObjectUrl, aws};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};

@@ -7,15 +7,16 @@ use parking_lot::Mutex;
 use quipu_spec::dataset::PinnedObject;
 use std::sync::Arc;
 
-/// The XML entries in a listing of S3 or Google, and of Azure: the names of the element, its key and its size.
+/// The XML element names for the entries of a listing, as (entry, key, size). The first two tuples are for S3 and
+/// Google, and the last two for Azure.
 const ENTRIES: [(&str, &str, &str); 4] = [
     ("Contents", "Key", "Size"),
     ("CommonPrefixes", "Prefix", "Size"),
     ("Blob", "Name", "Content-Length"),
     ("BlobPrefix", "Name", "Content-Length"),
 ];
-/// The maximum number of matching directories that are listed one by one. If more match, one recursive listing takes
-/// fewer requests.
+/// The maximum number of matching directories that are listed one by one. If more directories match, a single recursive
+/// listing is used, because it takes fewer requests.
 const DIRS_MAX: usize = 16;
 
 /// An entry of a listing.
@@ -26,22 +27,24 @@ pub struct ListedObject {
     pub modified_ms: i64,
 }
 
-/// What is known about the wanted objects below a prefix, so that fewer are listed.
+/// Hints that narrow a listing to the part of a prefix that can contain wanted objects.
 #[derive(Clone, Debug, Default)]
 pub struct ListScope {
     /// The text that follows the prefix in every wanted key.
     pub stem: String,
-    /// Whether a subdirectory contains wanted objects only if its own URL is wanted.
+    /// Whether the listing may skip a subdirectory whose own URL is not wanted, because it then contains no wanted
+    /// objects.
     pub is_shallow: bool,
 }
 
-/// A request extension that collects the keys of a page for which `object_store` would reject the whole page.
+/// A request extension that collects the invalid keys in a page of a listing. They must be removed from the page,
+/// because `object_store` would otherwise reject the whole page.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnreadableKeys(Arc<Mutex<Vec<String>>>);
 
 impl UnreadableKeys {
-    /// Removes the unreadable keys from `page`, and collects them. Empty objects are directory markers, and are not
-    /// collected.
+    /// Returns the XML `page` without the entries whose keys `object_store` cannot parse, and records those keys. Keys
+    /// of empty objects are not recorded, because empty objects are directory markers.
     pub(super) fn take_from(&self, page: &str) -> String {
         let mut keys = self.0.lock();
         let mut page = page.to_owned();
@@ -65,7 +68,7 @@ impl UnreadableKeys {
 
 struct Listing {
     store: Arc<dyn PaginatedListStore>,
-    /// The scheme and the bucket, as the caller spells them.
+    /// The scheme and the bucket, exactly as the caller wrote them in the URL.
     root: String,
     count_max: usize,
     is_wanted: Box<dyn Fn(&str) -> bool + Send>,
@@ -73,8 +76,8 @@ struct Listing {
 }
 
 impl Listing {
-    /// Adds the wanted objects whose keys begin with `prefix`. A shallow listing returns the wanted subdirectories
-    /// without entering them, and ends once there are more than [`DIRS_MAX`].
+    /// Lists the keys that begin with `prefix`, and adds the wanted objects to `found`. If `is_shallow`, returns the
+    /// wanted subdirectories without entering them, and stops once there are more than [`DIRS_MAX`] of them.
     async fn add(&mut self, prefix: &str, is_shallow: bool) -> Result<Vec<String>, ObjectError> {
         let unreadable = UnreadableKeys::default();
         let mut options = PaginatedListOptions { delimiter: is_shallow.then(|| "/".into()), ..Default::default() };
@@ -117,8 +120,8 @@ impl ObjectStores {
         self.list_within(prefix, &ListScope::default(), count_max, Box::new(is_wanted))
     }
 
-    /// Returns up to `count_max` objects below a prefix whose URLs are wanted, in any order. Requests only the keys within
-    /// `scope`.
+    /// Lists the objects below `prefix`, and returns up to `count_max` of those whose URL satisfies `is_wanted`, in any
+    /// order. Only the keys within `scope` are requested from the store.
     pub fn list_within(
         &self,
         prefix: &str,
@@ -132,7 +135,7 @@ impl ObjectStores {
         let root = prefix.split('/').take(3).collect::<Vec<_>>().join("/");
         let mut listing = Listing { store, root, count_max, is_wanted, found: Vec::new() };
         let separator = if url.key.as_ref().is_empty() { "" } else { "/" };
-        // The client of Azure omits a key that equals the prefix.
+        // Drop the stem's last character, because the Azure client omits a key that is equal to the listing's prefix.
         let mut stem = scope.stem.clone();
         stem.pop();
         let start = format!("{}{separator}{stem}", url.key);

@@ -1,7 +1,7 @@
 //! Object stores and web servers: S3, Google Cloud Storage, Azure Blob Storage, HTTP.
 //!
-//! Every call blocks, so callers use their own threads. Credentials and endpoints come from the environment of the process,
-//! its user's files and its machine, and never from a job.
+//! Every call blocks, so callers use their own threads. Credentials and endpoints come from environment variables, the
+//! user's configuration files or the machine's metadata service, and never from a job.
 
 mod aws;
 mod configured;
@@ -44,7 +44,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// The runtime for all requests of the process. It is separate, so that threads of any other runtime may block on it.
+/// The Tokio runtime for all object store requests of the process. It is a dedicated runtime, so that threads of any
+/// other runtime may block while they wait for a request.
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("objects").enable_all().build()
 });
@@ -61,7 +62,8 @@ pub struct ObjectStores {
     pub inputs: SharedUrls,
     /// The URLs that jobs may write.
     pub outputs: SharedUrls,
-    /// The private networks in which web servers may be, besides the public Internet. `None` allows all addresses.
+    /// The private networks in which web servers may be contacted, in addition to the public Internet. `None` allows
+    /// all addresses.
     networks: Option<Vec<Network>>,
     retry_for: Duration,
     cache_bytes: u64,
@@ -73,13 +75,13 @@ pub struct ObjectStores {
 #[derive(Clone)]
 struct Client {
     store: Arc<dyn ObjectStore>,
-    /// `None` for a web server.
+    /// The client for listing objects; `None` for a web server, which cannot be listed.
     lister: Option<Arc<dyn PaginatedListStore>>,
-    /// Whether all parts of an upload but the last must have one size.
+    /// Whether the store requires all parts of a multipart upload, except the last, to have the same size.
     needs_equal_parts: bool,
-    /// Whether the bucket has passed the test of conditional writes.
+    /// Whether a test has confirmed that the bucket enforces conditional writes.
     keeps_conditions: Arc<AtomicBool>,
-    /// Set for a bucket of S3 whose uploads need no hash.
+    /// The client for uploads without a SHA-256 of the body, if this is an S3 bucket that can use them.
     unsigned: Option<Arc<aws::UnsignedUploads>>,
 }
 
@@ -96,18 +98,19 @@ impl Client {
     }
 }
 
-// The locks guard only caches, so callers may pass the library types that hold the stores into `catch_unwind`.
+// `ObjectStores` is unwind-safe, because its locks guard only caches. This lets users pass library types that contain
+// it into `catch_unwind`.
 impl UnwindSafe for ObjectStores {}
 impl RefUnwindSafe for ObjectStores {}
 
-/// Omits the clients, which hold credentials.
+/// The `Debug` output omits the clients, because they hold credentials.
 impl fmt::Debug for ObjectStores {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ObjectStores").field("inputs", &self.inputs).finish_non_exhaustive()
     }
 }
 
-/// The stores of a node that may access no URL.
+/// The default `ObjectStores` allows access to no URL.
 impl Default for ObjectStores {
     fn default() -> Self {
         Self::for_node(&LimitsConfig::default(), Default::default(), Vec::new())
@@ -134,14 +137,15 @@ impl ObjectStores {
         }
     }
 
-    /// Creates the stores of a node, which acts for tenants. `prefixes` holds the prefixes that it may read, and those
-    /// that it may write.
+    /// Creates the stores of a node, which acts on behalf of tenants. `prefixes` holds the URL prefixes that the node
+    /// may read, followed by the prefixes that it may write.
     pub fn for_node(limits: &LimitsConfig, prefixes: [Vec<String>; 2], networks: Vec<Network>) -> Self {
         let [inputs, outputs] = prefixes.map(SharedUrls::Below);
         Self { inputs, outputs, networks: Some(networks), ..Self::for_user(limits) }
     }
 
-    /// Returns the same stores for a tenant that may read only `inputs`. They share their connections.
+    /// Returns a read-only copy of these stores for a tenant, restricted to the URLs in `inputs`. The copy shares the
+    /// connections of the original.
     pub fn reading_only(&self, inputs: SharedUrls) -> Self {
         Self {
             inputs,
@@ -185,8 +189,8 @@ impl ObjectStores {
             }
             _ => {
                 let guard = self.networks.clone().map(web::GuardedWeb);
-                // An IP address bypasses the guarded resolver, so check it here. Host names are checked again at each
-                // connection.
+                // Check the server's address here, because a literal IP address bypasses the DNS resolver that blocks
+                // private addresses. Host names are checked again at each connection.
                 if let Some(guard) = &guard
                     && let Some(found) = reqwest::Url::parse(root).ok().and_then(|url| url.socket_addrs(|| None).ok())
                 {
@@ -216,19 +220,21 @@ impl ObjectStores {
         wait(url, request(self.client(&parsed)?.store, parsed.key))
     }
 
-    /// Returns the current version of an object. Its ETag is empty if it must be downloaded in one request.
+    /// Returns the current version of an object. The ETag is empty if the object cannot be read in ranges, and must be
+    /// downloaded in one request.
     pub fn head(&self, url: &str) -> Result<PinnedObject, ObjectError> {
         let parsed = ObjectUrl::parse(url)?;
         let options = read_options(&parsed);
         let mut meta = self.ask(url, |store, key| async move {
             match store.get_opts(&key, GetOptions { head: true, ..options.clone() }).await {
-                // The response to HEAD has no body, and so no reason.
+                // Repeat the refused request as a GET, because the response to a HEAD request has no body that explains
+                // the refusal.
                 Err(error) if reason::is_unexplained(&error) => Ok(store.get_opts(&key, options).await?.meta),
                 answer => Ok(answer?.meta),
             }
         })?;
-        // A URL without a valid key matches no allowed prefix, so nodes cannot read it. Dropping the ETag makes the
-        // caller download it.
+        // Drop the ETag of a URL without a valid key, which makes the caller download the object. Nodes cannot read it
+        // in place, because it matches no allowed prefix.
         if !parsed.has_key() {
             meta.e_tag = None;
         }

@@ -1,5 +1,5 @@
-//! Reads one version of an object through a block cache, because decoders read a few bytes at a time and shards read
-//! the same footer.
+//! Reads one version of an object through a block cache. The cache is needed because decoders read a few bytes at a
+//! time, and many shards read the same file footer.
 
 use super::{ObjectError, ObjectStores, ObjectUrl, read_options, wait};
 use bytes::{Buf, Bytes};
@@ -14,9 +14,10 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The block size: about what a store sends in the latency of one more request.
+/// The size of a cached block. It is about the number of bytes that a store can send during the latency of one request.
 const BLOCK_BYTES: u64 = 1024 * 1024;
-/// The first and the last block are short: headers and footers are all that is read of many objects.
+/// The size of an object's first and last blocks. They are short, because often only the header or footer of an object
+/// is read.
 const EDGE_BYTES: u64 = 64 * 1024;
 /// The maximum number of blocks per request, so that a request does not time out on a slow connection.
 const REQUEST_BLOCKS_MAX: usize = 10;
@@ -46,7 +47,7 @@ fn block_around(offset: u64, bytes: u64) -> Range<u64> {
 }
 
 impl ObjectStores {
-    /// Opens an object for random access. The caller must have checked that it may be read.
+    /// Opens an object for random access. The caller must have checked that reading the object is allowed.
     pub fn open(self: &Arc<Self>, object: &PinnedObject) -> Arc<dyn ByteRanges> {
         Arc::new(OpenObject { stores: Arc::clone(self), object: Arc::new(object.clone()), failure: Mutex::default() })
     }
@@ -69,7 +70,8 @@ impl ObjectStores {
     }
 
     fn cache(&self) -> &BlockCache {
-        // A low estimate of the item count gives the cache few shards, each large enough for many blocks.
+        // Underestimate the number of items, so that the cache splits itself into few internal shards, each large
+        // enough for many blocks.
         let blocks = (self.cache_bytes / BLOCK_BYTES).clamp(1, 1024) as usize;
         self.cache.get_or_init(|| Cache::with_weighter(blocks, self.cache_bytes, BlockWeight))
     }
@@ -91,7 +93,8 @@ impl OpenObject {
             let if_match = Some(object.etag.clone());
             let answer = store.get_opts(&key, GetOptions { if_match, range: Some(range.into()), ..options });
             let answer = answer.await?;
-            // Some stores ignore the condition, and some list tags without their quotes.
+            // Compare the ETag here too, because some stores ignore `If-Match`. Ignore quotes, because some stores omit
+            // them from the ETags in listings.
             let etag = answer.meta.e_tag.as_deref().unwrap_or_default().trim_matches('"');
             if etag != object.etag.trim_matches('"') || answer.meta.size != object.bytes {
                 return Err(ObjectError::Changed);
@@ -107,8 +110,8 @@ impl OpenObject {
         fetched.inspect_err(|error| *self.failure.lock() = Some(error.clone()))
     }
 
-    /// Returns the offset and the bytes of the block at the start of `wanted`. On a cache miss, the uncached blocks
-    /// that follow it within `wanted` are fetched and returned too.
+    /// Returns the offset and the bytes of the block that contains `wanted.start`. On a cache miss, the following
+    /// uncached blocks within `wanted` are fetched in the same request, and included in the returned bytes.
     fn blocks(&self, wanted: Range<u64>) -> Result<(u64, Bytes), ObjectError> {
         let (cache, bytes) = (self.stores.cache(), self.object.bytes);
         let key = |block: &Range<u64>| (Arc::clone(&self.object), block.start);
@@ -163,7 +166,7 @@ impl ByteRanges for OpenObject {
 
 struct Download {
     url: String,
-    /// `None` at the end of the download.
+    /// The remaining chunks of the response body; `None` once the download has ended.
     stream: Option<BoxStream<'static, object_store::Result<Bytes>>>,
     chunk: Bytes,
 }

@@ -3,9 +3,10 @@
 use super::{ObjectError, xml};
 use std::error::Error;
 
-/// The maximum number of characters of a store's error that are passed on.
+/// The maximum number of characters of a store's error message that are included in an `ObjectError`.
 const REASON_CHARS_MAX: usize = 300;
-/// The paths of the clouds' metadata services, which are asked for credentials last, and the remedy if they give none.
+/// The URL paths of the cloud providers' metadata services, each with the advice to show if the service gives no
+/// credentials. A metadata service is the last source of credentials that is tried.
 pub(super) const METADATA_PATHS: [(&str, &str); 4] = [
     ("/latest/api/token", AWS_REMEDY),
     ("/latest/meta-data/iam/", AWS_REMEDY),
@@ -14,7 +15,8 @@ pub(super) const METADATA_PATHS: [(&str, &str); 4] = [
 ];
 pub(super) const AWS_REMEDY: &str =
     "set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SKIP_SIGNATURE=true for a public bucket";
-/// Precedes the status and the body of a response in the errors of `object_store`, whose types are private.
+/// The text that precedes the HTTP status and response body in an error message of `object_store`. The message has to
+/// be parsed, because the error types are private.
 const STATUS_PREFIX: &str = "non-2xx status code: ";
 
 fn innermost(error: &object_store::Error) -> &(dyn Error + 'static) {
@@ -31,14 +33,16 @@ fn response(cause: &str) -> Option<(&str, &str)> {
     Some(rest.split_once(": ").unwrap_or((rest, "")))
 }
 
-/// Returns whether the store refused a request for a reason that only the body of a response can give.
+/// Returns whether the store refused a request with status 400, 401 or 403 and an empty body, so that the reason is
+/// unknown.
 pub(super) fn is_unexplained(error: &object_store::Error) -> bool {
     response(&innermost(error).to_string()).is_some_and(|(status, body)| {
         body.is_empty() && ["400", "401", "403"].iter().any(|number| status.starts_with(number))
     })
 }
 
-/// Returns the value of an element if it is a single word. Other parts of a body may repeat the request's credentials.
+/// Returns the text of the XML element `name` in a response body, if that text is a single word. Longer text is not
+/// returned, because it may quote the request's credentials.
 pub(super) fn word_of(body: &str, name: &str) -> Option<String> {
     let is_word = |text: &String| text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
     xml::text_of(body, name).filter(|text| (1..=64).contains(&text.len()) && is_word(text))
@@ -71,7 +75,8 @@ fn from_response(status: &str, body: &str) -> ObjectError {
 impl From<object_store::Error> for ObjectError {
     fn from(error: object_store::Error) -> Self {
         use object_store::Error as E;
-        // The outer errors repeat the request's URL, which may hold a signature.
+        // Use only the innermost error, because the outer errors quote the request's URL, which may contain a
+        // signature.
         let cause = innermost(&error);
         if let Some(own) = cause.downcast_ref::<Self>() {
             return own.clone();
@@ -85,7 +90,8 @@ impl From<object_store::Error> for ObjectError {
         let cause = cause.to_string();
         let answered = response(&cause).map(|(status, body)| (status, from_response(status, body)));
         match (&error, answered) {
-            // A web server's 405 arrives as `NotFound`, and Azure's 409 for an archived blob as `AlreadyExists`.
+            // Prefer the response to the error's variant here: `object_store` reports a web server's 405 as `NotFound`,
+            // and Azure's 409 for an archived blob as `AlreadyExists`.
             (_, Some((status, reason))) if status.starts_with("405") || matches!(reason, Self::Denied(_)) => reason,
             (E::NotFound { .. }, _) => Self::NotFound,
             (E::Precondition { .. } | E::AlreadyExists { .. }, _) => Self::Changed,

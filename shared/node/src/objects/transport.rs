@@ -1,4 +1,5 @@
-//! The HTTP layer below `object_store`: sets timeouts, and adapts requests and responses that it would mishandle.
+//! The HTTP layer below `object_store`: sets timeouts, and adapts requests and responses that `object_store` would
+//! mishandle.
 
 use super::list::UnreadableKeys;
 use super::reason::{METADATA_PATHS, word_of};
@@ -18,18 +19,22 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The slowest uplink that an upload waits for, in bytes per second. Its progress cannot be observed.
+/// The lowest upload rate that is tolerated, in bytes per second. An upload's timeout is computed from this rate,
+/// because its progress cannot be observed.
 const UPLINK_RATE_MIN: usize = 16 * 1024;
-/// The maximum size of a response that is read whole. A page of a listing has up to 5,000 keys of 1 KiB.
+/// The maximum size of a response body that is read into memory. It must hold one page of a listing, which has up to
+/// 5,000 keys of 1 KiB.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// Attempts to reach a metadata service that has never answered. Most machines have none.
+/// The number of attempts to connect to a cloud metadata service that has never answered. It is low, because most
+/// machines have no metadata service.
 const METADATA_ATTEMPTS: usize = 3;
 /// Codes of a `400 Bad Request` that AWS's own clients retry.
 const TRANSIENT_CODES: [&str; 4] = ["RequestTimeout", "RequestTimeoutException", "PriorRequestNotComplete", "SlowDown"];
 /// The headers that make a write conditional.
 const CONDITION_HEADERS: [&str; 3] = ["if-match", "if-none-match", "x-goog-if-generation-match"];
 
-/// A request extension that marks the read of an object.
+/// A request extension that marks a request as the read of an object, and tells the transport which kind of server it
+/// goes to.
 #[derive(Clone, Debug)]
 pub(super) enum ObjectRead {
     /// A read from a web server, at exactly this URL.
@@ -39,15 +44,15 @@ pub(super) enum ObjectRead {
     Google,
 }
 
-/// A request extension that marks a request with features that the store may lack. Any refusal of it becomes
-/// [`ObjectError::Denied`], and is not retried.
+/// A request extension that marks a request as using features that the store may lack. If the store refuses the
+/// request, the error becomes [`ObjectError::Denied`], and the request is not retried.
 #[derive(Clone, Debug)]
 pub(super) struct TentativeRequest;
 
 /// Creates the HTTP clients of one store.
 #[derive(Debug, Default)]
 pub(super) struct Connector {
-    /// Restricts the addresses of a web server.
+    /// Restricts the IP addresses at which a web server may be contacted.
     pub(super) guard: Option<GuardedWeb>,
 }
 
@@ -58,7 +63,7 @@ impl HttpConnector for Connector {
         };
         let (client, upload_options) = match &self.guard {
             Some(guard) => (guard.connect(options)?, None),
-            // The user has set `AWS_TIMEOUT` or the like.
+            // Keep the user's timeouts, which were set with a variable such as `AWS_TIMEOUT`.
             None if timeouts(options) != timeouts(&ClientOptions::new()) => {
                 (ReqwestConnector::default().connect(options)?, None)
             }
@@ -76,7 +81,8 @@ impl HttpConnector for Connector {
 #[derive(Debug)]
 struct Transport {
     client: HttpClient,
-    /// Options without timeouts: reqwest's read timeout also runs while a request is being sent.
+    /// The client options for uploads. They have no timeouts, because reqwest's read timeout also runs while the
+    /// request body is being sent.
     upload_options: Option<ClientOptions>,
     uploader: OnceLock<Option<HttpClient>>,
     /// Whether the metadata service has ever answered, which shows that it exists.
@@ -102,13 +108,15 @@ impl HttpService for Transport {
         let is_tentative = request.extensions().get::<TentativeRequest>().is_some();
         let (mut head, mut body) = self.send(request).await?.into_parts();
         if is_conditional_write && head.status == StatusCode::NOT_IMPLEMENTED {
-            // Use the error kind `Unknown`, which is not retried, unlike a server error.
+            // Use the error kind `Unknown`, so that `object_store` does not retry the request as it would after a
+            // server error.
             return Err(HttpError::new(HttpErrorKind::Unknown, ObjectError::NoConditions));
         }
         drop_unreadable_headers(&mut head.headers);
         let region = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
         if head.status == StatusCode::MOVED_PERMANENTLY && !head.headers.contains_key(header::LOCATION) {
-            // `object_store` drops the headers of an error, and the body of a redirect.
+            // Turn the redirect into an error response with the region in its body, because `object_store` discards the
+            // headers of an error and the body of a redirect.
             let region = region.unwrap_or_default();
             body = format!("<Code>PermanentRedirect</Code><Region>{region}</Region>").into();
             head.status = StatusCode::BAD_REQUEST;
@@ -127,7 +135,7 @@ impl HttpService for Transport {
         } else if let Some(unreadable) = listing
             && head.status.is_success()
         {
-            // Read the body here, so that a truncated one fails the request, which is then retried.
+            // Read the body here, so that a truncated body makes the request fail and be retried.
             body = unreadable.take_from(&read_text(body).await?).into();
         }
         if is_tentative && [StatusCode::BAD_REQUEST, StatusCode::NOT_IMPLEMENTED].contains(&head.status) {
@@ -160,12 +168,12 @@ impl Transport {
                 response => return response.inspect(|_| self.has_answered.store(true, Ordering::Relaxed)),
             }
         }
-        // `object_store` does not retry this kind of error.
+        // Use the error kind `Unknown`, so that `object_store` does not retry the request.
         Err(HttpError::new(HttpErrorKind::Unknown, io::Error::from(io::ErrorKind::HostUnreachable)))
     }
 
-    /// Reads from a plain web server. `object_store` expects a WebDAV server, which implements HEAD and sends the
-    /// length of every response.
+    /// Reads from a plain web server, and adapts the response for `object_store`, which expects a WebDAV server that
+    /// implements HEAD and sends the length of every response.
     async fn read_web(&self, mut request: HttpRequest, url: &Url) -> Result<HttpResponse, HttpError> {
         *request.uri_mut() = url.as_str().parse().map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         let mut response = self.client.execute(request.clone()).await?;
@@ -180,14 +188,16 @@ impl Transport {
         drop_unreadable_headers(headers);
         headers.remove(header::LAST_MODIFIED);
         if *headers.entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from_static("0")) == "0" && is_whole {
-            // Without an ETag, the file is downloaded in one request, to the end of its body.
+            // The length may be unknown, so remove the ETag. The file is then downloaded in one request, until the
+            // response body ends.
             headers.remove(header::ETAG);
         }
         Ok(response)
     }
 }
 
-/// Removes headers that are not ASCII, such as file names. `object_store` fails on them, and none is needed.
+/// Removes headers whose values are not ASCII, such as some file names. `object_store` fails on those headers, and none
+/// of them is needed.
 fn drop_unreadable_headers(headers: &mut HeaderMap) {
     let unreadable = headers.iter().filter(|(_, value)| value.to_str().is_err());
     for name in unreadable.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
@@ -195,7 +205,7 @@ fn drop_unreadable_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Reads a whole body. If it is cut off, the error is of a kind that is retried.
+/// Reads a whole response body as text. If the body is truncated, returns an error kind that `object_store` retries.
 pub(super) async fn read_text(body: HttpResponseBody) -> Result<String, HttpError> {
     let mut chunks = body.bytes_stream();
     let mut bytes = Vec::new();

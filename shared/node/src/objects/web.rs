@@ -1,5 +1,5 @@
-//! Requests to web servers that tenants name. These requests must not reach private addresses that only a node can
-//! reach.
+//! Guards requests to web servers whose URLs come from tenants. A tenant must not be able to reach private addresses
+//! through a node.
 
 use crate::config::Network;
 use object_store::ClientOptions;
@@ -8,7 +8,8 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// A connector that resolves names only to public addresses or to these networks, and follows no redirects.
+/// An HTTP connector that resolves host names only to addresses that are public or in the listed networks, and follows
+/// no redirects.
 #[derive(Clone, Debug)]
 pub(super) struct GuardedWeb(pub(super) Vec<Network>);
 
@@ -35,7 +36,7 @@ impl Resolve for GuardedWeb {
 
 impl HttpConnector for GuardedWeb {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        // A proxy would look names up itself.
+        // Disable proxies, because a proxy would resolve host names itself and so bypass the address check.
         let client = reqwest::Client::builder()
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())

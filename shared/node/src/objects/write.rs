@@ -12,13 +12,14 @@ use std::sync::atomic::Ordering;
 
 const SMALL_PART_BYTES: u64 = 8 * 1024 * 1024;
 const LARGE_PART_BYTES: u64 = 80 * 1024 * 1024;
-/// Stores accept 10,000 parts per upload. The first 5,000 parts are small to save memory, and the larger rest raise the
-/// maximum object size to 429 GiB.
+/// The number of parts at the start of a multipart upload that are small, to save memory. Stores accept 10,000 parts
+/// per upload, so the later parts are larger, which raises the maximum object size to 429 GiB.
 const SMALL_PARTS: u64 = 5000;
-/// The largest object in memory that is sent in one request. A retry sends all of it again.
+/// The maximum size of an in-memory object that is uploaded in a single request. It is limited because a retry sends
+/// the whole object again.
 const WHOLE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Returns the size of a part of an upload, by its number from 0.
+/// Returns the size of part `number` of a multipart upload. Parts are numbered from 0.
 fn part_bytes(number: u64, needs_equal_parts: bool) -> u64 {
     if needs_equal_parts || number >= SMALL_PARTS { LARGE_PART_BYTES } else { SMALL_PART_BYTES }
 }
@@ -56,7 +57,8 @@ impl ObjectStores {
         Ok(staged)
     }
 
-    /// Writes an object that is in memory. Most take one request, and so leave no parts behind if this process dies.
+    /// Writes an object from memory. Up to `WHOLE_BYTES_MAX` it is sent in one request, which leaves no orphaned
+    /// multipart upload if this process dies.
     pub fn put(self: &Arc<Self>, url: &str, bytes: &[u8]) -> io::Result<()> {
         if bytes.len() > WHOLE_BYTES_MAX {
             return Ok(self.stage(url, bytes)?.finish()?);
@@ -91,14 +93,14 @@ impl ObjectStores {
         })
     }
 
-    /// Writes an object if it has `version`, or if it does not exist and `version` is `None`. Fails with
-    /// [`ObjectError::Changed`] otherwise.
+    /// Writes an object only if its current version is `version`. If `version` is `None`, writes the object only if it
+    /// does not exist. Otherwise fails with [`ObjectError::Changed`].
     pub fn put_if(&self, url: &str, bytes: Vec<u8>, version: Option<ObjectVersion>) -> Result<(), ObjectError> {
         let mode = version.map_or(PutMode::Create, |ObjectVersion(version)| PutMode::Update(version));
         self.ask(url, |store, key| async move { Ok(store.put_opts(&key, bytes.into(), mode.into()).await.map(drop)?) })
     }
 
-    /// Deletes an object. It is no error if the object is missing, which only some stores report.
+    /// Deletes an object. A missing object is not an error, because only some stores report it.
     pub fn delete(&self, url: &str) -> Result<(), ObjectError> {
         match self.ask(url, |store, key| async move { Ok(store.delete(&key).await?) }) {
             Err(ObjectError::NotFound) => Ok(()),
@@ -106,7 +108,8 @@ impl ObjectStores {
         }
     }
 
-    /// Deletes objects of one bucket, in batches where the store has them. Returns those that may remain, by their index.
+    /// Deletes objects of one bucket, with batch requests if the store supports them. Returns the index in `urls` and
+    /// the error of each object that may not have been deleted.
     pub fn delete_all(&self, urls: &[String]) -> Vec<(usize, ObjectError)> {
         let Some(first) = urls.first() else { return Vec::new() };
         let keys: Vec<_> = urls.iter().map(|url| ObjectUrl::parse(url).map(|url| url.key)).collect();
@@ -132,8 +135,8 @@ impl ObjectStores {
         keys.into_iter().enumerate().filter_map(|(index, key)| Some((index, error_of(key)?))).collect()
     }
 
-    /// Copies an object within its bucket, inside the store. Some stores answer before the copy is complete, or take the
-    /// request for the upload of an empty object, so the caller must check the size.
+    /// Copies an object within its bucket with a server-side copy. The caller must check the size of the copy, because
+    /// some stores answer before the copy is complete, or mistake the request for the upload of an empty object.
     pub fn copy(&self, from: &str, to: &str) -> Result<(), ObjectError> {
         let target = ObjectUrl::parse(to)?.key;
         self.ask(from, |store, key| async move { Ok(store.copy(&key, &target).await?) })
@@ -145,15 +148,15 @@ impl ObjectStores {
         self.put_signed(to, content.into())
     }
 
-    /// Returns whether the store accepts the writes of [`Self::put_if`] whose condition holds, and refuses the others. `url`
-    /// must be unused. A bucket that has passed is not tested again.
+    /// Tests whether the store enforces the conditions of [`Self::put_if`], by writing a temporary object at the unused
+    /// `url`. A bucket that has passed the test is not tested again.
     pub fn keeps_conditions(&self, url: &str) -> Result<bool, ObjectError> {
         let has_passed = self.client(&ObjectUrl::parse(url)?)?.keeps_conditions;
         if has_passed.load(Ordering::Relaxed) {
             return Ok(true);
         }
         let kept = match self.is_accepted(url, 0, None) {
-            // Nothing was written, and a deletion would wait for the same timeout.
+            // Skip deleting the test object: nothing was written, and the deletion would run into the same timeout.
             Err(error @ ObjectError::Unavailable(_)) => return Err(error),
             Ok(true) => self.try_replacing(url),
             refused => refused,
@@ -169,7 +172,8 @@ impl ObjectStores {
     /// Returns whether a conditional write of one byte succeeds.
     fn is_accepted(&self, url: &str, byte: u8, version: Option<ObjectVersion>) -> Result<bool, ObjectError> {
         match self.put_if(url, vec![byte], version) {
-            // A write whose response is lost conflicts with its own retry.
+            // If the response to a successful write is lost, its retry fails with a conflict. Read the object to see
+            // whether the write succeeded.
             Err(ObjectError::Changed) => match self.get(url, 1) {
                 Err(ObjectError::NotFound) => Ok(false),
                 read => Ok(read?.0 == [byte]),

@@ -7,7 +7,7 @@ pub(super) fn text_of(xml: &str, name: &str) -> Option<String> {
     Some(quick_xml::escape::unescape(text).map_or_else(|_| text.to_owned(), Into::into))
 }
 
-/// Removes the elements with this name whose content `is_kept` rejects.
+/// Returns `xml` without the elements called `name` for whose content `is_kept` returns false.
 pub(super) fn retain(xml: &str, name: &str, is_kept: &mut dyn FnMut(&str) -> bool) -> String {
     let (open, close) = (format!("<{name}>"), format!("</{name}>"));
     let mut kept = String::with_capacity(xml.len());

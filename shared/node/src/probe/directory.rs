@@ -1,4 +1,5 @@
-//! Probes the directory of a dataset, which may not exist yet. As for writes, no link is followed.
+//! Probes the directory of a dataset, which may not exist yet. Like writes to the directory, probes follow no symbolic
+//! links.
 
 use super::{MANIFEST, PRIVATE_DIRECTORY, file_problem, io_problem, mounts};
 use crate::files::{SharedDirs, SharedFileError, open_beneath, revalidate};
@@ -11,7 +12,8 @@ use std::path::{Path, PathBuf};
 
 /// Maximum number of a directory's entries that are searched for other datasets.
 const NEIGHBOURS_MAX: usize = 32;
-/// The maximum number of attempts to create a probe's marker file. Another job may remove its directory concurrently.
+/// The maximum number of attempts to create a probe's marker file. Retries are needed because another job may remove
+/// the file's directory concurrently.
 const MARK_TRIES: u32 = 3;
 
 /// Returns the path of a probe's marker file, `levels_up` directories above the dataset's `_quipu/`.
@@ -42,13 +44,15 @@ impl<'a> OutputDirectory<'a> {
             let open = || open_beneath(&root, &Path::new(".").join(path), OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, false);
             let mut opened = open();
             if matches!(opened, Err(Errno::ENOENT | Errno::ESTALE)) {
-                // Another worker may have created the directory, and its mark in it.
+                // Refresh the file system's cache and retry, because another worker may have just created the directory
+                // and its marker file.
                 revalidate(&root_path.join(path));
                 opened = open();
             }
             match opened {
                 Err(Errno::ENOENT) => break,
-                // An error counts only for the deepest directory: those above it need not be readable.
+                // Keep only the result for the deepest directory, because the directories above it need not be
+                // readable.
                 opened => deepest = opened.map(|directory| (directory, root_path.join(path), levels_up as u32)),
             }
         }
@@ -62,7 +66,8 @@ impl<'a> OutputDirectory<'a> {
         Ok(Self { dir, root_path, root, path, directory, levels_up })
     }
 
-    /// Creates a probe's marker file. Returns how many levels above the dataset's `_quipu/` it is, and its mount.
+    /// Creates a probe's marker file in the deepest existing directory on the path to the dataset's `_quipu/`. Returns
+    /// the number of levels by which that directory is above `_quipu/`, and the directory's mount.
     pub(super) fn create_mark(allowed: &SharedDirs, dir: &str, name: &str) -> Result<(u32, Mount), StorageProblem> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         for _ in 0..MARK_TRIES {
@@ -86,7 +91,8 @@ impl<'a> OutputDirectory<'a> {
         mark_path(self.dir, levels_up, name).is_some_and(|path| self.exists(&path))
     }
 
-    /// Returns whether a file of the dataset's `_quipu/` exists, by its path in the dataset.
+    /// Returns whether a file in the dataset's `_quipu/` directory exists. `path` is relative to the dataset's
+    /// directory.
     pub(super) fn has(&self, path: &str) -> bool {
         self.levels_up == 0 && self.exists(&Path::new(self.dir).join(path))
     }
@@ -112,7 +118,7 @@ impl<'a> OutputDirectory<'a> {
         let flags = OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         let Ok(below) = path.strip_prefix(self.root_path) else { return false };
         match open_beneath(&self.root, below, flags, false) {
-            // Another user's file need not be readable.
+            // The file may belong to another user and be unreadable, so check only that it exists.
             Err(Errno::EACCES) => fs::symlink_metadata(path).is_ok(),
             opened => opened.is_ok(),
         }

@@ -21,11 +21,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The subdirectory of a dataset in which marks are created, if it exists.
+/// The subdirectory of a dataset in which probes create their marker files, if the subdirectory exists.
 const PRIVATE_DIRECTORY: &str = "_quipu/";
 const MANIFEST: &str = "_quipu/manifest.json";
 
-/// Returns the name prefix of the marker files of one probe round. Readers skip names that begin with a dot.
+/// Returns the name prefix of the marker files of one probe round. It begins with a dot, so that readers of the dataset
+/// skip these files.
 fn mark_prefix(probe: ProbeId) -> String {
     format!(".quipu-probe-{:016x}-", probe.0)
 }
@@ -46,7 +47,8 @@ pub struct ProbedStorage {
 }
 
 impl ProbedStorage {
-    /// Returns the first input that cannot be read in its pinned version, with the problem.
+    /// Checks that each input can be read in its pinned version. Returns the first input that cannot, together with the
+    /// problem.
     pub fn read(&self, inputs: Vec<PinnedInput>) -> Option<(PinnedInput, StorageProblem)> {
         inputs.into_iter().find_map(|input| self.open(&input).err().map(|problem| (input, problem)))
     }
@@ -69,7 +71,7 @@ impl ProbedStorage {
         }
     }
 
-    /// Returns the mount that holds a dataset, or will.
+    /// Returns the mount that holds the dataset directory `dir`, or that will hold it once it is created.
     pub fn mount(&self, dir: &str) -> Result<Mount, StorageProblem> {
         if is_url(dir) {
             bucket_mount(dir).map_err(object_problem)
@@ -78,7 +80,7 @@ impl ProbedStorage {
         }
     }
 
-    /// Returns whether a probe's marker object exists in the bucket that this node currently reaches.
+    /// Returns whether a probe's marker object exists in the bucket to which `dir` currently resolves on this node.
     pub fn has_bucket_mark(&self, dir: &str, probe: ProbeId, number: u64) -> Result<bool, StorageProblem> {
         self.stores.outputs.check(dir, "cluster.output_urls").map_err(object_problem)?;
         match self.stores.head(&format!("{dir}{PRIVATE_DIRECTORY}{}", mark_name(probe, number))) {
@@ -95,7 +97,8 @@ impl ProbedStorage {
         Ok(())
     }
 
-    /// Creates a probe's marker file. Returns how many levels above the dataset's `_quipu/` it is, and its mount.
+    /// Creates a probe's marker file. Returns the number of levels by which the file's directory is above the dataset's
+    /// `_quipu/`, and that directory's mount.
     fn mark(&self, dir: &str, probe: ProbeId, number: u64) -> Result<(u32, Mount), StorageProblem> {
         let name = mark_name(probe, number);
         if !is_url(dir) {
@@ -108,7 +111,7 @@ impl ProbedStorage {
         Ok((0, self.mount(dir)?))
     }
 
-    /// Removes a mark. A leftover mark is empty and hidden, so errors are ignored.
+    /// Removes a probe's marker file. Errors are ignored, because a leftover marker file is empty and hidden.
     fn unmark(&self, dir: &str, probe: ProbeId, mark: ProbeMark) {
         let name = mark_name(probe, mark.number);
         if is_url(dir) {
@@ -138,7 +141,8 @@ impl ProbedStorage {
         let mount = directory.mount()?;
         let seen = seen(marks, own, |mark| directory.has_mark(mark.levels_up, &mark_name(probe, mark.number)));
         let (content, is_accepted) = (directory.content(), directory.has(ACCEPT_FILE));
-        // Fail if the mount changed during the probe, because all findings must come from the mount that they report.
+        // Fail if the directory was remounted during the probe, because the findings might then not come from the
+        // reported mount.
         if self.mount(dir)? != mount {
             return Err(StorageProblem::Remounted);
         }
@@ -171,7 +175,7 @@ impl ProbedStorage {
         })
     }
 
-    /// Returns the configured directory or the bucket of a path.
+    /// Returns the bucket of a URL, or the configured shared directory that contains a path.
     fn root_of(&self, path: &str) -> String {
         if is_url(path) {
             return ObjectUrl::parse(path).map(|url| url.root).unwrap_or_default();

@@ -7,7 +7,8 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-/// The types of file systems that several machines mount. Their source is the same on each.
+/// The types of network file systems, which several machines can mount. Each machine reports the same mount source for
+/// them.
 const NETWORK_TYPES: [&str; 16] = [
     "nfs",
     "nfs4",
@@ -30,7 +31,7 @@ const NETWORK_TYPES: [&str; 16] = [
 /// One line of the mount table.
 #[derive(Debug, PartialEq)]
 struct MountLine<'a> {
-    /// The directory of the file system that is mounted.
+    /// The directory within the file system that is the root of this mount.
     root: &'a str,
     point: &'a str,
     kind: &'a str,
@@ -59,14 +60,15 @@ pub(super) fn mount_of(directory: &File, path: &Path) -> io::Result<Mount> {
     Ok(described().unwrap_or_else(unlisted))
 }
 
-/// Converts a line of the mount table. `resolved` is `path` without the symbolic links that a configured directory may
-/// have.
+/// Converts a line of the mount table to a `Mount`. `resolved` is `path` with its symbolic links resolved, since a
+/// configured directory may contain links.
 fn describe(line: &MountLine<'_>, file_system: c_ulong, path: &Path, resolved: &Path) -> Mount {
     let MountLine { root, point, kind, device } = *line;
     let levels = resolved.components().count().saturating_sub(Path::new(point).components().count());
     let point = path.ancestors().nth(levels).unwrap_or(Path::new("/")).display().to_string();
     let is_network = NETWORK_TYPES.contains(&kind);
-    // The name of a local device can change with a reboot, and every tmpfs has the same one.
+    // Identify a local file system by its id, not by its device name, because a device name can change with a reboot
+    // and every tmpfs has the same device name.
     let source = if is_network || file_system == 0 {
         format!("{kind} {device} {root}")
     } else {

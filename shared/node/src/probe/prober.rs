@@ -16,7 +16,7 @@ pub struct Prober(Arc<Mutex<ProberState>>);
 
 #[derive(Debug, Default)]
 struct ProberState {
-    /// The start of each running probe, by its configured directory or bucket and a serial number.
+    /// The start time of each running probe, keyed by the probed directory or bucket and a serial number.
     running: BTreeMap<(String, u64), Instant>,
     started: u64,
     /// The probe rounds that have not ended.
@@ -26,12 +26,12 @@ struct ProberState {
 #[derive(Debug)]
 struct Round {
     dir: String,
-    /// This node's mark; `None` while it is being created.
+    /// This node's marker file for the round; `None` while the file is being created.
     mark: Option<ProbeMark>,
 }
 
 impl Prober {
-    /// Starts a probe. `answer` is called on any thread, and never for [`ProbeRequest::Clean`].
+    /// Starts a probe. The `answer` callback may be called on any thread. It is not called for [`ProbeRequest::Clean`].
     pub fn start(
         &self,
         storage: &ProbedStorage,
@@ -121,7 +121,7 @@ impl Prober {
         });
         match spawned {
             Ok(_) => drop(state.running.insert(key, Instant::now())),
-            // The probe goes unanswered, and the master repeats it.
+            // Without a thread the probe gets no answer, so the master will repeat it.
             Err(error) => tracing::warn!(%error, "start a thread for a probe of shared storage"),
         }
     }

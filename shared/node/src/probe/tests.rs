@@ -33,7 +33,7 @@ fn probe_marker_is_created_in_the_private_directory_of_a_dataset() {
 }
 
 #[test]
-fn only_the_owner_of_the_first_probe_marker_reports_all_markers() {
+fn probe_reports_only_the_first_marker_unless_this_node_created_it() {
     let root = tempfile::tempdir().unwrap();
     let (storage, dir) = (storage(root.path()), dir(root.path(), "a"));
     let marks = [1, 2, 3].map(|number| ProbeMark { levels_up: 2, number });

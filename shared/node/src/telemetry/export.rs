@@ -2,7 +2,7 @@
 //!
 //! The SDK's batch processor exports on its own thread, from a bounded queue: ending a span never waits, and spans that
 //! do not fit the queue are dropped. A collector that is dead, slow or silent holds up only that thread. The process
-//! that begins a trace decides whether it is sampled; all others follow.
+//! that begins a trace decides whether it is sampled; all other processes follow that decision.
 
 use super::TelemetryError;
 use crate::config::TelemetryConfig;
@@ -27,7 +27,7 @@ const EXPORT_PERIOD: Duration = Duration::from_secs(1);
 const BATCH_SPANS_MAX: usize = 512;
 /// How long an exiting process waits for its last spans to be sent.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of attributes, and of events, per span. Ours have about a dozen.
+/// Maximum number of attributes, and of events, per span. Quipu's spans have about a dozen.
 const PER_SPAN_MAX: u32 = 32;
 
 /// The file with this machine's name.
@@ -35,7 +35,7 @@ const HOST_NAME_FILE: &str = "/proc/sys/kernel/hostname";
 
 static EXPORT: OnceLock<(SdkTracerProvider, SdkTracer)> = OnceLock::new();
 
-/// The kind of a process, for its spans.
+/// The kind of process, which determines the service name of its spans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
     /// A command, with its embedded cluster if it has one.
@@ -54,7 +54,7 @@ impl Service {
     }
 }
 
-/// Whether spans are exported. If not, this check is their only cost.
+/// Returns whether spans are exported. If they are not, this check is the only cost of creating a span.
 pub fn is_on() -> bool {
     EXPORT.get().is_some()
 }
@@ -72,7 +72,7 @@ pub fn start(
     node_id: Option<&NodeId>,
 ) -> Result<(), TelemetryError> {
     let Some(endpoint) = config.otlp_endpoint.as_deref() else { return Ok(()) };
-    // A command does not wait for a collector that is down.
+    // Disable retries in a client command, so that it does not wait for a collector that is down.
     let retries = if service == Service::Client { RetryPolicy::disabled() } else { RetryPolicy::recommended() };
     let built = SpanExporter::builder()
         .with_tonic()
@@ -82,7 +82,8 @@ pub fn start(
         .build();
     let exporter = match built {
         Ok(exporter) => exporter,
-        // The exporter reads these variables itself, and they must not stop a command.
+        // The exporter reads the `OTEL_*` variables itself. Only log the error, because an invalid value in them must
+        // not stop a command.
         Err(error) if std::env::vars_os().any(|(name, _)| name.as_encoded_bytes().starts_with(b"OTEL_")) => {
             tracing::error!(%error, "traces are not exported; check the OTEL_* variables");
             return Ok(());
@@ -116,7 +117,7 @@ pub fn start(
     Ok(())
 }
 
-/// Sends the remaining spans, blocking for up to a second. The runtime must still exist.
+/// Exports the remaining spans, blocking for up to a second. Call it before the Tokio runtime shuts down.
 pub fn stop() {
     if let Some((provider, _)) = EXPORT.get()
         && let Err(error) = provider.shutdown_with_timeout(STOP_TIMEOUT)
@@ -144,7 +145,8 @@ fn resource(service: Service, cluster: &str, node_id: Option<&NodeId>) -> Resour
     if let Ok(host) = std::fs::read_to_string(HOST_NAME_FILE) {
         facts.push(KeyValue::new("host.name", host.trim().to_owned()));
     }
-    // The builder reads OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES, and has a placeholder if neither gives a name.
+    // The resource builder reads `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES`, and uses the placeholder
+    // `unknown_service` if neither sets a service name.
     let given = Resource::builder().build().get(&Key::new("service.name"));
     let given = given.filter(|name| !name.as_str().starts_with("unknown_service"));
     let name = std::env::var("OTEL_SERVICE_NAME").ok().filter(|name| !name.is_empty()).map(Into::into).or(given);

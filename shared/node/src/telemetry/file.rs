@@ -21,7 +21,7 @@ impl LogFile {
     /// Opens and locks the file. Fails if it can't be written, or another process is logging to it.
     pub(super) fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-        // Other errors are ignored, so that logging works on file systems without locks.
+        // Only a lock held by another process is an error, so that logging works on file systems without locks.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(io::Error::other("another process logs to it; each node needs its own file"));
         }

@@ -1,5 +1,6 @@
-//! Exported spans. Unlike those of `tracing`, they are plain values: an actor keeps a span in its state from one
-//! message to the next, and parents are passed explicitly instead of found on a stack.
+//! Spans that are exported to a collector. Unlike the spans of the `tracing` crate, they are plain values: an actor
+//! keeps a span in its state from one message to the next, and parents are passed explicitly instead of found on a
+//! stack.
 
 use super::export::tracer;
 use opentelemetry::trace::{
@@ -59,7 +60,7 @@ impl TraceSpan {
         Self { span: span.is_recording().then(|| Box::new(span)), context: Some(context) }
     }
 
-    /// Returns the context to pass to everything that this span causes.
+    /// Returns the trace context to pass as the parent to all work that is done on behalf of this span.
     pub fn context(&self) -> Option<TraceParent> {
         self.context
     }
@@ -83,7 +84,7 @@ impl TraceSpan {
         }
     }
 
-    /// Sets a count or quantity; OpenTelemetry has only signed numbers.
+    /// Sets a numeric attribute. The value saturates at `i64::MAX`, because OpenTelemetry has only signed integers.
     pub fn set_number(&mut self, key: &'static str, number: u64) {
         self.set(key, i64::try_from(number).unwrap_or(i64::MAX));
     }
@@ -95,7 +96,8 @@ impl TraceSpan {
         }
     }
 
-    /// Marks the span as failed: `code` is one of a small set, `message` is for people.
+    /// Marks the span as failed. `code` is a machine-readable error code from a small fixed set, and `message` is a
+    /// human-readable description.
     pub fn fail(&mut self, code: &str, message: &str) {
         if let Some(span) = &mut self.span {
             span.set_attribute(KeyValue::new("error.type", code.to_owned()));

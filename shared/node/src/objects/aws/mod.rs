@@ -21,7 +21,7 @@ use temporary::{Issuer, TemporaryCredentials, credential};
 
 /// The maximum number of profiles in a chain of `source_profile`. A longer chain is treated as a cycle.
 const CHAIN_MAX: usize = 8;
-/// A profile with one of these keys defines an identity.
+/// The settings that specify credentials. An AWS profile with any of them defines an identity.
 const IDENTITY_KEYS: [&str; 7] = [
     "aws_access_key_id",
     "aws_secret_access_key",
@@ -32,7 +32,7 @@ const IDENTITY_KEYS: [&str; 7] = [
     "login_session",
 ];
 
-/// Returns an environment variable that is not empty.
+/// Returns the value of an environment variable, or `None` if it is unset or empty.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
@@ -59,13 +59,13 @@ fn from_environment(ignored: &[&str]) -> AmazonS3Builder {
     builder
 }
 
-/// Returns the endpoint of S3, if it is not Amazon's.
+/// Returns the custom S3 endpoint, if one is configured instead of Amazon's.
 pub(super) fn endpoint(builder: &AmazonS3Builder) -> Option<String> {
     builder.get_config_value(&Key::S3Endpoint).or_else(|| builder.get_config_value(&Key::Endpoint))
 }
 
-/// Returns a builder with the region, the endpoint and the credentials. All clients of the process share the credentials,
-/// because a `credential_process` may prompt its user.
+/// Returns an S3 client builder with the region, the endpoint and the credentials set. All clients in the process share
+/// the credentials, because a `credential_process` may prompt the user each time it runs.
 pub(super) fn builder() -> Result<AmazonS3Builder, ObjectError> {
     static BUILDER: OnceLock<AmazonS3Builder> = OnceLock::new();
     if let Some(builder) = BUILDER.get() {
@@ -123,7 +123,8 @@ fn has_container() -> bool {
     is_set("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") || is_set("AWS_CONTAINER_CREDENTIALS_FULL_URI")
 }
 
-/// Returns the container's credentials in the one case that `object_store` lacks: a full URI without a token file.
+/// Returns a provider of container credentials for the one case that `object_store` does not support:
+/// `AWS_CONTAINER_CREDENTIALS_FULL_URI` without a token file. Returns `None` in all other cases.
 fn container_with_token() -> Option<AwsCredentialProvider> {
     const URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
     if is_set("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") || is_set("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
@@ -133,21 +134,21 @@ fn container_with_token() -> Option<AwsCredentialProvider> {
     Some(TemporaryCredentials::provider(URI.into(), issuer))
 }
 
-/// Returns the provider that `object_store` chooses for a builder.
+/// Returns the credential provider that `object_store` itself chooses for the settings in `builder`.
 fn built_in(builder: AmazonS3Builder) -> Result<AwsCredentialProvider, ObjectError> {
     let store = builder.with_bucket_name("unused").with_s3_express(false).build()?;
     Ok(Arc::clone(store.credentials()))
 }
 
-/// Follows a profile to its credentials.
+/// Resolves an AWS profile to its credentials, following `source_profile` references.
 struct Resolver<'a> {
     profiles: &'a Profiles,
     region: String,
 }
 
 impl Resolver<'_> {
-    /// Returns the credentials of the profile `name`. `depth` counts the profiles that lead to it through
-    /// `source_profile`.
+    /// Returns the credentials of the profile `name`. `depth` is the number of `source_profile` references that were
+    /// followed to reach this profile.
     fn credentials(&self, name: &str, depth: usize) -> Result<AwsCredentialProvider, ObjectError> {
         let origin = format!("AWS profile {name:?}");
         let refusal = |problem: &str| ObjectError::NoCredentials(format!("{origin} {problem}"));
@@ -159,8 +160,8 @@ impl Resolver<'_> {
             return Err(refusal("is in neither ~/.aws/config nor ~/.aws/credentials; `aws configure` creates it"));
         };
         let keys = profile.get("aws_access_key_id").zip(profile.get("aws_secret_access_key"));
-        // A profile that is used as a `source_profile` supplies its keys rather than its role, so it can name itself as
-        // its source.
+        // When a profile is reached as a `source_profile`, its access keys take precedence over its role. This lets a
+        // profile name itself as its `source_profile`.
         if let Some(role) = profile.get("role_arn")
             && (depth == 0 || keys.is_none())
         {

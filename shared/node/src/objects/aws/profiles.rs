@@ -7,27 +7,29 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
-/// The maximum size of a profile file. A profile for each of 10,000 accounts takes less.
+/// The maximum size of an AWS profile file. It is enough for 10,000 accounts with one profile each.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// The settings of one section. A nested key is joined to its parent's: `s3.endpoint_url`.
+/// The settings of one section of an AWS profile file. A nested key is stored with its parent key as a prefix, as in
+/// `s3.endpoint_url`.
 #[derive(Clone, Default)]
 pub(super) struct ProfileSection(BTreeMap<String, String>);
 
 impl ProfileSection {
-    /// Returns a value that is not empty.
+    /// Returns the value of `key`, or `None` if it is missing or empty.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 }
 
-/// The sections of both files, by their names in the configuration file: `profile NAME`, `services NAME`.
+/// The sections of `~/.aws/config` and `~/.aws/credentials`, keyed by section names in the style of the `config` file:
+/// `profile NAME` or `services NAME`.
 #[derive(Default)]
 pub(super) struct Profiles(BTreeMap<String, ProfileSection>);
 
 impl Profiles {
-    /// Reads both files. A missing file has no profiles, and neither has an unreadable one unless `is_needed`: a
-    /// service is often denied access to its home directory.
+    /// Reads `~/.aws/config` and `~/.aws/credentials`. A missing file is treated as empty. An unreadable file is an
+    /// error only if `is_needed`, because a service is often denied access to its home directory.
     pub(super) fn load(is_needed: bool) -> Result<Self, ObjectError> {
         let mut profiles = Self::default();
         for (name, file, is_config) in
@@ -53,10 +55,11 @@ impl Profiles {
         Ok(profiles)
     }
 
-    /// Adds the sections of a file, whose values replace earlier ones.
+    /// Parses the text of a profile file and adds its sections. Its values replace values that were added earlier.
     fn add(&mut self, text: &str, is_config: bool) {
         let mut section = None;
-        // The last key without a value, which opens a nested block, and its indentation.
+        // The name and indentation of the key that opened the current nested block. A key without a value opens a
+        // block.
         let mut parent: Option<(String, usize)> = None;
         for line in text.trim_start_matches('\u{feff}').lines() {
             let indent = line.len() - line.trim_start().len();

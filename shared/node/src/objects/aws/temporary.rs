@@ -1,6 +1,6 @@
 //! Fetches temporary AWS credentials, and renews them before they expire.
 //!
-//! No error repeats the output of a process or the body of a response, which may contain secrets.
+//! No error message quotes the output of a process or the body of a response, which may contain secrets.
 
 use super::super::reason::word_of;
 use super::super::transport::{Connector, read_text};
@@ -22,9 +22,10 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-/// Credentials are renewed this long before they expire, or after half of a shorter lifetime.
+/// Credentials are renewed this many seconds before they expire. Short-lived credentials are renewed after half of
+/// their lifetime instead, if that is later.
 const RENEWAL_MARGIN_S: i64 = 300;
-/// A `credential_process` may wait for its user to log in.
+/// The timeout of a `credential_process`. It is long, because the process may wait for the user to log in.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(300);
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
 /// Pauses before the retries of a request for credentials.
@@ -74,7 +75,7 @@ struct Issued {
     expiration: Option<String>,
 }
 
-/// Returns a credential, unless a part of it cannot be sent in a header.
+/// Builds an AWS credential. Returns `None` if the key id or the token is not a valid HTTP header value.
 pub(super) fn credential(key_id: &str, secret_key: &str, token: Option<&str>) -> Option<AwsCredential> {
     let token = token.filter(|token| !token.is_empty());
     let is_valid = [key_id, token.unwrap_or_default()].iter().all(|part| HeaderValue::from_str(part).is_ok());
@@ -86,7 +87,7 @@ pub(super) fn credential(key_id: &str, secret_key: &str, token: Option<&str>) ->
 }
 
 pub(super) struct TemporaryCredentials {
-    /// The profile or variable that names the issuer, for errors.
+    /// The AWS profile or environment variable that configured the issuer, for error messages.
     origin: String,
     issuer: Issuer,
     /// The cached credential, with the Unix time in seconds at which it is renewed.
@@ -207,7 +208,7 @@ async fn assume_role(
     }))
 }
 
-/// Returns the body of a successful response.
+/// Sends a request for credentials, retrying transient failures, and returns the body of the successful response.
 async fn send(request: HttpRequest, service: &'static str) -> Result<String, IssueError> {
     let client =
         Connector::default().connect(&ClientOptions::new().with_allow_http(true)).map_err(ObjectError::from)?;

@@ -1,5 +1,6 @@
-//! Uploads to S3 whose signature covers a CRC of the body instead of its SHA-256, which can cost as much CPU time as
-//! computing the file. A CRC detects damage but not tampering, so the connection must prevent that.
+//! Uploads to S3 with an unsigned payload: the signature covers a CRC of the body instead of its SHA-256, because
+//! SHA-256 can cost as much CPU time as computing the file. A CRC detects damage but not tampering, so these uploads
+//! need a connection that prevents tampering.
 
 use super::{endpoint, is_set, is_true};
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
@@ -8,10 +9,11 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Smaller bodies are not worth a second client.
+/// The minimum body size for an unsigned upload. For smaller bodies, the saving does not justify building a second
+/// client.
 const BODY_BYTES_MIN: usize = 256 * 1024;
 
-/// A second client of a bucket, which is built for the first large upload.
+/// An additional S3 client for a bucket, which sends unsigned payloads. It is built at the first large upload.
 pub(crate) struct UnsignedUploads {
     builder: AmazonS3Builder,
     store: OnceLock<Option<AmazonS3>>,
@@ -19,8 +21,8 @@ pub(crate) struct UnsignedUploads {
 }
 
 impl UnsignedUploads {
-    /// Creates the uploader from the bucket's usual client and its builder. Returns `None` if the connection is not
-    /// protected, or the user has chosen how bodies are checked.
+    /// Creates the unsigned uploader from the bucket's regular client and its builder. Returns `None` if the connection
+    /// uses neither TLS nor loopback, or if the user has configured payload signing or checksums.
     pub(crate) fn new(builder: AmazonS3Builder, signed: &AmazonS3) -> Option<Self> {
         let has_choice = is_set("AWS_UNSIGNED_PAYLOAD") || is_set("AWS_CHECKSUM_ALGORITHM");
         if has_choice || is_true("AWS_SKIP_SIGNATURE") || !endpoint(&builder).is_none_or(|url| is_protected(&url)) {
@@ -33,7 +35,8 @@ impl UnsignedUploads {
         Some(Self { builder, store: OnceLock::new(), is_refused: AtomicBool::new(false) })
     }
 
-    /// Returns the client, unless a body of this size is to be signed.
+    /// Returns the client for unsigned uploads, or `None` if a body of `bytes` bytes should be sent with the regular,
+    /// signing client.
     pub(crate) fn store_for(&self, bytes: usize) -> Option<AmazonS3> {
         if bytes < BODY_BYTES_MIN || self.is_refused.load(Ordering::Relaxed) {
             return None;
@@ -41,8 +44,8 @@ impl UnsignedUploads {
         self.store.get_or_init(|| self.builder.clone().build().ok()).clone()
     }
 
-    /// Falls back to signing all further bodies. A bucket's policy may require that, and some stores do not know the
-    /// checksum.
+    /// Disables unsigned uploads, so that all further bodies are signed. A bucket's policy may require signed bodies,
+    /// and some stores do not support the CRC checksum.
     pub(crate) fn disable(&self) {
         self.is_refused.store(true, Ordering::Relaxed);
     }
