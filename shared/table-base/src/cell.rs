@@ -19,12 +19,12 @@ use quipu_kernel::math::canonical;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::ColumnType;
 
-/// Longest text that is tried as a number; f64's exact decimal forms end before 800 digits.
+/// Maximum length of a text that is parsed as a number. The exact decimal form of an f64 has fewer than 800 digits.
 const NUMBER_BYTES_MAX: usize = 1024;
-/// Number of digits that can't overflow an i64.
+/// Any integer with at most this many digits fits in an i64.
 const SAFE_DIGITS: usize = 18;
 
-/// Length of a number, including any point, whose digits can't overflow a u64.
+/// Maximum length of a number, including any decimal point, for which the digits cannot overflow a u64.
 const WORD_DIGITS: usize = 19;
 /// Integers up to this value are exact as floats.
 pub const EXACT_INT_MAX: u64 = 1 << 53;
@@ -32,7 +32,7 @@ pub const EXACT_INT_MAX: u64 = 1 << 53;
 const POWERS_OF_TEN: [f64; WORD_DIGITS] =
     [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18];
 
-/// The type that a cell's text looks like.
+/// The type that inference gives a single cell, judging by its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CellKind {
     /// Empty, or only blanks.
@@ -62,7 +62,7 @@ pub fn parse_int(cell: &[u8]) -> Option<i64> {
     plain_int(cell).or_else(|| any_int(cell))
 }
 
-/// Parses the common case of an int: a few digits without a sign. Returns `None` for any other cell.
+/// Fast path for the common case of an int: a few digits without a sign. Returns `None` for any other cell.
 #[cfg_attr(not(debug_assertions), inline)]
 pub fn plain_int(cell: &[u8]) -> Option<i64> {
     if cell.len() > SAFE_DIGITS || cell.is_empty() || (cell.first() == Some(&b'0') && cell.len() > 1) {
@@ -109,7 +109,7 @@ fn any_int(cell: &[u8]) -> Option<i64> {
     std::str::from_utf8(cell).ok()?.parse().ok()
 }
 
-/// Whether the cell is a whole number outside 64 bits.
+/// Returns whether the cell is an integer that does not fit in an i64.
 pub fn is_long_int(cell: &[u8]) -> bool {
     let cell = trim(cell);
     let digits = cell.strip_prefix(b"-").unwrap_or(cell);
@@ -159,7 +159,7 @@ pub fn plain_float(cell: &[u8]) -> Option<f64> {
         }
         number = number.wrapping_mul(10).wrapping_add(u64::from(digit));
     }
-    // The second test rejects an empty text and a lone point, which have no digits.
+    // The length comparison rejects an empty text and a lone `.`, neither of which has a digit.
     if number > EXACT_INT_MAX || text.len() == usize::from(!rest.is_empty()) {
         return None;
     }
@@ -215,7 +215,8 @@ pub fn is_null_word(cell: &[u8]) -> bool {
     words.iter().any(|word| trim(cell).eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Returns a hint about `--null` to append to a parse error, or an empty string unless the cell is such a placeholder.
+/// If the cell is a common placeholder for a missing value, such as `NA`, returns a hint about `--null` to append to a
+/// parse error. Otherwise returns an empty string.
 pub fn null_hint(cell: &[u8]) -> String {
     if !is_null_word(cell) {
         return String::new();
@@ -240,7 +241,7 @@ pub fn classify(cell: &[u8]) -> CellKind {
     }
 }
 
-/// The kind of a date or timestamp in text.
+/// Whether a text is a date, a timestamp without a UTC offset, or a timestamp with a UTC offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MomentKind {
     /// A date without a time.
@@ -255,7 +256,8 @@ impl MomentKind {
     const DATE_BYTES: usize = "2024-02-29".len();
     const FRACTION_DIGITS_MAX: usize = 6;
 
-    /// Returns the kind of a cell in ISO 8601, or `None` unless inference accepts it as a date or timestamp.
+    /// Returns the kind of an ISO 8601 date or timestamp. Returns `None` if inference does not accept the cell as
+    /// either.
     pub fn from_cell(cell: &[u8]) -> Option<Self> {
         let cell = trim(cell);
         let (date, time) = cell.split_at_checked(Self::DATE_BYTES)?;
@@ -263,7 +265,7 @@ impl MomentKind {
         if time.is_empty() {
             return Some(Self::Date);
         }
-        // Require minutes, because otherwise the cell may be a code that begins with a date.
+        // The time must include minutes. Otherwise the cell may be an identifier that merely begins with a date.
         if time.get(3) != Some(&b':') {
             return None;
         }
@@ -273,14 +275,14 @@ impl MomentKind {
         cut_off.all(|digit| *digit == b'0').then_some(if Self::has_offset(cell) { Self::Absolute } else { Self::Local })
     }
 
-    /// Whether the text of a timestamp has an offset.
+    /// Returns whether the text of a timestamp has a UTC offset.
     #[cfg_attr(not(debug_assertions), inline)]
     pub fn has_offset(cell: &[u8]) -> bool {
         trim(cell).iter().skip(Self::DATE_BYTES).any(|byte| b"Zz+-".contains(byte))
     }
 
-    /// Returns the kind of a column that has both kinds. Timestamps with an offset mix with nothing else, because the
-    /// time zone of the others would be unknown.
+    /// Returns the kind of a column that contains both `self` and `other` values, or `None` if they are incompatible.
+    /// Timestamps with a UTC offset are incompatible with values without an offset, whose time zone would be unknown.
     pub fn with(self, other: Self) -> Option<Self> {
         match (self, other) {
             _ if self == other => Some(self),
@@ -295,13 +297,15 @@ impl MomentKind {
     }
 }
 
-/// Whether a cell that might be a number looks like a code: `+49`, `007`, `-01.5`.
+/// Returns whether a numeric cell has a plus sign or a leading zero, as telephone numbers and post codes do: `+49`,
+/// `007`, `-01.5`.
 fn looks_like_code(cell: &[u8]) -> bool {
     let digits = cell.strip_prefix(b"-").unwrap_or(cell);
     matches!(digits, [b'+', ..]) || matches!(digits, [b'0', next, ..] if next.is_ascii_digit())
 }
 
-/// Returns the type to suggest for a cell that does not fit `ty`: a wider numeric type if one can read it, else string.
+/// Returns the type to suggest for a cell that cannot be parsed as `ty`: a wider numeric type that can parse the cell,
+/// or else string.
 pub fn type_that_reads(cell: &[u8], ty: ColumnType) -> ColumnType {
     match ty {
         ColumnType::Int if matches!(classify(cell), CellKind::Int | CellKind::Float) => ColumnType::Float,

@@ -1,26 +1,28 @@
-//! Copies some fields of each CSV record. It counts delimiters in bitmaps, and so never visits the other fields.
+//! Copies selected fields of each CSV record. The fields are located by counting delimiters in bitmaps, so the bytes of
+//! the other fields are never visited.
 
 use crate::csv_record::is_blank_line;
 use crate::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
 use std::ops::Range;
 
-/// The unquoted delimiters and line ends of a chunk of CSV that starts with a record. Each word has one bit per byte.
+/// Bitmaps of the unquoted delimiters and line ends in a chunk of CSV, with one bit per byte. The chunk must begin at
+/// the start of a record.
 #[derive(Default)]
 pub struct ChunkMarks {
     /// The bitmap of delimiters. It ends with two empty words, so that 64 bits can be read from any position.
     delimiters: Vec<u64>,
     ends: Vec<u64>,
-    /// Whether a closing quote may be followed by more text of its field. It may be true without such a quote.
+    /// Whether some field may have more text after its closing quote, as in `"a"b`. False positives are possible.
     pub may_have_stray_quote: bool,
 }
 
-/// The fields to copy from records with `fields` fields.
+/// Describes which fields to copy from each CSV record.
 pub struct FieldRuns {
     /// The field separator.
     pub delimiter: u8,
     /// The number of fields in a valid record.
     pub fields: usize,
-    /// Ascending ranges of adjacent fields.
+    /// The indexes of the fields to copy, as ascending ranges.
     pub runs: Vec<Range<usize>>,
 }
 
@@ -60,8 +62,8 @@ impl ChunkMarks {
     }
 }
 
-/// Appends the wanted fields of each complete line to `out`. Returns the end of these lines, or `None` if a record has the
-/// wrong number of fields.
+/// Appends the wanted fields of each complete line in `bytes` to `out`. Returns the offset after the last complete
+/// line, or `None` if a record has the wrong number of fields.
 #[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
 pub fn copy_fields(bytes: &[u8], marks: &ChunkMarks, wanted: &FieldRuns, out: &mut Vec<u8>) -> Option<usize> {
     let (mut start, mut fields) = (0, 1);
@@ -94,7 +96,8 @@ fn copy_record(bytes: &[u8], record: Range<usize>, marks: &ChunkMarks, wanted: &
     out.pop();
     let line = &out[line_start..];
     if is_blank_line(line, wanted.delimiter) {
-        // A blank line is not a record. Quoting its first field makes it one, without changing a value.
+        // Readers skip blank lines. Quote the first field, so that the line counts as a record and its values stay the
+        // same.
         out.insert(line_start + memchr::memchr(wanted.delimiter, line).unwrap_or(line.len()), b'"');
         out.insert(line_start, b'"');
     }

@@ -62,14 +62,14 @@ fn unquote(rest: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(text)
 }
 
-/// The position and shape of one record.
+/// The byte range of a CSV record, its number of fields, and any quoting problems.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CsvRecord {
     /// The record's byte range, without the line end.
     pub range: Range<usize>,
     /// The number of fields.
     pub fields: usize,
-    /// Whether the bytes ended within quotes.
+    /// Whether the input ended inside a quoted field.
     pub unclosed: bool,
     /// Whether the record is really several rows that two stray quotes have joined.
     pub is_joined: bool,
@@ -86,13 +86,13 @@ pub struct CsvCursor<'a> {
     /// The first byte that is not yet scanned. `state` is the scanner's state at that byte.
     scanned: usize,
     state: ScanState,
-    /// Where the last scanned window begins.
+    /// The offset in `bytes` of the most recently scanned window.
     base: usize,
     stops: Stops,
     /// The indexes in `stops` of the first unread field end and of the first unread record end.
     next_stop: usize,
     next_end: usize,
-    /// The end of the last window that may have a stray quote.
+    /// The end offset of the most recent scan window in which a field may have text after its closing quote.
     suspect_end: usize,
 }
 
@@ -118,7 +118,8 @@ fn list_stops(marks: &Marks, words: usize, stops: &mut Stops) {
             ends &= ends.wrapping_sub(1);
         }
         let count = bits.count_ones() as usize;
-        // Always write twelve offsets at a time, because the exit of a loop over single bits is mispredicted.
+        // Write twelve offsets per iteration, even if fewer bits are set. A loop that handles one bit per iteration
+        // would suffer a branch misprediction at its exit.
         for twelve in stops.offsets[len..].as_chunks_mut::<12>().0 {
             for offset in twelve {
                 *offset = base.wrapping_add(bits.trailing_zeros() as u16);
@@ -173,7 +174,7 @@ impl<'a> CsvCursor<'a> {
                 if !is_blank_line(&self.bytes[range.clone()], self.delimiter) {
                     return Some(self.record(range, count, false));
                 }
-                // Skip the blank line. The LF of a CRLF counts as one too.
+                // Skip the blank line. The LF of a CRLF is also treated as a blank line.
                 (record_start, count) = (start, 0);
                 fields.clear();
             } else if !self.scan_window() {

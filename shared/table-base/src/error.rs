@@ -5,24 +5,24 @@ use quipu_kernel::budget::OverBudget;
 /// Why a table can't be read, or a schema can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
-    /// The reader failed.
+    /// Reading the table failed with an I/O error.
     #[error("read the table: {0}")]
     Io(#[from] std::io::Error),
     /// A CSV file has no header record.
     #[error("the table is empty; a CSV file begins with a record that names its columns")]
     NoHeader,
-    /// The first row of a CSV table is data.
+    /// The first row of a CSV table has only numbers, so it is data and not a header.
     #[error(
         "the first row holds only numbers ({first}), and names no columns; --no-header takes it as data, and --skip-lines 1 --names A,B,.. gives names instead"
     )]
     NumbersAsHeader {
-        /// The row, truncated.
+        /// The text of the first row, truncated for display.
         first: String,
     },
     /// A JSON-lines file has no records.
     #[error("the table is empty; JSON-lines has one object per line")]
     NoRecords,
-    /// The header is in UTF-16 or another encoding than UTF-8.
+    /// The header is not valid UTF-8; it may be UTF-16, for example.
     #[error("the table's header is not UTF-8{hint}; set the encoding with --encoding, such as windows-1252")]
     HeaderEncoding {
         /// A guess at the actual encoding.
@@ -40,29 +40,29 @@ pub enum TableError {
         /// The limit, [`super::HEADER_BYTES_MAX`].
         max: usize,
     },
-    /// A record over [`super::RECORD_BYTES_MAX`].
+    /// A record is longer than [`super::RECORD_BYTES_MAX`].
     #[error("{record}, which begins at line {line}, is longer than {max} bytes; {hint}")]
     RecordTooLong {
-        /// `row N`, counted from 1, or `the header`.
+        /// The record's name in the message: `row N`, counted from 1, or `the header`.
         record: String,
         /// The line number, counted from 1.
         line: u64,
-        /// The limit.
+        /// The maximum length of a record, in bytes.
         max: u64,
         /// The likely cause.
         hint: &'static str,
     },
-    /// A block over [`super::BLOCK_BYTES_MAX`].
+    /// A block of rows is larger than [`super::BLOCK_BYTES_MAX`].
     #[error("rows {first} to {last} take more than {max} bytes; split long rows, or leave columns out")]
     BlockTooLong {
         /// First row of the block, from 1.
         first: u64,
         /// The row at which the block exceeded the limit, from 1.
         last: u64,
-        /// The limit.
+        /// The maximum size of a block, in bytes.
         max: u64,
     },
-    /// No line of the sample is a JSON object.
+    /// None of the lines that inference sampled is a JSON object.
     #[error("line {line} is not a JSON object: {reason}; JSON-lines has one object per line")]
     NotJsonLines {
         /// The first line that is not a JSON object, counted from 1.
@@ -70,33 +70,33 @@ pub enum TableError {
         /// The parser's message.
         reason: String,
     },
-    /// A byte that can't be used as a delimiter.
+    /// The given delimiter is not allowed in CSV.
     #[error("the delimiter {} can't separate columns; it is one ASCII character, and no quote or line end", .delimiter.escape_ascii())]
     BadDelimiter {
-        /// The byte.
+        /// The rejected delimiter.
         delimiter: u8,
     },
-    /// `--types` that is not `NAME=TYPE,...`.
+    /// The value of `--types` does not have the form `NAME=TYPE,...`.
     #[error("--types: {part:?} is not NAME=TYPE")]
     BadTypes {
         /// The malformed entry.
         part: String,
     },
-    /// A type that does not exist.
+    /// `--types` names a type that does not exist.
     #[error(
         "--types: {ty:?} of column {column:?} is not a type; the types are int, float, boolean, string, date, \
          timestamp, decimal, and decimal(2) with two decimal places"
     )]
     UnknownType {
-        /// The column.
+        /// The name of the column.
         column: String,
-        /// The given type.
+        /// The type name given in `--types`.
         ty: String,
     },
-    /// A column that the table does not have.
+    /// `--types` names a column that the table does not have.
     #[error("--types: the table has no column {column:?}{nearest}; it has {columns}")]
     UnknownColumn {
-        /// The text as it was given.
+        /// The column name given in `--types`.
         column: String,
         /// `; did you mean ...?`, if a column has a similar name.
         nearest: String,
@@ -106,21 +106,21 @@ pub enum TableError {
     /// A column appears twice in `--types`.
     #[error("--types: column {column:?} is given twice")]
     TypeGivenTwice {
-        /// The column.
+        /// The name of the column.
         column: String,
     },
-    /// The computed column has a name that is taken.
+    /// The name of a computed column is already used by a column of the table.
     #[error("the table has a column {name:?} already; choose another name for the result with --as")]
     OutputNameTaken {
-        /// The name.
+        /// The conflicting name.
         name: String,
     },
-    /// The computed column has no usable name.
+    /// The name of a computed column is invalid.
     #[error("{name:?} can't name the result: {reason}; choose another with --as")]
     OutputName {
-        /// The name.
+        /// The invalid name.
         name: String,
-        /// The problem.
+        /// Why the name is invalid.
         reason: &'static str,
     },
     /// A columnar file was given to a reader of text.
@@ -134,17 +134,17 @@ pub enum TableError {
     Columnar {
         /// The expected format.
         format: &'static str,
-        /// The problem.
+        /// What is wrong with the file.
         reason: String,
     },
     /// `--types` asks for a type that the file's values can't be read as.
     #[error("--types: column {column:?} is {stored} in the file, which can't be read as {ty}")]
     TypeOfFile {
-        /// The column.
+        /// The name of the column.
         column: String,
         /// The column's type in the file.
         stored: String,
-        /// The given type.
+        /// The type given in `--types`.
         ty: &'static str,
     },
     /// A formula reads a column whose type formulas do not support.
@@ -152,7 +152,7 @@ pub enum TableError {
         "column {column:?} is {stored}, which a formula can't read; name a value within a struct or list (geo.lat, tags.0), or leave it out"
     )]
     Unreadable {
-        /// The column.
+        /// The name of the column.
         column: String,
         /// The column's type in the file.
         stored: String,
@@ -160,7 +160,7 @@ pub enum TableError {
     /// The output is text, but a column's type has no text representation.
     #[error("column {column:?} is {stored}, which has no text; write {format}")]
     NoText {
-        /// The column.
+        /// The name of the column.
         column: String,
         /// The column's type in the file.
         stored: String,
@@ -170,19 +170,19 @@ pub enum TableError {
     /// The sizes that the file declares exceed the memory budget.
     #[error(transparent)]
     Memory(#[from] OverBudget),
-    /// A file that is read in place was written to.
+    /// The table's file was modified after the job was submitted.
     #[error("the file was written to after the job was submitted, and its result would mix both versions")]
     Changed,
-    /// A CSV file has other columns than the job was made for.
+    /// The columns of a file do not match the schema that the job was submitted with.
     #[error("the file has the columns {found}, and not those that the job was made for; submit it again")]
     OtherColumns {
         /// The file's columns.
         found: String,
     },
-    /// The parts of a dataset are inconsistent.
+    /// The files of a dataset are inconsistent.
     #[error("{0}")]
     Parts(String),
-    /// The error of one part of a dataset.
+    /// An error occurred in one file (part) of a dataset.
     #[error("{part}: {error}")]
     InPart {
         /// The part's name.
@@ -190,16 +190,16 @@ pub enum TableError {
         /// The underlying error.
         error: Box<TableError>,
     },
-    /// A schema that inference could not have produced.
+    /// The schema is invalid: inference could not have produced it.
     #[error("the table's schema is not valid: {reason}")]
     BadSchema {
-        /// The problem.
+        /// What is wrong with the schema.
         reason: String,
     },
 }
 
 impl TableError {
-    /// Adds the name of a part to the error. Running out of memory is not attributed to a part.
+    /// Attributes the error to the dataset file named `part`. Out-of-memory errors are returned unchanged.
     pub fn in_part(self, part: &str) -> Self {
         match self {
             Self::Memory(_) | Self::InPart { .. } => self,
@@ -207,18 +207,19 @@ impl TableError {
         }
     }
 
-    /// Returns the underlying error, without the name of any part.
+    /// Returns the underlying error, without the [`Self::InPart`] wrapper that names a file.
     pub fn cause(&self) -> &Self {
         if let Self::InPart { error, .. } = self { error } else { self }
     }
 }
 
-/// A property of a table that may make a result differ from what the user means.
+/// A warning that a table may be read differently from how the user intends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TableWarning {
-    /// The header of a column: the warning applies only to jobs that read it. `None` for the whole table.
+    /// The header of the column that the warning is about. The warning applies only to jobs that read that column.
+    /// `None` if the warning is about the whole table.
     pub column: Option<String>,
-    /// The cause and the remedy.
+    /// The warning's message, which states the cause and the remedy.
     pub text: String,
 }
 
@@ -227,7 +228,7 @@ const SHOWN_CHARS: usize = 40;
 
 /// Formats text for a message: quoted, escaped and truncated.
 pub fn shorten(text: &[u8]) -> String {
-    // A character has at most four bytes. Decode only that prefix, because a cell may have megabytes.
+    // A cell may be megabytes long, so decode only enough bytes for `SHOWN_CHARS` characters of up to four bytes each.
     let head = String::from_utf8_lossy(&text[..text.len().min(4 * SHOWN_CHARS)]);
     let cut = head.chars().count() > SHOWN_CHARS || text.len() > 4 * SHOWN_CHARS;
     let shown: String = head.chars().take(SHOWN_CHARS).collect();

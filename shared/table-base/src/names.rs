@@ -13,12 +13,12 @@ use std::collections::{HashMap, HashSet};
 /// Bytes reserved for a suffix of `_` and a number.
 const NUMBER_BYTES: usize = 8;
 
-/// Whether the name stays within the length limit with a numeric suffix.
+/// Returns whether `name` would stay within the length limit if a suffix such as `_2` were appended.
 fn fits_suffix(name: &str) -> bool {
     name.len() + NUMBER_BYTES <= VARIABLE_BYTES_MAX
 }
 
-/// Converts a header to an identifier by rules 1 to 3.
+/// Converts a header to an identifier, by rules 1 to 3 in the module documentation.
 fn replacement(header: &str, number: usize) -> String {
     let mut name = String::new();
     for part in header.split(|c: char| !is_name_char(c)).filter(|part| !part.is_empty()) {
@@ -33,7 +33,7 @@ fn replacement(header: &str, number: usize) -> String {
     if is_identifier(&name) && fits_suffix(&name) { name } else { format!("column_{number}") }
 }
 
-/// Returns the variables of columns with these headers.
+/// Returns a unique variable name for each header. Formulas refer to columns by these names.
 pub fn variables(headers: &[String]) -> Vec<String> {
     let mut taken = HashSet::new();
     let mut variables: Vec<Option<String>> = headers
@@ -41,7 +41,8 @@ pub fn variables(headers: &[String]) -> Vec<String> {
         .map(|header| header.trim())
         .map(|name| (is_identifier(name) && taken.insert(name.to_string())).then(|| name.to_string()))
         .collect();
-    // The next number to try for each name, so that thousands of equal headers take linear time.
+    // The last numeric suffix tried for each name. Resuming from it keeps the time linear when thousands of headers are
+    // equal.
     let mut numbers: HashMap<String, u64> = HashMap::new();
     for (index, variable) in variables.iter_mut().enumerate() {
         if variable.is_some() {
@@ -64,13 +65,14 @@ pub fn variables(headers: &[String]) -> Vec<String> {
     variables.into_iter().flatten().collect()
 }
 
-/// Returns the words of a formula's text, which include the names of all columns that it reads.
+/// Returns the identifiers and backquoted names in a formula's text. They include the name of every column that the
+/// formula reads.
 pub fn words(text: &str) -> impl Iterator<Item = &str> {
     let plain = text.split(|c| !is_name_char(c) || c == '`').filter(|word| is_identifier(word));
     plain.chain(text.split('`').skip(1).step_by(2))
 }
 
-/// Returns the variable of a column with this header, assuming that no other column has taken it.
+/// Returns the variable name for a column with this header, assuming that no other column already uses that name.
 pub fn variable_of(header: &str) -> String {
     variables(&[header.to_owned()]).concat()
 }

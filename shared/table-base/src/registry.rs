@@ -13,7 +13,8 @@ fn id_of(file: &File) -> io::Result<FileId> {
     file.metadata().map(|facts| (facts.dev(), facts.ino()))
 }
 
-/// Values by file. An entry lasts as long as its value, which must keep the file open so that its inode is not reused.
+/// A map from files to weakly held values. An entry exists until its value is dropped. The value must keep the file
+/// open, so that the inode is not reused for another file.
 pub struct FileRegistry<T>(Mutex<Vec<(FileId, Weak<T>)>>);
 
 impl<T> Default for FileRegistry<T> {

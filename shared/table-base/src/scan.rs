@@ -10,18 +10,19 @@ use multiversion::target::match_target;
 
 /// Bytes per block: one for each bit of a word.
 pub const BLOCK: usize = 64;
-/// Blocks scanned at once: enough to amortise the dispatch on CPU features, and few enough that the output stays in the
-/// L1 cache.
+/// Number of 64-byte blocks that one call of [`scan`] handles: enough to amortise the dispatch on CPU features, and few
+/// enough that the output stays in the L1 cache.
 const BLOCKS: usize = 64;
-/// Bytes that are scanned at once.
+/// Maximum number of bytes that one call of [`scan`] handles.
 pub const WINDOW: usize = BLOCK * BLOCKS;
 
 /// The quoting state before the next byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanState {
-    /// A quote here opens quoting: a field begins, or a closing quote precedes it, which makes it a doubled quote.
+    /// A quote at this position starts quoted text. Either a field begins here, or the previous byte is a closing
+    /// quote, in which case the two quotes form an escaped quote (`""`).
     Open,
-    /// A quote here is text: the field began without one, or its quotes are closed.
+    /// A quote at this position is literal text, because the field is unquoted or its quoted part has ended.
     Plain,
     /// The next byte is within quotes.
     Quoted,
@@ -38,14 +39,14 @@ pub struct Marks {
     pub line_feeds: [u64; BLOCKS],
     /// Every space and tab.
     pub blanks: [u64; BLOCKS],
-    /// Whether a closing quote may be followed by more text of its field. It may be true without such a quote.
+    /// Whether some field may have more text after its closing quote, as in `"a"b`. False positives are possible.
     pub may_have_stray_quote: bool,
-    /// 1 if the last byte is a closing quote, else 0. The scan of the next window reads it.
+    /// 1 if the last scanned byte is a closing quote, else 0. This carries over to the scan of the next window.
     closes_quote: u64,
 }
 
 impl Marks {
-    /// Empty bitmaps, as needed before the first window.
+    /// Empty bitmaps: the initial value before the first call of [`scan`].
     pub const NONE: Self = Self {
         delimiters: [0; BLOCKS],
         ends: [0; BLOCKS],
@@ -66,8 +67,8 @@ struct Found {
     blanks: u64,
 }
 
-/// Scans at most [`WINDOW`] bytes, starting in `state`, and returns the state after the last. Words of `marks` beyond
-/// the last byte are left unchanged.
+/// Scans at most [`WINDOW`] bytes, starting in `state`, and returns the state after the last byte. Words of `marks`
+/// beyond the last byte are left unchanged.
 #[multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
 pub fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks) -> ScanState {
     let (blocks, rest) = bytes.as_chunks::<BLOCK>();
@@ -84,7 +85,7 @@ pub fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks
         };
         let (inside, after) =
             quoted(found, state, len).unwrap_or_else(|| quoted_by_bytes(block, delimiter, state, len));
-        // Padding is zeros, which are neither delimiters nor line ends.
+        // A short last block is padded with zero bytes, which match neither a delimiter nor a line end.
         marks.delimiters[word] = found.delimiters & !inside;
         marks.ends[word] = (found.line_feeds | found.returns) & !inside;
         marks.line_feeds[word] = found.line_feeds;
@@ -130,7 +131,7 @@ fn parity(mut bits: u64) -> u64 {
     bits
 }
 
-/// Like [`quoted`], but byte by byte, which works for any text.
+/// Slow path of [`quoted`]: computes the same result byte by byte, and also handles quotes within unquoted fields.
 #[cold]
 fn quoted_by_bytes(block: &[u8; BLOCK], delimiter: u8, mut state: ScanState, len: usize) -> (u64, ScanState) {
     let mut inside = 0;
@@ -159,7 +160,7 @@ fn find(block: &[u8; BLOCK], delimiter: u8) -> Found {
     }
 }
 
-/// Returns the bitmap of bytes that equal `needle`, comparing eight at a time in a word.
+/// Returns the bitmap of the bytes that equal `needle`. Compares eight bytes at a time in a u64.
 #[inline(always)]
 fn equal(block: &[u8; BLOCK], needle: u8) -> u64 {
     const LOW: u64 = 0x7f7f_7f7f_7f7f_7f7f;
@@ -199,7 +200,8 @@ fn find_avx2(block: &[u8; BLOCK], delimiter: u8) -> Found {
         let high = _mm256_movemask_epi8(_mm256_cmpeq_epi8(high, needles)).cast_unsigned();
         u64::from(low) | u64::from(high) << 32
     };
-    // One comparison finds both blanks: the table has each at the index of its low four bits.
+    // Find spaces and tabs with one comparison. The shuffle looks up each byte in `table` by its low four bits, and
+    // only a space or a tab is mapped to itself.
     let (space, tab) = (i64::from(b' '), i64::from(b'\t') << 8);
     let table = _mm256_setr_epi64x(space, tab, space, tab);
     let blanks = |half| {

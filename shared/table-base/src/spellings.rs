@@ -11,8 +11,8 @@ pub fn same_name(one: &str, other: &str) -> bool {
     one == other || folded(one) == folded(other)
 }
 
-/// The first spelling of each column name. If one file spells a name in two ways, the entry is `None` and the name
-/// matches only exactly.
+/// Maps each trimmed, lowercase column name to the first spelling seen. If one file has two spellings of a name, the
+/// entry is `None`, and those columns are matched by their exact names.
 #[derive(Default)]
 pub struct Spellings<'n>(HashMap<String, Option<&'n str>>);
 
@@ -28,7 +28,7 @@ impl<'n> Spellings<'n> {
         }
     }
 
-    /// Returns the spelling that the table has for `name`.
+    /// Returns the spelling of the column `name` that the combined table uses.
     pub fn resolve(&self, name: &'n str) -> &'n str {
         self.0.get(&folded(name)).copied().flatten().unwrap_or(name)
     }

@@ -2,13 +2,14 @@
 
 use crate::cell::trim;
 
-/// Returns whether `quoted` seems to span two rows. It is the quoted part of a field that continues after its closing
-/// quote.
+/// Returns whether `quoted` seems to span two rows, because it contains both a line end and a delimiter. `quoted` is
+/// the text between the quotes of a field that has more text after its closing quote.
 pub fn joins_rows(quoted: &[u8], delimiter: u8) -> bool {
     memchr::memchr2(b'\n', b'\r', quoted).is_some() && quoted.contains(&delimiter)
 }
 
-/// Splits the bytes after an opening quote at the closing one. Returns `None` if there is none.
+/// Splits `text`, which follows an opening quote, into the bytes before and after the closing quote. Returns `None` if
+/// there is no closing quote.
 pub fn split_at_closing_quote(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut at = 0;
     loop {

@@ -1,5 +1,5 @@
-//! Columnar tables: Parquet and Arrow IPC files. [`quipu_columnar`] reads them; this module has what other crates need
-//! of it, and gives a file's schema the same type as that of a text table.
+//! Columnar tables: Parquet and Arrow IPC files. [`quipu_columnar`] reads them. This module re-exports the items that
+//! other crates need, and returns a file's schema as an [`Inferred`], the same type that text tables use.
 
 pub use quipu_columnar::{
     ChunkCopy, Codec, ColumnBound, ColumnarFile, ColumnarReader, CopyTarget, Decode, KeptPages, MemoryTable, Packing,

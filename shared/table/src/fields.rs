@@ -1,4 +1,5 @@
-//! Values within the objects and arrays of JSON-lines, by dotted names: `geo.lat`, `tags.0`.
+//! Accesses values nested in the objects and arrays of JSON-lines records by dotted names, such as `geo.lat` and
+//! `tags.0`.
 
 use super::VARIABLE_BYTES_MAX;
 use super::json_record::{MaskedJson, each_member};
@@ -7,7 +8,7 @@ use serde_json::value::RawValue;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-/// Maximum depth of a dotted name. Each level parses its part of the record again.
+/// Maximum nesting depth of a dotted name. Depth is limited because a nested value is parsed again at each level.
 const DEPTH_MAX: usize = 16;
 
 /// A visitor that passes each element of an array to a callback, with its index as the key.
@@ -60,11 +61,11 @@ fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, should_descend: 
     };
 }
 
-/// The column names that contain a dot.
+/// The columns whose names contain a dot, and which may therefore refer to nested JSON values.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NestedNames {
     slots: HashMap<String, usize>,
-    /// Names of the objects and arrays that enclose these columns.
+    /// The dotted names of the objects and arrays that contain the nested columns, such as `geo` for `geo.lat`.
     outer: HashSet<String>,
 }
 
@@ -79,7 +80,8 @@ impl NestedNames {
         nested
     }
 
-    /// Fills in the values of these columns, unless the record's top-level keys already supplied all of them.
+    /// Looks up the nested columns in `record`, and stores their JSON text in `values`. Does nothing if top-level keys
+    /// have already supplied a value for each of these columns.
     pub(crate) fn fill<'r>(&self, record: &'r [u8], values: &mut [Option<&'r str>]) {
         if self.slots.values().any(|slot| values[*slot].is_none()) {
             walk(record, &mut |name, json| {

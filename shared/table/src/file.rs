@@ -1,4 +1,4 @@
-//! A table's file, which other processes may write to while it is read.
+//! Reads a table's file, and detects whether another process modifies it in the meantime.
 
 use super::infer::csv_headers;
 use super::{BOM, GrowingFile, HEADER_BYTES_MAX, TableError};
@@ -8,7 +8,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 
-/// An open file, pinned to one version. After reading, callers check that the version has not changed.
+/// An open file with its expected version (size and modification time). After reading, callers check that the version
+/// has not changed.
 #[derive(Debug)]
 pub struct TableFile {
     path: String,
@@ -18,10 +19,11 @@ pub struct TableFile {
 }
 
 impl TableFile {
-    /// Wraps an open file. `path` is its name in messages. Without `version`, the current version is pinned.
+    /// Wraps an open file. `path` is its name in messages. If `version` is `None`, the file's current version becomes
+    /// the expected version.
     ///
     /// # Errors
-    /// The file has another version.
+    /// The file's version differs from `version`.
     pub fn new(path: String, file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
         let version = version.map_or_else(|| version_of(&file), Ok)?;
         let opened = Self { growing: GrowingFile::find(&file)?, path, file, version };
@@ -39,12 +41,12 @@ impl TableFile {
         &self.file
     }
 
-    /// Returns the pinned version.
+    /// Returns the version that the file is expected to have.
     pub fn version(&self) -> FileVersion {
         self.version
     }
 
-    /// Checks that everything read so far belongs to the pinned version.
+    /// Checks that the file still has the expected version, and so has not changed during earlier reads.
     ///
     /// # Errors
     /// The file was written to.
@@ -56,7 +58,7 @@ impl TableFile {
         }
     }
 
-    /// Returns whether the file's end is the end of the table. That is always true, except for a [`GrowingFile`].
+    /// Returns whether the file has been written completely. Only a [`GrowingFile`] can be incomplete.
     ///
     /// # Errors
     /// The writer of a growing file stopped early.
@@ -73,7 +75,7 @@ impl TableFile {
         self.read_into(offset, &mut bytes).map(|()| bytes)
     }
 
-    /// Like [`Self::read`], into the caller's buffer.
+    /// Like [`Self::read`], but reads into the caller's buffer.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -87,12 +89,12 @@ impl TableFile {
     /// formats need no check here: columnar files carry their schema, and JSON-lines names every value.
     ///
     /// # Errors
-    /// The file has other columns, or no header.
+    /// The file's columns differ from the schema's, or the file has no header.
     pub fn check_columns(&self, schema: &TableSchema) -> Result<(), TableError> {
         if schema.format != TableFormat::Csv {
             return Ok(());
         }
-        // Allow for a byte order mark and the line end.
+        // Read 16 extra bytes, for a byte order mark and the header's line end.
         let head_bytes = HEADER_BYTES_MAX + 16;
         let head = self.read(0, usize::try_from(self.version.bytes).unwrap_or(head_bytes).min(head_bytes))?;
         let found = csv_headers(head.strip_prefix(BOM).unwrap_or(&head), schema.delimiter)?;

@@ -1,4 +1,5 @@
-//! Files that this process is still appending to, so that its embedded cluster can already read them.
+//! A registry of the files that this process is still appending to, so that its embedded cluster can read them before
+//! they are complete.
 //!
 //! A job names its table by path. A [`TableFile`](crate::TableFile) looks its file up in this registry, so that it does
 //! not report the growth as a modification, and can tell when the file is complete.
@@ -15,7 +16,7 @@ static GROWING: FileRegistry<GrowingFile> = FileRegistry::new();
 pub struct GrowingFile {
     /// Held open so that no other file can reuse the inode.
     _file: File,
-    /// Set when the writer stops: whether it wrote the whole file.
+    /// Whether the writer wrote the whole file. It is unset until the writer stops.
     is_whole: OnceLock<bool>,
 }
 
@@ -32,7 +33,7 @@ impl GrowingFile {
         GROWING.find(file)
     }
 
-    /// Tells readers that nothing more will be written. Only the first call counts.
+    /// Tells readers that nothing more will be written. Calls after the first have no effect.
     pub fn end(&self, is_whole: bool) {
         self.is_whole.get_or_init(|| is_whole);
     }

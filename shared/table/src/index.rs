@@ -15,13 +15,13 @@ pub struct RecordIndex {
     pub blocks: Vec<u64>,
     /// Total number of rows, excluding a CSV header.
     pub records: u64,
-    /// Bytes of the file.
+    /// The size of the file in bytes.
     pub bytes: u64,
 }
 
 impl RecordIndex {
-    /// Returns the byte range of a shard. Returns `None` unless `first_row` is a multiple of [`BLOCK_ROWS`], and `rows`
-    /// is one too or reaches the end of the table.
+    /// Returns the byte range of a shard. `first_row` must be a multiple of [`BLOCK_ROWS`], and the shard must end at a
+    /// block boundary or at the end of the table; otherwise returns `None`.
     pub fn range(&self, first_row: u64, rows: u64) -> Option<Range<u64>> {
         let end_row = first_row.checked_add(rows)?;
         if !first_row.is_multiple_of(BLOCK_ROWS) || first_row >= self.records || rows == 0 {
@@ -40,11 +40,12 @@ impl RecordIndex {
 /// The indexer's position relative to records, after the bytes pushed so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScanState {
-    /// At the start of the file, after this many bytes that all match a byte order mark.
+    /// The indexer is at the start of the file, and has seen this many bytes, all of which match a byte order mark.
     Start(usize),
     /// Between records (or, for JSON-lines, in the blanks before one).
     Between,
-    /// In a line of CSV that has only blanks and delimiters so far, and is a record only if more follows.
+    /// The current CSV line has only blanks and delimiters so far. It counts as a record only if some other byte
+    /// follows.
     Leading,
     /// Within a record.
     Within,
@@ -60,13 +61,13 @@ pub struct RecordIndexer {
     quotes: scan::ScanState,
     /// Number of bytes before the current chunk.
     offset: u64,
-    /// Line feeds so far.
+    /// The number of line feeds seen so far.
     line_feeds: u64,
     record_start: u64,
     record_line: u64,
-    /// Whether the CSV header is still to come, or incomplete.
+    /// Whether the end of the CSV header has not been reached yet.
     header: bool,
-    /// A record's offset is stored if its number has none of these bits set.
+    /// The stride between indexed records, minus 1. A record's offset is stored if `record_number & stride_mask` is 0.
     stride_mask: u64,
     blocks: Vec<u64>,
     lines: Vec<u64>,
@@ -107,24 +108,24 @@ impl RecordIndexer {
         &self.blocks
     }
 
-    /// Numbers the rows as if `records` rows of other files preceded them.
+    /// Starts the row numbering at `records`, the number of rows in the dataset's earlier files.
     pub(super) fn after_records(self, records: u64) -> Self {
         Self { records, ..self }
     }
 
-    /// Starts between two records at `offset`, or at the start of the file, and stores the offset of every `stride`-th
-    /// record. `stride` must be a power of two.
+    /// Makes the indexer start at `offset`, which must be a record boundary or the start of the file, and store the
+    /// offset of every `stride`-th record. `stride` must be a power of two.
     pub(super) fn starting_at(self, offset: u64, stride: u64) -> Self {
         let own = Self { offset, record_start: offset, stride_mask: stride - 1, ..self };
         if offset == 0 { own } else { Self { state: ScanState::Between, header: false, ..own } }
     }
 
-    /// Whether the bytes so far end with a line end that is outside quotes and not before the header.
+    /// Returns whether the bytes pushed so far end at a record boundary, with any CSV header already complete.
     pub(super) fn is_between_records(&self) -> bool {
         self.state == ScanState::Between && !self.header
     }
 
-    /// Returns the line of each of [`Self::offsets`].
+    /// Returns the line number of each offset in [`Self::offsets`].
     pub(super) fn lines(&self) -> &[u64] {
         &self.lines
     }
@@ -133,12 +134,12 @@ impl RecordIndexer {
         self.line_feeds
     }
 
-    /// Returns the line of the last record, if the bytes so far end within quotes.
+    /// If the bytes pushed so far end inside quotes, returns the line number at which the last record begins.
     pub(super) fn open_quote(&self) -> Option<u64> {
         (self.quotes == scan::ScanState::Quoted).then_some(self.record_line)
     }
 
-    /// Returns the number of rows that have begun.
+    /// Returns the number of rows seen so far, including a last row that is still incomplete.
     pub fn records(&self) -> u64 {
         self.records
     }
@@ -160,7 +161,7 @@ impl RecordIndexer {
         Ok(())
     }
 
-    /// Ends the file, and returns its index.
+    /// Finishes indexing after the last bytes of the file, and returns the index.
     pub fn finish(mut self) -> Result<RecordIndex, TableError> {
         if matches!(self.state, ScanState::Start(1..)) {
             self.begin_record(0);
@@ -183,7 +184,7 @@ impl RecordIndexer {
         } else if seen + equal == 0 {
             self.state = ScanState::Between;
         } else {
-            // A partial BOM is data, and starts the first record.
+            // Bytes that match only the start of a byte order mark are data, and begin the first record.
             self.begin_record(0);
             self.state = ScanState::Within;
             self.quotes = scan::ScanState::Plain;
@@ -215,8 +216,8 @@ impl RecordIndexer {
         line_feeds: u64,
         padding: u64,
     ) -> Result<(), TableError> {
-        // A line begins at the first byte after a line end that is not a line end itself, and ends at the next line
-        // end.
+        // Find the starts of lines: the bytes that follow a line end and are not line ends themselves. Each line
+        // extends to the next line end.
         let all = u64::MAX >> BLOCK.saturating_sub(len);
         let is_leading = self.state == ScanState::Leading;
         let after_end = ends << 1 | u64::from(self.state == ScanState::Between);
@@ -227,8 +228,8 @@ impl RecordIndexer {
         let is_long = end - self.record_start > RECORD_BYTES_MAX
             || self.blocks.last().is_some_and(|block| end - block > BLOCK_BYTES_MAX);
         if self.header || is_long || count > left_in_block || is_leading || begins & padding != 0 {
-            // The carry of the sum runs through the padding at the start of a line, to the first byte that is not
-            // padding.
+            // Find the first byte of each line that is not padding (a blank or a delimiter). Adding the line's start
+            // bit to `padding` propagates a carry through the leading padding to that byte.
             let contents = padding.wrapping_add(begins | u64::from(is_leading)) & !padding & !ends & all;
             let mut events = begins | contents | (ends & !after_end);
             while events != 0 {
@@ -281,7 +282,8 @@ impl RecordIndexer {
         Ok(())
     }
 
-    /// Returns the line of a byte, given the bitmap of the uncounted line feeds before it.
+    /// Returns the line number of a byte. `line_feeds` is the bitmap of the line feeds before that byte that
+    /// `self.line_feeds` does not include yet.
     fn line_after(&self, line_feeds: u64) -> u64 {
         self.line_feeds + u64::from(line_feeds.count_ones()) + 1
     }
@@ -310,7 +312,8 @@ impl RecordIndexer {
         Ok(())
     }
 
-    /// Checks the lengths of the current record and its block, which extend to `end` so far.
+    /// Checks that neither the current record nor its block is too long, given that both extend at least to the offset
+    /// `end`.
     fn check_length(&self, end: u64, in_quotes: bool) -> Result<(), TableError> {
         if end - self.record_start > RECORD_BYTES_MAX {
             return Err(TableError::RecordTooLong {

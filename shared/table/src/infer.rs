@@ -26,18 +26,18 @@ use std::collections::HashMap;
 use std::io::Read;
 use std::sync::Arc;
 
-/// Bytes read at once.
+/// Maximum size of each read while sampling a file.
 const READ_BYTES: usize = 64 * 1024;
-/// Maximum number of distinct values, over all columns, that the search for two spellings of one value remembers; about
-/// 100 bytes each.
+/// Maximum number of distinct values, over all columns, that are stored while searching for equal values with different
+/// spellings (such as `1.1` and `1.10`). Each value takes about 100 bytes.
 const TWIN_VALUES_MAX: usize = 200_000;
 
-/// Facts about a table that are known before a byte is read.
+/// The format and delimiter of a table, which must be known before inference starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InferOptions {
     /// The file format.
     pub format: TableFormat,
-    /// Separator of a CSV file.
+    /// The field delimiter, if the format is CSV.
     pub delimiter: u8,
 }
 
@@ -50,36 +50,37 @@ impl Default for InferOptions {
 /// An inferred schema, with its notes and warnings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inferred {
-    /// Names and types.
+    /// The names and types of the columns.
     pub schema: TableSchema,
     /// Number of rows that the schema was inferred from.
     pub rows_seen: u64,
-    /// Whether the table has no other rows.
+    /// Whether inference saw every row of the table.
     pub is_whole: bool,
-    /// Indexes of the columns without a value so far. Any type fits them.
+    /// The indexes of the columns that have no value in the sampled rows. Such a column can be given any type.
     pub empty: Vec<usize>,
-    /// Notes for the user: replaced names, columns whose type may surprise. At most [`NOTES_MAX`], plus one that counts
-    /// the rest.
+    /// Notes for the user about renamed columns and about types that may be unexpected. There are at most
+    /// [`NOTES_MAX`], plus a final note that says how many were omitted.
     pub notes: Vec<String>,
-    /// Reasons why a result may not be what the user means.
+    /// Warnings that the table may be read differently from how the user intends.
     pub warnings: Vec<TableWarning>,
-    /// The kind of dates or timestamps in each column of one text file.
+    /// For each column of a single text file, the kind of its dates or timestamps; `None` for other columns.
     pub(super) moments: Vec<Option<MomentKind>>,
-    /// The evidence from which the types of a text table were derived.
+    /// The statistics of the sampled rows, from which the types of a text table were inferred.
     pub(super) sample: TextSample,
 }
 
-/// What inference keeps of the first rows of a text file.
+/// The statistics and diagnostics that inference keeps from the first rows of a text file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TextSample {
     /// The columns whose type is known from elsewhere, such as the manifest of a dataset.
     pub(crate) declared: Vec<usize>,
     rules: Arc<InferRules>,
-    /// The evidence for each column.
+    /// The statistics of each column's sampled cells.
     evidence: Vec<Evidence>,
     /// The number of notes, at the start of [`Inferred::notes`], that are not about the type of a column.
     file_notes: usize,
-    /// The variables of string columns that look like numbers or dates, each with a hint on reading it as such.
+    /// The string columns that look like numbers or dates, as pairs of a variable name and a hint on how to parse the
+    /// column as numbers or dates.
     hints: Vec<(String, String)>,
     /// Warnings that apply only if a job sorts by the warning's column.
     pub(crate) order_doubts: Vec<TableWarning>,
@@ -94,8 +95,8 @@ pub fn infer(reader: impl Read, options: InferOptions) -> Result<Inferred, Table
     infer_bytes(&bytes, complete, options)
 }
 
-/// Reads the head of a file with at least `rows` rows, as far as [`INFER_BYTES_MAX`] allows. Also returns whether that
-/// is the whole file.
+/// Reads the start of a file until it has at least `rows` rows or reaches [`INFER_BYTES_MAX`]. Returns the bytes, and
+/// whether they are the whole file.
 pub fn read_sample(mut reader: impl Read, options: InferOptions, rows: u64) -> Result<(Vec<u8>, bool), TableError> {
     let mut indexer = RecordIndexer::with_format(options.format, options.delimiter)?;
     let mut bytes = Vec::new();
@@ -105,7 +106,7 @@ pub fn read_sample(mut reader: impl Read, options: InferOptions, rows: u64) -> R
             return Ok((bytes, true));
         }
         indexer.push(&bytes[start..])?;
-        // Wait for one more row than wanted, which proves that the last wanted row is complete.
+        // Read until one more row than requested has begun, which proves that the last requested row is complete.
         if indexer.records() > rows || bytes.len() >= INFER_BYTES_MAX {
             return Ok((bytes, false));
         }
@@ -113,7 +114,8 @@ pub fn read_sample(mut reader: impl Read, options: InferOptions, rows: u64) -> R
 }
 
 impl Inferred {
-    /// Returns the variables of string columns that look like numbers or dates, each with a hint on reading it as such.
+    /// Returns the string columns that look like numbers or dates, as pairs of a variable name and a hint on how to
+    /// parse the column as numbers or dates.
     pub fn hints(&self) -> &[(String, String)] {
         &self.sample.hints
     }
@@ -139,7 +141,8 @@ impl Inferred {
         self.sample.hints.extend(hint.map(|hint| (column.variable, hint)));
     }
 
-    /// Appends the columns with these headers and variables.
+    /// Infers the types of new columns from their `evidence`, and appends the columns to the schema. `names` holds the
+    /// header and the variable name of each.
     fn add_columns(&mut self, names: Vec<(String, String)>, mut evidence: Vec<Evidence>) {
         evidence.iter_mut().for_each(|seen| seen.is_partial = !self.is_whole);
         for (reading, seen) in read_columns(names, &evidence, self).into_iter().zip(&evidence) {
@@ -160,7 +163,8 @@ impl Inferred {
         }
     }
 
-    /// Adds a column for each `wanted` nested value in the head of a JSON-lines file.
+    /// Adds a column for each nested value whose dotted name `wanted` accepts. `head` is the start of a JSON-lines
+    /// file.
     pub fn add_nested(&mut self, head: &[u8], wanted: &dyn Fn(&str) -> bool) {
         let head = head.strip_prefix(BOM).unwrap_or(head);
         let (mut cursor, mut keys) = (JsonCursor::new(head), Keys::default());
@@ -185,12 +189,12 @@ impl Inferred {
     }
 }
 
-/// Infers the schema from the head of a file. `complete` is whether that is the whole file.
+/// Infers the schema from `bytes`, the start of a file. `complete` is whether `bytes` is the whole file.
 pub fn infer_bytes(bytes: &[u8], complete: bool, options: InferOptions) -> Result<Inferred, TableError> {
     infer_with(bytes, complete, options, Arc::default())
 }
 
-/// Like [`infer_bytes`], with the user's rules for the table.
+/// Like [`infer_bytes`], but applies the user's `rules` for reading the table.
 pub fn infer_with(
     bytes: &[u8],
     complete: bool,
@@ -309,19 +313,21 @@ fn header_text(field: &Field, bytes: &[u8]) -> Result<String, TableError> {
     })
 }
 
-/// The keys of all objects so far.
+/// The keys seen so far in the sampled JSON objects, with statistics of their values.
 #[derive(Default)]
 struct Keys<'a> {
     headers: Vec<String>,
     header_bytes: usize,
     by_name: HashMap<String, usize>,
     seen: Vec<Evidence>,
-    /// Values of the current record. They count only if the whole record parses.
+    /// The values of the current record, each with its key's index. They are added to the statistics only if the whole
+    /// record is valid JSON.
     values: Vec<(usize, &'a str)>,
 }
 
 impl Keys<'_> {
-    /// Discards the current record, and the keys that it added from index `known` on.
+    /// Discards the values of the current record, and removes the keys that the record added. `known` is the number of
+    /// keys before the record.
     fn forget(&mut self, known: usize) {
         self.values.clear();
         self.seen.truncate(known);
@@ -337,7 +343,8 @@ impl<'a> KeySink<'a> for Keys<'a> {
         if let Some(slot) = self.by_name.get(key) {
             return Some(*slot);
         }
-        // Stop recording keys beyond the limits; the caller then refuses the table.
+        // Stop recording keys once the limit on columns or on header bytes is exceeded. The caller then rejects the
+        // table.
         if self.headers.len() <= COLUMNS_MAX && self.header_bytes <= HEADER_BYTES_MAX {
             let slot = self.headers.len();
             self.header_bytes += key.len();

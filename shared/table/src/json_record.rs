@@ -5,7 +5,7 @@ use serde_json::value::RawValue;
 use std::fmt;
 use std::ops::Range;
 
-/// Maximum length of a parser's message that is passed on, because the message may quote the input.
+/// Maximum number of characters kept from a JSON parser's error message, because the message may quote the input.
 const REASON_CHARS_MAX: usize = 200;
 
 /// Why a record is not a JSON object.
@@ -51,7 +51,8 @@ impl<'a> JsonCursor<'a> {
         None
     }
 
-    /// Whether the record that ends at `end` was ended by a line feed, and not by the end of the bytes.
+    /// Returns whether a line feed follows the record that ends at `end`. Without a line feed, the record may be
+    /// truncated.
     pub(crate) fn is_complete(&self, end: usize) -> bool {
         memchr::memchr(b'\n', &self.bytes[end..]).is_some()
     }
@@ -59,14 +60,15 @@ impl<'a> JsonCursor<'a> {
 
 /// Receives an object's members as they are parsed.
 pub(crate) trait KeySink<'a> {
-    /// Returns the slot for the key's value, or `None` to skip the value.
+    /// Returns the slot number to pass to `value` for this key, or `None` to skip the key's value.
     fn key(&mut self, key: &str) -> Option<usize>;
     /// Receives a value's JSON text. If an object repeats a key, the last value wins.
     fn value(&mut self, slot: usize, json: &'a str);
 }
 
-/// Parses one object. The whole record is validated, including skipped values. `NaN`, `Infinity` and `-Infinity`, which
-/// Python writes, count as numbers; in that case the sink may receive a member twice.
+/// Parses one JSON object, and passes its members to `sink`. The whole record is validated, including skipped values.
+/// `NaN`, `Infinity` and `-Infinity`, which Python writes, are accepted as numbers. A record that contains them is
+/// parsed twice, so the sink may receive a member twice.
 pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), InvalidObject> {
     scan_strictly(record, sink).or_else(|error| {
         let masked = MaskedJson::new(record).ok_or(error)?;
@@ -86,7 +88,7 @@ pub(super) struct MaskedJson<'a> {
 }
 
 impl<'a> MaskedJson<'a> {
-    /// Masks `original`. Returns `None` if it has no bare `NaN` or `Infinity`.
+    /// Creates the masked copy of `original`. Returns `None` if `original` has no unquoted `NaN` or `Infinity`.
     pub(super) fn new(original: &'a [u8]) -> Option<Self> {
         let (mut bytes, mut is_text, mut at) = (Vec::new(), false, 0);
         while let Some(byte) = original.get(at) {
@@ -112,7 +114,7 @@ impl<'a> MaskedJson<'a> {
         (!bytes.is_empty()).then_some(Self { original, bytes })
     }
 
-    /// Returns the original of `value`, which is a slice of the copy.
+    /// Returns the original text at the position of `value`, which must be a slice of the masked copy `self.bytes`.
     pub(super) fn original(&self, value: &str) -> &'a str {
         let start = value.as_ptr().addr().wrapping_sub(self.bytes.as_ptr().addr());
         let original = self.original.get(start..).and_then(|rest| rest.get(..value.len()));
@@ -125,7 +127,8 @@ fn scan_strictly<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<()
     let result = deserializer.deserialize_map(ObjectVisitor(sink)).and_then(|()| deserializer.end());
     result.map_err(|error| {
         let text = error.to_string();
-        // The record is one line, so the parser's line number would only mislead.
+        // Remove the position from the parser's message. Each record is parsed on its own, so the line number would
+        // always be 1.
         let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
         InvalidObject { reason: reason.chars().take(REASON_CHARS_MAX).collect(), byte: error.column() }
     })

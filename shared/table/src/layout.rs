@@ -1,4 +1,4 @@
-//! Finds the table in the first bytes of a CSV file: its delimiter, its header line and its width.
+//! Detects the layout of a CSV file from its first bytes: the delimiter, the header line and the number of columns.
 
 use super::cell::{CellKind, MomentKind, classify, is_null_word, parse_float, parse_int, trim};
 use super::spelling::{WrittenMoment, with_plain_digits};
@@ -7,23 +7,24 @@ use quipu_spec::job::NumberFormat;
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// Maximum number of records above a header.
+/// Maximum number of title lines that may precede the header.
 const TITLE_RECORDS_MAX: usize = 40;
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Number of records used to detect the delimiter.
 const SNIFFED_RECORDS: usize = 20;
 
-/// Detects the delimiter of a CSV table from its first bytes. Among comma, semicolon, tab and bar, it prefers one that
-/// splits each record into as many fields as the first, then the only one that splits the first record, then the comma,
-/// unless commas occur within numbers. `decimal` is the decimal separator, if known.
+/// Detects the delimiter of a CSV table from its first bytes. The candidates are comma, semicolon, tab and `|`. The
+/// first choice is a candidate that splits all records into the same number of fields. Otherwise, if only one candidate
+/// splits the first record, that candidate is chosen. The default is the comma, unless commas occur within numbers.
+/// `decimal` is the decimal separator, if known.
 pub fn delimiter_of(head: &[u8], complete: bool, decimal: Option<u8>) -> u8 {
     sniff_delimiter(head, complete, decimal).0
 }
 
-/// Returns the delimiter, and another one that fits about as well.
+/// Returns the most likely delimiter, and a second candidate if that fits the records about as well.
 fn sniff_delimiter(head: &[u8], complete: bool, decimal: Option<u8>) -> (u8, Option<u8>) {
     let head = head.strip_prefix(BOM).unwrap_or(head);
-    // Returns the delimiter if it splits the first record, and whether all records get as many fields.
+    // If `delimiter` splits the first record, returns it along with whether all records have the same number of fields.
     let cuts = |delimiter: u8| {
         let (mut cursor, mut fields, mut wanted, mut is_even) = (CsvCursor::new(head, delimiter), Vec::new(), 0, true);
         for number in 0..SNIFFED_RECORDS {
@@ -53,17 +54,19 @@ fn sniff_delimiter(head: &[u8], complete: bool, decimal: Option<u8>) -> (u8, Opt
     }
 }
 
-/// Returns whether a comma is next to a quote, as it is where commas separate both fields and decimals.
+/// Returns whether a comma is adjacent to a quote. That happens when the comma is both the delimiter and the decimal
+/// separator, because decimal numbers are then quoted.
 fn has_quoted_comma(head: &[u8]) -> bool {
     head.windows(2).any(|pair| pair == b",\"" || pair == b"\",")
 }
 
-/// Counts of fields that are evidence against a delimiter, strongest first.
+/// Counts of fields that suggest that a candidate delimiter is wrong. The counts are declared in order of importance.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Misfits {
-    /// Fields with quotes that do not enclose them.
+    /// The number of fields that contain a quote but are not enclosed in quotes.
     stray_quotes: usize,
-    /// Fields with another candidate delimiter that is neither quoted, nor punctuation, nor a decimal comma.
+    /// The number of unquoted fields that contain another candidate delimiter. Punctuation (followed by a space) and
+    /// decimal commas are not counted.
     unsplit: usize,
 }
 
@@ -85,7 +88,8 @@ impl Misfits {
     }
 }
 
-/// Returns whether the text is a header and numbers such as `1,5`, which a comma would cut in two.
+/// Returns whether the text is a single column of numbers such as `1,5` below a header. A comma delimiter would split
+/// those numbers.
 fn is_one_column_of_numbers(head: &[u8]) -> bool {
     let mut lines = head.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty()).take(SNIFFED_RECORDS);
     let is_one_name = lines.next().is_some_and(|header| !header.iter().any(|byte| DELIMITERS.contains(byte)));
@@ -93,7 +97,7 @@ fn is_one_column_of_numbers(head: &[u8]) -> bool {
     is_one_name && rows.iter().all(|row| is_number(row)) && rows.iter().any(|row| row.contains(&b','))
 }
 
-/// Returns whether a cell is a number in either common format.
+/// Returns whether a cell is a number in the format `1,234.5` or `1.234,5`.
 fn is_number(cell: &[u8]) -> bool {
     [NumberFormat::POINT, NumberFormat::COMMA]
         .iter()
@@ -107,12 +111,12 @@ pub struct TextLayout {
     pub delimiter: u8,
     /// The offset of the header, if a title or a `sep=` line is above it; else 0.
     pub start: usize,
-    /// The number of columns, if lines end with surplus delimiters.
+    /// The real number of columns, if lines end with extra delimiters; otherwise `None`.
     pub width: Option<usize>,
-    /// Whether the header and all rows have equally many surplus delimiters, so that the file can be read with empty
-    /// columns.
+    /// Whether the header and all rows end with the same number of extra delimiters. The file can then be read as it
+    /// is, with empty columns at the end.
     pub trails_evenly: bool,
-    /// Whether quoted fields follow a blank after their delimiter.
+    /// Whether there is a space between the delimiter and a quoted field, as in `a, "b"`.
     pub has_padded_quotes: bool,
     /// Another delimiter that fits the lines about as well.
     pub alternative_delimiter: Option<u8>,
@@ -125,11 +129,11 @@ pub struct TextLayout {
 pub enum HeaderDoubt {
     /// The lines above the header were taken for titles.
     BelowTitle,
-    /// The header may be a title, and the real header the line at this offset.
+    /// The detected header may be a title, in which case the real header is the line at this byte offset.
     MayBeTitle(usize),
     /// The header has one field fewer than each row, as when R or pandas writes a table with row names.
     LacksRowNames,
-    /// The header has values like those of the rows.
+    /// The detected header may be a data row, because it has numbers or dates in the same columns as the rows do.
     MayBeData,
 }
 
@@ -137,8 +141,8 @@ impl TextLayout {
     /// Detects the layout from the first bytes of a file, without a byte order mark. `complete` is whether they are the
     /// whole file.
     ///
-    /// Titles are detected only if `is_named` is given, which returns whether the job refers to a column with this
-    /// header.
+    /// Title lines above the header are detected only if `is_named` is given. That callback returns whether the job
+    /// refers to a column with a given header.
     pub fn detect(
         head: &[u8],
         complete: bool,
@@ -156,7 +160,8 @@ impl TextLayout {
             let first_lines = |sign| lines(body, complete, sign).take(2 * TITLE_RECORDS_MAX).collect::<Vec<_>>();
             let own = first_lines(delimiter);
             let is_even = own.iter().all(|line| line.cells.len() > 1 && line.cells.len() == own[0].cells.len());
-            // Another delimiter is tried only if the header does not fit the rows.
+            // Try the other delimiters only if the detected delimiter does not split all lines into the same number of
+            // fields.
             let others = DELIMITERS.into_iter().filter(|sign| known.is_none() && !is_even && Some(*sign) != decimal);
             let candidates: Vec<u8> = others.chain([delimiter]).collect();
             let find_header = |is_named: Option<&dyn Fn(&str) -> bool>| {
@@ -197,7 +202,7 @@ impl TextLayout {
     }
 }
 
-/// Returns the delimiter and the length of a first line such as `sep=;`, which Excel reads.
+/// If the first line declares the delimiter, as Excel's `sep=;` does, returns that delimiter and the line's length.
 fn separator_line(head: &[u8]) -> Option<(u8, usize)> {
     let len = head.iter().position(|byte| b"\r\n".contains(byte))?;
     match &head[..len] {
@@ -224,12 +229,13 @@ impl Line<'_> {
         self.values().count()
     }
 
-    /// Returns the number of cells up to the last that is filled.
+    /// Returns the number of cells, excluding empty cells at the end of the line.
     fn extent(&self) -> usize {
         self.cells.iter().rposition(|cell| !trim(cell).is_empty()).map_or(0, |last| last + 1)
     }
 
-    /// Returns whether the cells are words, or years beside words.
+    /// Returns whether the line could be a header: it has at least one text cell, and its other non-empty cells are
+    /// text or years.
     fn may_be_header(&self) -> bool {
         self.values().all(|cell| !is_value(cell) || is_year(cell)) && self.values().any(|cell| !is_value(cell))
     }
@@ -260,7 +266,7 @@ fn is_year(cell: &[u8]) -> bool {
     parse_int(cell).is_some_and(|year| (1800..2200).contains(&year))
 }
 
-/// Returns the records that are known to be complete.
+/// Splits `text` into records. Unless `text` is the `complete` file, a last record that may be truncated is omitted.
 fn lines(text: &[u8], complete: bool, delimiter: u8) -> impl Iterator<Item = Line<'_>> {
     let (mut cursor, mut fields, mut end) = (CsvCursor::new(text, delimiter), Vec::new(), 0);
     std::iter::from_fn(move || {
@@ -272,7 +278,8 @@ fn lines(text: &[u8], complete: bool, delimiter: u8) -> impl Iterator<Item = Lin
     })
 }
 
-/// Returns the index of the header, if other lines are above it. Without `is_named`, only the shape of the lines counts.
+/// Returns the index of the header line, if title lines precede it. If `is_named` is `None`, the decision depends only
+/// on the lines, and not on the column names that the job uses.
 fn header_below_title(lines: &[Line<'_>], is_named: Option<&dyn Fn(&str) -> bool>) -> Option<usize> {
     let is_header = |index: &usize| {
         let (above, header, below) = (&lines[..*index], &lines[*index], &lines[index + 1..]);
@@ -287,7 +294,8 @@ fn header_below_title(lines: &[Line<'_>], is_named: Option<&dyn Fn(&str) -> bool
         let is_named_here = is_named.is_some_and(|is_named| header.names(is_named));
         let is_named_above =
             is_named.is_some_and(|is_named| has_unnamed_columns || above.iter().any(|line| line.names(is_named)));
-        // In the first row of a table with row names, `NA` is a missing value and not the name of a column.
+        // The candidate header may be the first data row of a table with row names. A cell such as `NA` in it is then a
+        // missing value, and not a column name.
         let may_be_row = adjoins && above[0].cells.len() + 1 == header.cells.len();
         let is_missing = |column: usize| may_be_row && header.cells.get(column).is_some_and(|cell| is_null_word(cell));
         let has_values = below
@@ -311,15 +319,16 @@ fn header_below_title(lines: &[Line<'_>], is_named: Option<&dyn Fn(&str) -> bool
     (1..lines.len().min(TITLE_RECORDS_MAX + 1)).find(is_header)
 }
 
-/// Returns whether each row has a name in front of as many fields as the header has.
+/// Returns whether every row begins with a row name for which the header has no field, so that rows have one field more
+/// than the header.
 fn lacks_row_names(lines: &[Line<'_>]) -> bool {
     let [header, rows @ ..] = lines else { return false };
     let has_name = |row: &Line<'_>| row.cells.len() == header.cells.len() + 1 && !is_value(trim(&row.cells[0]));
     rows.len() > 1 && rows.iter().all(has_name) && rows.iter().any(|row| row.extent() > header.cells.len())
 }
 
-/// Returns whether the first line has a number above each column of numbers, and a date above each column of dates. Years
-/// and ascending numbers are the usual headers of wide tables.
+/// Returns whether the first line looks like data: it has a number above each column of numbers, and a date above each
+/// column of dates. Years and ascending numbers do not count as data, because they are common headers in wide tables.
 fn starts_with_data(lines: &[Line<'_>]) -> bool {
     let [first, rows @ ..] = lines else { return false };
     let mut above_values = Vec::new();
@@ -339,7 +348,7 @@ fn starts_with_data(lines: &[Line<'_>]) -> bool {
     first.filled() == first.cells.len() && !is_series && !above_values.iter().all(|cell| is_year(cell))
 }
 
-/// Returns the number of named columns, if the header or all rows have further fields, and these are all empty.
+/// Returns the number of named columns, if the header or every row ends with extra fields that are all empty.
 fn width_without_trailing<'t>(mut lines: impl Iterator<Item = Line<'t>>) -> Option<usize> {
     let header = lines.next()?;
     let (width, is_header_longer) = (header.extent(), header.cells.len() > header.extent());
@@ -393,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_headers_are_reported() {
+    fn header_that_may_be_a_title_or_data_is_reported() {
         for (text, doubt) in [
             ("Sales,,\nregion,qty,n\na,1,2\n", Some(HeaderDoubt::BelowTitle)),
             ("Qty,,\nAnn,x,y\nBob,3,4\n", Some(HeaderDoubt::MayBeTitle(6))),

@@ -1,16 +1,18 @@
-//! Reads and writes tables: CSV, JSON lines, [`columnar`] files and [`dataset`]s of many files. [`render`] has the writers.
+//! Reads and writes tables: CSV, JSON lines, [`columnar`] files and [`dataset`]s of many files. [`render`] has the
+//! writers.
 //!
-//! The client calls [`infer()`] on the head of a file, which fixes the [`TableSchema`] of the job. The node that has the
-//! whole file runs a [`RecordIndexer`] over it to find the offset of each block of rows; a shard is the byte range between
-//! two offsets. Workers share that work by [`dataset::range_index`]. The worker reads those bytes with a [`TableReader`].
+//! The client calls [`infer()`] on the start of a file, which determines the [`TableSchema`] of the job. The node that
+//! has the whole file runs a [`RecordIndexer`] over it to find the offset of each block of rows. Workers can share the
+//! indexing through [`dataset::range_index`]. A shard is the byte range between two block offsets, and a worker reads
+//! it with a [`TableReader`].
 //!
-//! CSV records are split as by the `csv` crate: a quote opens a field only at its start, `\n`, `\r` and `\r\n` end a
-//! record. Lines of only blanks and delimiters are skipped. In JSON lines every line that is not blank is a record. [`cell`] defines the syntax
-//! of values.
+//! CSV records are split as by the `csv` crate: a quote is special only as the first byte of a field, and `\n`, `\r`
+//! and `\r\n` end a record. Lines of only blanks and delimiters are skipped. In JSON lines, every line that is not
+//! blank is a record. [`cell`] defines the syntax of values.
 //!
-//! Reading one Parquet or Arrow file belongs in `quipu-columnar`, and what all formats share in `quipu-table-base`, which
-//! also has the per-byte loops of CSV. This crate re-exports what other crates need of both. Formulas, finding files and
-//! object stores do not belong here.
+//! Reading one Parquet or Arrow file belongs in `quipu-columnar`. Code that all formats share belongs in
+//! `quipu-table-base`, which also has the per-byte loops of CSV. This crate re-exports the items of those two crates
+//! that other crates need. Formulas, file discovery and object storage do not belong here.
 
 #![warn(missing_docs, unnameable_types)]
 
@@ -72,7 +74,7 @@ pub fn variables(schema: &TableSchema) -> impl Iterator<Item = &str> {
     schema.columns.iter().map(|column| column.variable.as_str())
 }
 
-/// Fails for a columnar format.
+/// Returns an error if `format` is columnar (Parquet or Arrow).
 pub(crate) fn not_columnar(format: TableFormat) -> Result<(), TableError> {
     if format.is_columnar() { Err(TableError::NotText { format: format_name(format) }) } else { Ok(()) }
 }

@@ -1,4 +1,4 @@
-//! Writes some columns of a table as a table of their own, without parsing a value.
+//! Copies selected columns of a table into a new file, without parsing any value.
 
 use crate::{BOM, TableError, arrow_schema};
 use quipu_columnar::{encode_types, project_parquet};
@@ -11,7 +11,8 @@ use std::io::{self, Read, Write};
 /// Size of the chunks in which CSV is read. A file with a longer record is not projected.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// A subset of the columns of a CSV or Parquet table. It has the same rows, and the same cells fail.
+/// A subset of the columns of a CSV or Parquet table. The subset has the same rows as the source, and a cell that is
+/// invalid in the source is invalid in the subset too.
 #[derive(Debug)]
 pub struct TableProjection {
     /// The schema of the subset.
@@ -21,7 +22,8 @@ pub struct TableProjection {
 }
 
 impl TableProjection {
-    /// Selects the ascending `columns` of `source`. Returns `None` if there are none, or unless it is CSV or Parquet.
+    /// Selects the `columns` of `source`, given as ascending indexes. Returns `None` if `columns` is empty, or if
+    /// `source` is neither CSV nor Parquet.
     pub fn new(source: &TableSchema, columns: Vec<usize>) -> Option<Self> {
         let arrow = match source.format {
             _ if columns.is_empty() => return None,
@@ -51,7 +53,8 @@ impl TableProjection {
         if chunk == BOM {
             chunk.clear();
         }
-        // Start with a byte order mark, so that the first bytes of the first header cannot be mistaken for one.
+        // Start the output with a byte order mark, so that a reader cannot mistake the first bytes of the first column
+        // name for a byte order mark.
         let (mut records, mut marks) = (BOM.to_vec(), ChunkMarks::default());
         let runs = self.columns.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..run[0] + run.len()).collect();
         let wanted = FieldRuns { delimiter: self.schema.delimiter, fields: self.source_columns, runs };
@@ -66,7 +69,7 @@ impl TableProjection {
             if marks.may_have_stray_quote && has_joined_rows(&chunk, wanted.delimiter) {
                 return Err(io::Error::other("stray quotes join rows"));
             }
-            // At the end, only an unclosed quote leaves bytes over.
+            // The last chunk must be consumed completely. Leftover bytes there mean an unclosed quote.
             let used_min = if is_last { chunk.len() } else { 1 };
             let used = copy_fields(&chunk, &marks, &wanted, &mut records).filter(|used| *used >= used_min);
             chunk.drain(..used.ok_or_else(|| io::Error::other("a record is malformed or very long"))?);

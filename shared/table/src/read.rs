@@ -37,16 +37,18 @@ enum RowCursor<'a> {
 #[derive(Debug)]
 struct CsvRows<'a> {
     cursor: CsvCursor<'a>,
-    /// The first `fields_max` fields of the last record. A valid record has `columns` fields.
+    /// The first `fields_max` fields of the most recently read record.
     fields: Vec<Field>,
     fields_max: usize,
+    /// The number of fields in a valid record.
     columns: usize,
     /// The wanted fields of the rows that are being parsed, row by row.
     cells: Vec<Field>,
     becomes_json: bool,
 }
 
-/// Number of cells split before they are parsed, few enough that they and their records stay in the CPU cache.
+/// Number of cells that are split from their records before they are parsed. It is small enough that the cells and
+/// their records stay in the CPU cache.
 const CELLS_AT_ONCE: usize = 1024;
 
 /// The errors of rows, each with its row's index in the block.
@@ -59,8 +61,9 @@ impl<'a> TableReader<'a> {
         Self::with_texts(schema, wanted, &[], bytes, first_row)
     }
 
-    /// Like [`Self::new`], but a block also has the original text of the columns `texts`, whether they are `wanted` or not:
-    /// `texts[i]` is the string column `wanted.len() + i`. It holds what the column would hold if its type were string.
+    /// Like [`Self::new`], but each block also has the original text of the columns listed in `texts`, whether or not
+    /// they are `wanted`. The text of `texts[i]` is in the block's column `wanted.len() + i`, and is read as if the
+    /// column's type were string.
     pub fn with_texts(
         schema: &TableSchema,
         wanted: &[usize],
@@ -102,9 +105,9 @@ impl<'a> TableReader<'a> {
         Ok(Self { bytes, next_row: first_row, wanted, row_cursor })
     }
 
-    /// Makes rows fail if this output could not represent them: CSV that is not UTF-8, for JSON output; JSON objects
-    /// that already have a key in `names`; and, if the output's columns are fixed, objects with keys that inference has
-    /// not seen.
+    /// Makes the reader fail the rows that an output in `format` could not represent. For JSON output, these are CSV
+    /// records that are not UTF-8, and JSON objects that already have a key in `names`. For an output with fixed
+    /// columns, these are JSON objects with keys that inference has not seen.
     pub fn for_output(mut self, format: RowFormat, names: &[String]) -> Self {
         match (&mut self.row_cursor, format) {
             (RowCursor::Csv(csv), RowFormat::Ndjson) => csv.becomes_json = true,
@@ -117,13 +120,14 @@ impl<'a> TableReader<'a> {
         self
     }
 
-    /// Fails the JSON objects that have a key which the schema lacks, and which the output would therefore lose.
+    /// Makes the reader fail each row whose JSON object has a key that is not in the schema, because the output would
+    /// lose that key.
     pub fn refusing_new_keys(self) -> Self {
         self.for_output(RowFormat::Csv, &[])
     }
 
-    /// Marks the columns of a block that no formula reads. Their strings may have any length, and nested JSON is read as
-    /// its text.
+    /// Marks the block columns at `slots` as only copied to the output, and not read by any formula. Their strings may
+    /// have any length, and a nested JSON value is read as its text.
     pub fn copying(mut self, slots: &[usize]) -> Self {
         for slot in slots {
             self.wanted[*slot].is_copied = self.wanted[*slot].column.ty == ColumnType::String;
@@ -180,8 +184,8 @@ impl<'a> TableReader<'a> {
 }
 
 impl CsvRows<'_> {
-    /// Appends some rows to a block: splits their records, then parses one column at a time. Returns whether more may
-    /// follow in this block.
+    /// Appends a group of rows to `block`: splits their records into fields, then parses one column at a time. Returns
+    /// whether the caller should call again to fill the block.
     fn read_rows(
         &mut self,
         bytes: &[u8],
@@ -220,7 +224,7 @@ impl CsvRows<'_> {
     }
 }
 
-/// Returns the structural fault of a record, if any, regardless of its cells' values.
+/// Returns the error of a record with broken quoting or the wrong number of fields. Cell values are not checked.
 fn csv_fault(record: &super::csv_record::CsvRecord, columns: usize) -> Option<RowFault> {
     let fields = record.fields;
     let (code, message) = if record.unclosed {
@@ -249,12 +253,13 @@ fn text_fault(record: &[u8]) -> Option<RowFault> {
     Some(RowFault { code: Code::InvalidUtf8, message })
 }
 
-/// Records the result of a cell: whether it is null, and its fault. A cell with a fault is null.
+/// Records the outcome of parsing a cell in `nulls` and `faults`. `Ok(true)` means null, and a cell with an error is
+/// null too.
 fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row: usize, faults: &mut Faults) {
     match result {
         Ok(false) => return,
         Ok(true) => {}
-        // A row that has failed needs no second message.
+        // Keep only the first error of a row.
         Err(_) if faults.last().is_some_and(|(last, _)| *last == row) => {}
         Err(fault) => faults.push((row, fault)),
     }
@@ -263,7 +268,8 @@ fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row:
     nulls.push(true);
 }
 
-/// Appends cells while they have the most common spelling. Returns the first cell that does not.
+/// Fast path: parses cells and appends them to `values` for as long as they are in the simplest format of their type.
+/// Returns the first cell that needs the general parser.
 fn push_plain(
     values: &mut Column,
     column: &TableColumn,
@@ -295,10 +301,10 @@ fn push_plain(
     }
 }
 
-/// Finds wanted values in objects.
+/// Extracts the values of the wanted columns from JSON objects.
 #[derive(Debug)]
 struct Keys<'a> {
-    /// Each column's slot among the wanted columns, by key; `None` if it is not wanted.
+    /// Maps each key of the schema to its index among the wanted columns, or to `None` if the column is not wanted.
     slots: HashMap<String, Option<usize>>,
     /// JSON text of the wanted values of the current record.
     values: Vec<Option<&'a str>>,

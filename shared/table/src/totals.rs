@@ -23,16 +23,17 @@ const LABELS: [&str; 16] = [
     "合计",
     "合計",
 ];
-/// Number of leading columns whose sums are compared.
+/// Maximum number of columns, counted from the left, that are checked for a total of the rows above.
 const SUMMED_COLUMNS_MAX: usize = 32;
-/// Minimum number of rows above an unlabelled total: in 1, 2, 3, the last row is the sum only by chance.
+/// Minimum number of rows that must precede a row without a label for it to count as a total. In a short column such as
+/// 1, 2, 3, the last value equals the sum only by chance.
 const UNLABELLED_ROWS_MIN: u64 = 2;
 const RELATIVE_TOLERANCE: f64 = 1e-9;
 
-/// Returns a warning if a row seems to hold the totals of others.
+/// Returns a warning if a row seems to hold the totals of other rows.
 ///
-/// `head` is the start of the file. `tail` is its end, unless `head` is all of it. There is no warning about a label for
-/// which `is_named` is true, because the job deals with that row.
+/// `head` is the start of the file. `tail` is the end of the file, or `None` if `head` is the whole file. There is no
+/// warning if `is_named` is true for the row's label (such as `Total`), because the job then handles that row itself.
 pub fn totals_warning(
     schema: &TableSchema,
     head: &[u8],
@@ -61,7 +62,8 @@ pub fn totals_warning(
         }
         last = table.add(&final_fields, tail).filter(|row| row.label.is_some());
     }
-    // A label that other rows have too is a category, unless the sums agree.
+    // If several rows have a label such as `Total`, the label is an ordinary category. The last row then counts as a
+    // total only if it matches the sum of the rows above.
     let last = last.filter(|row| row.is_sum || table.labelled == 1);
     let (subject, row) = within.map(|row| ("a row", row)).or(last.map(|row| ("the last row", row)))?;
     let remedy = match &row.label {
@@ -76,9 +78,10 @@ pub fn totals_warning(
     Some(TableWarning { column: None, text })
 }
 
-/// A row that has numbers, and a label or the sums of the rows above.
+/// A row that may be a total: it has numbers, and either a label such as `Total` or values that equal the sums of the
+/// rows above.
 struct Candidate {
-    /// The label's column and text.
+    /// The column index and the text of the row's label, such as `Total`.
     label: Option<(usize, String)>,
     is_sum: bool,
 }
@@ -88,9 +91,9 @@ struct Sums<'s> {
     schema: &'s TableSchema,
     sums: Vec<f64>,
     rows: u64,
-    /// Rows with a label.
+    /// The number of rows with a label such as `Total`.
     labelled: u64,
-    /// Rows whose first cell is filled.
+    /// The number of rows whose first cell is not empty.
     first_cells: u64,
 }
 

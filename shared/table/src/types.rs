@@ -6,9 +6,9 @@ use quipu_kernel::syntax::is_identifier;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use std::collections::HashSet;
 
-/// Maximum number of columns that an error lists; more would bury the message.
+/// Maximum number of column names that an error message lists, so that the list does not obscure the message.
 const LISTED_MAX: usize = 20;
-/// Minimum similarity, from 0 to 1, for one name to be suggested for another.
+/// Minimum Jaro-Winkler similarity, from 0 to 1, for a column name to be suggested in place of an unknown name.
 const ALIKE_MIN: f64 = 0.75;
 
 /// Returns the index of the column that formulas call `variable`.

@@ -1,4 +1,5 @@
-//! Reads columnar parts as record batches, in the dataset's columns and aligned to its blocks.
+//! Reads the Parquet or Arrow files of a dataset as record batches. The batches have the dataset's columns, and do not
+//! cross block boundaries.
 
 use super::schema::{positions_in_part, stored_type};
 use super::slices::PartSlice;
@@ -26,17 +27,17 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Number of parts kept open after a shard, because the next shard often continues in the same part.
+/// Maximum number of files that stay open after a shard ends, because the next shard often continues in the same file.
 const PARTS_KEPT_MAX: usize = 2;
 
-/// The parts of a job that this process opened most recently.
+/// A cache of the dataset files that this process opened most recently for a job.
 #[derive(Debug, Default)]
 pub struct OpenParts(Mutex<VecDeque<Arc<OpenPart>>>);
 
 #[derive(Debug)]
 struct OpenPart {
     number: usize,
-    /// `None` if the part's bytes came with the shard.
+    /// The opened file or object; `None` if the part's bytes were sent with the shard.
     bytes: Option<PartBytes>,
     file: ColumnarFile,
     schema: TableSchema,
@@ -52,9 +53,9 @@ impl OpenPart {
     }
 }
 
-/// Where a part gets the values of one of the dataset's columns.
+/// The source of a dataset column's values within one file.
 enum ColumnOrigin {
-    /// The column at this index of the part's batches.
+    /// The values are in the column at this index of the batches decoded from the file.
     Decoded(usize),
     Constant(Scalar),
 }
@@ -69,14 +70,14 @@ struct PartBatches {
     slices: Arc<PartSlices>,
     open: Arc<OpenParts>,
     schema: TableSchema,
-    /// The columns that are decoded, and their types.
+    /// The indexes of the dataset columns to decode. `types` holds their Arrow types.
     columns: Vec<usize>,
     types: SchemaRef,
     bounds: Vec<ColumnBound>,
     /// The index of the slice that is being read, or is opened next.
     at: usize,
     current: Option<SliceRows>,
-    /// Decoded rows past the end of the last block.
+    /// Rows that were decoded but not yet returned. They begin the next batch.
     rest: Option<RecordBatch>,
     memory: Arc<RunMemory>,
     charge: Charge,
@@ -101,7 +102,8 @@ impl DatasetParts for PartSlices {
 }
 
 impl BatchSource for PartBatches {
-    /// Returns the leading `rows` up to the end of their block, or fewer if they are long and `whole` is false.
+    /// Returns a batch from the start of `rows` to the end of that block. If `whole` is false, the batch may end
+    /// earlier when the rows take much memory.
     fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError> {
         let mut lacking = (rows.end - rows.start).min(BLOCK_ROWS - rows.start % BLOCK_ROWS) as usize;
         let (mut batches, mut bytes) = (Vec::new(), 0);
@@ -120,7 +122,8 @@ impl BatchSource for PartBatches {
             batches.push(batch);
         }
         if rows.end - rows.start == batches.iter().map(|batch| batch.num_rows() as u64).sum::<u64>() {
-            // Decode past the end, so that the last part is checked for changes.
+            // Call `decode` once more after the last row, because reaching the end checks that the last file has not
+            // changed.
             self.decode()?;
         }
         concat_batches(&self.types, &batches).map_err(misfit)
@@ -221,7 +224,8 @@ impl PartBatches {
         }
         let decode = if decoded.is_empty() { Decode::Wanted } else { Decode::AllTyped };
         let (kept, rows) = (Some(decoded), slice.rows.clone());
-        // Statistics apply only where the conversion to the dataset's type changes no value.
+        // Skip rows by a file's min/max statistics only for columns whose conversion to the dataset's type changes no
+        // value.
         let own = |bound: &ColumnBound| {
             let is_exact =
                 |position: &usize| default_type(own_type(*position)) == Some(self.schema.columns[bound.column].ty);

@@ -1,4 +1,4 @@
-//! Locates the rows of a dataset, part by part, while shards already run.
+//! Builds the row index of a dataset, one file (part) after another. Shards can already run on the rows indexed so far.
 
 use super::range_index::BlockStart;
 use super::records::CsvLayout;
@@ -15,12 +15,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Number of parts that are opened ahead.
+/// Number of parts that the indexer opens in advance, before it indexes them.
 const PARTS_AHEAD: usize = 2 * OPENED_AT_ONCE;
-/// Memory size above which a footer is reported before it is opened, so that the caller may refuse it.
+/// If a file's footer needs more memory than this, the indexer reports progress before it loads the footer. The caller
+/// can then check the memory use and stop the indexer.
 const FOOTER_REPORTED_BYTES: u64 = 1024 * 1024;
 
-/// The index of a dataset. It takes memory for each part, and for each block of text; it keeps no file of a part open.
+/// The row index of a dataset. Its memory use grows with the number of parts and, for text, with the number of blocks.
+/// It does not keep the parts' files open.
 #[derive(Debug)]
 pub struct DatasetIndex {
     parts: Vec<TablePart>,
@@ -36,24 +38,24 @@ pub struct DatasetIndex {
 
 #[derive(Debug, Default)]
 struct IndexedPart {
-    /// The part's rows in the dataset, as far as they are indexed.
+    /// The dataset row numbers of the part's rows that have been indexed so far.
     rows: Range<u64>,
     bytes: u64,
-    /// For a text part, the blocks that begin in it.
+    /// For a text part, the start position of each block of rows that begins in the part.
     blocks: Vec<BlockStart>,
     layout: Option<Arc<CsvLayout>>,
     /// For an uploaded part, the source of the bytes that are sent to workers.
     uploaded: Option<UploadedPart>,
 }
 
-/// The portion of a part that workers or an earlier job have indexed.
+/// The indexed rows of one dataset file (part), as found by workers or by an earlier job.
 #[derive(Clone, Debug)]
 pub struct JoinedPart {
     /// The part's rows in the dataset.
     pub rows: Range<u64>,
-    /// The part's length.
+    /// The part's length in bytes.
     pub bytes: u64,
-    /// The part's columns, if they differ from the dataset's. Adjacent parts share an equal layout.
+    /// The part's columns, if they differ from the dataset's. Adjacent parts with equal layouts share one allocation.
     pub layout: Option<Arc<CsvLayout>>,
     /// Whether `rows` covers the whole part.
     pub is_complete: bool,
@@ -88,7 +90,7 @@ impl Payload {
 }
 
 impl IndexedPart {
-    /// Returns the offset and line of a row that begins a block.
+    /// Returns the position in the file of `row`, or `None` unless `row` is the first row of an indexed block.
     fn block_at(&self, row: u64) -> Option<BlockStart> {
         if !row.is_multiple_of(BLOCK_ROWS) {
             return None;
@@ -109,7 +111,8 @@ impl IndexedPart {
 impl DatasetIndex {
     /// Creates an empty index; [`Self::build`] reads the parts.
     pub fn new(parts: Vec<TablePart>, schema: TableSchema, opener: Arc<dyn PartOpener>) -> Self {
-        // A part's location and its partition values are each about as long as its name.
+        // Estimate three times the length of the name, because a part's location and its partition values are each
+        // about as long as its name.
         let each = |part: &TablePart| size_of::<(TablePart, IndexedPart)>() + 3 * part.name.len();
         let memory_bytes = AtomicU64::new(parts.iter().map(each).sum::<usize>() as u64);
         let (found, done, rows_known, stopped) = Default::default();
@@ -121,7 +124,8 @@ impl DatasetIndex {
         self.memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of rows whose locations are known. It covers whole blocks until the index is complete.
+    /// Returns the number of rows indexed so far. Until the index is complete, the number is rounded down to whole
+    /// blocks.
     pub fn rows_known(&self) -> u64 {
         self.rows_known.load(Ordering::Acquire)
     }
@@ -135,11 +139,11 @@ impl DatasetIndex {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks on
-    /// I/O.
+    /// Indexes the remaining parts. Calls `report` with the number of rows indexed so far, and whether the index is
+    /// complete. Blocks on I/O.
     ///
     /// # Errors
-    /// A part can't be read; the error names it.
+    /// A part can't be read. The error includes the part's name.
     pub fn build(&self, mut report: impl FnMut(u64, bool)) -> Result<(), TableError> {
         let mut done = self.done.lock();
         let mut progress = |rows: u64| {
@@ -164,7 +168,7 @@ impl DatasetIndex {
                 }
                 *done += 1;
             }
-            // Hold back the last row, so that the final report always adds rows.
+            // Report one row fewer than were found, so that the final report always increases the row count.
             progress(rows.saturating_sub(1));
         }
         self.rows_known.store(rows, Ordering::Release);
@@ -172,17 +176,18 @@ impl DatasetIndex {
         Ok(())
     }
 
-    /// Returns the parts, their schema and their opener.
+    /// Returns the dataset's parts, its schema, and the [`PartOpener`] that opens the parts.
     pub fn table(&self) -> (&[TablePart], &TableSchema, &dyn PartOpener) {
         (&self.parts, &self.schema, &*self.opener)
     }
 
-    /// Whether all rows are known. It is false while [`Self::build`] runs.
+    /// Returns whether all parts are indexed. Returns false while [`Self::build`] runs.
     pub fn is_built(&self) -> bool {
         self.done.try_lock().is_some_and(|done| *done == self.parts.len())
     }
 
-    /// Returns the row counts of columnar parts for [`Self::adopt`], once all parts are indexed.
+    /// Returns the row range of each columnar part, in the form that [`Self::adopt`] takes. Returns `None` until all
+    /// parts are indexed.
     pub fn counted_parts(&self) -> Option<Vec<JoinedPart>> {
         let counted = |part: &IndexedPart| JoinedPart {
             rows: part.rows.clone(),
@@ -193,7 +198,8 @@ impl DatasetIndex {
         self.is_built().then(|| self.found.read().iter().map(counted).collect())
     }
 
-    /// Returns the input from which [`PartSlices::index`] indexes byte ranges of parts, given by their numbers.
+    /// Encodes the input for [`PartSlices::index`]. Each entry of `ranges` is a part's number and the byte range to
+    /// index in that part.
     pub fn unindexed_input(&self, ranges: Vec<(usize, Range<u64>)>) -> Vec<u8> {
         let slice = |(number, bytes): (usize, Range<u64>)| {
             let (part, text) = (self.parts[number].clone(), TextSpan { bytes, ..TextSpan::default() });
@@ -202,7 +208,8 @@ impl DatasetIndex {
         contents(&Vec::from_iter(ranges.into_iter().map(slice)))
     }
 
-    /// Adopts the leading parts and blocks that workers have indexed. Does nothing while [`Self::build`] runs.
+    /// Adds the results of indexing on workers to this index. `parts` and `blocks` start at the beginning of the
+    /// dataset. Does nothing while [`Self::build`] runs.
     pub fn adopt(&self, parts: &[JoinedPart], blocks: &[BlockStart]) {
         let Some(mut done) = self.done.try_lock() else { return };
         for (number, JoinedPart { rows, bytes, layout, is_complete }) in parts.iter().enumerate().skip(*done) {
@@ -218,7 +225,7 @@ impl DatasetIndex {
                     (rows.start..part.rows.end.max(rows.end), *bytes, layout.clone());
             });
             *done += usize::from(*is_complete);
-            // Hold back the last row, so that the final report always adds rows.
+            // Count one row fewer than were found, so that the final progress report always increases the row count.
             let whole = rows.end.saturating_sub(1) / BLOCK_ROWS * BLOCK_ROWS;
             self.rows_known.fetch_max(if *done == self.parts.len() { rows.end } else { whole }, Ordering::AcqRel);
         }
@@ -239,14 +246,16 @@ impl DatasetIndex {
         matches!(self.parts[number].place, PartLocation::Uploaded { .. })
     }
 
-    /// Updates the entry of a part, which must be the last entry or the next one.
+    /// Applies `change` to the index entry of the part `number`, which must be the last existing entry or the next new
+    /// entry.
     fn update(&self, number: usize, change: impl FnOnce(&mut IndexedPart)) {
         let mut found = self.found.write();
         found.resize_with(number + 1, IndexedPart::default);
         change(&mut found[number]);
     }
 
-    /// Indexes a columnar part that starts at row `first`. Returns the row after its last.
+    /// Indexes a columnar part whose first row has the dataset row number `first`. Returns the row number after the
+    /// part's last row.
     fn index_columns(
         &self,
         number: usize,
@@ -273,7 +282,8 @@ impl DatasetIndex {
         Ok(end)
     }
 
-    /// Indexes a text part that starts at row `first`. Returns the row after its last.
+    /// Indexes a text part whose first row has the dataset row number `first`. Returns the row number after the part's
+    /// last row.
     fn index_text(
         &self,
         number: usize,
@@ -300,7 +310,8 @@ impl DatasetIndex {
             }
         }
         match indexer.open_quote() {
-            // An open quote would continue into the next file.
+            // Reject an unclosed quote at the end of a file, because the quoted field would continue into the next
+            // file.
             Some(line) if self.parts.len() > 1 && !self.is_stopped() => {
                 Err(TableError::Parts(format!("a quote of the row at line {line} is never closed")))
             }
@@ -355,7 +366,8 @@ impl DatasetIndex {
         Some((slices, payloads))
     }
 
-    /// Returns the length of the input that [`PartSlices::parse`] takes for a shard of `rows`, if these rows are known.
+    /// Returns the length in bytes of the input of a shard of `rows`, as [`PartSlices::parse`] takes it. Returns `None`
+    /// if the rows are not indexed yet.
     pub fn input_bytes(&self, rows: &Range<u64>) -> Option<u64> {
         let (slices, payloads) = self.cut(rows)?;
         Some(contents(&slices).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
@@ -364,7 +376,7 @@ impl DatasetIndex {
     /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks on I/O.
     ///
     /// # Errors
-    /// The rows are not known, or the upload can't be read.
+    /// The rows are not indexed yet, or the upload can't be read.
     pub fn read_input(&self, rows: &Range<u64>, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let (slices, payloads) = self.cut(rows).ok_or(io::ErrorKind::NotFound)?;
         let head = Source::bytes(contents(&slices).into());
@@ -380,7 +392,8 @@ impl DatasetIndex {
         Ok(out)
     }
 
-    /// Returns the slices of known rows, for a run in this process.
+    /// Returns the file slices that hold `rows`, so that this process can read them itself. The rows must already be
+    /// indexed.
     ///
     /// # Errors
     /// As [`Self::read_input`].

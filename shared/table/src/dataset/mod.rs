@@ -1,9 +1,9 @@
-//! A table in many files.
+//! Datasets: tables that consist of many files, which are called parts.
 //!
 //! Rows are numbered across all parts, so a block may span several files, and results equal those of one file with the
-//! same rows. The submitter merges the parts' schemas into one ([`unite`]). The master locates the rows of each part
-//! ([`DatasetIndex`]) and sends a worker the [`PartSlices`] of a shard, which the worker reads in the columns of the
-//! dataset.
+//! same rows. The submitter merges the parts' schemas ([`unite`]). The master locates the rows of each part
+//! ([`DatasetIndex`]) and sends a worker the [`PartSlices`] of a shard. The worker reads the slices and converts them
+//! to the dataset's columns.
 
 mod batches;
 mod index;
@@ -37,24 +37,26 @@ use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The name of [`PartSlices`] in earlier releases.
+/// A compatibility alias: earlier releases used this name for [`PartSlices`].
 #[doc(hidden)]
 pub type Pieces = PartSlices;
-/// The name of [`RowLocation`] in earlier releases.
+/// A compatibility alias: earlier releases used this name for [`RowLocation`].
 #[doc(hidden)]
 pub type RowPlace = RowLocation;
 
-/// Bytes of a file that are indexed at once: enough for a header, and few enough to stay in the processor's cache.
+/// Size of each read when a local file is indexed: large enough for a header, and small enough to stay in the CPU
+/// cache.
 const FILE_READ_BYTES: usize = 256 * 1024;
-/// Bytes of an object that are indexed at once. It is larger, because each read is a request.
+/// Size of each read when a file in object storage is indexed. It is larger than for local files, because each read is
+/// a network request.
 const OBJECT_READ_BYTES: usize = 8 * 1024 * 1024;
 
-/// Opens the parts of a dataset, within this process's permissions.
+/// Opens the files (parts) of a dataset, and refuses those that this process is not allowed to read.
 pub trait PartOpener: Debug + Send + Sync {
     /// Opens a part. `dir` is what [`Self::dir`] returned on the master.
     ///
     /// # Errors
-    /// The part is missing, has another version, or is not allowed.
+    /// The part is missing, has changed, or is in a location that this process may not read.
     fn open(&self, part: &TablePart, dir: Option<&str>) -> Result<PartBytes, TableError>;
 
     /// Returns the directory that symbolic links in a part's path must not escape.
@@ -68,15 +70,16 @@ pub trait PartOpener: Debug + Send + Sync {
 pub enum PartBytes {
     /// A local file.
     File(Arc<TableFile>),
-    /// An object, or a byte range of an upload.
+    /// An object in object storage, or a byte range of an upload.
     Ranges(Arc<dyn ByteRanges>),
 }
 
 impl PartBytes {
-    /// Wraps a file that must have `version`, or else pins its current version.
+    /// Wraps an open file. If `version` is given, the file must have that version; otherwise its current version is
+    /// recorded.
     ///
     /// # Errors
-    /// The file has another version.
+    /// The file's version differs from `version`.
     pub fn from_file(file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
         Ok(Self::File(Arc::new(TableFile::new(String::new(), file, version)?)))
     }
@@ -118,7 +121,8 @@ impl PartBytes {
         }
     }
 
-    /// Returns the outcome of a read, unless the part has changed: a change can look like corruption, or like success.
+    /// Returns `read`, the result of reading the part, unless the part has changed. A change takes precedence, because
+    /// a read of a changed part may fail as if the part were corrupt, or may wrongly succeed.
     ///
     /// # Errors
     /// The part has changed, or the read has failed.
@@ -131,7 +135,7 @@ impl PartBytes {
     }
 }
 
-/// Number of parts opened concurrently if each takes a round trip to an object store.
+/// Number of parts that are opened concurrently in object storage, where opening a part takes a network round trip.
 pub const OPENED_AT_ONCE: usize = 8;
 
 /// Runs `work` on all items with up to `threads` threads, and returns the results in the items' order.

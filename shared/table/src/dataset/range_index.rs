@@ -1,10 +1,10 @@
 //! Indexes byte ranges of a text file independently of each other, so that workers can do it in parallel.
 //!
-//! A line end at an arbitrary offset may be inside quotes. Both interpretations are scanned until they agree on the end
-//! of a record, and the range is cut there. The cut depends only on the bytes around it, so adjacent ranges choose the
-//! same one.
+//! A line end at an arbitrary offset may be inside or outside quotes. The following bytes are scanned under both
+//! assumptions until the two scans agree on the end of a record, and the range is cut there. The cut depends only on
+//! the bytes around it, so adjacent ranges choose the same cut.
 //!
-//! If the interpretations never agree, the line end is guessed to be outside quotes. A wrong guess cannot go unnoticed:
+//! If the two scans never agree, the line end is assumed to be outside quotes. A wrong assumption is always detected:
 //! the first range starts at the start of the file, and every range checks that it ends between two records.
 
 use super::{CsvLayout, PartBytes};
@@ -14,14 +14,14 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// A [`RangeIndex`] has the offset of one in this many records.
+/// A [`RangeIndex`] stores the offset of every `STRIDE`-th record.
 pub const STRIDE: u64 = 256;
-/// Maximum distance of a cut from the requested offset.
+/// Maximum number of bytes that are searched for a record boundary after a requested offset.
 const CUT_DISTANCE_MAX: u64 = 128 << 10;
-/// Bytes that are read at once when looking for one of the next [`STRIDE`] records.
+/// Size of each read when scanning forward from an indexed record to one of the next [`STRIDE`] records.
 const SEEK_BYTES: u64 = 16 << 10;
 
-/// The records that begin in a byte range.
+/// The index of the records that begin in one byte range of a text file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeIndex {
     /// The byte range, after both ends were moved to record boundaries.
@@ -30,28 +30,31 @@ pub struct RangeIndex {
     pub records: u64,
     /// The number of line feeds.
     pub lines: u64,
-    /// The bytes and lines from the start of the range to its first record, and from there to each [`STRIDE`]-th record.
+    /// The positions of the first record and of every [`STRIDE`]-th record after it, as (bytes, lines). Each position
+    /// is relative to the previous entry, and the first is relative to the start of the range.
     pub steps: Vec<(u64, u64)>,
     /// The file's columns, if they differ from the dataset's. Set only for the first range of a dataset's file.
     pub layout: Option<CsvLayout>,
 }
 
-/// A block of rows begins `records_after` records after the one at `offset`.
+/// The position of a block of rows in a text file: the block begins `records_after` records after the record at
+/// `offset`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BlockStart {
-    /// The first byte of a record.
+    /// The byte offset of the start of a record.
     pub offset: u64,
-    /// The line of that byte, from 1. Only datasets need it.
+    /// The line number at `offset`, counted from 1. Only datasets use it.
     pub line: u64,
     /// The number of records between `offset` and the block. It is 0 unless workers have built the index.
     pub records_after: u8,
 }
 
-/// Indexes the records between the cuts at or after both ends of `bytes`. Calls `should_continue` between reads.
+/// Moves both ends of `bytes` forward to record boundaries, and indexes the records between them. Calls
+/// `should_continue` between reads.
 ///
-/// Returns `None` if no cut is found, the cut at the end is inside a record, a record is over the limit, or
-/// `should_continue` returns false. Only a [`RecordIndexer`] over the whole file can then index it, or name the faulty
-/// line.
+/// Returns `None` if no boundary is found, the assumed end turns out to be inside a record, a record is too long, or
+/// `should_continue` returns false. The caller must then run a [`RecordIndexer`] over the whole file, which either
+/// indexes the file or reports the faulty line.
 ///
 /// # Errors
 /// The file can't be read, or has changed.
@@ -87,7 +90,8 @@ pub fn index_range(
     }))
 }
 
-/// Returns the offset just after a line end at or after `offset`, or an end of the file.
+/// Returns the offset just after a line end at or after `offset`, at which to split the file. The start and the end of
+/// the file are valid results too.
 fn cut(file: &PartBytes, schema: &TableSchema, offset: u64) -> Result<Option<u64>, TableError> {
     let file_bytes = file.bytes();
     if offset == 0 || offset >= file_bytes {
@@ -103,7 +107,8 @@ fn cut(file: &PartBytes, schema: &TableSchema, offset: u64) -> Result<Option<u64
     Ok(found.map(|found| offset + found as u64).or(is_last.then_some(file_bytes)))
 }
 
-/// Returns the length up to the first line end that is outside quotes, whether or not `bytes` begin inside quotes.
+/// Returns the offset after the first line end that is outside quotes under both assumptions: that `bytes` begin inside
+/// quotes, and that they begin outside quotes.
 fn common_record_end(bytes: &[u8], delimiter: u8) -> Option<usize> {
     memchr::memchr(b'"', bytes)?;
     let (mut outside, mut inside) = ((ScanState::Open, Marks::NONE), (ScanState::Quoted, Marks::NONE));
@@ -118,10 +123,11 @@ fn common_record_end(bytes: &[u8], delimiter: u8) -> Option<usize> {
     })
 }
 
-/// Returns the offset of the record that follows `records` records after the one at `offset`, and the lines between them.
+/// Skips `records` records, starting with the record at `offset`. Returns the offset of the next record, and the number
+/// of lines skipped.
 ///
 /// # Errors
-/// The file can't be read, or has no such record and so is not the one that was indexed.
+/// The file can't be read, or has too few records, which means that it has changed since it was indexed.
 pub fn record_after(
     file: &PartBytes,
     schema: &TableSchema,

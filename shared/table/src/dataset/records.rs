@@ -1,4 +1,4 @@
-//! Rewrites the records of a text part to have the columns of its dataset.
+//! Rewrites the records of one text file of a dataset, so that they have the dataset's columns.
 
 use super::schema::positions_in_part;
 use super::slices::PartSlice;
@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ops::Range;
 
-/// The columns of a CSV file, if they or their order differ from the dataset's.
+/// Maps a dataset's columns to the columns of one CSV file. Only a file whose columns or column order differ from the
+/// dataset's has a layout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsvLayout {
     /// The number of columns in the file.
@@ -28,8 +29,8 @@ impl CsvLayout {
         size_of_val(&*self.positions) as u64
     }
 
-    /// Returns the layout of a file that begins with `head`, or `None` if its columns are those of the schema without
-    /// the last `constants`.
+    /// Returns the layout of a CSV file that begins with `head`, or `None` if the file's columns already match the
+    /// schema. The last `constants` columns of the schema are partition columns, and are not compared.
     pub(super) fn from_header(schema: &TableSchema, constants: usize, head: &[u8]) -> Result<Option<Self>, TableError> {
         let names = csv_headers(head.strip_prefix(BOM).unwrap_or(head), schema.delimiter)?;
         let positions = positions_in_part(schema, constants, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
@@ -38,7 +39,7 @@ impl CsvLayout {
     }
 }
 
-/// Returns the length of the byte order mark and the header with which a file begins.
+/// Returns the combined length of any byte order mark and CSV header at the start of `head`.
 pub(super) fn header_bytes(schema: &TableSchema, head: &[u8]) -> usize {
     let text = head.strip_prefix(BOM).unwrap_or(head);
     let header = || CsvCursor::new(text, schema.delimiter).next_record(&mut Vec::new(), 0);
@@ -46,7 +47,7 @@ pub(super) fn header_bytes(schema: &TableSchema, head: &[u8]) -> usize {
         + (schema.format == TableFormat::Csv).then(header).flatten().map_or(0, |header| header.range.end)
 }
 
-/// Reports the range of each record in `body`, which has no header.
+/// Calls `visit` with the byte range of each record in `body`, which must not include a header.
 pub(super) fn each_record(schema: &TableSchema, body: &[u8], visit: impl FnMut(Range<usize>)) {
     if schema.format == TableFormat::Csv {
         let (mut cursor, mut fields) = (CsvCursor::new(body, schema.delimiter), Vec::new());
@@ -60,10 +61,10 @@ pub(super) fn each_record(schema: &TableSchema, body: &[u8], visit: impl FnMut(R
 pub(super) struct RecordWriter<'p> {
     schema: &'p TableSchema,
     slice: &'p PartSlice,
-    /// The columns in `suffix`. For JSON, a partition column without a value is left out, so an object keeps its own
-    /// member of that name.
+    /// The partition columns whose values are in `suffix`. For JSON, a partition column without a value is omitted, so
+    /// that an object's own member of that name is preserved.
     constants: Vec<&'p TableColumn>,
-    /// The part's partition values, each with a separator in front.
+    /// The text that is appended to each record: the part's partition values, each preceded by a separator.
     suffix: Vec<u8>,
 }
 
@@ -121,8 +122,8 @@ impl<'p> RecordWriter<'p> {
         let (mut cursor, mut fields) = (CsvCursor::new(body, delimiter), Vec::new());
         while let Some(record) = cursor.next_record(&mut fields, layout.columns) {
             let start = out.len();
-            // A record with too few or too many fields keeps a wrong count, so that it fails as it would in its own
-            // file.
+            // If the record has too few or too many fields, write a wrong number of fields too, so that the row fails
+            // just as it would if its file were read alone.
             let count = (layout.positions.len() + record.fields).checked_sub(layout.columns);
             let count = count.filter(|count| *count > 0 || record.fields == layout.columns);
             for column in 0..count.unwrap_or(layout.positions.len() + 1) {
@@ -138,8 +139,8 @@ impl<'p> RecordWriter<'p> {
         }
     }
 
-    /// Writes a JSON object with the part's partition values added as members. Any other record is copied, and fails
-    /// its row.
+    /// Writes a JSON object with the part's partition values added as members. A record that is not an object is copied
+    /// unchanged, and its row fails when it is read.
     fn extend_object(&self, record: &[u8], out: &mut Vec<u8>) {
         let [b'{', inner @ .., b'}'] = record else { return out.extend_from_slice(record) };
         let start = out.len();
@@ -165,7 +166,8 @@ impl<'p> RecordWriter<'p> {
     }
 }
 
-/// Returns the keys of a JSON-lines file that the dataset spells differently, each with the dataset's spelling.
+/// Returns a map from the keys of a JSON-lines file to the dataset's column names, for the keys that differ from those
+/// names in letter case or surrounding blanks.
 pub fn respelled_keys<'s>(dataset: &'s TableSchema, own: &'s TableSchema) -> HashMap<&'s str, &'s str> {
     let mut spellings = Spellings::default();
     spellings.add(dataset.columns.iter().map(|column| column.name.as_str()));
@@ -173,8 +175,8 @@ pub fn respelled_keys<'s>(dataset: &'s TableSchema, own: &'s TableSchema) -> Has
     pairs.filter(|(own, united)| own != united).collect()
 }
 
-/// Appends a line of JSON with these keys replaced. A line that is not an object is copied, and fails its row when it
-/// is read.
+/// Appends a line of JSON to `out`, with its keys renamed according to `keys`. A line that is not an object is copied
+/// unchanged, and its row fails when it is read.
 pub fn respell_keys(line: &[u8], keys: &HashMap<&str, &str>, out: &mut Vec<u8>) {
     let start = out.len();
     let is_object = each_member(line.strip_prefix(BOM).unwrap_or(line), &mut |key, value| {

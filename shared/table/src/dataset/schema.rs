@@ -10,23 +10,24 @@ use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableSchema};
 use quipu_table_base::Spellings;
 use std::collections::{BTreeSet, HashMap};
 
-/// Maximum length of a part's name, equal to that of a path.
+/// Maximum length of a part's name, which equals the maximum length of a file path.
 const NAME_BYTES_MAX: usize = 4096;
-/// Maximum number of partition values of a part, which is more than any real path has.
+/// Maximum number of partition values of a part. No real path has this many.
 const VALUES_MAX: usize = 64;
 
-/// A column whose values are in the paths of parts.
+/// A partition column, whose values come from the `NAME=VALUE` directories in the paths of a dataset's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathColumn(pub TableColumn);
 
 impl PathColumn {
-    /// Creates the column for these values. Its type is the one in `types`, else int or date if all values are, else
-    /// string. `may_pad` is whether the writer may have padded one-digit numbers, such as months, with a zero.
+    /// Creates a partition column with these `values`. If `types` gives the column a type, that type is used. Otherwise
+    /// the type is int if all values are ints, date if all are dates, and else string. `may_pad` is whether the
+    /// dataset's writer may have padded one-digit numbers, such as months, with a zero.
     pub fn new(name: &str, values: &BTreeSet<&str>, may_pad: bool, types: &str) -> Self {
         let variable = names::variables(&[name.to_owned()]).concat();
         let is_padded = |text: &str| matches!(text.as_bytes(), [b'0', b'0'..=b'9']) && !values.contains(&text[1..]);
         let type_of = |text: &&str| match classify(text.as_bytes()) {
-            // Accept only canonical digits, so that two different texts never become one value.
+            // Accept an int only in its canonical form, so that two different texts never map to the same value.
             CellKind::Int if text.parse::<i64>().is_ok_and(|number| number.to_string() == *text) => ColumnType::Int,
             _ if may_pad && is_padded(text) => ColumnType::Int,
             _ if text.trim() == *text && MomentKind::from_cell(text.as_bytes()) == Some(MomentKind::Date) => {
@@ -38,7 +39,7 @@ impl PathColumn {
         Self(TableColumn::new(name, variable, names::given_type(types, name).or(found).unwrap_or(ColumnType::Int)))
     }
 
-    /// Converts a text from a path to the value that formulas see.
+    /// Parses a partition value from its text in a path.
     ///
     /// # Errors
     /// The text is not a value of the column's type.
@@ -54,7 +55,8 @@ pub(super) fn numbered<'n>(names: impl Iterator<Item = &'n str>) -> impl Iterato
     names.map(move |name| (name, *seen.entry(name).and_modify(|count| *count += 1).or_default()))
 }
 
-/// Returns the index in `own` of each dataset column except the last `constants`, or `None` if the part lacks it.
+/// For each column of the dataset, returns its index in the part's column names `own`, or `None` if the part lacks the
+/// column. The last `constants` columns of the schema are partition columns, and are omitted.
 pub(super) fn positions_in_part(
     schema: &TableSchema,
     constants: usize,
@@ -85,7 +87,7 @@ pub(super) fn stored_type(ty: ColumnType) -> DataType {
 /// Validates an untrusted dataset against its schema.
 ///
 /// # Errors
-/// Describes the first invalid part.
+/// A part is invalid. The error describes the first invalid part.
 pub fn check_dataset(dataset: &Dataset, schema: &TableSchema) -> Result<(), TableError> {
     let bad = |reason: &str| TableError::BadSchema { reason: reason.to_owned() };
     let mut uploaded = 0;

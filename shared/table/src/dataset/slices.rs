@@ -1,4 +1,5 @@
-//! The input of a dataset's shard: a list of slices, followed by the bytes of the uploaded ones.
+//! The input of one shard of a dataset: a list of file slices, followed by the bytes of those slices whose files were
+//! uploaded.
 
 use super::range_index::{RangeIndex, index_range, record_after};
 use super::records::{CsvLayout, RecordWriter, each_record};
@@ -15,7 +16,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Objects up to this size are fetched whole: a second request would cost more time than the skipped bytes save.
+/// Objects up to this size are fetched whole, because a second request would take longer than transferring the unneeded
+/// bytes.
 const SMALL_OBJECT_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A slice of a part: the rows that one shard reads from it.
@@ -37,9 +39,10 @@ pub(super) struct PartSlice {
 pub(super) struct TextSpan {
     /// The byte range. It begins at a record, or at the start of the file, before the header.
     pub(super) bytes: Range<u64>,
-    /// The line of the first byte.
+    /// The line number at the start of `bytes`.
     pub(super) line: u64,
-    /// Records to skip from the start and the end of `bytes` to reach the exact span. [`PartSlices::locate`] resolves them.
+    /// The numbers of records by which the start and the end of `bytes` must be moved forward to reach the slice's
+    /// exact boundaries. [`PartSlices::locate`] moves them.
     pub(super) records_after: [u8; 2],
     pub(super) layout: Option<Arc<CsvLayout>>,
 }
@@ -49,14 +52,14 @@ pub(super) fn contents(slices: &[PartSlice]) -> Vec<u8> {
     postcard::to_stdvec(slices).unwrap_or_default()
 }
 
-/// The rows of a shard, as one slice for each part that they lie in.
+/// The rows of a shard, as one slice for each dataset file that holds some of the rows.
 #[derive(Debug)]
 pub struct PartSlices {
     pub(super) slices: Vec<(PartSlice, Option<Bytes>)>,
     pub(super) opener: Arc<dyn PartOpener>,
 }
 
-/// The location of a row.
+/// The file, row number and line of a dataset's row, for messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowLocation {
     /// The name of the row's file.
@@ -100,7 +103,8 @@ impl PartSlices {
         self.slices.iter().map(|(slice, _)| &slice.part.place)
     }
 
-    /// Finds the exact ends of the slices. An index that workers have built has only nearby offsets.
+    /// Finds the exact byte range of each slice. This is necessary because an index built by workers stores only the
+    /// offsets of nearby records.
     ///
     /// # Errors
     /// A part can't be read, or has changed.
@@ -120,8 +124,8 @@ impl PartSlices {
         Ok(self)
     }
 
-    /// Indexes the byte ranges of [`super::DatasetIndex::unindexed_input`]. Returns `None` as [`index_range`] does, and
-    /// if a part can't be read: the sequential pass then reports the error.
+    /// Indexes the byte ranges listed by [`super::DatasetIndex::unindexed_input`]. Returns `None` if [`index_range`]
+    /// does, or if a part can't be read. The dataset is then indexed sequentially, which reports any error.
     pub fn index(&self, schema: &TableSchema, should_continue: &dyn Fn() -> bool) -> Option<Vec<RangeIndex>> {
         let index = |(at, (PartSlice { part, dir, text, .. }, _)): (usize, &(PartSlice, _))| {
             self.read_ahead(at);
@@ -137,8 +141,9 @@ impl PartSlices {
         self.slices.iter().enumerate().map(index).collect()
     }
 
-    /// Returns a digest of the rows and of the names that messages use for them. An object is identified by its entity
-    /// tag, and a file by `hash_file`, which gets the part's number, its bytes and the span of text.
+    /// Returns a digest of the slices' contents, including the file names and row numbers that appear in messages. A
+    /// part in object storage is identified by its ETag. A local file is hashed by `hash_file`, which receives the
+    /// part's number, the opened file and the slice's byte range.
     pub fn fingerprint(
         &self,
         hash_file: impl Fn(usize, &PartBytes, Range<u64>) -> Option<blake3::Hash>,
@@ -173,7 +178,8 @@ impl PartSlices {
         });
     }
 
-    /// Returns all rows of a text table, as the records of one file with the dataset's columns.
+    /// Returns all rows of the text slices in one buffer, as if they were the records of a single file with the
+    /// dataset's columns.
     pub fn records(&self, schema: &TableSchema, memory: &RunMemory) -> Result<(Bytes, Charge), TableError> {
         let writers = self.slices.iter().map(|(slice, _)| RecordWriter::new(schema, slice));
         let writers = writers.collect::<Result<Vec<_>, _>>()?;
@@ -211,13 +217,13 @@ impl PartSlices {
         Ok(locations)
     }
 
-    /// The name of [`Self::locations`] in earlier releases.
+    /// A compatibility alias: earlier releases used this name for [`Self::locations`].
     #[doc(hidden)]
     pub fn places(&self, schema: &TableSchema, rows: &[u64]) -> Result<Vec<RowLocation>, TableError> {
         self.locations(schema, rows)
     }
 
-    /// Sets the line and the text of rows in one slice.
+    /// Fills in the line number and the record text of `locations`, which must all be in the slice with index `at`.
     fn find_records(&self, at: usize, schema: &TableSchema, locations: &mut [RowLocation]) -> Result<(), TableError> {
         let line_feeds = |text: &[u8]| memchr::memchr_iter(b'\n', text).count() as u64;
         let (slice, mut text) = (&self.slices[at].0, SliceText::open(self, at, schema)?);

@@ -14,12 +14,13 @@ use std::sync::Arc;
 
 const EXAMPLES_MAX: usize = 3;
 
-/// The summary of some rows.
+/// Per-column statistics for some rows of a table.
 #[derive(Clone, Debug)]
 pub struct TableSummary {
     /// The summary of each column; `None` for a column that formulas can't read.
     pub columns: Vec<Option<ColumnSummary>>,
-    /// Number of rows with an invalid cell, or with too few or too many cells. No other statistic includes them.
+    /// Number of rows with an invalid cell, or with too few or too many cells. The column statistics exclude these
+    /// rows.
     pub failed: u64,
     /// The error of the first failed row.
     pub first_error: Option<RowError>,
@@ -28,15 +29,16 @@ pub struct TableSummary {
 /// The summary of a column.
 #[derive(Clone, Debug, Default)]
 pub struct ColumnSummary {
-    /// Cells without a value.
+    /// The number of null cells.
     pub nulls: u64,
     /// The minimum and maximum, ignoring NaN. Texts are compared bytewise.
     pub range: Option<(Scalar, Scalar)>,
-    /// The first distinct values.
+    /// The first few distinct values of the column.
     pub examples: Vec<Scalar>,
     /// The column's texts that commonly mean a missing value, such as `NA`.
     pub null_words: BTreeSet<String>,
-    /// The type that all of the column's other texts look like: float (any number), date, timestamp, or else string.
+    /// The type that all strings of the column look like, ignoring `null_words`: float (for any numbers), date,
+    /// timestamp, or else string.
     pub looks_like: Option<ColumnType>,
 }
 
@@ -96,7 +98,7 @@ impl ColumnSummary {
 }
 
 impl TableSummary {
-    /// Returns the summary of no rows.
+    /// Returns an empty summary for a table with this schema.
     ///
     /// # Errors
     /// The schema is not valid.
@@ -112,7 +114,7 @@ impl TableSummary {
         Ok(Self { columns, failed: 0, first_error: None })
     }
 
-    /// Summarises `rows`, which the slices hold.
+    /// Summarises `rows`, reading them from `slices`.
     ///
     /// # Errors
     /// The rows can't be read.
@@ -125,7 +127,8 @@ impl TableSummary {
         Self::with_blocks(slices, schema, rows, memory, &mut |_| {})
     }
 
-    /// Like [`Self::from_slices`], but also passes each block to `inspect`. A block has the columns that formulas can read.
+    /// Like [`Self::from_slices`], but also passes each block to `inspect`. The blocks contain only the columns that
+    /// formulas can read.
     ///
     /// # Errors
     /// As [`Self::from_slices`].

@@ -11,16 +11,16 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use std::io::{Cursor, Read};
 use std::ops::Range;
 
-/// If rewriting adds more bytes than this to each record, chunks shrink in proportion.
+/// If rewriting adds more than this many bytes to each record, the input is read in proportionally smaller chunks.
 const ADDED_BYTES_FREE: usize = 16;
 
-/// The text of a slice, in chunks.
+/// Reads the text of one slice in chunks.
 pub(super) struct SliceText<'p> {
     schema: &'p TableSchema,
     slice: &'p PartSlice,
-    /// `None` if all bytes came with the shard.
+    /// The opened file; `None` if all bytes of the slice were sent with the shard.
     file: Option<PartBytes>,
-    /// The byte range that is not yet returned. `buffered` holds its first bytes.
+    /// The byte range of the file that has not been returned yet. `buffered` holds the start of this range.
     rest: Range<u64>,
     buffered: Bytes,
 }
@@ -33,7 +33,8 @@ impl<'p> SliceText<'p> {
         Ok(Self { schema, slice, file, rest: slice.text.bytes.clone(), buffered: sent.clone().unwrap_or_default() })
     }
 
-    /// Returns the next bytes, which are empty at the end. `len` gets the buffered bytes, and returns how many to take.
+    /// Consumes and returns the next bytes of the slice; an empty result means the end. `len` is called with the
+    /// buffered bytes, and returns how many of them to consume.
     fn take(&mut self, len: impl FnOnce(&[u8]) -> usize) -> Result<Bytes, TableError> {
         if let Some(file) = &self.file
             && self.buffered.is_empty()
@@ -48,7 +49,8 @@ impl<'p> SliceText<'p> {
         Ok(taken)
     }
 
-    /// Returns the file's header if that comes next, and whole records of up to about `len` bytes. Returns `None` at the end.
+    /// Returns the next chunk as `[header, records]`, or `None` at the end of the slice. `header` is empty except at
+    /// the start of the file. `records` holds whole records of up to about `len` bytes in total.
     pub(super) fn records(&mut self, len: usize) -> Result<Option<[Bytes; 2]>, TableError> {
         let (start, schema) = (self.rest.start, self.schema);
         let len = if start == 0 { 1 } else { len };
@@ -75,18 +77,19 @@ impl<'p> SliceText<'p> {
     }
 }
 
-/// Returns the end of the last line, if a quick check proves that it is outside quotes and so ends a record. `text`
-/// begins between two records.
+/// Returns the offset after the last line feed in `text`, if a quick check proves that the line feed is outside quotes
+/// and therefore ends a record. `text` must begin at a record boundary.
 fn evident_end(schema: &TableSchema, text: &[u8]) -> Option<usize> {
     let end = memchr::memrchr(b'\n', text)? + 1;
-    // A quote after an ordinary byte closes a field or is text, so what follows is not quoted.
+    // A quote that follows a byte other than a quote, a line end or the delimiter either closes a field or is literal
+    // text. In both cases the bytes after it are outside quotes.
     let is_ordinary = |byte: &u8| ![b'"', b'\r', b'\n', schema.delimiter].contains(byte);
     let is_unquoted =
         memchr::memrchr(b'"', &text[..end]).is_none_or(|quote| text[..quote].last().is_some_and(is_ordinary));
     (is_unquoted || schema.format != TableFormat::Csv).then_some(end)
 }
 
-/// The rows of all slices, as the records of one file with the dataset's columns.
+/// Streams the rows of all slices, as if they were the records of a single file with the dataset's columns.
 pub struct SliceRecords<'p> {
     slices: &'p PartSlices,
     schema: &'p TableSchema,
@@ -126,7 +129,7 @@ impl<'p> SliceRecords<'p> {
                 text.records(len)?.map(|[_, body]| writer.rewrite(&body).into())
             }
         };
-        // The last record of a file may lack its line end.
+        // Emit a line feed after each slice, because the last record of a file may lack its line end.
         Ok(chunk.or_else(|| self.open.take().map(|_| Bytes::from_static(b"\n"))))
     }
 

@@ -10,14 +10,15 @@ use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use quipu_table_base::Spellings;
 use std::collections::{BTreeSet, HashMap};
 
-/// How a job reads a dataset.
+/// The options of a job that affect how the schemas of a dataset's files are merged.
 #[derive(Clone, Copy)]
 pub struct UnionOptions<'a> {
     /// The value of `--types`.
     pub types: &'a str,
-    /// Whether the job needs the values of a column. Only then is a conflict of its types an error here.
+    /// Returns whether the job reads a column's values. Conflicting types are an error only in columns that the job
+    /// reads.
     pub is_read: &'a dyn Fn(&TableColumn) -> bool,
-    /// The variables whose nulls the job replaces.
+    /// The variable names of the columns whose nulls the job replaces with `--null-as`.
     pub replaced_nulls: &'a [String],
 }
 
@@ -30,19 +31,19 @@ impl Default for UnionOptions<'_> {
 /// A file's name and schema.
 type NamedPart<'p> = (&'p str, &'p Inferred);
 
-/// A column, merged over the parts seen so far.
+/// A dataset column, with its type merged over the files seen so far.
 struct United<'p> {
     name: &'p str,
-    /// The part that determined the type; `None` while the column is empty in all parts.
+    /// The name of the file that determined the column's type; `None` while the column is empty in all files.
     typed_by: Option<&'p str>,
     ty: ColumnType,
     moments: Option<MomentKind>,
     stored: Option<Field>,
     /// The number of non-empty parts that have the column.
     parts: usize,
-    /// The error if text files have no common type for the column, which is then a string.
+    /// The error message if the column's types in the text files are incompatible. The column's type is then string.
     conflict: Option<String>,
-    /// The warning if the common type may change values.
+    /// The warning message if conversion to the files' common type may change values.
     caveat: Option<String>,
 }
 
@@ -71,8 +72,8 @@ impl<'p> United<'p> {
             let verb = if one.data_type().is_nested() && two.data_type().is_nested() { "holds" } else { "is" };
             let remedy = "write both files with one type, or leave the column out with --select";
             let mut both = common_field(one, two, &|one, two| format!("{}; {remedy}", differ(verb, one, two)));
-            // A common type with the precision of both files may have too small a range for one, so `--types` may widen
-            // it.
+            // A common type that keeps the precision of both files may have too small a range for the values of one
+            // file. So `--types` may select a type with a wider range.
             match (given, both.data_type()) {
                 _ if one.data_type() == two.data_type() => {}
                 (Some(ColumnType::Float), ty) if ty.is_decimal() => both.set_data_type(DataType::Float64),
@@ -98,7 +99,8 @@ impl<'p> United<'p> {
     }
 }
 
-/// Returns the type of a column that has these types in two text files, if they can be read together.
+/// Returns the common type of a column that has the type `one` in one text file and `other` in another, or `None` if
+/// the types are incompatible.
 pub fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType> {
     use ColumnType as T;
     Some(match (one, other) {
@@ -113,7 +115,7 @@ pub fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType
     })
 }
 
-/// Replaces the inferred type of a text file's column by the type that its writer declared.
+/// Replaces the inferred type of a text file's column with `ty`, the type that the file's writer declared.
 pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
     let column = &mut part.schema.columns[index];
     *column = TableColumn::new(&*column.name, &*column.variable, ty);
@@ -147,7 +149,7 @@ fn names_of(part: &Inferred) -> impl Iterator<Item = &str> {
     part.schema.columns.iter().map(|column| column.name.as_str())
 }
 
-/// Splits the parts into runs with the same schema.
+/// Groups consecutive parts that have the same inferred schema.
 fn alike<'a, 'p>(parts: &'a [NamedPart<'p>]) -> impl Iterator<Item = &'a [NamedPart<'p>]> {
     parts.chunk_by(|(_, one), (_, two)| {
         (&one.schema, &one.empty, &one.moments) == (&two.schema, &two.empty, &two.moments)
@@ -158,7 +160,8 @@ fn spellings<'p>(parts: &[NamedPart<'p>], path_columns: &'p [PathColumn]) -> Spe
     let mut spellings = Spellings::default();
     for run in alike(parts) {
         let part = run[0].1;
-        // The keys within JSON objects are matched exactly.
+        // Leave out the dotted names of nested JSON values, because nested keys must match exactly, including letter
+        // case.
         let own = names_of(part).filter(|name| part.schema.format != TableFormat::Ndjson || !name.contains('.'));
         spellings.add(own.chain(path_columns.iter().map(|column| column.0.name.as_str())));
     }
@@ -194,7 +197,7 @@ fn united_columns<'p>(
     Ok(columns)
 }
 
-/// Returns the notes of all parts, each once.
+/// Returns the inference notes of all parts, without duplicates.
 fn united_notes(parts: &[NamedPart<'_>]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let notes = parts.iter().flat_map(|(name, part)| part.notes.iter().map(move |note| (name, note)));
@@ -214,7 +217,8 @@ fn united_warnings<'p>(
         warnings.insert(TableWarning { column, text: warning.text.clone() });
     }
     let with_rows: Vec<_> = parts.iter().filter(|(_, part)| part.rows_seen > 0).collect();
-    // The first part that lacks each name.
+    // For each column, find the first file that lacks it, and record that file in `lacking`. `unseen` holds the columns
+    // for which no such file has been found yet.
     let mut unseen: BTreeSet<&str> = columns.0.iter().map(|column| column.name).collect();
     let mut lacking = HashMap::new();
     for (name, part) in with_rows.chunk_by(|one, two| one.1.schema == two.1.schema).map(|run| run[0]) {
@@ -237,8 +241,8 @@ fn united_warnings<'p>(
     warnings.into_iter().collect()
 }
 
-/// Returns the schema of a dataset with these named parts, with `--types` applied. Columns from paths come last, and
-/// replace file columns of the same name.
+/// Merges the schemas of the named `parts` into the schema of their dataset, and applies `--types`. Partition columns
+/// come last, and replace file columns of the same name.
 ///
 /// # Errors
 /// If there is no part, two parts have different formats, or a column that is read has no common type.
@@ -296,7 +300,7 @@ fn unite_types(
         sample: Default::default(),
     };
     inferred.apply_types(types)?;
-    // `--types` may have appended further JSON-lines keys, so move the columns from paths back to the end.
+    // `--types` may have appended columns for further JSON-lines keys, so move the partition columns back to the end.
     inferred.schema.columns[file_columns..].rotate_left(path_columns.len());
     check_schema(&inferred.schema)?;
     Ok(inferred)

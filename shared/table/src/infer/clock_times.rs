@@ -1,6 +1,6 @@
 //! Times of day and durations, such as `9:05`. They are strings, so they may not sort chronologically.
 
-/// The formats of the clock times in a column.
+/// Statistics on the formats of the clock times (such as `9:05`) in a column.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClockTimes {
     count: u64,
@@ -33,7 +33,8 @@ impl ClockTimes {
         self.has_half_days |= other.has_half_days;
     }
 
-    /// Returns a warning if all `filled` cells of the column `name` are times, whose order as text may be wrong.
+    /// Returns a warning if the column `name` has only clock times, and sorting them as text may give the wrong order.
+    /// `filled` is the number of non-empty cells.
     pub(super) fn order_doubt(&self, name: &str, filled: u64) -> Option<String> {
         if self.count != filled {
             return None;

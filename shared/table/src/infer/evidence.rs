@@ -1,4 +1,4 @@
-//! What the sampled cells of one column look like, under each spelling that the column may have.
+//! Statistics of a column's sampled cells, collected for each number format and date order that the column may use.
 
 use super::InferRules;
 use super::clock_times::ClockTimes;
@@ -10,14 +10,14 @@ use crate::spelling::{WrittenMoment, with_plain_digits};
 use quipu_spec::job::{ColumnType, DateOrder, NumberFormat};
 use std::sync::Arc;
 
-/// Maximum number of bytes kept of an example cell, which is more than a message shows.
+/// Maximum number of bytes that are stored of an example cell. Messages show fewer bytes than this.
 const EXAMPLE_BYTES_MAX: usize = 168;
 
-/// A cell that messages may cite.
+/// A sampled cell that messages can quote as an example.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Example {
     row: u64,
-    /// The cell's file, if the table has several.
+    /// The name of the cell's file, if the table has several files.
     file: Option<String>,
     pub(super) cell: Vec<u8>,
 }
@@ -67,7 +67,7 @@ impl First {
 struct SampledCell<'t> {
     row: u64,
     text: &'t [u8],
-    /// The cell as an example, shared by all tallies that cite it.
+    /// The cell as an [`Example`]. It is created on first use, and shared by all statistics that refer to the cell.
     example: Option<Arc<Example>>,
 }
 
@@ -75,11 +75,11 @@ struct SampledCell<'t> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NumberTally {
     pub(super) ints: u64,
-    /// Whole numbers outside 64 bits.
+    /// The number of integers that do not fit in an i64.
     pub(super) long_ints: u64,
     pub(super) floats: u64,
     pub(super) first_text: First,
-    /// An example of a whole number that no float represents exactly, preferably outside 64 bits.
+    /// An example of an integer that a float cannot represent exactly. An integer outside the i64 range is preferred.
     pub(super) inexact: First,
     /// An example of a number that is valid only in this number format.
     pub(super) exclusive: First,
@@ -150,15 +150,17 @@ impl NumberKind {
 /// Counts of a column's cells when they are parsed with one order of day and month.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DateTally {
-    /// Number of dates and timestamps of compatible kinds.
+    /// The number of cells that are dates or timestamps, counting only those whose kind is compatible with the earlier
+    /// cells.
     pub(super) count: u64,
     pub(super) kind: Option<MomentKind>,
-    /// The first text that is not counted.
+    /// The first text cell that `count` does not include.
     pub(super) first_other: First,
 }
 
 impl DateTally {
-    /// Adds `count` cells of a kind. Returns false if that kind is incompatible with the earlier cells.
+    /// Counts `count` more cells of this `kind`. Returns false, and counts nothing, if `kind` is `None` or incompatible
+    /// with the earlier cells.
     fn add(&mut self, kind: Option<MomentKind>, count: u64) -> bool {
         let Some(both) = kind.and_then(|kind| self.kind.unwrap_or(kind).with(kind)) else { return false };
         (self.kind, self.count) = (Some(both), self.count + count);
@@ -166,73 +168,81 @@ impl DateTally {
     }
 }
 
-/// What the sampled cells of a column look like.
+/// Statistics of a column's sampled cells, from which its type and its number or date format are inferred.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
     filled: u64,
     pub(super) booleans: u64,
-    /// `"NaN"`, `"inf"`, `"-inf"` as JSON strings: floats among numbers, else text.
+    /// The number of JSON strings `"NaN"`, `"inf"` and `"-inf"`. They are read as floats if the column's other values
+    /// are numbers, and as text otherwise.
     float_words: u64,
     pub(super) nested: u64,
-    /// The tally without separators other than a decimal point.
+    /// The counts when cells are parsed as plain numbers, with a decimal point and no thousands separators.
     pub(super) plain: NumberTally,
-    /// The tally under the format `1,234.5`; equal to `plain` if the user gives a format.
-    pub(super) point: NumberTally,
-    /// The tally under the format `1.234,5`, or under the user's format.
-    pub(super) other: NumberTally,
-    /// Cells that are numbers in at least one of the two formats.
-    pub(super) in_either: u64,
-    /// Whether the column has floats that the file format itself types as numbers. They are no evidence of a number
+    /// The counts when cells are parsed in the format `1,234.5`. They equal `plain` if the user specifies a number
     /// format.
+    pub(super) point: NumberTally,
+    /// The counts when cells are parsed in the format `1.234,5`, or in the number format that the user specifies.
+    pub(super) other: NumberTally,
+    /// The number of cells that parse as numbers in the format of `point`, of `other`, or both.
+    pub(super) in_either: u64,
+    /// Whether the column has floats that the file format stores as numbers, as JSON and spreadsheets do. Such floats
+    /// say nothing about which separators the table's text uses.
     pub(super) has_typed_floats: bool,
-    /// A number to which the two formats give different values, such as `1.200`.
+    /// An example of a number, such as `1.200`, whose value depends on whether the decimal separator is a point or a
+    /// comma.
     pub(super) ambiguous: First,
-    /// Whether an ambiguous number ends with a zero, which the shortest representation of a float never does.
+    /// Whether a number with an ambiguous separator ends with a zero, as `1.200` does. The shortest representation of a
+    /// float would omit that zero.
     pub(super) has_ambiguous_zero: bool,
-    /// Whole numbers with plain spaces within, which may be telephone numbers.
+    /// The number of integers that contain ordinary spaces. Such cells may be telephone numbers.
     pub(super) spaced: u64,
-    /// Plain numbers that are quoted in CSV, or text cells in a sheet.
+    /// The number of plain numbers that are quoted in CSV, or stored as text cells in a spreadsheet.
     pub(super) quoted: u64,
-    /// Texts that a conversion reads as numbers: JSON strings of digits, amounts of money and percentages.
+    /// The number of text cells that `number()` can convert: JSON strings of digits, amounts of money and percentages.
     pub(super) convertible: u64,
-    /// Texts of digits, such as `007`. If there are any, the column's numbers are codes too.
+    /// The number of cells that are digits with a leading `0` or `+`, such as `007`. If there are any, the column's
+    /// other numbers are treated as codes too, and not as quantities.
     pub(super) codes: u64,
-    /// The tallies with the day first and with the month first. If the user gives an order, both use it.
+    /// The counts when dates are parsed with the day first, and with the month first. If the user specifies an order,
+    /// both entries use that order.
     pub(super) dates: [DateTally; 2],
-    /// A date or time that is not in ISO 8601.
+    /// An example of a date or timestamp that is not in ISO 8601 format.
     pub(super) written: First,
-    /// Whether a date depends on the order of day and month.
+    /// Whether the value of some date depends on whether the day or the month comes first.
     pub(super) needs_order: bool,
     pub(super) has_short_years: bool,
-    /// Whether a cell ends like a time with an offset other than that of UTC.
+    /// Whether some timestamp ends with a non-zero UTC offset.
     pub(super) has_offsets: bool,
-    /// Whether a text has blanks around it.
+    /// Whether some text cell has leading or trailing blanks.
     has_blanks: bool,
-    /// Whether blanks around a text are padding.
+    /// Whether leading and trailing blanks are padding, and are removed from text cells.
     pub(super) trims: bool,
-    /// Two cells that differ only in spelling, formatted for a message.
+    /// An example of two cells with the same value but different text, such as `1.1` and `1.10`, formatted for a
+    /// message.
     pub(super) twins: Option<Box<str>>,
-    /// Cells that a float column reads, including codes such as `007` and JSON strings of digits.
+    /// Statistics of the cells that can be parsed as floats, including codes such as `007` and JSON strings of digits.
     pub(super) numerals: Numerals,
     /// The tally of times of day, such as `9:05`.
     pub(super) clock_times: ClockTimes,
-    /// Whether a number has a decimal comma, and cannot be a list of two whole numbers as `1,2` can.
+    /// Whether some cell has a comma that must be a decimal comma. `1,2` does not qualify, because it may be a list of
+    /// two integers.
     pub(super) proves_decimal_comma: bool,
     /// Whether the file has rows after the sampled ones.
     pub(super) is_partial: bool,
-    /// Whether whole numbers are read as floats, unless that rounds one.
+    /// Whether a column of integers gets the type float, provided that floats represent all of the integers exactly.
     pub(super) prefers_float: bool,
 }
 
-/// How the cells that consist of a number are written.
+/// Statistics on the notation of a column's numeric cells.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Numerals {
     pub(super) count: u64,
     /// The least and the greatest number of bytes before the decimal point.
     pub(super) widths: Option<(usize, usize)>,
-    /// Whether any numeral has a minus sign or an exponent.
+    /// Whether some number contains a minus sign or an exponent.
     is_irregular: bool,
-    /// Whether any numeral has a fraction that ends with a zero, which a float does not keep.
+    /// Whether some number has a trailing zero after the decimal point, as `1.50` does. A float would lose that zero.
     pub(super) has_trailing_zero: bool,
 }
 
@@ -254,13 +264,13 @@ impl Numerals {
         self.has_trailing_zero |= other.has_trailing_zero;
     }
 
-    /// Returns whether the numerals sort the same as text and by value.
+    /// Returns whether sorting the numbers as text gives the same order as sorting them by value.
     pub(super) fn sort_as_text(&self) -> bool {
         !self.is_irregular && self.widths.is_none_or(|(least, greatest)| least == greatest)
     }
 }
 
-/// The value that two differently spelled cells share.
+/// The normalised value of a cell, used to find cells that have the same value but different text.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) enum TwinKey {
     Int(i64),
@@ -268,7 +278,7 @@ pub(super) enum TwinKey {
     Text(Vec<u8>),
 }
 
-/// Returns whether a timestamp's offset is that of UTC.
+/// Returns whether a timestamp's UTC offset is zero.
 fn is_utc(time: &[u8]) -> bool {
     let sign = time.iter().rposition(|byte| b"+-".contains(byte));
     time.last().is_some_and(u8::is_ascii_alphabetic)
@@ -283,7 +293,8 @@ impl Evidence {
     pub(super) fn csv(&mut self, text: &[u8], is_quoted: bool, row: u64, rules: &InferRules) {
         let kind = classify(text);
         self.quoted += u64::from(is_quoted && matches!(kind, CellKind::Int | CellKind::Float));
-        // The numeric cells of a spreadsheet are typed, so their separators are no evidence.
+        // A spreadsheet stores numeric cells as numbers, so their decimal points say nothing about the table's number
+        // format.
         let is_spelled = match kind {
             CellKind::Float => is_quoted || !rules.is_sheet,
             CellKind::Text => !trim(text)[0].is_ascii_alphabetic(),
@@ -301,7 +312,7 @@ impl Evidence {
             }
             [b'{' | b'[', ..] => (self.filled, self.nested) = (self.filled + 1, self.nested + 1),
             [b'"', text @ .., b'"'] => {
-                // Some writers escape the slashes of a date.
+                // Some JSON writers escape the slashes in a date as `\/`, so unescape them.
                 let unescaped = json.contains("\\/").then(|| json[1..json.len() - 1].replace("\\/", "/"));
                 let text = unescaped.as_ref().map_or(text, String::as_bytes);
                 self.convertible += u64::from(matches!(classify(text), CellKind::Int | CellKind::Float));
@@ -377,7 +388,7 @@ impl Evidence {
         }
     }
 
-    /// Adds the cells of a later file.
+    /// Merges in the statistics of the same column from a later file, whose name is `file`.
     pub(super) fn merge(&mut self, later: &Self, file: &str) {
         self.filled += later.filled;
         self.booleans += later.booleans;
@@ -422,14 +433,15 @@ impl Evidence {
         match (floats, tally.ints) {
             (1.., _) => ColumnType::Float,
             (0, 1..) if self.prefers_float && !tally.inexact.is_some() => ColumnType::Float,
-            // Ids are never rounded implicitly: one that does not fit fails its row, and if none fits, the column is
-            // text.
+            // Integers may be ids, so they are never rounded to floats implicitly. An integer outside the i64 range
+            // fails its row. If all integers are outside that range, the column is a string.
             (0, 1..) => ColumnType::Int,
             (0, 0) => ColumnType::String,
         }
     }
 
-    /// Returns whether `count` is at least half of the cells, or the first `other` cell stands for a missing value.
+    /// Returns whether a column is mostly of one type, given that `count` cells have that type. That is so if they are
+    /// at least half of the cells, or if `other`, the first cell of another type, is a placeholder such as `NA`.
     pub(super) fn mostly(&self, count: u64, other: &First) -> bool {
         count > 0 && (2 * count >= self.filled || other.get().is_some_and(|other| is_null_word(&other.cell)))
     }
@@ -458,7 +470,8 @@ fn may_be_list(text: &[u8]) -> bool {
     text.split(|byte| *byte == b',').all(|part| parse_int(part).is_some_and(|number| number > 0))
 }
 
-/// Returns whether a text is a number with a currency sign, a percent sign or an accountant's minus.
+/// Returns whether a text is a number with a currency sign, a percent sign, or a negative in accounting notation, such
+/// as `(5)` or `5-`.
 fn is_amount(text: &[u8]) -> bool {
     const SIGNS: [char; 9] = ['$', '€', '£', '¥', '₹', '%', '(', ')', '-'];
     let is_word = text.first().is_none_or(u8::is_ascii_alphabetic);

@@ -1,4 +1,4 @@
-//! Reads a few columns beyond the rows that types are inferred from.
+//! Inspects selected columns in more rows than the sample that types are inferred from.
 
 use super::reading::equal_texts_warning;
 use super::rules::ColumnRole;
@@ -18,8 +18,8 @@ enum RawCell<'t> {
     Json(&'t str),
 }
 
-/// Calls `visit` with the row number, the index in `schema` and the cell, for the columns at `positions` in the `head` of
-/// one file of the table. `complete` is whether the head is the whole file.
+/// Calls `visit` for each cell of the columns at `positions`, with the row number, the column's index in `schema`, and
+/// the cell. `head` is the start of one file of the table, and `complete` is whether `head` is the whole file.
 fn visit_cells(
     schema: &TableSchema,
     positions: &[usize],
@@ -62,8 +62,8 @@ fn visit_cells(
 }
 
 impl Inferred {
-    /// Infers the types of the [empty](Self::empty) columns at `positions` from a longer `head` of the same text file.
-    /// `complete` is whether that is the whole file. Call this before any type is overridden.
+    /// Infers the types of the [empty](Self::empty) columns at `positions` from `head`, a longer prefix of the same
+    /// text file. `complete` is whether `head` is the whole file. Call this before any type is overridden.
     pub fn fill_empty(&mut self, positions: &[usize], head: &[u8], complete: bool) {
         let (rules, file_notes) = (Arc::clone(&self.sample.rules), self.sample.file_notes);
         let mut evidence = self.sample.evidence.clone();
@@ -75,8 +75,8 @@ impl Inferred {
             return;
         }
         for position in positions {
-            // A formula treats an empty column as float in a division, so later rows must not make that an int
-            // division.
+            // A formula treats an empty column as float in a division. If later rows hold only integers, keep such a
+            // column float, so that the division does not become an integer division.
             evidence[*position].prefers_float =
                 ColumnRole::Divided.applies(&rules.roles, &self.schema.columns[*position]);
         }
@@ -96,7 +96,7 @@ pub struct SpellingSearch<'s> {
     schema: &'s TableSchema,
     /// The columns in which no value with two spellings has been found so far.
     positions: Vec<usize>,
-    /// The first text of each value, by its column and its bits.
+    /// The first text seen for each value, keyed by the column's index and the bits of the float.
     texts: HashMap<(usize, u64), Box<[u8]>>,
     warnings: Vec<TableWarning>,
 }
@@ -112,7 +112,7 @@ impl<'s> SpellingSearch<'s> {
         !self.positions.is_empty()
     }
 
-    /// Searches the `head` of a file of the table. `complete` is whether that is the whole file.
+    /// Searches `head`, the start of one of the table's files. `complete` is whether `head` is the whole file.
     pub fn search(&mut self, head: &[u8], complete: bool) {
         let Self { schema, positions, texts, warnings } = self;
         visit_cells(schema, &positions.clone(), (head, complete), &mut |_, position, cell| {
@@ -136,7 +136,7 @@ impl<'s> SpellingSearch<'s> {
         });
     }
 
-    /// Returns a warning for each column that spells one value in two ways.
+    /// Returns a warning for each column that has the same value with two different texts.
     pub fn finish(self) -> Vec<TableWarning> {
         self.warnings
     }

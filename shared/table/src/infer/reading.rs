@@ -1,4 +1,5 @@
-//! Chooses the type and spelling of each column from the evidence, and reports remaining doubts.
+//! Chooses the type and the number or date format of each column from the statistics of its sampled cells, and warns
+//! where the choice is uncertain.
 
 use super::Inferred;
 use super::evidence::{DateTally, Evidence, First, NumberTally};
@@ -10,14 +11,14 @@ use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, TableColumn, TableFor
 /// The functions whose result depends on a time zone.
 const CALENDAR_FUNCTIONS: [&str; 12] =
     ["year", "quarter", "month", "week", "day", "weekday", "yearday", "hour", "minute", "date", "trunc", "date_format"];
-/// The words with which the names of time zones begin.
+/// The prefixes of time zone names, in lowercase.
 const ZONE_AREAS: [&str; 11] =
     ["utc", "etc", "africa", "america", "antarctica", "asia", "atlantic", "australia", "europe", "indian", "pacific"];
 
 /// Minimum number of digits for a code with a leading `+` or `0` to count as a telephone number.
 const TELEPHONE_DIGITS_MIN: usize = 7;
 
-/// How a column is read, with its notes and warnings.
+/// The result of inference for one column: its type and format, with its notes and warnings.
 #[derive(Clone, Debug)]
 pub(super) struct ColumnReading {
     pub(super) column: TableColumn,
@@ -27,15 +28,16 @@ pub(super) struct ColumnReading {
     pub(super) keeps_text: bool,
     pub(super) note: Option<String>,
     pub(super) warning: Option<String>,
-    /// A hint on reading a string column as the numbers or dates that it looks like.
+    /// For a string column that looks like numbers or dates, a hint on how to parse it as numbers or dates.
     pub(super) hint: Option<String>,
-    /// The warning for a job that sorts by the column.
+    /// A warning that applies only if the job sorts by the column.
     pub(super) order_doubt: Option<String>,
     /// Whether the cells are numbers that the file stores as text.
     pub(super) is_stored_as_text: bool,
 }
 
-/// Decides how to read the columns with these headers and variables, using the format and rules of `table`.
+/// Infers the type and format of each column from its `evidence`, using the file format and rules of `table`. `names`
+/// holds the header and the variable name of each column.
 pub(super) fn read_columns(
     names: Vec<(String, String)>,
     evidence: &[Evidence],
@@ -62,8 +64,8 @@ fn unanimous<T: PartialEq>(mut votes: impl Iterator<Item = T>) -> Option<T> {
     votes.all(|vote| vote == first).then_some(first)
 }
 
-/// Returns whether a column is numeric enough to settle the format of other columns: four of five cells are numbers, or
-/// its first other cell stands for a missing value.
+/// Returns whether a column is numeric enough to determine the number format of other columns: at least 80% of its
+/// cells are numbers, or its first non-numeric cell is a placeholder such as `NA`.
 fn has_only_numbers(seen: &Evidence) -> bool {
     [&seen.point, &seen.other].iter().any(|tally| {
         5 * tally.numbers() >= 4 * seen.filled() || tally.first_text.get().is_some_and(|text| is_null_word(&text.cell))
@@ -77,7 +79,8 @@ fn own_format(seen: &Evidence) -> Option<NumberFormat> {
         (false, true) => (&seen.other, NumberFormat::COMMA),
         _ => return None,
     };
-    // An IP address such as 192.168.100.200 is no evidence of a number format.
+    // An IP address such as 192.168.100.200 looks like a number with thousands separators, but must not determine the
+    // number format.
     let points = tally.exclusive.get()?.cell.iter().filter(|byte| **byte == b'.').count();
     let may_be_addresses = points == 3 && tally.floats == 0 && !seen.ambiguous.is_some() && seen.plain.ints == 0;
     (seen.mostly(tally.numbers(), &tally.first_text) && !may_be_addresses).then_some(format)
@@ -92,7 +95,7 @@ fn own_order(seen: &Evidence) -> Option<DateOrder> {
     }
 }
 
-/// The facts that hold for all columns of a table.
+/// The table-wide settings that are used to infer the type and format of each column.
 struct Settled<'r> {
     rules: &'r InferRules,
     /// The delimiter of a CSV file.
@@ -125,7 +128,7 @@ impl Settled<'_> {
         reading.column.ty = seen.type_under(tally);
         let has_misfits = seen.in_either == seen.filled() && tally.numbers() < seen.filled();
         if self.rules.numbers.is_some() && has_misfits {
-            // Keep the column numeric, so that numbers in another format than the user's fail their rows.
+            // Keep the column numeric, so that a row fails if its number is not in the format that the user specified.
             reading.column.ty = ColumnType::Float;
         }
         reading.column.spelling.numbers = format;
@@ -146,7 +149,8 @@ impl Settled<'_> {
         reading
     }
 
-    /// Returns the format of a column's numbers, unless it is plain, and the counts of its cells in that format.
+    /// Returns the number format of a column (`None` for plain numbers), and the counts of its cells when parsed in
+    /// that format.
     fn number_format<'e>(
         &self,
         seen: &'e Evidence,
@@ -162,8 +166,8 @@ impl Settled<'_> {
             return if has_own_points && given.is_none() { plain } else { (Some(format), &seen.other) };
         }
         let is_open = !seen.point.exclusive.is_some() && !seen.other.exclusive.is_some();
-        // In a comma-delimited file, a cell such as "1,2" may be a list, and must not turn another column's 1.234 into
-        // 1234.
+        // In a comma-delimited file, a cell such as "1,2" may be a list. So a decimal comma in one column must not
+        // cause another column's 1.234 to be read as 1234.
         let spreads = |format: &NumberFormat| {
             *format == NumberFormat::POINT || self.delimiter != Some(b',') || seen.plain.first_text.is_some()
         };
@@ -179,8 +183,8 @@ impl Settled<'_> {
         }
     }
 
-    /// Sets the spelling of dates, and the type if all cells are dates or times. Returns the counts for the order of
-    /// day and month that fits the most cells.
+    /// Sets the column's date format in `reading`, and also its type if all cells are dates or timestamps. Returns the
+    /// counts for the order of day and month under which the most cells parse.
     fn read_dates<'e>(&self, seen: &'e Evidence, is_given: bool, reading: &mut ColumnReading) -> &'e DateTally {
         let [day_first, month_first] = &seen.dates;
         let own = match day_first.count.cmp(&month_first.count) {
@@ -293,11 +297,13 @@ impl Settled<'_> {
         }
     }
 
-    /// Returns whether the job needs the values of numbers that are stored as text. Cells that differ only in their spelling
-    /// are codes, and stay text for everything but calculations.
+    /// Returns whether a column of numbers that are stored as text must be parsed as numbers for this job. If the
+    /// column has equal numbers with different texts, such as `1.1` and `1.10`, its cells are treated as codes, and are
+    /// parsed only if the job calculates with them.
     fn needs_numbers(&self, seen: &Evidence, column: &TableColumn) -> bool {
         let has = |role: ColumnRole| role.applies(&self.rules.roles, column);
-        // If text order and numeric order agree, the minimum and maximum can keep their spelling.
+        // If the cells sort the same as text and as numbers, compare them as text, so that the minimum and maximum keep
+        // their trailing zeros.
         let compares_text = seen.numerals.has_trailing_zero && seen.numerals.sort_as_text() && !seen.is_partial;
         let prefers_numbers = has(ColumnRole::Matched) || (has(ColumnRole::Compared) && !compares_text);
         match self.rules.calculates(column) {
@@ -306,7 +312,7 @@ impl Settled<'_> {
         }
     }
 
-    /// Returns a warning if the points in a column may separate thousands.
+    /// Returns a warning if a column is read with a decimal point, but its points may be thousands separators.
     fn doubtful_point(&self, seen: &Evidence, column: &TableColumn) -> Option<String> {
         let is_open = column.spelling.numbers.is_none() && seen.is_numeric() && !seen.point.exclusive.is_some();
         let looks_grouped = seen.has_ambiguous_zero && (seen.plain.ints > 0 || self.is_one_column);
@@ -367,14 +373,15 @@ impl Settled<'_> {
     }
 }
 
-/// Returns the warning for a column of numbers with two `texts` of one value.
+/// Returns the warning for a numeric column in which two different texts have the same value. `texts` quotes both.
 pub(super) fn equal_texts_warning(name: &str, texts: &str) -> String {
     format!(
         "column {name:?} is read as numbers, so its texts {texts} are equal; --types {name}=string keeps them apart"
     )
 }
 
-/// Returns a warning if a string column has only numbers, whose order as text is not that of their values.
+/// Returns a warning if a string column has only numbers, and sorting them as text may differ from sorting them by
+/// value.
 fn text_order_doubt(name: &str, seen: &Evidence) -> Option<String> {
     let (numerals, filled) = (&seen.numerals, seen.filled());
     let are_telephones =
@@ -386,8 +393,8 @@ fn text_order_doubt(name: &str, seen: &Evidence) -> Option<String> {
     })
 }
 
-/// Explains why a column with numbers or dates is a string, with the remedy. Also returns whether that is probably
-/// unintended.
+/// Returns a message that explains why a column with numbers or dates was inferred as string, and how to change that.
+/// Also returns whether the string type is probably unintended.
 fn why_string(
     name: &str,
     seen: &Evidence,

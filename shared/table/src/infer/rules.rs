@@ -1,4 +1,4 @@
-//! What the user's options and the job's formulas tell inference about a text table.
+//! The inputs to type inference that come from the user's options and the job's formulas.
 
 use quipu_spec::job::{DateOrder, NumberFormat, TableColumn};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,11 +14,12 @@ pub enum ColumnRole {
     Compared,
     /// The output is sorted by the column.
     Sorted,
-    /// The column's values are counted or picked, as by `count` and `first`, so it matters which are null.
+    /// An aggregate such as `count` or `first` counts or selects the column's values, so its result depends on which
+    /// cells are null.
     Picked,
-    /// Rows with equal values form a group, a window or a partition, or match in a lookup.
+    /// The column is a key: it defines groups, windows or partitions, or is matched in a lookup.
     Key,
-    /// A lookup matches the column with numbers.
+    /// A lookup compares the column with numeric keys.
     Matched,
 }
 
@@ -29,31 +30,31 @@ impl ColumnRole {
     /// The key in [`ColumnRoles`] whose roles apply to every column.
     pub const ALL_COLUMNS: &str = "\0";
 
-    /// Returns whether a column has this role, under its variable or its header.
+    /// Returns whether `roles` gives this role to `column`, which is looked up by its variable name and by its header.
     pub fn applies(self, roles: &ColumnRoles, column: &TableColumn) -> bool {
         let names = [column.variable.as_str(), column.name.trim(), Self::ALL_COLUMNS];
         names.iter().any(|name| roles.get(&name.to_lowercase()).is_some_and(|own| own.contains(&self)))
     }
 }
 
-/// What is known about a text table besides its bytes.
+/// The user's options and the job's use of columns, which guide type inference for a text table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InferRules {
     /// The number format of a CSV table; detected if `None`.
     pub numbers: Option<NumberFormat>,
-    /// The order of dates; detected if `None`.
+    /// The order of day, month and year in dates; detected if `None`.
     pub date_order: Option<DateOrder>,
-    /// Whether blanks around the strings of a CSV table are padding, whatever its header looks like.
+    /// Whether to remove leading and trailing blanks from the strings of a CSV table, even if its header is not padded.
     pub trim: bool,
     /// The explicit column types, as `NAME=TYPE,..`. The caller applies them; inference only avoids warning about them.
     pub types: String,
-    /// Whether the text came from a spreadsheet, whose numeric cells are plain and whose number-like text cells are
-    /// quoted.
+    /// Whether the CSV was converted from a spreadsheet. In that case numeric cells are unquoted plain numbers, and
+    /// text cells that look like numbers are quoted.
     pub is_sheet: bool,
     /// The lowercase names of the columns that the job calculates with, instead of using them only as text or as group
     /// keys; `None` if that is unknown.
     pub calculated: Option<BTreeSet<String>>,
-    /// The other roles that the job gives its columns.
+    /// The ways in which the job uses each column, apart from the calculations listed in `calculated`.
     pub roles: ColumnRoles,
 }
 

@@ -1,4 +1,4 @@
-//! Gives each column one spelling in all text files of a table.
+//! Infers one number or date format for each column across all text files of a table.
 
 use super::evidence::Evidence;
 use super::reading::{ColumnReading, read_columns};
@@ -7,7 +7,7 @@ use crate::{TableError, names};
 use quipu_spec::job::{ColumnType, TableColumn};
 use std::collections::{HashMap, HashSet};
 
-/// Inferred files, each with its name.
+/// The name and the inferred schema of each file.
 type NamedParts<'p> = [(&'p str, &'p Inferred)];
 
 /// Returns the key that identifies each column across files: its trimmed, lowercase header, and the number of earlier
@@ -16,7 +16,7 @@ pub(super) fn keys(columns: &[TableColumn]) -> impl Iterator<Item = (String, usi
     header_keys(columns.iter().map(|column| &column.name))
 }
 
-/// Like [`keys`], for headers.
+/// Like [`keys`], but takes the headers instead of the columns.
 pub(super) fn header_keys<'h>(headers: impl Iterator<Item = &'h String>) -> impl Iterator<Item = (String, usize)> {
     let mut seen: HashMap<String, usize> = HashMap::new();
     headers.map(move |header| {
@@ -26,10 +26,12 @@ pub(super) fn header_keys<'h>(headers: impl Iterator<Item = &'h String>) -> impl
     })
 }
 
-/// Reads the samples of all files as one, so that a value in one file settles the spelling of its column in all.
+/// Pools the samples of all files, so that a value in any file determines the number or date format of its column in
+/// every file.
 ///
-/// `unite` gets the files with their types adjusted accordingly, and returns their common schema, whose last
-/// `path_columns` columns are in no file. The result has the spellings, notes and warnings of the whole table.
+/// `unite` is called with the files' schemas, adjusted to the pooled types, and returns their common schema. The last
+/// `path_columns` columns of that schema are partition columns. The result has the formats, notes and warnings of the
+/// whole table.
 pub(crate) fn unite_spellings(
     parts: &NamedParts<'_>,
     path_columns: usize,
@@ -92,7 +94,8 @@ fn adjust<'t>(
     let (mut schema, mut moments) = (part.schema.clone(), part.moments.clone());
     for ((key, column), kind) in keys(&part.schema.columns).zip(&mut schema.columns).zip(&mut moments) {
         let Some((reading, seen)) = table_reading(key) else { continue };
-        // A column of plain numbers in one file and of words in another stays a conflict, which `unite` reports.
+        // If a column has plain numbers in one file and words in another, leave the files' types unchanged, so that
+        // `unite` reports the conflict.
         let has_spellings = seen.written.is_some() || seen.in_either > seen.plain.numbers();
         if reading.column.ty != ColumnType::String || reading.keeps_text || has_spellings {
             (column.ty, *kind) = (reading.column.ty, reading.moments);

@@ -18,7 +18,8 @@ pub(super) struct RowFault {
 pub(super) struct WantedColumn {
     pub(super) index: usize,
     pub(super) column: TableColumn,
-    /// The first slot that reads the same column of the table.
+    /// The index of the first block column that reads the same table column. A table column can be read twice: as
+    /// values and as text.
     pub(super) first_slot: usize,
     /// Whether this is a string column that no formula reads, and that is only copied to the output.
     pub(super) is_copied: bool,
@@ -30,9 +31,11 @@ impl WantedColumn {
     }
 }
 
-/// Appends a cell from its text, and returns whether it is null. The column gets a value even if the cell is unreadable.
+/// Parses `cell` and appends it to `values`. Returns whether the cell is null. A placeholder is appended even if
+/// parsing fails.
 fn set_text(values: &mut Column, column: &TableColumn, cell: &[u8], string_bytes_max: usize) -> Result<bool, RowFault> {
-    // The result for a numeric or boolean cell whose text does not fit.
+    // The result for a cell that does not parse as the column's type: null if the cell is blank, and otherwise an
+    // error.
     let misfit = || if trim(cell).is_empty() { Ok(true) } else { Err(cell_fault(column, cell)) };
     match values {
         Column::Int(values) => {
@@ -85,7 +88,7 @@ fn set_text(values: &mut Column, column: &TableColumn, cell: &[u8], string_bytes
 pub(crate) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scalar, TableError> {
     let Some(text) = text else { return Ok(Scalar::Empty) };
     if let (ColumnType::Int, Ok(number)) = (column.ty, text.parse()) {
-        // Unlike in cells, leading zeros are allowed, as in `month=03`.
+        // A partition value may have leading zeros, as in `month=03`, although an int in a cell may not.
         return Ok(Scalar::Int(number));
     }
     let mut values = Column::from_type(column.ty);
@@ -94,7 +97,7 @@ pub(crate) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scal
     Ok(if is_null { Scalar::Empty } else { values.get(0) })
 }
 
-/// Sets a cell from a value's JSON text.
+/// Parses a JSON value from its text, and appends it to `values`. Returns whether the value is null.
 pub(super) fn set_json(values: &mut Column, wanted: &WantedColumn, json: Option<&str>) -> Result<bool, RowFault> {
     let (column, json) = (&wanted.column, json.unwrap_or("null"));
     match json.as_bytes() {
@@ -107,7 +110,7 @@ pub(super) fn set_json(values: &mut Column, wanted: &WantedColumn, json: Option<
         [b'"', inner @ .., b'"'] => {
             let text = match memchr::memchr(b'\\', inner) {
                 None => Cow::Borrowed(inner),
-                // A lone surrogate is the only error that a scanned string can still have.
+                // The JSON scanner has already validated the string, so unescaping can fail only on a lone surrogate.
                 Some(_) => match serde_json::from_str::<String>(json) {
                     Ok(text) => Cow::Owned(text.into_bytes()),
                     Err(_) => {

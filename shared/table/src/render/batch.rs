@@ -23,7 +23,7 @@ use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, TableSchema};
 use std::sync::Arc;
 
-/// The metadata key that marks a field as a sort key only.
+/// The metadata key that marks a field as used only for sorting, and not written to the output.
 const SORT_KEY: &str = "quipu:sort_key";
 
 /// Whether a column only serves to sort the rows, and is not written.
@@ -68,7 +68,7 @@ impl ResultColumn {
 #[derive(Clone, Debug)]
 pub struct OutputColumns {
     schema: SchemaRef,
-    /// The source of each column, with inputs at their indexes in a block or batch.
+    /// The source of each output column. Input columns are identified by their indexes in a block or batch.
     layout: OutputLayout,
     /// The types of the computed columns, in order.
     results: Vec<ResultColumn>,
@@ -101,7 +101,8 @@ impl OutputColumns {
         Ok(columns)
     }
 
-    /// Describes an output of generated inputs, and of computed columns of the types `results`.
+    /// Describes an output with generated input columns (of a sweep or sample), and computed columns of the types
+    /// `results`.
     pub fn for_inputs(inputs: &[(String, ColumnType)], layout: &OutputLayout, results: Vec<ResultColumn>) -> Self {
         let fields: Vec<Field> = inputs.iter().map(|(name, ty)| Field::new(name, type_of(*ty), true)).collect();
         Self::new(&fields, layout, results)
@@ -143,14 +144,15 @@ impl OutputColumns {
         Self { schema: Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone())), ..self }
     }
 
-    /// Adapts the layout to blocks or batches that have these inputs, in this order.
+    /// Renumbers the layout's input columns for blocks or batches that contain only the columns `inputs`, in that
+    /// order.
     pub fn with_inputs(self, inputs: &[usize]) -> Self {
         let layout = self.layout.with_inputs_at(|input| inputs.iter().position(|own| *own == input));
         Self { layout, ..self }
     }
 
-    /// Returns the columns that are not `copied`, for batches that have `inputs`. `layout` must index inputs as the
-    /// table does.
+    /// Returns the output columns for which `copied` is false, to be built from batches that contain the columns
+    /// `inputs`. `layout` must identify input columns by their indexes in the table.
     pub fn without(&self, copied: &[bool], layout: &OutputLayout, inputs: &[usize]) -> Self {
         let kept = || (0..copied.len()).filter(|column| !copied[*column]);
         let schema = Arc::new(Schema::new(kept().map(|column| self.schema.field(column).clone()).collect::<Vec<_>>()));
@@ -182,13 +184,14 @@ impl OutputColumns {
     /// which may differ from the schema's.
     ///
     /// # Errors
-    /// The values can't have the computed column's type.
+    /// A value does not fit the type of its computed column.
     pub fn convert_batch(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
         let arrays = self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?;
         self.with_types_of(self.without_holes(arrays, values)?)
     }
 
-    /// Like [`Self::convert_batch`], but keeps the rows that are left out, with nulls as their computed values.
+    /// Like [`Self::convert_batch`], but also keeps the rows that the output would omit. Their computed values are
+    /// null.
     pub(super) fn convert_all_rows(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
         self.with_types_of(self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?)
     }
@@ -218,7 +221,8 @@ impl OutputColumns {
         self.layout.cells().iter().zip(self.schema.fields()).map(array).collect()
     }
 
-    /// Removes the rows that are left out. They may be null even in a column that is not nullable.
+    /// Removes the rows that the output omits ([`RowState::Hole`]). Those rows may be null even in a column that is not
+    /// nullable.
     fn without_holes(&self, arrays: Vec<ArrayRef>, values: &[Values]) -> Result<Vec<ArrayRef>, ArrowError> {
         let states = self.layout.states(values);
         if !states.contains(&RowState::Hole) {
@@ -230,7 +234,8 @@ impl OutputColumns {
     }
 }
 
-/// Converts an int in a float column. Fails instead of rounding, which the user has not asked for.
+/// Converts an int to a float, for a float column. Fails if the conversion would round, because the user has not asked
+/// for rounding.
 fn exact_float(value: i64) -> Result<f64, ArrowError> {
     if value as f64 as i128 == i128::from(value) {
         return Ok(value as f64);

@@ -21,7 +21,8 @@ pub enum ColumnarWriteError {
     Parquet(#[from] ParquetError),
 }
 
-/// Returns the number of rows that a shard must hold a multiple of: a row group for Parquet, else [`BLOCK_ROWS`].
+/// Returns the number of rows to which shard sizes must be aligned: the size of a row group for Parquet, else
+/// [`BLOCK_ROWS`].
 pub fn unit_rows(format: RowFormat, columns: &OutputColumns) -> u64 {
     match format {
         RowFormat::Parquet => group_rows(columns.schema().fields().len()),
@@ -32,7 +33,7 @@ pub fn unit_rows(format: RowFormat, columns: &OutputColumns) -> u64 {
 /// Returns the bytes that begin a columnar output, regardless of its rows; empty for a text format.
 ///
 /// # Errors
-/// The format can't keep the type of a column; the message names it.
+/// The format can't represent the type of a column. The message names the column.
 pub fn columnar_header(format: RowFormat, columns: &OutputColumns) -> Result<Vec<u8>, ColumnarWriteError> {
     match format {
         RowFormat::Parquet => Ok(ParquetGroups::header(columns.schema())?),
@@ -102,7 +103,7 @@ impl ColumnarWriter {
         }
     }
 
-    /// Returns the memory used by rows that are not yet part of the output.
+    /// Returns the memory used by rows that are buffered and not yet written to the output.
     pub fn buffered_bytes(&self) -> u64 {
         match &self.encoder {
             RowEncoder::Parquet(groups) => groups.buffered_bytes(),

@@ -32,9 +32,9 @@ const MILLISECONDS_A_DAY: i64 = 86_400_000;
 #[derive(Clone, Debug)]
 pub struct ColumnsRenderer {
     format: RowFormat,
-    /// The output's columns, with inputs at their indexes in a batch.
+    /// The output's columns. Input columns are identified by their indexes in a batch.
     layout: OutputLayout,
-    /// For JSON, the text before each value.
+    /// For JSON output, the text that precedes each value, such as `{"x":` and `,"y":`.
     keys: Vec<Vec<u8>>,
 }
 
@@ -48,8 +48,8 @@ impl ColumnsRenderer {
         Self { format, layout, keys }
     }
 
-    /// Appends the rows of a block that was decoded as `batch`, skipping holes. `values` has the results of each
-    /// formula. Returns false if `out` filled up first; further calls append the rest.
+    /// Appends the rows of a block that was decoded as `batch`, except for the rows that the output omits. `values` has
+    /// the results of each formula. Returns false if `out` filled up first; further calls append the rest.
     pub fn render(&self, batch: &RecordBatch, values: &[Values], out: &mut RowText) -> bool {
         for row in out.rows_left(self.layout.rows(values)) {
             let start = out.len();
@@ -118,7 +118,7 @@ fn write_csv_value(out: &mut RowText, array: &dyn Array, row: usize) {
         ty if ty.is_nested() => {
             let start = out.len();
             write_json_value(out, array, row);
-            // Quoting doubles each quote, so check that as many bytes again fit.
+            // CSV quoting doubles each quote, which at worst doubles the text. Check that `len` more bytes fit.
             let len = out.len() - start;
             if out.fits(len) {
                 quote_from(out, start, b',');
@@ -129,7 +129,7 @@ fn write_csv_value(out: &mut RowText, array: &dyn Array, row: usize) {
         _ => {
             let start = out.len();
             write_moment(out, array, row);
-            // Quote empty bytes, to distinguish them from null.
+            // Write an empty binary value as `""`, to distinguish it from null.
             if out.len() == start {
                 out.extend_from_slice(b"\"\"");
             }
@@ -152,14 +152,14 @@ fn write_plain_value(out: &mut RowText, array: &dyn Array, row: usize) {
     }
 }
 
-/// Writes text of any length as a CSV field.
+/// Writes text as a CSV field, after checking that a long text fits in `out`.
 fn write_csv_long(out: &mut RowText, text: &str) {
     if out.fits_text(text.as_bytes(), |byte| usize::from(byte == b'"')) {
         write_csv_text(out, text.as_bytes(), b',');
     }
 }
 
-/// Writes text of any length as JSON.
+/// Writes text as a JSON string, after checking that a long text fits in `out`.
 fn write_json_long(out: &mut RowText, text: &str) {
     if out.fits_text(text.as_bytes(), json_escape_bytes) {
         write_json_text(out, text);
@@ -225,11 +225,12 @@ fn is_float(ty: &DataType) -> bool {
     matches!(ty, DataType::Float64 | DataType::Float32 | DataType::Float16)
 }
 
-/// Returns a float as the f64 that prints with the shortest digits of the float's own width.
+/// Returns a float of any width as an f64. A 16-bit or 32-bit float becomes the f64 that prints the same shortest
+/// digits as the f32 does.
 fn float(array: &dyn Array, row: usize) -> Cell<'static> {
     let narrow = |value: f32| {
         if value.is_finite() {
-            // Parse the narrow float's shortest digits: the resulting f64 prints the same digits.
+            // Format the f32 and parse the text as an f64, so that the f64 prints the same digits as the f32.
             Cell::Float(zmij::Buffer::new().format(value).parse().unwrap_or_else(|_| f64::from(value)))
         } else {
             Cell::Float(f64::from(value))

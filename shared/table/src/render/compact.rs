@@ -1,7 +1,8 @@
 //! Rebuilds arrays so that their buffers hold nothing but their own values.
 //!
-//! Arrow IPC writes buffers as they are. Decoders leave other rows' values under nulls, and a slice or a filter shares the
-//! bytes of strings, lists and bitmaps with the rows around it. Such bytes would reveal dropped rows, and depend on the shards.
+//! Arrow IPC writes buffers as they are. Decoders leave other rows' values in the slots of nulls, and a sliced or
+//! filtered array shares its string, list and bitmap buffers with neighbouring rows. Writing those bytes would reveal
+//! dropped rows, and would make the output depend on shard boundaries.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{ByteArrayType, ByteViewType};
@@ -18,7 +19,8 @@ use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, ArrowError>;
 
-/// Returns the batch with zeros under its nulls, and without the bytes of other rows. Dictionaries stay as they are.
+/// Returns a copy of the batch whose null slots are zeroed, and whose buffers hold no bytes of rows outside the batch.
+/// Dictionary arrays are unchanged.
 ///
 /// # Errors
 /// The batch is inconsistent.
@@ -28,7 +30,8 @@ pub fn compacted(batch: &RecordBatch) -> Result<RecordBatch> {
     RecordBatch::try_new_with_options(batch.schema(), columns, &options)
 }
 
-/// Compacts a child array. `visible` is the parent's validity: the child has no values where its parent is null.
+/// Compacts a child array. `visible` is the parent's validity bitmap: where the parent is null, the child's values are
+/// cleared.
 fn child(array: &ArrayRef, visible: Option<&NullBuffer>, field: &Field) -> Result<ArrayRef> {
     compact(array, visible, field.is_nullable())
 }
@@ -37,7 +40,7 @@ fn compact(array: &ArrayRef, visible: Option<&NullBuffer>, is_nullable: bool) ->
     use DataType as T;
     let present = NullBuffer::union(array.nulls(), visible).filter(|present| present.null_count() > 0);
     let present = present.as_ref();
-    // Under its parent's nulls, a non-nullable field gets zeros instead of nulls.
+    // Where the parent is null, a non-nullable child gets zeros instead of nulls.
     let has_own_nulls = present.is_some_and(|all| all.null_count() > visible.map_or(0, NullBuffer::null_count));
     let nulls =
         if is_nullable || has_own_nulls { present.map(|nulls| NullBuffer::new(own_bits(nulls.inner()))) } else { None };
@@ -93,7 +96,8 @@ fn own_bits(bits: &BooleanBuffer) -> BooleanBuffer {
     BooleanBuffer::new(bytes.into(), 0, bits.len())
 }
 
-/// Compacts values of `width` bytes. The IPC writer cuts their buffer to the rows of a slice.
+/// Compacts an array whose values have a fixed `width` in bytes. An array without nulls needs no copy, because the IPC
+/// writer itself truncates the value buffer of a sliced array.
 fn fixed(array: &ArrayRef, width: usize, present: Option<&NullBuffer>, nulls: Option<NullBuffer>) -> Result<ArrayRef> {
     let data = array.to_data();
     let Some(present) = present else {
@@ -107,7 +111,8 @@ fn fixed(array: &ArrayRef, width: usize, present: Option<&NullBuffer>, nulls: Op
     Ok(make_array(data.into_builder().offset(0).buffers(vec![values.into()]).nulls(nulls).build()?))
 }
 
-/// Returns offsets from 0 in which absent rows are empty, and the ranges of the values that they refer to.
+/// Returns new offsets that start at 0 and give null rows a length of 0. Also returns the ranges of the original values
+/// that the remaining rows use.
 fn spans<O: OffsetSizeTrait>(offsets: &[O], present: Option<&NullBuffer>) -> (OffsetBuffer<O>, Vec<Range<usize>>) {
     let mut spans: Vec<Range<usize>> = Vec::new();
     let lengths = offsets.windows(2).enumerate().map(|(row, ends)| {
@@ -125,7 +130,7 @@ fn spans<O: OffsetSizeTrait>(offsets: &[O], present: Option<&NullBuffer>) -> (Of
     (OffsetBuffer::from_lengths(lengths), spans)
 }
 
-/// Returns the compacted values of these ranges.
+/// Concatenates the `spans` of `values` into one compacted array.
 fn gathered(values: &ArrayRef, spans: &[Range<usize>], field: &Field) -> Result<ArrayRef> {
     let values = match spans {
         [] => values.slice(0, 0),
@@ -140,7 +145,7 @@ fn bytes<T: ByteArrayType>(
     present: Option<&NullBuffer>,
     nulls: Option<NullBuffer>,
 ) -> Result<ArrayRef> {
-    // The IPC writer cuts the bytes to those of a slice.
+    // An array without nulls needs no copy, because the IPC writer itself truncates the value buffer of a sliced array.
     if present.is_none() && array.nulls().is_none() {
         return Ok(Arc::new(array.clone()));
     }

@@ -1,4 +1,5 @@
-//! Parquet output whose row groups join chunks that are copied from the input with chunks that are encoded.
+//! Writes Parquet row groups in which some column chunks are copied from the input file, and the others are newly
+//! encoded.
 
 use super::parquet::{append_chunk, end_part, in_parquet_units, properties, writer};
 use super::{OutputColumns, parquet::begin_part};
@@ -26,15 +27,16 @@ pub enum CopyError {
     Output(#[from] ParquetError),
 }
 
-/// Writes the input's row groups that begin in a shard. The caller must supply all their rows, even beyond the shard.
+/// Writes one output row group for each input row group that begins in a shard. The caller must supply all rows of
+/// those groups, even rows beyond the end of the shard.
 pub struct CopyingWriter {
     copy: ChunkCopy,
     all: OutputColumns,
-    /// The columns that are not copied.
+    /// The output columns that are newly encoded instead of copied from the input.
     encoded: OutputColumns,
-    /// The row groups that are still to be written, with their rows.
+    /// The index and the row range of each input row group that is still to be written.
     groups: VecDeque<(usize, Range<u64>)>,
-    /// The writer of the encoded columns of the first remaining group.
+    /// The writer of the newly encoded columns of the current row group.
     open: Option<ArrowWriter<Vec<u8>>>,
 }
 
@@ -44,17 +46,17 @@ impl CopyingWriter {
         Self { groups: copy.groups_from(rows).into(), copy, all, encoded, open: None }
     }
 
-    /// Returns the end of the rows that the writer needs, if it needs any.
+    /// Returns the row number after the last row that the writer still needs, or `None` if all row groups are written.
     pub fn end_row(&self) -> Option<u64> {
         self.groups.back().map(|(_, rows)| rows.end)
     }
 
-    /// Returns the bytes that are copied once the rows before `end_row` have been written.
+    /// Returns the number of bytes that will be copied from the input when the rows before `end_row` are written.
     pub fn copied_bytes(&self, end_row: u64) -> u64 {
         self.groups.iter().take_while(|(_, rows)| rows.end <= end_row).map(|(group, _)| self.copy.bytes(*group)).sum()
     }
 
-    /// Returns the memory used by rows that are not yet part of the output.
+    /// Returns the memory used by rows that are buffered and not yet written to the output.
     pub fn buffered_bytes(&self) -> u64 {
         self.open.as_ref().map_or(0, |open| open.memory_size() as u64)
     }
@@ -95,13 +97,14 @@ impl CopyingWriter {
             encoded = open.finish()?.row_groups().iter().flat_map(|group| group.columns().to_vec()).collect();
             encoded_bytes = std::mem::take(open.inner_mut()).into();
         }
-        // Reserve space for the footer too, so that the chunks are not moved again.
+        // Reserve space for the footer too, so that appending it does not reallocate `out` and copy the column chunks
+        // again.
         out.reserve(
             encoded_bytes.len() + self.copy.bytes(group) as usize + 1024 * (1 + self.all.schema().fields().len()),
         );
         let (mut encoded, (types, leaves)) = (encoded.iter(), parquet_schemas(self.all.schema())?);
-        // Store the Arrow schema in the part, because partitioning and conversion decode it and need the Arrow types
-        // that its Parquet types do not imply.
+        // Embed the Arrow schema in this row group's file. Partitioning and format conversion decode the file, and need
+        // the Arrow types, which the Parquet types alone do not determine.
         let mut properties = properties(Codec::Snappy);
         add_encoded_arrow_schema_to_metadata(&Schema::new(types.fields), &mut properties);
         let start = begin_part(out);

@@ -1,14 +1,15 @@
-//! Decimals of columnar tables as text.
+//! Formats the decimals of columnar tables as text.
 
 use std::io::Write;
 
-/// Writes `units / 10^scale` with `scale` places, at most 18. For a scale of 0 that is the int.
+/// Writes `units / 10^scale` with `scale` decimal places. `scale` must be at most 18. A scale of 0 writes an integer.
 #[inline(always)]
 pub(super) fn write_units(out: &mut Vec<u8>, units: i64, scale: u8) {
     let (mut rest, places) = (units.unsigned_abs(), usize::from(scale));
     let digits = (rest.checked_ilog10().unwrap_or(0) as usize).max(places) + 1;
     let (start, sign, point) = (out.len(), usize::from(units < 0), usize::from(places > 0));
-    // A copy of fixed length compiles to plain stores instead of a call.
+    // Append a fixed 24 bytes and then truncate, because a fixed-length copy compiles to plain stores instead of a
+    // function call.
     out.extend_from_slice(&[b'-'; 24]);
     out.truncate(start + sign + digits + point);
     let (whole, fraction) = out[start + sign..].split_at_mut(digits - places);

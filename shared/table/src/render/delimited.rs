@@ -1,4 +1,5 @@
-//! Rewrites CSV that Quipu has rendered: changes its delimiter, and guards cells that a spreadsheet would run as formulas.
+//! Rewrites CSV that Quipu has rendered: changes its delimiter, and finds or escapes cells that a spreadsheet would run
+//! as formulas.
 
 use super::write_csv_text;
 use crate::CsvCursor;
@@ -12,7 +13,8 @@ const FULL_WIDTH_SIGNS: [&str; 4] = ["＝", "＋", "－", "＠"];
 /// The first UTF-8 byte of every full-width sign.
 const FULL_WIDTH_LEAD: u8 = 0xef;
 
-/// Returns the delimiter of a job's results in CSV: rows of a CSV table keep the table's.
+/// Returns the delimiter of a job's CSV results: the input's delimiter if the job outputs the rows of a CSV table, and
+/// otherwise a comma.
 pub fn csv_delimiter(spec: &JobSpec) -> u8 {
     match &spec.kind {
         JobKind::Map { schema, .. } if schema.format == TableFormat::Csv && !spec.reduces() => schema.delimiter,
@@ -20,7 +22,7 @@ pub fn csv_delimiter(spec: &JobSpec) -> u8 {
     }
 }
 
-/// Joins chunks of any size into runs of complete records.
+/// Buffers input that arrives in chunks of any size, and returns only complete records.
 #[derive(Debug)]
 pub struct RecordBuffer {
     delimiter: Option<u8>,
@@ -34,7 +36,7 @@ impl RecordBuffer {
         Self { delimiter, partial: Vec::new() }
     }
 
-    /// Returns the records that `bytes` completes, with their line endings.
+    /// Adds a chunk of input. Returns the records that are now complete, with their line endings.
     pub fn push<'a>(&mut self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
         if self.partial.is_empty() {
             let (records, rest) = bytes.split_at(self.complete_bytes(bytes));
@@ -50,7 +52,7 @@ impl RecordBuffer {
         Cow::Owned(std::mem::replace(&mut self.partial, rest))
     }
 
-    /// Returns a last record that has no line ending, with one added.
+    /// Returns the remaining incomplete record, if any, with a line feed appended.
     pub fn finish(&mut self) -> Vec<u8> {
         if !self.partial.is_empty() {
             self.partial.push(b'\n');
@@ -67,7 +69,7 @@ impl RecordBuffer {
             end = memrchr(b'\n', &bytes[at..quote.unwrap_or(bytes.len())]).map_or(end, |line| at + line + 1);
             let Some(quote) = quote else { return end };
             at = quote + 1;
-            // A quote opens a field only at its start.
+            // A quote starts a quoted field only if it is the first byte of the field.
             let mut is_open = quote == 0 || bytes[quote - 1] == b'\n' || Some(bytes[quote - 1]) == self.delimiter;
             while is_open {
                 let Some(quote) = next_quote(at) else { return end };
@@ -81,7 +83,7 @@ impl RecordBuffer {
 /// The fields of a record, without their quotes. An empty field without quotes is null.
 pub type RecordFields<'a> = [Option<Cow<'a, [u8]>>];
 
-/// Calls `each` with the fields of every record, until it fails.
+/// Calls `each` with the fields of every record, and stops at the first error.
 pub fn for_each_record(
     records: &[u8],
     delimiter: u8,
@@ -96,7 +98,7 @@ pub fn for_each_record(
     Ok(())
 }
 
-/// Returns the records after the first.
+/// Returns `records` without the first record, which is the header.
 pub fn without_header(records: &[u8], delimiter: u8) -> &[u8] {
     let header = CsvCursor::new(records, delimiter).next_record(&mut Vec::new(), 0);
     &records[header.map_or(0, |header| header.range.end)..]
@@ -107,7 +109,7 @@ pub fn without_header(records: &[u8], delimiter: u8) -> &[u8] {
 pub enum FormulaCells {
     /// Cells are not checked.
     Keep,
-    /// The cell is kept, and [`CsvRewriter::first_formula`] returns the first such cell.
+    /// The cell is unchanged, and [`CsvRewriter::first_formula`] returns the first cell that looks like a formula.
     Find,
     /// The cell is prefixed with an apostrophe.
     Escape,
@@ -131,19 +133,20 @@ impl CsvRewriter {
         Self { records, from, to, formulas, first_formula: None, rewritten: Vec::new() }
     }
 
-    /// Writes the records that `bytes` completes.
+    /// Adds a chunk of input, and writes the records that are now complete to `out`.
     pub fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
         let records = self.records.push(bytes);
         self.rewrite(&records, out)
     }
 
-    /// Writes a last record that has no line ending.
+    /// Writes the remaining buffered record, if the input did not end with a line ending.
     pub fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         let record = self.records.finish();
         self.rewrite(&record, out)
     }
 
-    /// Returns the cell that [`FormulaCells::Find`] has found.
+    /// Returns the first cell that looks like a formula, if the mode is [`FormulaCells::Find`] and there was such a
+    /// cell.
     pub fn first_formula(&self) -> Option<&str> {
         self.first_formula.as_deref()
     }
@@ -232,8 +235,9 @@ fn continues_number(before: u8, byte: u8) -> bool {
     (byte.wrapping_sub(b'0') < 10) | (byte == b'.') | (is_inner & (before != b'-')) | (is_sign & is_exponent(before))
 }
 
-/// Returns false only if no cell is a formula. The loop has no branches, so that it is vectorised. It rules out records
-/// that have no cell with a leading sign, and records that have only numbers.
+/// A quick prefilter for spreadsheet formulas: returns false only if no cell is a formula. That is the case if no cell
+/// begins with a sign such as `=` or `-`, or if all cells are numbers. The loop has no branches, so that it is
+/// vectorised.
 #[multiversion::multiversion(targets("x86_64+avx2"))]
 fn may_have_formula(records: &[u8], delimiter: u8) -> bool {
     let Some((&first, rest)) = records.split_first() else { return false };

@@ -12,7 +12,7 @@ use arrow_schema::{ArrowError, SchemaRef};
 use quipu_columnar::Codec;
 use std::io;
 
-/// The last bytes of a stream.
+/// The end-of-stream marker of Arrow IPC.
 const END: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
 pub(super) struct IpcBatches {
@@ -94,7 +94,7 @@ impl IpcJoiner {
     /// # Errors
     /// The result is not complete.
     pub fn finish(mut self) -> io::Result<Vec<u8>> {
-        // The end-of-stream marker also completes a schema that no batch follows.
+        // Push the end-of-stream marker, which also makes the decoder finish the schema message if no batch follows it.
         let mut last = self.push(&END)?;
         self.decoder.finish().map_err(broken)?;
         let cut_off = || io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off");

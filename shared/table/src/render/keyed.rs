@@ -1,4 +1,5 @@
-//! Rows of text with their sort keys, as Arrow: see [`KeyedText`](quipu_spec::job::KeyedText).
+//! Encodes rendered rows of text together with their sort keys as Arrow batches. See
+//! [`KeyedText`](quipu_spec::job::KeyedText).
 
 use super::ipc::IpcBatches;
 use super::{OutputColumns, RowText};
@@ -10,10 +11,11 @@ use std::sync::Arc;
 
 /// The name of the last column, which holds each row's rendered text.
 const TEXT_COLUMN: &str = "row text";
-/// The schema metadata key under which the header of the text is stored.
+/// The schema metadata key under which the header line of the text output is stored.
 const HEADER_KEY: &str = "quipu:header";
 
-/// Returns the schema of rows with these keys, whose text begins with `header`.
+/// Returns the Arrow schema with the sort key columns `keys`, followed by a column for each row's text. `header`, the
+/// header line of the text output, is stored in the metadata.
 pub fn keyed_schema(keys: &OutputColumns, header: &[u8]) -> SchemaRef {
     let text = Arc::new(Field::new(TEXT_COLUMN, DataType::LargeBinary, false));
     let fields = Vec::from_iter(keys.schema().fields().iter().cloned().chain([text]));
@@ -21,19 +23,19 @@ pub fn keyed_schema(keys: &OutputColumns, header: &[u8]) -> SchemaRef {
     Arc::new(Schema::new(fields).with_metadata(metadata))
 }
 
-/// Returns the header of the text in batches of this schema.
+/// Returns the header line of the text output, which [`keyed_schema`] stored in the schema's metadata.
 pub fn keyed_header(schema: &Schema) -> &[u8] {
     schema.metadata().get(HEADER_KEY).map_or(&[], |header| header.as_bytes())
 }
 
-/// Returns the text of a batch's rows, or `None` if its last column is not such text.
+/// Returns the concatenated text of a batch's rows, or `None` if the batch's last column is not a `LargeBinary` column.
 pub fn keyed_text(batch: &RecordBatch) -> Option<&[u8]> {
     let rows = batch.columns().last()?.as_binary_opt::<i64>()?;
     let offsets = rows.value_offsets();
     rows.value_data().get(*offsets.first()? as usize..*offsets.last()? as usize)
 }
 
-/// Writes the rows of a shard.
+/// Writes the rendered rows of a shard with their sort keys, as Arrow IPC messages.
 pub struct KeyedWriter {
     keys: OutputColumns,
     schema: SchemaRef,
@@ -57,8 +59,8 @@ impl KeyedWriter {
         IpcBatches::header(schema)
     }
 
-    /// Appends the rows of a block, which are rendered in `text`. The inputs among the keys are in `batch` if the table is
-    /// columnar, and otherwise in `block`.
+    /// Appends the rows of a block with their sort keys. `text` holds the rendered rows. Keys that are input columns
+    /// are taken from `batch` if the table is columnar, and otherwise from `block`.
     ///
     /// # Errors
     /// A key does not have its column's type.

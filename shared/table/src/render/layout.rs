@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 /// One column of an output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OutputCell {
-    /// A column of the source, by its index there.
+    /// A column of the input, identified by its index in the input.
     Input(usize),
     /// The value of a formula, by its index among the job's formulas.
     Computed(usize),
@@ -20,9 +20,10 @@ pub struct OutputLayout {
     cells: Vec<OutputCell>,
     /// Names of the computed columns, in order.
     names: Vec<String>,
-    /// The index of a formula that is always evaluated. Its [`RowState::Hole`] rows are left out of the output.
+    /// The index of a formula that is always evaluated. Rows for which its state is [`RowState::Hole`] are omitted from
+    /// the output.
     witness: usize,
-    /// Whether every input comes first, in the source's order.
+    /// Whether the output begins with all input columns, in their original order.
     keeps_inputs: bool,
     /// The names of the inputs that the output renames, by their indexes in the source.
     renamed: BTreeMap<usize, String>,
@@ -39,8 +40,8 @@ impl OutputLayout {
         Self { cells, names, witness, keeps_inputs: true, renamed: BTreeMap::new() }
     }
 
-    /// Creates a layout of chosen columns. `names` are those of the computed columns, in order. The formula `witness`
-    /// is evaluated regardless of the choice.
+    /// Creates a layout with exactly the columns `cells`. `names` are the names of the computed columns, in order.
+    /// `witness` is the index of a formula that is evaluated even if it is not among the columns.
     pub fn chosen(cells: Vec<OutputCell>, names: Vec<String>, witness: usize) -> Self {
         Self { cells, names, witness, keeps_inputs: false, renamed: BTreeMap::new() }
     }
@@ -71,8 +72,8 @@ impl OutputLayout {
         self.renamed.get(&input).map(String::as_str)
     }
 
-    /// Returns the layout with input indexes mapped by `position`, such as to those of a block. An input that maps to
-    /// `None` is left out.
+    /// Returns the layout with each input index replaced by `position(index)`, for example to refer to the columns of a
+    /// block. An input for which `position` returns `None` is removed.
     pub(super) fn with_inputs_at(&self, position: impl Fn(usize) -> Option<usize>) -> Self {
         let cells = self.cells.iter().filter_map(|cell| match *cell {
             OutputCell::Input(input) => position(input).map(OutputCell::Input),
@@ -90,7 +91,7 @@ impl OutputLayout {
         Self { cells: cells.collect(), witness: position(self.witness), ..self.clone() }
     }
 
-    /// Replaces the formula that is always evaluated.
+    /// Sets the index of the formula that is always evaluated, and whose row states decide which rows the output omits.
     pub fn with_witness(self, witness: usize) -> Self {
         Self { witness, ..self }
     }
@@ -130,12 +131,12 @@ impl OutputLayout {
         &self.names
     }
 
-    /// Whether every input comes first, as it is, and the computed columns last.
+    /// Returns whether the output has all input columns first, unchanged, followed by the computed columns.
     pub fn keeps_inputs(&self) -> bool {
         self.keeps_inputs
     }
 
-    /// Returns the columns that the plain format shows. It omits the inputs, unless they were chosen.
+    /// Returns the columns that the plain format shows. Input columns are shown only if they were selected explicitly.
     pub(super) fn plain(&self) -> impl Iterator<Item = OutputCell> + '_ {
         let keeps_inputs = self.keeps_inputs;
         self.cells.iter().copied().filter(move |cell| !keeps_inputs || matches!(cell, OutputCell::Computed(_)))
@@ -156,7 +157,7 @@ impl OutputLayout {
         values.get(self.witness).map_or(0, |values| values.states.len())
     }
 
-    /// Returns the state of each row. A hole marks a row that is left out.
+    /// Returns the state of each row. [`RowState::Hole`] marks a row that the output omits.
     pub fn states<'v>(&self, values: &'v [Values]) -> &'v [RowState] {
         values.get(self.witness).map_or(&[], |values| &values.states)
     }
@@ -174,7 +175,8 @@ pub(super) fn computed(values: &[Values], formula: usize, row: usize) -> Cell<'_
     }
 }
 
-/// Returns unique output names for a table's columns. A column whose name is empty or repeated uses its variable.
+/// Returns unique output names for a table's columns. A column whose header is empty or a duplicate gets its variable
+/// name instead.
 pub fn own_names(schema: &TableSchema) -> Vec<&str> {
     let mut seen = HashSet::new();
     let mut names = Vec::with_capacity(schema.columns.len());
@@ -185,7 +187,7 @@ pub fn own_names(schema: &TableSchema) -> Vec<&str> {
     names
 }
 
-/// Returns the text before each value of an object: `{"x":`, `,"y":`.
+/// Returns the text that precedes each value of a JSON object with these keys, such as `{"x":` and `,"y":`.
 pub(super) fn object_keys<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Vec<u8>> {
     let key = |(index, name): (usize, &str)| {
         let mut key = vec![if index == 0 { b'{' } else { b',' }];

@@ -27,17 +27,17 @@ pub struct MapRenderer {
     format: RowFormat,
     /// The decimal separator of computed numbers in CSV.
     decimal: u8,
-    /// The text before each value of an object: `{"a":`, `,"result":`.
+    /// For JSON output, the text that precedes each value, such as `{"a":` and `,"result":`.
     keys: Vec<Vec<u8>>,
     /// The key of each computed column, without a leading brace or comma: `"result":`.
     name_keys: Vec<Vec<u8>>,
-    /// The index of each column by its key, for looking up values in objects.
+    /// Maps each JSON key to the index of its column in the schema.
     by_key: HashMap<String, usize>,
     nested: NestedNames,
     fields: Vec<Field>,
 }
 
-/// The values of a row that do not come from its record.
+/// The values of one output row that are not copied from the input record: formula results and replaced cells.
 #[derive(Clone, Copy)]
 struct Computed<'a> {
     values: &'a [Values],
@@ -50,7 +50,8 @@ impl<'a> Computed<'a> {
         computed(self.values, formula, self.row)
     }
 
-    /// Returns the value of an output cell, or as `Err` the column of the record to copy it from.
+    /// Returns the computed or replaced value of an output cell. If the cell must be copied from the input record
+    /// instead, returns `Err` with the input column's index.
     fn resolve(self, cell: OutputCell) -> Result<Cell<'a>, usize> {
         match cell {
             OutputCell::Computed(formula) => Ok(self.cell(formula)),
@@ -77,7 +78,7 @@ impl MapRenderer {
         Self { schema, layout, format, decimal, keys, name_keys, by_key, nested, fields: Vec::new() }
     }
 
-    /// Returns the first bytes of the whole output.
+    /// Returns the header line if the output is CSV, and otherwise `None`.
     pub fn header(&self) -> Option<Vec<u8>> {
         let names = self.layout.headers(|input| self.schema.columns.get(input).map_or("", |column| &column.name));
         (self.format == RowFormat::Csv).then(|| csv_header(names.into_iter(), self.delimiter()))
@@ -88,10 +89,10 @@ impl MapRenderer {
         if self.schema.format == TableFormat::Csv { self.schema.delimiter } else { b',' }
     }
 
-    /// Appends the rows of a block, skipping holes. `records` are its byte ranges in `bytes`, from
-    /// [`crate::TableReader::next_block`], and `values` has the results of each formula. An unreadable row that is kept
-    /// (`--on-error null`) is repaired to fit the output: cells are added or dropped, and a non-object becomes an
-    /// object. Returns false if `out` filled up first; further calls append the rest.
+    /// Appends the rows of a block, except for the rows that the output omits. `records` are the rows' byte ranges in
+    /// `bytes`, from [`crate::TableReader::next_block`], and `values` has the results of each formula. An unreadable
+    /// row that is kept (`--on-error null`) is repaired to fit the output: cells are added or dropped, and a non-object
+    /// becomes an object. Returns false if `out` filled up first; further calls append the rest.
     pub fn render(
         &mut self,
         bytes: &[u8],
@@ -103,7 +104,7 @@ impl MapRenderer {
         self.render_replacing((bytes, records), &[], block, values, out)
     }
 
-    /// Like [`Self::render`], with other values in the cells that are `replaced`.
+    /// Like [`Self::render`], but writes the values in `replaced` instead of the corresponding input cells.
     pub fn render_replacing(
         &mut self,
         (bytes, records): (&[u8], &[Range<usize>]),
@@ -115,7 +116,7 @@ impl MapRenderer {
         let rows = out.rows_left(self.layout.rows(values).min(records.len()));
         let begin = records.get(rows.start).map_or(0, |first| first.start);
         let span = bytes.get(begin..records.last().map_or(0, |last| last.end)).unwrap_or_default();
-        // Records are consecutive, so one pass finds the fields of all.
+        // The records are consecutive in `span`, so a single CSV cursor can split all of them into fields.
         let is_chosen = !self.layout.keeps_inputs();
         let needs_fields = self.schema.format == TableFormat::Csv
             && (self.format == RowFormat::Ndjson || is_chosen || !replaced.is_empty());
@@ -169,7 +170,8 @@ impl MapRenderer {
         out.end_block()
     }
 
-    /// Writes a record cell by cell. The fields of a CSV record are in `self.fields`.
+    /// Writes an output row one cell at a time, in the order of the layout. For CSV input, `self.fields` must hold the
+    /// record's fields.
     fn chosen(&self, record: &[u8], span: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
         let (start, delimiter) = (out.len(), self.delimiter());
         let is_csv = self.schema.format == TableFormat::Csv;
@@ -282,7 +284,7 @@ impl MapRenderer {
         self.end_spliced(is_empty, computed, out);
     }
 
-    /// Appends the computed members and the closing brace to an object that is otherwise written.
+    /// Appends the computed members and the closing brace to a JSON object whose other members are already in `out`.
     fn end_spliced(&self, is_empty: bool, computed: Computed<'_>, out: &mut Vec<u8>) {
         for (index, (formula, key)) in self.layout.formulas().zip(&self.name_keys).enumerate() {
             if !is_empty || index > 0 {
@@ -337,7 +339,7 @@ fn write_typed(out: &mut Vec<u8>, &TableColumn { ty, spelling, .. }: &TableColum
     }
 }
 
-/// The values of an object, by column.
+/// Collects the JSON text of an object's values, indexed by column.
 struct Row<'k, 'a> {
     by_key: &'k HashMap<String, usize>,
     values: Vec<Option<&'a str>>,

@@ -1,7 +1,7 @@
-//! Renders values as JSON, CSV and plain text for people.
+//! Renders values as JSON, as CSV, or as human-readable plain text.
 //!
-//! Rows are rendered where they are computed, so that a client only concatenates shards: [`RowRenderer`] for generated
-//! rows, [`MapRenderer`] for a table's.
+//! Rows are rendered where they are computed, so that a client only concatenates shards. [`RowRenderer`] renders
+//! generated rows, and [`MapRenderer`] renders the rows of a text table.
 //!
 //! Floats are written so that they read back bit-identically (`1.0`, `1e300`), except that the plain format shows `8`
 //! for `8.0`. NaN and infinities are `NaN`, `inf` and `-inf`; JSON has them as strings, like dates and decimals.
@@ -68,7 +68,7 @@ pub fn type_name(value: &Scalar) -> &'static str {
     }
 }
 
-/// A borrowed value of a column, which avoids copying its text.
+/// A value borrowed from a column, so that strings need not be copied.
 #[derive(Clone, Copy, Debug)]
 pub enum Cell<'a> {
     /// An integer.
@@ -144,7 +144,7 @@ impl<'a> Cell<'a> {
                 }
                 out.push(b']');
             }
-            // Decimals are quoted too, because most programs read JSON numbers as floats.
+            // Write decimals as JSON strings, like dates, because most programs would parse a JSON number as a float.
             Self::Date(_) | Self::Timestamp(_) | Self::Decimal(_) => {
                 out.push(b'"');
                 self.plain(out);
@@ -210,19 +210,20 @@ impl<'a> Cell<'a> {
     }
 }
 
-/// Writes a value as JSON: ints exact, floats in their shortest form that reads back (`1.0`), `"NaN"`, `"inf"` and
-/// `"-inf"` as strings, tuples as arrays, empty as null.
+/// Writes a value as JSON. Ints are exact, and floats use the shortest form that round-trips (`1.0`). `"NaN"`, `"inf"`
+/// and `"-inf"` are strings, tuples are arrays, and the empty value is null.
 pub fn write_json(out: &mut Vec<u8>, value: &Scalar) {
     Cell::from(value).json(out);
 }
 
-/// Writes a value for people: text as it is, `8` for `8.0`, `1e300`, `(1, 2.5, "a")`, nothing for empty.
+/// Writes a value in the human-readable plain format. Text is unquoted, `8.0` is written as `8`, large floats as
+/// `1e300`, tuples as `(1, 2.5, "a")`, and the empty value as nothing.
 pub fn write_plain(out: &mut Vec<u8>, value: &Scalar) {
     Cell::from(value).plain(out);
 }
 
 /// Writes a value as a CSV field. Text is quoted if necessary, and empty text is `""`, because an empty field is null.
-/// A tuple is its plain format in quotes.
+/// A tuple is written in the plain format and quoted.
 pub(crate) fn write_csv_field(out: &mut Vec<u8>, value: &Scalar, delimiter: u8) {
     Cell::from(value).csv(out, delimiter);
 }
@@ -328,7 +329,7 @@ fn write_quoted(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
 }
 
-/// Quotes the text from `start` on as a CSV field, if it needs quotes.
+/// Quotes `out[start..]` in place as a CSV field, if that text needs quotes.
 fn quote_from(out: &mut Vec<u8>, start: usize, delimiter: u8) {
     let text = &out[start..];
     if !needs_quotes(text, delimiter) {
@@ -356,8 +357,8 @@ pub fn end_csv_line(out: &mut Vec<u8>, start: usize) {
     end_csv_record(out, start, b',');
 }
 
-/// Ends a CSV line that began at `start`. A line of only blanks and delimiters would not be a record, so its first
-/// field is quoted.
+/// Ends a CSV line that began at `start`. If the line has only blanks and delimiters, its first field is quoted,
+/// because readers would otherwise skip the line.
 pub fn end_csv_record(out: &mut Vec<u8>, start: usize, delimiter: u8) {
     if is_blank_line(&out[start..], delimiter) {
         let end = out[start..].iter().position(|byte| *byte == delimiter).map_or(out.len(), |length| start + length);

@@ -27,22 +27,22 @@ use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-/// Blocks per row group of a narrow table: as many rows as DuckDB's groups have, and few enough that a group of wide
-/// rows fits in a worker's memory.
+/// Maximum number of blocks per row group, which applies to tables with few columns. It gives as many rows as DuckDB's
+/// row groups have, and few enough that a group of long rows fits in a worker's memory.
 const GROUP_BLOCKS_MAX: u64 = 30;
 /// Maximum number of cells per row group, so tables with more columns have smaller groups.
 const GROUP_CELLS_MAX: u64 = 8 * 1024 * 1024;
-/// Maximum size of a column's dictionary in a row group. Beyond it the column is written plain, because hashing values
-/// that rarely repeat takes several times as long as writing them.
+/// Maximum size of a column's dictionary in a row group. Beyond this size the column falls back to plain encoding,
+/// because hashing values that rarely repeat takes several times as long as writing them.
 const DICTIONARY_BYTES_MAX: usize = 64 * 1024;
 /// Size of each part's length prefix.
 const LENGTH_BYTES: usize = 8;
 /// Maximum size of a part. A larger length prefix is taken as corruption.
 const PART_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
-/// The writer that a part's footer names. It must never change: verification compares the digests of parts, which
-/// different releases may have encoded.
+/// The `created_by` value in the footer of each part (a row group in transit). It must never change, because
+/// verification compares the digests of parts that different releases may have encoded.
 const PART_CREATED_BY: &str = "quipu version 0.1.0 (build 0.1.0)";
-/// The writer that a joined file names.
+/// The `created_by` value in the footer of the final Parquet file.
 const FILE_CREATED_BY: &str =
     concat!("quipu version ", env!("CARGO_PKG_VERSION"), " (build ", env!("CARGO_PKG_VERSION"), ")");
 
@@ -64,10 +64,11 @@ pub(super) fn properties(codec: Codec) -> WriterProperties {
         .build()
 }
 
-/// Returns a writer for batches of `schema` that have passed [`in_parquet_units`].
+/// Creates a Parquet writer for batches of `schema`. The batches must first be converted with [`in_parquet_units`].
 pub(super) fn writer(schema: &Schema, properties: WriterProperties) -> Result<ArrowWriter<Vec<u8>>> {
     let (schema, columns) = parquet_schemas(schema)?;
-    // Repeat the metadata as key-value pairs, because only Arrow's readers look within the Arrow schema.
+    // Also store the schema's metadata as Parquet key-value pairs, because only Arrow-based readers decode the embedded
+    // Arrow schema.
     let pairs = schema.metadata().iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
     let properties = properties.into_builder().set_key_value_metadata(Some(pairs.collect())).build();
     let options = ArrowWriterOptions::new().with_properties(properties).with_parquet_schema(columns);
@@ -82,14 +83,17 @@ pub(super) fn in_parquet_units(batch: &RecordBatch) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?)
 }
 
-/// Declares the type-defined order for all `columns` in the footer at the end of `file`.
+/// Patches the Parquet footer at the end of `file`, so that all `columns` declare the type-defined sort order for their
+/// statistics.
 ///
 /// The `parquet` crate always declares the IEEE 754 total order for floats, and polars 1 and DataFusion 47 cannot open
-/// a file with it. The orders are the footer's last field: a Thrift union of three bytes for each column.
+/// a file that declares that order. The column orders are the footer's last field: a Thrift union of three bytes for
+/// each column.
 fn declare_type_order(file: &mut [u8], columns: usize) -> Result<()> {
     const TYPE_ORDER: [u8; 3] = [0x1c, 0, 0];
     const TOTAL_ORDER: [u8; 3] = [0x2c, 0, 0];
-    /// The end of the footer's structure, its length, and the magic bytes.
+    /// The number of bytes after the column orders: the end marker of the footer's Thrift struct, the footer's length,
+    /// and the magic bytes.
     const TAIL_BYTES: usize = 9;
     let unexpected = || ParquetError::General("the footer does not end with the orders of its columns".into());
     let start = file.len().checked_sub(TAIL_BYTES + columns * TYPE_ORDER.len()).ok_or_else(unexpected)?;
@@ -102,9 +106,10 @@ fn declare_type_order(file: &mut [u8], columns: usize) -> Result<()> {
     Ok(())
 }
 
-/// Gives a chunk of floats the statistics that the type-defined order requires: zero as a bound covers both signs.
-/// A chunk that is known to hold NaN gets no bounds, because readers that sort NaN last would skip it by mistake. Most
-/// writers do not count NaN; a copied chunk then keeps the bounds that readers of the input have.
+/// Adjusts the min/max statistics of a float column chunk to Parquet's type-defined order, in which a zero minimum must
+/// be -0.0 and a zero maximum +0.0. A chunk that is known to hold NaN gets no bounds, because readers that sort NaN
+/// last would skip it by mistake. Most writers do not count NaNs; a chunk copied from such a writer's file keeps the
+/// bounds that it has in the input.
 fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaData> {
     fn bounded<T: Copy + PartialOrd + std::ops::Neg<Output = T>>(
         typed: &ValueStatistics<T>,
@@ -126,7 +131,7 @@ fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaD
     let statistics = match chunk.statistics() {
         Some(Statistics::Float(typed)) => Statistics::Float(bounded(typed, 0.0)),
         Some(Statistics::Double(typed)) => Statistics::Double(bounded(typed, 0.0)),
-        // Only floats have a NaN count, so this chunk holds 16-bit floats.
+        // Only float columns have a NaN count, so a fixed-length byte array with a NaN count holds 16-bit floats.
         Some(all @ Statistics::FixedLenByteArray(typed)) if typed.nan_count_opt().is_some() => without_bounds(all),
         _ => return Ok(chunk),
     };
@@ -144,12 +149,13 @@ pub(super) struct ParquetGroups {
 impl ParquetGroups {
     pub(super) fn new(schema: SchemaRef) -> Self {
         let group_rows = group_rows(schema.fields().len());
-        // Drop the schema's metadata, which only the first part of the output carries.
+        // Drop the schema's metadata here, because only the output's header (its first part, without rows) carries the
+        // metadata.
         let schema = Arc::new(Schema::new(schema.fields().clone()));
         Self { schema, group_rows, group: None, end: 0 }
     }
 
-    /// Returns the first bytes of the output: a part without rows.
+    /// Returns the first bytes of the output: a length-prefixed Parquet file that has the schema but no rows.
     pub(super) fn header(schema: &SchemaRef) -> Result<Vec<u8>> {
         let mut out = Vec::new();
         write_part(writer(schema, properties(Codec::Snappy))?, &mut out)?;
@@ -189,7 +195,8 @@ fn write_part(mut writer: ArrowWriter<Vec<u8>>, out: &mut Vec<u8>) -> Result<()>
     end_part(out, start, columns)
 }
 
-/// Leaves space for the length of a part, and returns where the part starts.
+/// Appends a placeholder for a part's length prefix to `out`, and returns the offset at which the part's bytes will
+/// start.
 pub(super) fn begin_part(out: &mut Vec<u8>) -> usize {
     out.extend_from_slice(&[0; LENGTH_BYTES]);
     out.len()
@@ -201,7 +208,8 @@ pub(super) fn end_part(out: &mut [u8], start: usize, columns: usize) -> Result<(
     declare_type_order(part, columns)
 }
 
-/// Appends `bytes`, the pages of `chunk`, as the column `leaf` of a row group.
+/// Appends a column chunk to the row group `group`, as the column `leaf`. `bytes` holds the chunk's pages, and `chunk`
+/// is its metadata.
 pub(super) fn append_chunk<W: Write + Send>(
     group: &mut SerializedRowGroupWriter<'_, W>,
     bytes: &Bytes,
@@ -219,18 +227,19 @@ pub(super) fn append_chunk<W: Write + Send>(
         .set_dictionary_page_offset(chunk.dictionary_page_offset().map(|_| 0))
         .set_data_page_offset(chunk.data_page_offset() - start);
     if let Some(statistics) = chunk.statistics() {
-        // The deprecated min and max statistics may use another sort order than the output declares.
+        // Drop min and max statistics that use Parquet's deprecated fields, because their sort order may differ from
+        // the order that the output declares.
         let is_deprecated = statistics.is_min_max_deprecated();
         metadata = metadata.set_statistics(if is_deprecated { without_bounds(statistics) } else { statistics.clone() });
     }
     group.append_column(bytes, closed_chunk(metadata.build()?, rows))
 }
 
-/// Joins the parts of a result into one Parquet file.
+/// Concatenates the row groups of a result, which arrive as small Parquet files (parts), into one Parquet file.
 #[derive(Default)]
 pub struct ParquetJoiner {
     partial: BytesMut,
-    /// The file's codec, if it differs from that of the parts.
+    /// The compression codec of the output file; `None` if it is Snappy, which the incoming row groups already use.
     codec: Option<Codec>,
     file: Option<SerializedFileWriter<Written>>,
     written: Written,
@@ -266,7 +275,8 @@ impl ParquetJoiner {
     /// Consumes the next chunk of a result, of any size. Returns the next bytes of the file.
     ///
     /// # Errors
-    /// The bytes are not valid parts, or a page copied from the input is damaged. The latter holds a [`TableError`].
+    /// The bytes are not valid parts, or a page copied from the input is damaged. For a damaged page, the error wraps a
+    /// [`TableError`].
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         self.push_into(bytes, &mut out).map(|()| out)
@@ -305,7 +315,8 @@ impl ParquetJoiner {
         Ok(rest)
     }
 
-    /// Joins a result's parts, which come without their length prefixes, and returns the whole file.
+    /// Concatenates the row groups of the Parquet files `header` and `groups`, and returns the whole file. The inputs
+    /// have no length prefixes.
     ///
     /// # Errors
     /// The bytes are not valid parts.
@@ -319,10 +330,11 @@ impl ParquetJoiner {
         joiner.finish()
     }
 
-    /// Encodes batches of one schema as a whole file, with the part of `metadata` that applies to their columns.
+    /// Encodes batches of one schema as a whole Parquet file. Only the entries of `metadata` that apply to the batches'
+    /// columns are kept.
     ///
     /// # Errors
-    /// If there is no batch, or Parquet cannot keep a column.
+    /// If there is no batch, or Parquet cannot represent the type of a column.
     pub fn file_of(batches: &[RecordBatch], metadata: &Metadata, codec: Codec) -> io::Result<Vec<u8>> {
         let schema = batches.first().ok_or(io::ErrorKind::UnexpectedEof)?.schema();
         let names = schema.fields().iter().map(|field| field.name().as_str()).collect();
@@ -339,10 +351,11 @@ impl ParquetJoiner {
         joiner.finish()
     }
 
-    /// Returns a file with the pages of `file` and another schema, whose columns have the same physical types.
+    /// Returns a copy of the Parquet `file` with the same pages, but with `schema` as its schema. The columns of
+    /// `schema` must have the same physical types as those of the file.
     ///
     /// # Errors
-    /// If the file is damaged, or has other columns.
+    /// If the file is damaged, or its columns do not match `schema`.
     pub fn relabel(file: &[u8], schema: &Schema) -> io::Result<Vec<u8>> {
         let (file, mut joiner) = (Bytes::copy_from_slice(file), Self::default());
         let mut copy = || -> Result<()> {
@@ -378,8 +391,9 @@ fn broken(error: ParquetError) -> io::Error {
     }
 }
 
-/// Returns the key-value metadata of a file that begins with this part. Parts declare no dictionary types, so that their
-/// readers need none.
+/// Returns the key-value metadata for the final file, given the metadata of its first part. This adds the dictionary
+/// types of categorical columns to the Arrow schema. Parts omit those types, so that code that reads parts need not
+/// handle dictionaries.
 fn file_metadata(part: &FileMetaData) -> Result<Option<Vec<KeyValue>>> {
     let mut pairs = part.key_value_metadata().cloned();
     if let Some(types) = with_categoricals(&parquet_to_arrow_schema(part.schema_descr(), pairs.as_ref())?) {
@@ -390,7 +404,8 @@ fn file_metadata(part: &FileMetaData) -> Result<Option<Vec<KeyValue>>> {
     Ok(pairs)
 }
 
-/// Appends the row groups of a part; the first part begins the file.
+/// Appends the row groups of `part`, a small Parquet file, to `file`. If `file` is `None`, it is first created with the
+/// part's schema.
 fn append(
     file: &mut Option<SerializedFileWriter<Written>>,
     written: &Written,
@@ -435,7 +450,8 @@ fn recompressed(
     let mut out = TrackedWrite::new(Vec::new());
     let (mut data_at, mut unpacked) = (None, 0);
     for page in SerializedPageReader::new(Arc::new(part.clone()), column, rows, None)? {
-        // Only a copied page can be damaged: workers do not decompress those.
+        // Workers copy input pages without decompressing them, so damage in the input is first detected here. Only
+        // copied pages can be damaged.
         let mut page = page.map_err(|error| {
             let reason = format!("column {:?} has a damaged page: {error}", column.column_path().string());
             ParquetError::External(Box::new(TableError::Columnar { format: "Parquet", reason }))
@@ -443,7 +459,8 @@ fn recompressed(
         if page.is_data_page() {
             data_at.get_or_insert(out.bytes_written());
         }
-        // Copied pages may be of version 2, whose levels are never compressed.
+        // A page copied from the input may be a version 2 data page, whose repetition and definition levels must stay
+        // uncompressed.
         let (buf, plain) = match &mut page {
             Page::DataPage { buf, .. } | Page::DictionaryPage { buf, .. } => (buf, 0),
             Page::DataPageV2 { buf, rep_levels_byte_len, def_levels_byte_len, is_compressed, .. } => {

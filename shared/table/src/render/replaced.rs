@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 const MILLISECONDS_A_DAY: i128 = 86_400_000;
 
-/// Cells of one column of a block of text records, and the value that is written for them.
+/// The cells to replace in one column of a block of text records, and their replacement value.
 #[derive(Clone, Debug)]
 pub struct ReplacedCells {
     /// The index of the column in the table.
@@ -31,8 +31,8 @@ pub(super) fn replaced_in(all: &[ReplacedCells], row: usize) -> impl Iterator<It
     all.iter().filter(move |cells| cells.rows.get(row) == Some(&true))
 }
 
-/// Returns a JSON object with the `replaced` values, and its other bytes unchanged. `own` has the text of each column's
-/// value, as slices of `record`.
+/// Returns the JSON object `record` with the `replaced` values substituted, and all other bytes unchanged. `own` has
+/// the original text of each column's value, as slices of `record`.
 pub(super) fn with_replaced_values<'a>(
     record: &[u8],
     own: &[Option<&str>],
@@ -68,7 +68,8 @@ pub(super) fn with_replaced_values<'a>(
     out
 }
 
-/// Returns `array` with `value` in place of its nulls. An array of the type `null` becomes one of the type `widened`.
+/// Returns `array` with `value` in place of its nulls. An array of Arrow's `Null` type is first converted to the type
+/// `widened`.
 ///
 /// # Errors
 /// The type cannot hold the value; see [`holds`].
@@ -84,12 +85,13 @@ pub fn with_nulls_as(array: &ArrayRef, value: &Scalar, widened: &DataType) -> Re
     zip(&BooleanArray::new(valid.inner().clone(), None), &array, &value)
 }
 
-/// Whether a column of this type can hold `value`. Only floats may round it.
+/// Returns whether a column of type `ty` can store `value`. The value must be exact, except that a float column may
+/// round it.
 pub fn holds(ty: &DataType, value: &Scalar) -> bool {
     single(value, ty).is_some()
 }
 
-/// Returns an array that has only `value`.
+/// Returns an array of type `ty` whose only element is `value`, or `None` if the type cannot store the value.
 fn single(value: &Scalar, ty: &DataType) -> Option<ArrayRef> {
     let bytes = match (value, ty) {
         (Scalar::Boolean(value), DataType::Boolean) => return Some(Arc::new(BooleanArray::from(vec![*value]))),

@@ -25,13 +25,13 @@ impl RowRenderer {
         Self { names, layout: layout.clone(), format, keys }
     }
 
-    /// Returns the first bytes of the whole output.
+    /// Returns the header line if the output is CSV, and otherwise `None`.
     pub fn header(&self) -> Option<Vec<u8>> {
         (self.format == RowFormat::Csv).then(|| csv_header(self.names.iter().map(String::as_str), b','))
     }
 
-    /// Appends the block's rows, skipping holes. `values` has the results of each formula; nulls are written as empty
-    /// or `null`. Returns false if `out` filled up first; further calls append the rest.
+    /// Appends the block's rows, except for the rows that the output omits. `values` has the results of each formula;
+    /// nulls are written as empty or `null`. Returns false if `out` filled up first; further calls append the rest.
     pub fn render(&mut self, block: &Block, values: &[Values], out: &mut RowText) -> bool {
         let units: Vec<_> = self.layout.cells().iter().map(|cell| units_of(block, *cell)).collect();
         for row in out.rows_left(self.layout.rows(values)) {
@@ -84,7 +84,8 @@ impl RowRenderer {
     }
 }
 
-/// Returns the values and scale of an input column of ints or short decimals, if it has no nulls.
+/// If `cell` is an input column without nulls that holds ints or 64-bit decimals, returns its unscaled values and its
+/// scale.
 fn units_of(block: &Block, cell: OutputCell) -> Option<(&[i64], u8)> {
     let OutputCell::Input(index) = cell else { return None };
     if block.nulls.get(index).is_some_and(Option::is_some) {

@@ -1,8 +1,9 @@
-//! The text of rows, in a buffer of limited size.
+//! A size-limited buffer for rows that are rendered as text.
 
 use std::ops::{Deref, DerefMut, Range};
 
-/// Texts of at least this length are measured before they are written. Shorter ones may briefly exceed the capacity.
+/// A text of at least this length is checked against the buffer's capacity before it is written. A shorter text is
+/// written unchecked, so the buffer may briefly exceed its capacity.
 const LONG_TEXT_BYTES: usize = 64 * 1024;
 
 /// A bounded buffer of rows as text. A row that does not fit is removed, and written again once the capacity grows.
@@ -12,9 +13,9 @@ pub struct RowText {
     capacity: usize,
     /// Index in the current block of the row that is written next.
     next_row: usize,
-    /// Whether the current row is incomplete.
+    /// Whether part of the current row did not fit in the buffer.
     is_cut: bool,
-    /// The offset after each row, if they are recorded.
+    /// The end offset of each row in `bytes`; `None` unless [`Self::restart_with_offsets`] has been called.
     row_ends: Option<Vec<usize>>,
 }
 
@@ -32,7 +33,7 @@ impl RowText {
         self.bytes.reserve_exact(capacity.saturating_sub(self.bytes.len()));
     }
 
-    /// Removes all rows, and records where each of the next ones ends.
+    /// Clears the buffer, and starts recording the end offset of each row that is written afterwards.
     pub fn restart_with_offsets(&mut self) {
         self.bytes.clear();
         self.row_ends.get_or_insert_default().clear();
@@ -64,7 +65,8 @@ impl RowText {
         !self.is_cut
     }
 
-    /// Like [`Self::fits`], for a text in which `escapes` gives the extra bytes of each byte. Short texts always fit.
+    /// Like [`Self::fits`], for `text` after escaping. `escapes` returns the number of bytes that escaping adds for a
+    /// given byte. A short text is assumed to fit.
     pub(super) fn fits_text(&mut self, text: &[u8], escapes: impl Fn(u8) -> usize) -> bool {
         text.len() < LONG_TEXT_BYTES
             || self.fits(text.len() + 2 + text.iter().map(|byte| escapes(*byte)).sum::<usize>())
@@ -83,7 +85,7 @@ impl RowText {
         false
     }
 
-    /// Ends the block; the next call of [`Self::rows_left`] is for a new one.
+    /// Marks the current block as finished, so that [`Self::rows_left`] starts at row 0 of the next block.
     pub(super) fn end_block(&mut self) -> bool {
         self.next_row = 0;
         true

@@ -1,8 +1,8 @@
 //! Dates and times in formats other than ISO 8601.
 //!
-//! A date is three numbers with `/`, `.` or `-` between them, or a day and a year around or after an English month name,
-//! with an optional weekday in front. A time of `H:MM[:SS[.f]]` may follow, then `AM` or `PM`, then `Z`, `UTC`, `GMT` or an
-//! offset.
+//! A date is three numbers with `/`, `.` or `-` between them, or a day and a year around or after an English month
+//! name, with an optional weekday in front. A time of `H:MM[:SS[.f]]` may follow, then `AM` or `PM`, then `Z`, `UTC`,
+//! `GMT` or an offset.
 
 use crate::cell::{MomentKind, trim};
 use quipu_spec::calendar::{MICROSECONDS_PER_DAY, TIMESTAMPS, date_of};
@@ -25,7 +25,7 @@ const MONTHS: [&str; 12] = [
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 /// The length of the longest name of a month or weekday.
 const NAME_BYTES_MAX: usize = "september".len();
-/// Two-digit years from here on are in the 20th century, as in POSIX.
+/// Two-digit years from this value on mean 19xx, and smaller values mean 20xx, as in POSIX.
 const PIVOT_YEAR: i64 = 69;
 const FRACTION_DIGITS: usize = 6;
 
@@ -33,7 +33,7 @@ const FRACTION_DIGITS: usize = 6;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WrittenMoment {
     date: WrittenDate,
-    /// Microseconds since midnight of the date in UTC.
+    /// The time in microseconds, relative to 00:00 UTC on `date`.
     time: i64,
     pub(crate) kind: MomentKind,
 }
@@ -44,9 +44,10 @@ enum WrittenDate {
     Known([i64; 3]),
     /// Day and month in either order, then the year.
     YearLast([i64; 3]),
-    /// Three numbers of at most two digits.
+    /// Three numbers of at most two digits each, as in `01/02/03`. Any order of day, month and year is possible.
     Short([i64; 3]),
-    /// A named month between two numbers of at most two digits, or before them.
+    /// A date with a month name and two numbers of at most two digits, as in `1 Feb 03` or `Feb 1, 03`. The month is
+    /// stored as the middle element.
     ShortNamed([i64; 3]),
 }
 
@@ -76,12 +77,13 @@ impl WrittenMoment {
         matches!(self.date, WrittenDate::Short(_) | WrittenDate::ShortNamed(_))
     }
 
-    /// Returns whether the day and month are leading numbers, whose order must be known.
+    /// Returns whether the date is ambiguous unless the order of day and month is known, as `01/02/2025` is.
     pub(crate) fn needs_order(self) -> bool {
         matches!(self.date, WrittenDate::YearLast(_) | WrittenDate::Short(_))
     }
 
-    /// Returns microseconds since the Unix epoch, if the date exists in this order.
+    /// Returns microseconds since the Unix epoch, or `None` if the date is invalid when its numbers are read in
+    /// `order`.
     pub(crate) fn microseconds(self, order: DateOrder) -> Option<i64> {
         use WrittenDate::{Known, Short, ShortNamed, YearLast};
         let full = |year: i64| year + if year < PIVOT_YEAR { 2000 } else { 1900 };
@@ -110,12 +112,12 @@ impl<'t> Scanner<'t> {
         taken
     }
 
-    /// Skips any of these bytes, and returns whether there was one.
+    /// Skips all leading bytes that are in `bytes`. Returns whether any byte was skipped.
     fn skip(&mut self, bytes: &[u8]) -> bool {
         !self.take(|byte| bytes.contains(byte)).is_empty()
     }
 
-    /// Skips a word in any letter case, and returns whether it was there.
+    /// Consumes `word` if the text begins with it, ignoring letter case. Returns whether it was consumed.
     fn eat(&mut self, word: &[u8]) -> bool {
         let found = self.0.split_at_checked(word.len()).filter(|(start, _)| start.eq_ignore_ascii_case(word));
         found.inspect(|(_, rest)| self.0 = rest).is_some()
@@ -132,10 +134,10 @@ impl<'t> Scanner<'t> {
         self.number().filter(|(value, digits)| *digits == 2 && *value < 60).map(|(value, _)| value)
     }
 
-    /// Returns the position, from 1, of the name that the next word equals or abbreviates. Consumes nothing if none
-    /// matches.
+    /// If the next word equals or abbreviates one of `names`, consumes the word and returns that name's position,
+    /// counted from 1. Otherwise consumes nothing.
     fn name(&mut self, names: &[&str]) -> Option<i64> {
-        // A longer word matches no name, so there is no need to find its end.
+        // Scan at most one byte more than the longest month or weekday name, because a longer word cannot match.
         let len = self.0.iter().take(NAME_BYTES_MAX + 1).take_while(|byte| byte.is_ascii_alphabetic()).count();
         if len < 3 {
             return None;
@@ -191,7 +193,8 @@ impl<'t> Scanner<'t> {
         }
     }
 
-    /// Returns microseconds since midnight, unless the time is finer than that.
+    /// Parses a time of day as microseconds since midnight. Returns `None` if the time is invalid or has
+    /// sub-microsecond precision.
     fn time(&mut self) -> Option<i64> {
         let (mut hour, _) = self.number().filter(|(hour, digits)| *digits <= 2 && *hour < 24)?;
         if !self.eat(b":") {

@@ -12,7 +12,8 @@ use quipu_spec::calendar::MICROSECONDS_PER_DAY;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, Spelling, TableColumn, TableSchema};
 
-/// Calls `parse` with the cell written as a plain number. Returns `None` if its separators do not fit the spelling.
+/// Rewrites the cell as a plain number (with a decimal point and no thousands separators), and calls `parse` on it.
+/// Returns `None` if the cell's separators do not match `spelling`.
 #[inline]
 pub(crate) fn plain_number<T>(spelling: Spelling, cell: &[u8], parse: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
     match spelling.numbers {
@@ -33,7 +34,8 @@ pub(crate) fn decimal(spelling: Spelling, cell: &[u8], places: Option<u8>) -> Op
     plain_number(spelling, cell, |plain| parse_decimal(plain, places))
 }
 
-/// Returns the microseconds and the kind of a date or time that is not in ISO 8601.
+/// Parses a date or timestamp that is not in ISO 8601 format. Returns microseconds since the Unix epoch, and the
+/// value's kind.
 fn written(spelling: Spelling, cell: &[u8]) -> Option<(i64, MomentKind)> {
     let (order, moment) = (spelling.dates?, WrittenMoment::parse(cell)?);
     if moment.has_short_year() && !spelling.short_years {
@@ -42,7 +44,7 @@ fn written(spelling: Spelling, cell: &[u8]) -> Option<(i64, MomentKind)> {
     Some((moment.microseconds(order)?, moment.kind))
 }
 
-/// Returns days since the Unix epoch.
+/// Parses a date cell as days since the Unix epoch.
 pub(crate) fn date(spelling: Spelling, cell: &[u8]) -> Option<i64> {
     parse_date(cell).or_else(|| {
         let (microseconds, kind) = written(spelling, cell)?;
@@ -50,7 +52,7 @@ pub(crate) fn date(spelling: Spelling, cell: &[u8]) -> Option<i64> {
     })
 }
 
-/// Returns microseconds since the Unix epoch, and whether the cell has an offset.
+/// Parses a timestamp cell. Returns microseconds since the Unix epoch, and whether the cell has a UTC offset.
 pub(crate) fn timestamp(spelling: Spelling, cell: &[u8]) -> Option<(i64, bool)> {
     match parse_timestamp(cell) {
         Some(microseconds) => Some((microseconds, MomentKind::has_offset(cell))),
@@ -58,8 +60,8 @@ pub(crate) fn timestamp(spelling: Spelling, cell: &[u8]) -> Option<(i64, bool)> 
     }
 }
 
-/// Returns the decimal separator for numbers that are written beside the table's own. In a comma-delimited table, one
-/// float column with a point is enough to keep the point.
+/// Returns the decimal separator for computed numbers in CSV output, chosen to match the input table's numbers. In a
+/// comma-delimited table, the result is a point if any float column uses a point.
 pub fn decimal_separator(schema: &TableSchema) -> u8 {
     let separator = |column: &TableColumn| column.spelling.numbers.map_or(b'.', |format| format.decimal);
     let has_point = |column: &TableColumn| column.ty == ColumnType::Float && separator(column) == b'.';
@@ -69,7 +71,8 @@ pub fn decimal_separator(schema: &TableSchema) -> u8 {
     schema.columns.iter().map(separator).find(|sign| *sign != b'.').unwrap_or(b'.')
 }
 
-/// Returns the remedy for a cell that does not fit its column because it is spelled in another way.
+/// If a cell failed to parse because it uses another number or date format than its column, returns a hint on the
+/// options that would help.
 pub(crate) fn option_hint(column: &TableColumn, cell: &[u8]) -> Option<String> {
     let TableColumn { variable, ty, spelling, .. } = column;
     if matches!(ty, ColumnType::Date | ColumnType::Timestamp) {

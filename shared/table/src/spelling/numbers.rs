@@ -3,14 +3,15 @@
 use crate::cell::trim;
 use quipu_spec::job::NumberFormat;
 
-/// The longest number with separators, in bytes. A decimal has 38 digits.
+/// Maximum length in bytes of a number with separators. For comparison, a decimal has at most 38 digits.
 const SPELLED_BYTES_MAX: usize = 96;
-/// Thousands separators of every format: space, no-break space, narrow no-break space, thin space, and apostrophes.
+/// The thousands separators that every number format accepts: space, no-break space, narrow no-break space, thin space,
+/// and apostrophes.
 const COMMON_SEPARATORS: [&str; 6] = [" ", "\u{a0}", "\u{202f}", "\u{2009}", "'", "\u{2019}"];
 const MINUS_SIGN: &[u8] = "\u{2212}".as_bytes();
 
-/// Calls `parse` with the cell written with a decimal point and without thousands separators. Returns `None` if its
-/// separators do not fit the format.
+/// Rewrites the cell with a decimal point and without thousands separators, and calls `parse` on the result. Returns
+/// `None` if the cell's separators do not match `format`.
 pub(crate) fn with_plain_digits<T>(
     format: NumberFormat,
     cell: &[u8],
@@ -32,7 +33,8 @@ fn leading_digits(text: &[u8]) -> (&[u8], &[u8]) {
     text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count())
 }
 
-/// Writes the plain number into `buffer`, and returns its length.
+/// Writes the number in `cell` to `buffer` with a decimal point and without thousands separators. Returns the length
+/// written.
 fn write_plain(format: NumberFormat, cell: &[u8], buffer: &mut [u8]) -> Option<usize> {
     let mut len = 0;
     let mut push = |bytes: &[u8]| {
@@ -58,7 +60,7 @@ fn write_plain(format: NumberFormat, cell: &[u8], buffer: &mut [u8]) -> Option<u
         while let Some(after) = rest.strip_prefix(separator) {
             let group;
             (group, rest) = leading_digits(after);
-            // In India, all groups but the last have two digits: 12,34,567.
+            // In Indian digit grouping, all groups but the last have two digits: 12,34,567.
             let is_indian = group.len() == 2 && first.len() < 3 && separator == b"," && rest.starts_with(b",");
             if group.len() != 3 && !is_indian {
                 return None;
