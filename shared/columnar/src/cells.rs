@@ -23,15 +23,16 @@ use quipu_table_base::STRING_CELL_BYTES_MAX;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Minimum bytes of text in a block for deduplicating the strings that its rows share.
+/// Minimum total size of a block's strings at which strings that several rows share are copied once, not per row.
 const SHARED_BYTES_MIN: u64 = 1024 * 1024;
 
 const MILLISECONDS_A_DAY: i64 = 86_400_000;
 
-/// The errors of cells, each with its row's index in the block.
+/// The errors of invalid cells, each with the index of the cell's row in the block.
 pub(crate) type Faults = Vec<(usize, RowError)>;
 
-/// Fills a column of a block. A null has an arbitrary value, and a cell that does not fit fails its row.
+/// Converts an Arrow array into the `values` and `nulls` of a block's column. A null cell gets an arbitrary value. A
+/// cell that the column's type cannot hold adds an error for its row to `faults`.
 pub fn fill(
     array: &dyn Array,
     column: &TableColumn,
@@ -64,8 +65,8 @@ pub fn fill(
     }
 }
 
-/// Converts stored dates or timestamps to the units of formulas, truncating to microseconds. A value that is out of
-/// range is a fault of its row.
+/// Converts stored dates to days and stored timestamps to microseconds, the units that formulas use; finer digits are
+/// dropped. A value that is out of range adds an error for its row to `faults`.
 pub(super) fn finish_moments(
     stored: &DataType,
     column: &TableColumn,
@@ -74,7 +75,7 @@ pub(super) fn finish_moments(
     nulls: Option<&[bool]>,
     faults: &mut Faults,
 ) {
-    // A product that overflows saturates, and so fails the range check too.
+    // The multiplication saturates on overflow, so that the range check below rejects the value.
     let multiply =
         |values: &mut [i64], factor| values.iter_mut().for_each(|value| *value = value.saturating_mul(factor));
     let is_date = column.ty == ColumnType::Date;
@@ -114,7 +115,7 @@ pub(super) fn is_valid_moment(value: &Scalar) -> bool {
     }
 }
 
-/// Returns the fault of a row whose string is too long for a formula.
+/// Returns the error for a row whose string is too long for a formula.
 pub(super) fn too_long(TableColumn { variable, .. }: &TableColumn, row: u64, len: usize) -> RowError {
     let message =
         format!("column {variable:?} holds {len} bytes of text; a formula reads at most {STRING_CELL_BYTES_MAX}");
@@ -125,7 +126,7 @@ pub(super) fn too_long(TableColumn { variable, .. }: &TableColumn, row: u64, len
 /// distinct string, and each row's index into that list.
 fn shared_views(array: &dyn Array) -> Option<(Vec<usize>, Vec<u32>)> {
     let texts = array.as_string_view_opt().filter(|texts| unfolded_bytes(texts) >= SHARED_BYTES_MIN)?;
-    // Equal views refer to the same bytes.
+    // Equal string views refer to the same bytes, so duplicates are found by comparing the views alone.
     let (mut seen, mut firsts) = (HashMap::new(), Vec::new());
     let code = |(row, view): (usize, &u128)| {
         *seen.entry(texts.is_valid(row).then_some(*view)).or_insert_with(|| {
@@ -286,7 +287,7 @@ impl Cells<'_> {
                 .for_each(|value| push(value.to_i128().and_then(|units| decimal_from_units(units, *scale)))),
             DataType::UInt64 => units!(UInt64Type, &0),
             DataType::Float64 => self.primitive::<Float64Type>().iter().for_each(|value| push(from_float(*value))),
-            // Use the shortest digits of the f32 itself, not those of its f64 value.
+            // Convert an f32 through its shortest decimal text. Widening it to f64 first would add spurious digits.
             DataType::Float32 => self
                 .primitive::<Float32Type>()
                 .iter()
@@ -296,7 +297,7 @@ impl Cells<'_> {
         (values.len()..self.array.len()).for_each(|_| values.push_filler());
     }
 
-    /// Reads decimals, rounded to the nearest float.
+    /// Appends the array's decimals to `values`, each rounded to the nearest float.
     fn decimals<T: ArrowPrimitiveType>(&self, scale: i8, values: &mut Vec<f64>)
     where
         T::Native: std::fmt::Display,

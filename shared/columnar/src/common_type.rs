@@ -1,4 +1,4 @@
-//! The Arrow type in which a column of several files is read.
+//! Finds a common Arrow type for a column whose type differs between the files of a dataset.
 
 use super::convert::{digits_and_scale, numbered as numbered_fields};
 use super::logical::unite_logical_types;
@@ -12,8 +12,9 @@ use std::sync::Arc;
 /// Builds the error message for a field whose two types have no common type.
 pub(super) type Conflict<'c> = &'c dyn Fn(&DataType, &DataType) -> String;
 
-/// Returns a field that can hold the values of both. If there is none, at any level of a struct or list, that field is
-/// marked as a conflict, which is an error only for a job that reads it.
+/// Returns a field that can hold the values of both `one` and `other`. Where two types have no common type, at any
+/// level of a struct or list, the field at that level is marked as a conflict. A conflict is an error only for a job
+/// that reads the marked field.
 pub fn common_field(one: &Field, other: &Field, conflict: Conflict<'_>) -> Field {
     if is_conflict(one) || other.data_type().is_null() {
         return one.clone().with_nullable(true);
@@ -39,7 +40,8 @@ pub fn may_append(old: &DataType, new: &DataType) -> bool {
         && conflict_in(&common_field(&one, &other, &|_, _| String::new())).is_none()
 }
 
-/// Returns how values may change when a column has both types, and the type name that confirms this in `--types`.
+/// If combining a column of type `one` with a column of type `other` may change values, returns a description of the
+/// change, and the type name that the user can pass to `--types` to accept it.
 pub fn caveat(one: &DataType, other: &DataType) -> Option<(&'static str, &'static str)> {
     const FLOAT_DIGITS: u8 = 15;
     let rounds = |exact: &DataType, float: &DataType| {
@@ -100,7 +102,7 @@ fn common_type(one: &DataType, other: &DataType, conflict: Conflict<'_>) -> Opti
     })
 }
 
-/// Matches the fields of two structs by name. A field that one of them lacks is nullable.
+/// Returns the union of two structs' fields, matched by name. A field that only one struct has becomes nullable.
 fn common_fields(one: &Fields, other: &Fields, conflict: Conflict<'_>) -> Fields {
     let mut others: HashMap<_, _> = numbered_fields(other).zip(other).collect();
     let optional = |field: &FieldRef| Field::clone(field).with_nullable(true);
@@ -130,7 +132,8 @@ fn common_number(one: &DataType, other: &DataType) -> Option<DataType> {
     let whole = (i16::from(digits) - i16::from(scale)).max(i16::from(other_digits) - i16::from(other_scale));
     let scale = scale.max(other_scale);
     let precision = |max: u8| (whole + i16::from(scale)).clamp(1, max.into()) as u8;
-    // Writers declare the greatest precision by default. Values that need more are refused when they are read.
+    // Cap the precision instead of failing, because many writers declare the maximum precision by default. A value that
+    // exceeds the capped precision is refused when it is read.
     Some(if digits.max(other_digits) <= DIGITS_MAX {
         DataType::Decimal128(precision(DIGITS_MAX), scale)
     } else {
@@ -179,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn both_types_convert_to_common_type() {
+    fn arrays_of_two_different_types_convert_to_their_common_type() {
         for (one, other, common) in PAIRS {
             for own in [one, other] {
                 let array = converted(&new_null_array(field(own).data_type(), 3), &field(common), &mut |_| Ok(()));

@@ -18,14 +18,14 @@ use quipu_table_base::TableError;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Charges the memory of an array of nulls to the budget before the array is allocated.
+/// A callback that charges the size of an array of nulls to the memory budget, before the array is allocated.
 pub(crate) type Reserve<'r> = &'r mut dyn FnMut(u64) -> Result<(), TableError>;
 
-/// Returns the values of `array` in the type of `field`. A struct gets nulls for the fields that it lacks, and a time
-/// is rounded down to a coarser unit.
+/// Converts `array` to the type of `field`. Struct fields that the array lacks are filled with nulls, and times are
+/// rounded down if the new unit is coarser.
 ///
 /// # Errors
-/// If there is no such conversion, or a value is outside the range of the type.
+/// If the array's type cannot be converted to the field's type, or a value is outside the range of the new type.
 pub fn converted(array: &ArrayRef, field: &Field, reserve: Reserve<'_>) -> Result<ArrayRef, TableError> {
     use DataType as T;
     let (own, ty) = (array.data_type(), field.data_type());
@@ -39,7 +39,7 @@ pub fn converted(array: &ArrayRef, field: &Field, reserve: Reserve<'_>) -> Resul
         (_, T::Float64) if own.is_numeric() => Arc::new(Float64Array::new(floats(array).into(), nulls)),
         (T::Utf8, T::LargeUtf8) => Arc::new(array.as_string::<i32>().iter().collect::<LargeStringArray>()),
         (T::Utf8View, T::LargeUtf8) => Arc::new(array.as_string_view().iter().collect::<LargeStringArray>()),
-        // A job that an earlier release has stored expects ENUM columns as bytes.
+        // A job stored by an earlier release expects Parquet ENUM columns as binary, although they are read as strings.
         (T::Utf8, T::Binary) => Arc::new(BinaryArray::from(array.as_string::<i32>().clone())),
         (T::Binary, T::LargeBinary) => Arc::new(array.as_binary::<i32>().iter().collect::<LargeBinaryArray>()),
         (T::BinaryView, T::LargeBinary) => Arc::new(array.as_binary_view().iter().collect::<LargeBinaryArray>()),
@@ -60,7 +60,7 @@ pub fn converted(array: &ArrayRef, field: &Field, reserve: Reserve<'_>) -> Resul
         }
         (T::Map(..), T::Map(entry, sorted)) => {
             let (map, T::Struct(fields)) = (array.as_map(), entry.data_type()) else { return Err(mismatch()) };
-            // Writers differ in how they name keys and values.
+            // Match a map's key and value fields by position, because writers give them different names.
             let columns = map.entries().columns().iter().zip(fields);
             let columns = columns.map(|(column, field)| converted(column, field, reserve)).collect::<Result<_, _>>()?;
             let entries = StructArray::try_new(fields.clone(), columns, None).map_err(misfit)?;
@@ -110,7 +110,8 @@ fn null_array(ty: &DataType, len: usize, reserve: Reserve<'_>) -> Result<ArrayRe
     Ok(new_null_array(ty, len))
 }
 
-/// Returns the maximum size of a null of this type: fixed-size types reserve space for a value.
+/// Returns the maximum bytes that one null occupies in an array of type `ty`. In a fixed-size type, a null takes as
+/// much space as a value.
 pub fn null_bytes(ty: &DataType) -> u64 {
     let size = |size: &i32| u64::try_from(*size).unwrap_or(u64::MAX);
     match ty {
@@ -195,7 +196,7 @@ fn ratio(own: &DataType, ty: &DataType) -> Option<(i128, i128)> {
     }
 }
 
-/// Returns the stored integers of an array, with 0 for nulls, or `None` if one exceeds 128 bits.
+/// Returns the raw integers that an array stores, with 0 for nulls. Returns `None` if any integer exceeds 128 bits.
 fn stored_integers(array: &ArrayRef) -> Option<Vec<i128>> {
     fn wide<N: ArrowNativeType + Into<i128>>(values: &[N], len: usize) -> Vec<i128> {
         values[..len].iter().map(|value| (*value).into()).collect()
@@ -222,7 +223,8 @@ fn stored_integers(array: &ArrayRef) -> Option<Vec<i128>> {
     Some(values)
 }
 
-/// Returns the stored integers, multiplied by `times` and divided by `per`, as `ty`; `None` if one does not fit.
+/// Multiplies the array's raw integers by `times`, divides them by `per`, and returns them as an array of type `ty`.
+/// Returns `None` if any result does not fit in `ty`.
 fn rescaled(array: &ArrayRef, times: i128, per: i128, ty: &DataType) -> Option<ArrayRef> {
     fn narrow<N: TryFrom<i128>>(values: Vec<i128>) -> Option<Vec<N>> {
         values.into_iter().map(|value| N::try_from(value).ok()).collect()

@@ -1,7 +1,7 @@
 //! Copies the column chunks of a Parquet file into an output without decoding them.
 //!
-//! The output then has the row groups of the input. Which columns are copied depends only on the footer, so that all
-//! shards decide alike.
+//! The output then has the row groups of the input. The choice of columns to copy depends only on the input's footer,
+//! so that all shards copy the same columns.
 
 use super::guard::invalid;
 use super::parquet_file::ParquetFile;
@@ -17,16 +17,18 @@ use quipu_table_base::TableError;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Minimum average number of rows per row group for copying. Smaller groups are re-encoded into larger ones.
+/// Column chunks are copied only if the input's row groups have at least this many rows on average. Smaller row groups
+/// are re-encoded into larger ones.
 const GROUP_ROWS_MIN: u64 = 16_384;
-/// Limits on a row group that is copied, because a shard holds whole row groups of the output in memory.
+/// Column chunks are copied only if every row group is within these limits, because a shard holds whole row groups of
+/// the output in memory.
 const GROUP_BYTES_MAX: i64 = 64 << 20;
 const GROUP_ROWS_MAX: i64 = 2 << 20;
 
-/// The columns of an output that keeps every row of its input, and so may copy column chunks.
+/// The columns of an output that keeps every input row. Only then can column chunks be copied from the input file.
 #[derive(Clone, Debug)]
 pub struct CopyTarget {
-    /// For each output column, the input column that it passes through, if any.
+    /// For each output column, the index of the input column whose values it holds unchanged, if there is one.
     pub cells: Vec<Option<usize>>,
     /// The output's schema.
     pub types: SchemaRef,
@@ -36,12 +38,13 @@ pub struct CopyTarget {
 #[derive(Clone, Debug)]
 pub struct ChunkCopy {
     file: Arc<ParquetFile>,
-    /// For each column of the output, the leaf of the input that it is copied from.
+    /// For each output column, the index of the Parquet leaf column that it is copied from, or `None` if it is not
+    /// copied.
     leaves: Vec<Option<usize>>,
 }
 
 impl ChunkCopy {
-    /// Plans the copy. Returns `None` if no column can be copied.
+    /// Chooses the columns of `file` whose chunks can be copied to the output. Returns `None` if there are none.
     pub fn new(file: &ColumnarFile, CopyTarget { cells, types }: &CopyTarget) -> Option<Self> {
         let file = file.parquet()?;
         let groups = file.metadata().row_groups();
@@ -59,7 +62,8 @@ impl ChunkCopy {
             }
             let stored = file.metadata().file_metadata().schema_descr().column(leaf);
             let is_snappy = groups.iter().all(|group| group.column(leaf).compression() == Compression::SNAPPY);
-            // Most readers refuse DuckDB's deltas of 32-bit integers, which do not wrap.
+            // Do not copy delta-encoded 32-bit integers that DuckDB wrote. DuckDB computes the deltas without wrapping
+            // at 32 bits, and most readers reject the result.
             let has_deltas = |group: &RowGroupMetaData| {
                 group.column(leaf).encodings().any(|encoding| encoding == Encoding::DELTA_BINARY_PACKED)
             };
@@ -81,7 +85,8 @@ impl ChunkCopy {
         self.leaves.iter().map(Option::is_some)
     }
 
-    /// Returns the input columns that `target` passes through but that cannot be copied.
+    /// Returns the input columns that appear unchanged in `target` but must be decoded, because their chunks cannot be
+    /// copied.
     pub fn decoded(&self, target: &CopyTarget) -> Vec<usize> {
         target
             .cells
@@ -91,8 +96,8 @@ impl ChunkCopy {
             .collect()
     }
 
-    /// Returns the row groups that begin within `rows`, each with its row range. The shard of `rows` writes these
-    /// groups.
+    /// Returns the row groups that begin within `rows`, each with its row range. The shard that covers `rows` writes
+    /// these row groups.
     pub fn groups_from(&self, rows: &Range<u64>) -> Vec<(usize, Range<u64>)> {
         let groups = self.file.groups_of(rows).map(|group| (group, self.file.rows_of_group(group)));
         groups.filter(|(_, own)| rows.contains(&own.start) && !own.is_empty()).collect()
@@ -114,8 +119,8 @@ impl ChunkCopy {
         let dictionary_bytes = quipu_pages::check_chunk(&bytes, chunk).map_err(|damage| {
             invalid(TableFormat::Parquet, format_args!("column {:?} has {damage}", chunk.column_path().string()))
         })?;
-        // Older versions of parquet-mr declare no dictionary page, and report that page's offset as the data page
-        // offset.
+        // Recompute the page offsets. Older versions of parquet-mr declare no dictionary page offset, and store the
+        // position of the dictionary page as the data page offset.
         let chunk = chunk
             .clone()
             .into_builder()
@@ -125,7 +130,7 @@ impl ChunkCopy {
     }
 }
 
-/// Describes an encoded chunk to the writer that appends it.
+/// Builds the `ColumnCloseResult` that the Parquet writer needs to append an already encoded column chunk.
 pub fn closed_chunk(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnCloseResult {
     let bytes_written = metadata.compressed_size().cast_unsigned();
     ColumnCloseResult {
@@ -138,7 +143,8 @@ pub fn closed_chunk(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnC
     }
 }
 
-/// Whether the pages of the column `stored` are valid pages of `written`, with the same values of type `ty`.
+/// Returns whether pages of the input column `stored` can be copied unchanged to the output column `written`, where
+/// they must decode to the same values of type `ty`.
 fn is_alike(stored: &ColumnDescriptor, written: &ColumnDescriptor, ty: &DataType) -> bool {
     let layout = |leaf: &ColumnDescriptor| {
         (leaf.physical_type(), leaf.type_length().max(0), leaf.max_def_level(), leaf.max_rep_level())

@@ -1,4 +1,4 @@
-//! A Parquet or Arrow file, and reading a shard's rows from it as blocks.
+//! Opens a Parquet or Arrow file, and reads a shard's rows from it as blocks.
 
 use super::direct::{DirectColumn, OutputColumn};
 use super::guard::invalid;
@@ -24,8 +24,8 @@ use std::sync::Arc;
 /// Size of one value of a nested column, excluding its text.
 const NESTED_VALUE_BYTES: u64 = 8;
 
-/// Maximum number of output columns to decode directly. Wider blocks may need splitting, which only the Arrow reader
-/// does.
+/// Maximum number of output columns that are decoded directly from Parquet pages. With more columns, a block may have
+/// to be split to limit its memory, and only the Arrow reader can split blocks.
 const SELECTED_COLUMNS_MAX: usize = 128;
 
 /// Memory used by an open file, as a multiple of its footer's size.
@@ -44,7 +44,7 @@ enum ColumnarFormat {
 }
 
 impl ColumnarFile {
-    /// Reads the footer of a file in this format.
+    /// Opens `source` as a file of the given format, and reads its footer.
     ///
     /// # Errors
     /// The file is not in this format, or exceeds a limit.
@@ -58,7 +58,7 @@ impl ColumnarFile {
     }
 
     /// Estimates the memory that [`Self::open`] uses, from the length of the footer. The result is meaningless for a
-    /// file in another format.
+    /// file that is not in `format`.
     ///
     /// # Errors
     /// The file can't be read.
@@ -73,7 +73,7 @@ impl ColumnarFile {
         Ok(footer_bytes.min(source.len()).min(FOOTER_BYTES_MAX) * OPENED_FACTOR)
     }
 
-    /// Returns the columns and their types, with dictionaries resolved.
+    /// Returns the file's Arrow schema, with each dictionary type replaced by the type of its values.
     pub fn types(&self) -> &SchemaRef {
         match &self.inner {
             ColumnarFormat::Parquet(file) => file.types(),
@@ -118,8 +118,9 @@ impl ColumnarFile {
         }
     }
 
-    /// Returns the parts of the file that a reader of `rows` needs: the metadata, and the record batches or row groups
-    /// that have these rows. For Parquet, only `columns` are included, which must be sorted; `None` means all.
+    /// Returns the byte ranges that are needed to read `rows`: the file's metadata, and the record batches or row
+    /// groups that contain `rows`. For Parquet, only the chunks of `columns` are included; the list must be sorted, and
+    /// `None` means all columns.
     pub fn packing(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Packing {
         let parts = match &self.inner {
             ColumnarFormat::Parquet(file) => file.parts_of(rows, columns),
@@ -128,7 +129,7 @@ impl ColumnarFile {
         Packing::new(self.bytes(), parts)
     }
 
-    /// Checks that this is the file that the schema was made from.
+    /// Checks that the file still has the columns recorded in `schema`.
     ///
     /// # Errors
     /// The file's columns differ from the schema's.
@@ -144,11 +145,11 @@ impl ColumnarFile {
         arrow_schema(schema)?.filter(is_own).ok_or_else(changed)
     }
 
-    /// Reads the rows of a shard. Memory is charged to `memory`; parts of the file that the next shard may need are kept in
-    /// `kept`.
+    /// Creates a reader for the rows of a shard. The reader charges its memory to `memory`, and caches decoded pages
+    /// and record batches in `kept`, where the next shard may find them.
     ///
     /// # Errors
-    /// The file is not the one that the schema was made from, or does not have these rows.
+    /// The file's columns differ from those in `schema`, or the file does not have the requested rows.
     pub fn read(
         &self,
         schema: &TableSchema,
@@ -186,7 +187,8 @@ impl ColumnarFile {
                     None
                 }
             };
-            // Only the Arrow reader can split a block with long strings.
+            // If blocks may be split, leave a column with long strings to the Arrow reader, because the direct page
+            // reader cannot split a block.
             let wanted = |index: &usize| open(*index).take_if(|pages| whole_blocks || pages.has_small_blocks());
             direct = request.wanted.iter().map(wanted).collect();
             // The Arrow reader decodes the remaining columns.
@@ -229,21 +231,23 @@ impl ColumnarFile {
 pub struct RowsRequest<'a> {
     /// The columns that formulas read, by their indexes in the schema.
     pub wanted: &'a [usize],
-    /// Which other columns are decoded.
+    /// Which columns are decoded in addition to `wanted`.
     pub decode: Decode,
-    /// If set, "all columns" in `decode` means only these columns and those in `wanted`.
+    /// If set, restricts a `decode` mode that would decode all columns to the columns listed here and in `wanted`.
     pub kept: Option<Vec<usize>>,
     /// Whether rows must come in whole blocks, as reductions and record batches require. Otherwise a block of long rows
     /// is split into smaller parts.
     pub whole_blocks: bool,
-    /// The rows to read. With `whole_blocks`, the first must begin a block, a row group or a record batch.
+    /// The rows to read. With `whole_blocks`, the range must start at the beginning of a block, a row group or a record
+    /// batch.
     pub rows: Range<u64>,
-    /// Filter bounds. Rows that are known to violate one may be returned as nulls, without being read.
+    /// Comparisons from the job's filter. Rows that are known to fail a comparison may be returned as nulls, without
+    /// being read.
     pub bounds: &'a [ColumnBound],
 }
 
 impl RowsRequest<'_> {
-    /// Returns the columns that are decoded, in the order that a batch has them.
+    /// Returns the indexes of the columns to decode, in ascending order, which is also their order in a record batch.
     pub fn columns(&self, schema: &TableSchema) -> Vec<usize> {
         let mut columns: Vec<usize> = match (self.decode, &self.kept) {
             (Decode::Wanted, _) => self.wanted.to_vec(),
@@ -259,17 +263,18 @@ impl RowsRequest<'_> {
 /// Which columns of a table are decoded, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decode {
-    /// The columns that formulas read.
+    /// Only the columns that formulas read are decoded.
     Wanted,
-    /// All columns; text and bytes may be views into the file's pages.
+    /// All columns are decoded. String and binary columns may be returned as views into the file's pages.
     All,
-    /// All columns, each in the type that [`ColumnarFile::types`] reports.
+    /// All columns are decoded, each in the type that [`ColumnarFile::types`] reports.
     AllTyped,
     /// Like `All`, but the decoding of some columns may be deferred to [`ColumnarReader::read_selected`].
     Selected,
 }
 
-/// Returns the size of a column's texts and nested values, counted once per row even if rows share them.
+/// Returns the total bytes of an array's strings and nested values. A value that several rows share is counted once for
+/// each of those rows.
 pub fn unfolded_bytes(array: &dyn Array) -> u64 {
     let within = |values: &ArrayRef, (first, len): (usize, usize)| {
         NESTED_VALUE_BYTES * len as u64 + unfolded_bytes(&values.slice(first, len))

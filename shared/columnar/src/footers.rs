@@ -1,5 +1,5 @@
-//! Keeps the last decoded footers of Parquet files. The client, the master and the worker of one process each open a
-//! job's file, and decoding its footer takes milliseconds.
+//! Caches the most recently decoded Parquet footers. When client, master and worker run in one process, each opens the
+//! job's file, and decoding the footer takes milliseconds every time.
 
 use parking_lot::Mutex;
 use parquet::file::metadata::ParquetMetaData;

@@ -1,4 +1,4 @@
-//! The schema metadata `geo`, by which GeoParquet declares columns of geometries and their coordinate systems.
+//! The GeoParquet schema metadata (key `geo`), which declares the geometry columns and their coordinate systems.
 
 use super::metadata::MetadataLoss;
 use arrow_schema::Schema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// The keys of a column's description that depend on its rows, or on other columns.
+/// The keys in a geometry column's metadata whose values depend on the column's rows, or on other columns.
 const BOUNDS: &str = "bbox";
 const KINDS: &str = "geometry_types";
 const COVERING: &str = "covering";
@@ -28,7 +28,7 @@ impl GeoMetadata {
         self.columns.values_mut().for_each(|column| column.retain(|key, _| key != BOUNDS));
     }
 
-    /// Restricts the metadata to the `unchanged` columns. Returns `None` if none of them has geometries.
+    /// Restricts the metadata to the `unchanged` columns. Returns `None` if none of them is a geometry column.
     pub(super) fn restricted(mut self, unchanged: &HashSet<&str>) -> Option<Self> {
         self.columns.retain(|name, _| unchanged.contains(name.as_str()));
         let is_kept = |path: &Value| path[0].as_str().is_some_and(|name| unchanged.contains(name));
@@ -46,8 +46,8 @@ impl GeoMetadata {
         Some(self)
     }
 
-    /// Merges the metadata of `parts`, keeping the columns whose encoding and coordinate system agree in all parts that
-    /// have them.
+    /// Merges the GeoParquet metadata of several files. A geometry column stays in the metadata only if all files that
+    /// contain the column agree on its encoding and coordinate system.
     pub(super) fn unite(parts: &[(&Schema, Option<&Self>)], losses: &mut Vec<MetadataLoss>) -> Option<Self> {
         let mut united = Self { columns: BTreeMap::new(), ..parts.iter().find_map(|(_, part)| *part)?.clone() };
         let names: BTreeSet<&String> =
@@ -77,7 +77,7 @@ fn common_column(all: &[&Map<String, Value>]) -> Option<Map<String, Value>> {
     if all.iter().any(|column| fixed(column) != common) {
         return None;
     }
-    // An empty list allows any kind of geometry.
+    // An empty `geometry_types` list allows any geometry type, so the merged list is empty if any file's list is.
     let kinds = all.iter().map(|column| column.get(KINDS)?.as_array().filter(|kinds| !kinds.is_empty()));
     let kinds = kinds.collect::<Option<Vec<_>>>().unwrap_or_default();
     let kinds: BTreeSet<&str> = kinds.into_iter().flatten().filter_map(Value::as_str).collect();

@@ -1,7 +1,8 @@
 //! Catches the panics of decoders.
 //!
 //! The decoders of `parquet` and `arrow-*` check most of their input, but not all of it; an invalid file must never end
-//! a thread. A half decoded value is dropped with the error, so that no broken value is used.
+//! a thread. After a panic, the partly decoded value is dropped and an error is returned, so that no inconsistent value
+//! is used.
 
 use quipu_spec::job::TableFormat;
 use quipu_table_base::TableError;
@@ -9,7 +10,7 @@ use std::any::Any;
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Runs a decoder over untrusted bytes.
+/// Runs a decoder over untrusted bytes, and converts its errors and panics to a `TableError`.
 pub(crate) fn guarded<T, E: Display>(
     format: TableFormat,
     decode: impl FnOnce() -> Result<T, E>,

@@ -1,6 +1,7 @@
 //! Record batches that an embedded cluster reads in place.
 //!
-//! A job names its table by path. So the batches stand in for the rows of an Arrow file that has only their schema.
+//! A job can refer to its table only by path. The batches are therefore attached to a placeholder Arrow file that
+//! contains just their schema, and readers of that file get the batches as its rows.
 
 use super::Source;
 use super::guard::guarded;
@@ -13,8 +14,8 @@ use std::sync::Arc;
 
 static TABLES: FileRegistry<MemoryTable> = FileRegistry::new();
 
-/// Supplies the rows of a file within this process, until this value is dropped. The file must be neither uploaded nor
-/// hashed.
+/// Record batches that readers in this process get as the rows of a placeholder file, until this value is dropped. The
+/// placeholder file must be neither uploaded nor hashed.
 #[derive(Debug)]
 pub struct MemoryTable {
     pub(super) batches: Vec<RecordBatch>,
@@ -22,7 +23,7 @@ pub struct MemoryTable {
 }
 
 impl MemoryTable {
-    /// Attaches batches to an Arrow file of the same schema and without rows.
+    /// Attaches `batches` to `file`, which must be an Arrow file that has the batches' schema and no rows.
     ///
     /// # Errors
     /// The process has too many open files.

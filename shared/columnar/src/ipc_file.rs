@@ -26,14 +26,14 @@ const VIEW_BYTES: u64 = 16;
 
 pub(super) struct IpcFile {
     source: Source,
-    /// The decoder, which holds the dictionaries. It is created with the first rows, so that callers that only locate
-    /// rows never read dictionaries.
+    /// The record batch decoder, which holds the dictionaries. It is created when rows are first decoded, so that a
+    /// caller that only needs the positions of rows never reads the dictionaries.
     decoder: OnceLock<FileDecoder>,
     version: MetadataVersion,
     dictionaries: Vec<Block>,
     /// The types of the columns in the file.
     stored: SchemaRef,
-    /// The types of the columns, with dictionaries resolved.
+    /// The types of the columns, with each dictionary type replaced by the type of its values.
     types: SchemaRef,
     batches: Vec<Block>,
     /// In-memory record batches that are read instead of the file's `batches`.
@@ -104,8 +104,8 @@ impl IpcFile {
         &self.source
     }
 
-    /// Returns the byte ranges needed to read `rows`: the whole file except the bodies of record batches without any of
-    /// these rows. The headers of those batches stay, because they have the row counts.
+    /// Returns the byte ranges needed to read `rows`: the whole file, except the bodies of record batches that lie
+    /// outside `rows`. The headers of all batches are included, because they hold the row counts.
     pub(super) fn parts_of(&self, rows: &Range<u64>) -> Vec<Range<u64>> {
         let mut parts = Vec::with_capacity(self.batches.len() + 1);
         let mut bodies: Vec<Range<u64>> = Vec::new();
@@ -140,7 +140,7 @@ impl IpcFile {
         self.starts.last().copied().unwrap_or(0)
     }
 
-    /// Decodes a record batch. Recent batches are cached, because consecutive shards often share one.
+    /// Decodes a record batch. Recent batches are cached, because consecutive shards often read the same batch.
     fn batch(&self, number: usize, memory: &RunMemory, kept: &KeptPages) -> Result<Decoded, TableError> {
         if let Some(batch) = self.in_memory.as_ref().and_then(|table| table.batches.get(number)) {
             return Ok(Decoded::Batch(batch.clone(), Arc::new(memory.charge(0)?)));
@@ -168,7 +168,8 @@ impl IpcFile {
         Ok(batch)
     }
 
-    /// Returns up to a block of rows with these columns, and the charges of the record batches that they refer to.
+    /// Returns the given `rows` (at most one block) and `columns`, together with the memory charges of the decoded
+    /// record batches whose buffers the result refers to.
     fn rows_of(
         &self,
         rows: &Range<u64>,
@@ -218,7 +219,8 @@ pub(super) struct IpcRows {
 }
 
 impl IpcRows {
-    /// Creates a reader of these rows and columns, which yields whole blocks or smaller parts.
+    /// Creates a reader for `rows` and `columns`. Unless `whole_blocks` is set, it may yield less than a block at a
+    /// time.
     pub(super) fn new(
         file: Arc<IpcFile>,
         columns: Vec<usize>,
@@ -253,7 +255,8 @@ impl IpcRows {
     }
 }
 
-/// Returns the bytes copied per row to resolve a dictionary column. Other columns borrow the file's bytes.
+/// Returns the bytes per row that are copied when a dictionary column is expanded to its values. Columns of other types
+/// borrow the file's bytes.
 fn copied_bytes(ty: &DataType) -> u64 {
     match ty {
         DataType::Dictionary(_, value) => match **value {
@@ -264,7 +267,8 @@ fn copied_bytes(ty: &DataType) -> u64 {
     }
 }
 
-/// Whether a type has a dictionary that can't be resolved: it is inside another type, or has nested values.
+/// Returns whether `ty` contains an unsupported dictionary: a dictionary inside another type, or a dictionary of nested
+/// values.
 fn has_odd_dictionary(ty: &DataType, top: bool) -> bool {
     match ty {
         DataType::Dictionary(_, value) => !top || value.is_nested() || matches!(**value, DataType::Dictionary(..)),
@@ -314,7 +318,7 @@ fn resolved(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     with_columns(batch, batch.columns().iter().map(column).collect::<Result<_, _>>()?)
 }
 
-/// Returns the batch with `columns` instead of its own. Their types may differ.
+/// Returns a copy of `batch` whose arrays are replaced by `columns`. The new arrays may have different types.
 fn with_columns(batch: &RecordBatch, columns: Vec<ArrayRef>) -> Result<RecordBatch, ArrowError> {
     let field = |(field, column): (&Arc<Field>, &ArrayRef)| {
         let ty = column.data_type().clone();

@@ -12,15 +12,15 @@ use quipu_table_base::TableError;
 use std::collections::HashSet;
 
 pub(super) const FORMAT: TableFormat = TableFormat::Arrow;
-/// The first and last bytes of a file.
+/// The magic bytes at the start and the end of an Arrow IPC file.
 const MAGIC: &[u8] = b"ARROW1";
 /// Size of a file's trailer: the footer's length and the magic.
 const TAIL_BYTES: u64 = 10;
-/// The first bytes of a message.
+/// The continuation marker, with which an Arrow IPC message begins.
 const CONTINUATION: [u8; 4] = [0xff; 4];
 /// Maximum number of messages in a stream.
 const MESSAGES_MAX: usize = 500_000;
-/// Maximum memory for the offsets and first rows of a stream's messages.
+/// Maximum memory for the index of a stream, which holds the byte offset and the first row number of each message.
 pub(super) const STREAM_INDEX_BYTES_MAX: u64 = (MESSAGES_MAX * (size_of::<Block>() + size_of::<u64>())) as u64;
 
 pub(super) fn bad(reason: &str) -> TableError {
@@ -38,7 +38,8 @@ pub(super) struct IpcLayout {
 
 /// Returns whether the first bytes of a file are those of an Arrow IPC stream.
 pub fn is_arrow_stream(head: &[u8]) -> bool {
-    // Before Arrow 0.15, a message began with its padded length, followed by the small offset of its root table.
+    // Recognise streams from before Arrow 0.15, which have no continuation marker. Their messages begin with the padded
+    // length, followed by the small offset of the FlatBuffers root table.
     let is_legacy = match head.as_chunks().0 {
         [len, root, ..] => {
             let (len, root) = (u64::from(u32::from_le_bytes(*len)), u32::from_le_bytes(*root));
@@ -53,7 +54,7 @@ pub(super) fn is_stream(source: &Source) -> bool {
     source.read_up_to(0, 8).is_ok_and(|head| is_arrow_stream(&head))
 }
 
-/// Reads the layout of a file from its footer, or that of a stream from its messages.
+/// Reads the schema and the message locations: from the footer of an IPC file, or by scanning an IPC stream.
 pub(super) fn read_layout(source: &Source) -> Result<IpcLayout, TableError> {
     if is_stream(source) { guarded(FORMAT, || walk_stream(source)) } else { read_footer(source) }
 }
@@ -127,7 +128,7 @@ fn walk_stream(source: &Source) -> Result<IpcLayout, String> {
     Ok(IpcLayout { schema, version, dictionaries, batches, data_end: at })
 }
 
-/// Checks that a block lies in the file and is not too large.
+/// Checks that an IPC message lies within the file and does not exceed the size limits.
 pub(super) fn check_block(block: &Block, data_end: u64) -> Result<(), TableError> {
     let offset = u64::try_from(block.offset()).ok();
     let lens = u64::try_from(block.metaDataLength()).ok().zip(u64::try_from(block.bodyLength()).ok());

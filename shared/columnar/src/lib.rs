@@ -1,14 +1,15 @@
 //! Columnar tables: Parquet and Arrow IPC files.
 //!
-//! The footer of such a file has its schema and the offsets of its rows. The worker that runs a shard opens the file
-//! (or receives the byte ranges that it needs, with their offsets) and decodes only the columns and the pages that the
-//! shard's rows lie in. docs/TABLES.md says how types are converted.
+//! In both formats, the footer holds the file's schema and the offsets of its rows. The worker that runs a shard opens
+//! the file (or receives the byte ranges that it needs, with their offsets) and decodes only the columns and the pages
+//! that the shard's rows lie in. docs/TABLES.md says how types are converted.
 //!
 //! Files are untrusted. A declared size is checked against the limits here and the actual bytes before anything is
 //! allocated for it; a decoder's panic is caught in one place (`guard.rs`) and becomes an error of the table.
 //!
-//! The Arrow types of datasets and outputs are also decided here. Decoding pages belongs in `quipu-pages`; text formats,
-//! reading many files and writing rows in `quipu-table`, whose module `columnar` is what other crates import.
+//! The Arrow types of datasets and outputs are also decided here. Decoding pages belongs in `quipu-pages`; text
+//! formats, reading many files and writing rows belong in `quipu-table`. Other crates use this crate through the
+//! `columnar` module of `quipu-table`.
 
 #![warn(missing_docs, unnameable_types)]
 
@@ -62,19 +63,21 @@ pub use times::{StoredTime, has_whole_microseconds};
 
 use quipu_spec::BLOCK_ROWS;
 
-/// Largest footer: thousands of row groups of hundreds of columns stay below it.
+/// Maximum size of a file's footer. A file with thousands of row groups and hundreds of columns stays below this limit.
 const FOOTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Number of nested values decoded at once if rows need not come in whole blocks: one row may have millions.
+/// Number of nested values to decode at a time when blocks may be split. A row count would not limit memory, because
+/// one row may hold millions of nested values.
 const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
-/// Bytes of rows decoded or copied at once if rows need not come in whole blocks.
+/// Bytes of row data to decode or copy at a time when blocks may be split.
 pub const ROW_BYTES_AT_ONCE: u64 = 8 * 1024 * 1024;
 /// Maximum size of an Arrow IPC record batch, and of all dictionaries of a file, because each is decoded as a whole.
 const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// Maximum number of values in one chunk of a nested column, where one row may hold any number.
+/// Maximum number of values in one chunk of a nested column. The row count is no limit on the values, because one row
+/// may hold any number of them.
 const NESTED_VALUES_MAX: i64 = 64 * 1024 * 1024;
 
-/// Returns the number of rows, at most `rows`, in each part of a split block. It is a power of two, so that no part
-/// crosses a block boundary.
+/// Returns how many rows each part of a split block gets: the largest power of two that exceeds neither `rows` nor a
+/// block. A power of two ensures that no part crosses a block boundary.
 pub fn part_of_block(rows: u64) -> u64 {
     1 << rows.clamp(1, BLOCK_ROWS).ilog2()
 }

@@ -1,4 +1,5 @@
-//! Parquet's logical types that the `parquet` crate loses between a file and Arrow.
+//! Preserves the Parquet logical types that the `parquet` crate drops when it converts between Parquet and Arrow
+//! schemas.
 
 use super::schema::map_field;
 use arrow_schema::{DataType, Field, FieldRef, Metadata, Schema, TimeUnit};
@@ -10,8 +11,8 @@ use quipu_spec::job::RowFormat;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The metadata key of a field whose logical type Arrow's data type does not imply. Arrow has extension types for some, but
-/// polars 1 cannot open a file that names one.
+/// The field metadata key that records a Parquet logical type which the Arrow data type does not imply. Arrow's
+/// extension types could express some logical types, but polars 1 cannot open a file that uses an extension type.
 const LOGICAL_TYPE: &str = "PARQUET:logical_type";
 const UUID: &str = "UUID";
 const JSON: &str = "JSON";
@@ -25,20 +26,22 @@ const FILE: &str = "FILE";
 const UNSUPPORTED: &str = "unsupported";
 /// Placeholder for a column whose logical type differs between the files of a dataset.
 const MIXED: &str = "mixed";
-/// The keys of a logical type's parameters.
+/// The field metadata keys that hold the parameters of a logical type.
 const CRS: &str = "PARQUET:crs";
 const EDGES: &str = "PARQUET:edges";
 const VERSION: &str = "PARQUET:variant_version";
-/// The key under which a field keeps the file metadata that a CRS of the form `projjson:KEY` refers to.
+/// The field metadata key for the definition of a coordinate reference system (CRS). A CRS of the form `projjson:KEY`
+/// refers to an entry of the file's metadata, and that entry is copied to the field under this key.
 const PROJJSON: &str = "PARQUET:projjson";
-/// The key by which the `parquet` crate writes a time of day as UTC.
+/// The field metadata key that makes the `parquet` crate mark a time-of-day column as adjusted to UTC.
 const ADJUSTED_TO_UTC: &str = "adjusted_to_utc";
 
-/// Identifies a node in both Arrow's and Parquet's schema, which differ in how they nest lists: the index of its first leaf,
-/// and the names of its children.
+/// Identifies a schema node by the index of its first leaf and the names of its children. This key is the same in the
+/// Arrow schema and the Parquet schema, although the two nest lists differently.
 type NodeKey = (usize, Vec<String>);
 
-/// Replaces each struct and each leaf field. Leaves are visited in the order of Parquet's columns.
+/// Returns the schema with `replace` applied to each struct field and each leaf field. Leaves are visited in the order
+/// of Parquet's columns.
 fn map_nodes(types: &Schema, replace: &mut dyn FnMut(NodeKey, Field) -> Field) -> Schema {
     fn visit(field: &FieldRef, leaves: &mut usize, replace: &mut dyn FnMut(NodeKey, Field) -> Field) -> FieldRef {
         let first = *leaves;
@@ -67,12 +70,13 @@ fn map_nodes(types: &Schema, replace: &mut dyn FnMut(NodeKey, Field) -> Field) -
     Schema::new(types.fields().iter().map(|field| visit(field, &mut leaves, replace)).collect::<Vec<_>>())
 }
 
-/// Replaces each leaf field, in the order of Parquet's columns.
+/// Returns the schema with `replace` applied to each leaf field, in the order of Parquet's columns.
 fn map_leaves(types: &Schema, replace: &mut dyn FnMut(Field) -> Field) -> Schema {
     map_nodes(types, &mut |(_, children), field| if children.is_empty() { replace(field) } else { field })
 }
 
-/// Replaces each node below the root of a Parquet schema for which `replace` gives a logical type.
+/// Returns a copy of a Parquet schema in which each node below the root gets the logical type that `replace` returns
+/// for it. A node for which `replace` returns `None` keeps its type.
 fn map_parquet_nodes(
     schema: &SchemaDescriptor,
     replace: &mut dyn FnMut(NodeKey, &Type) -> Option<LogicalType>,
@@ -112,7 +116,8 @@ fn map_parquet_nodes(
     Ok(Arc::new(Type::GroupType { basic_info: root.get_basic_info().clone(), fields }))
 }
 
-/// Reads INT96 in microseconds: it holds any date, such as Spark's 9999-12-31, and 64 bits of nanoseconds end in 2262.
+/// Sets the unit of INT96 timestamp columns to microseconds. INT96 can hold any date, such as Spark's 9999-12-31,
+/// whereas a 64-bit count of nanoseconds overflows in the year 2262.
 pub(super) fn with_int96_as_microseconds(types: &Schema, leaves: &SchemaDescriptor) -> Schema {
     let mut leaves = leaves.columns().iter();
     map_leaves(types, &mut |field| match (leaves.next().map(|leaf| leaf.physical_type()), field.data_type()) {
@@ -124,7 +129,8 @@ pub(super) fn with_int96_as_microseconds(types: &Schema, leaves: &SchemaDescript
     })
 }
 
-/// Marks INT96 as UTC, which is what Spark and Hive store, and keeps UUID, JSON and UTC times as field metadata.
+/// Gives INT96 timestamps the time zone UTC, in which Spark and Hive store them. Also records the logical types UUID,
+/// JSON and UTC-adjusted TIME in field metadata.
 pub(super) fn annotated(types: &Schema, leaves: &SchemaDescriptor) -> Schema {
     let mut leaves = leaves.columns().iter();
     map_leaves(types, &mut |mut field| {
@@ -143,7 +149,8 @@ pub(super) fn annotated(types: &Schema, leaves: &SchemaDescriptor) -> Schema {
     })
 }
 
-/// Keeps the remaining logical types as field metadata, and reads ENUM as text. `metadata` is that of the file.
+/// Records in field metadata the logical types that [`annotated`] does not handle, and changes ENUM columns from binary
+/// to string. `metadata` is the file's key-value metadata.
 pub(super) fn with_logical_types(types: &Schema, stored: &SchemaDescriptor, metadata: &Metadata) -> Result<Schema> {
     let mut annotations = HashMap::new();
     map_parquet_nodes(stored, &mut |key, node| {
@@ -164,7 +171,7 @@ pub(super) fn with_logical_types(types: &Schema, stored: &SchemaDescriptor, meta
     }))
 }
 
-/// Returns the column with plain bytes in place of each ENUM.
+/// Returns `column` with each ENUM field changed from a string type to the corresponding binary type.
 pub fn enums_as_bytes(column: &FieldRef) -> FieldRef {
     let types = map_leaves(&Schema::new([Arc::clone(column)]), &mut |mut field| {
         let bytes = match field.data_type() {
@@ -232,7 +239,8 @@ fn logical_type_of(field: &Field) -> Option<LogicalType> {
     })
 }
 
-/// Returns the schema with which the `parquet` crate decodes these types. It validates UTF-8 only in columns of STRING.
+/// Returns a copy of the Parquet schema in which every column that is read as a string has the logical type STRING,
+/// because the `parquet` crate validates UTF-8 only in STRING columns. Returns `None` if no column needs the change.
 pub(super) fn with_validated_text(types: &Schema, stored: &SchemaDescriptor) -> Result<Option<SchemaDescriptor>> {
     let (mut leaves, mut unchecked) = (stored.columns().iter().enumerate(), Vec::new());
     map_leaves(types, &mut |field| {
@@ -253,7 +261,7 @@ pub(super) fn with_validated_text(types: &Schema, stored: &SchemaDescriptor) -> 
     Ok(Some(SchemaDescriptor::new(root)))
 }
 
-/// Marks the common field of two files as mixed if their logical types differ.
+/// Sets the logical type of the merged field `common` to [`MIXED`] if the logical types of `one` and `other` differ.
 pub(crate) fn unite_logical_types(common: &mut Field, [one, other]: [&Field; 2]) {
     let gives_meaning = |field: &Field| {
         matches!(logical_name(field), Some(GEOMETRY | GEOGRAPHY | VARIANT | FILE | UNSUPPORTED | MIXED))
@@ -261,7 +269,8 @@ pub(crate) fn unite_logical_types(common: &mut Field, [one, other]: [&Field; 2])
     if !gives_meaning(one) && !gives_meaning(other) {
         return;
     }
-    // VARIANT columns that are shredded in different ways have no common struct.
+    // Nested types must match exactly, because VARIANT columns that are shredded differently have no common struct
+    // type.
     let is_alike = !one.data_type().is_nested() || one.data_type().equals_datatype(other.data_type());
     let agree = |key: &&str| one.metadata().get(key) == other.metadata().get(key);
     if !(is_alike && [LOGICAL_TYPE, CRS, EDGES, PROJJSON].iter().all(agree)) {
@@ -269,8 +278,8 @@ pub(crate) fn unite_logical_types(common: &mut Field, [one, other]: [&Field; 2])
     }
 }
 
-/// Describes what an output loses of a column's logical types, as the predicate of a sentence about that column.
-/// `has_geo` is whether GeoParquet's metadata describes the column.
+/// Returns a warning if an output in `format` loses a logical type of `column`. The text continues a sentence that
+/// begins with the column's name. `has_geo` is whether the GeoParquet metadata describes the column.
 pub(super) fn lost_logical_type(column: &FieldRef, format: RowFormat, has_geo: bool) -> Option<String> {
     let column = Schema::new([Arc::clone(column)]);
     column.flattened_fields().into_iter().find_map(|field| {
@@ -292,8 +301,8 @@ pub(super) fn lost_logical_type(column: &FieldRef, format: RowFormat, has_geo: b
     })
 }
 
-/// Returns the field with the nearest types for which Parquet has a logical type. Other programs would read
-/// `date64`, `timestamp[s]` and `time32[s]` as plain integers.
+/// Converts `date64`, `timestamp[s]` and `time32[s]` in a field to the nearest types for which Parquet has a logical
+/// type. Otherwise other programs would read these columns as plain integers.
 pub fn with_parquet_units(field: &FieldRef) -> FieldRef {
     map_field(field, &|ty| match ty {
         DataType::Date64 => Some(DataType::Date32),

@@ -1,7 +1,8 @@
-//! The schema metadata by which other programs interpret columns: what a table retains of it, and what stays true for an output.
+//! Handles the schema metadata that other programs, such as pandas, use to interpret columns. Decides which metadata is
+//! kept when a table is read, and which is still valid for an output.
 //!
-//! Metadata travels in the Arrow schema of a job. Keys that are not known here are dropped, as nothing shows that they are
-//! true for other rows and columns.
+//! The metadata is stored in the job's Arrow schema. Unknown keys are dropped, because they may not be valid for an
+//! output with different rows and columns.
 
 use super::geo::GeoMetadata;
 use super::logical::lost_logical_type;
@@ -16,16 +17,17 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 const PANDAS: &str = "pandas";
-/// `DataFrame.attrs`, which pandas itself passes on to derived frames.
+/// The metadata key of `DataFrame.attrs`, which pandas itself copies to derived frames.
 const PANDAS_ATTRIBUTES: &str = "PANDAS_ATTRS";
 const GEO: &str = "geo";
-/// The features of Hugging Face's datasets, such as class labels and images.
+/// The metadata key under which Hugging Face datasets describe their features, such as class labels and images.
 const FEATURES: &str = "huggingface";
-/// The key of Spark's schema. It is never kept, because Spark would read only the columns that it lists.
+/// The metadata key of Spark's schema. The entry is never copied to an output, because Spark would then read only the
+/// columns that the entry lists.
 const SPARK: &str = "org.apache.spark.sql.parquet.row.metadata";
 /// The metadata key that lists the [`MetadataLoss`]es of a job's table. It is never written to an output.
 const LOSSES: &str = "quipu:losses";
-/// Maximum length of a metadata value. A longer one is dropped, because every job carries the metadata.
+/// Maximum length of a metadata value. Longer values are dropped, because the metadata is stored in every job spec.
 const VALUE_BYTES_MAX: usize = 256 * 1024;
 
 /// Metadata of the input that other programs use, and that an output will lack.
@@ -87,7 +89,7 @@ fn parsed<T: DeserializeOwned>(metadata: &Metadata, key: &str) -> Option<T> {
     serde_json::from_str(metadata.get(key)?).ok()
 }
 
-/// Attaches the known keys of a file's `stored` metadata to its schema.
+/// Returns `types` with those entries of the file's `stored` metadata whose keys this module knows.
 pub(super) fn with_retained_metadata(types: Schema, stored: &Metadata, format: TableFormat) -> Schema {
     let mut known = KnownMetadata { losses: Vec::new(), ..KnownMetadata::parse(stored) };
     if let Some(pandas) = &mut known.pandas {
@@ -118,7 +120,8 @@ fn user_defined_types(stored: &Metadata) -> Vec<MetadataLoss> {
         .collect()
 }
 
-/// Returns the schema of a dataset with these united `fields`, and with the metadata on which its `parts` agree.
+/// Returns the schema of a dataset: the merged `fields`, and the metadata on which the schemas of its files (`parts`)
+/// agree.
 pub fn united_types(parts: &[Schema], fields: Vec<Field>) -> Schema {
     let types = Schema::new(fields);
     if parts.iter().all(|part| part.metadata().is_empty()) {
@@ -145,8 +148,8 @@ pub fn united_types(parts: &[Schema], fields: Vec<Field>) -> Schema {
     types.with_metadata(united.into_metadata())
 }
 
-/// Drops the metadata that holds only for all rows of one file in their order: a range index of pandas, and bounding
-/// boxes.
+/// Drops the metadata that is valid only while all rows stay in one file and in their order: a pandas range index, and
+/// GeoParquet bounding boxes.
 fn without_row_metadata(metadata: &Metadata) -> Metadata {
     let mut known = KnownMetadata::parse(metadata);
     known.losses.extend(known.pandas.as_mut().and_then(PandasMetadata::drop_range));
@@ -154,7 +157,8 @@ fn without_row_metadata(metadata: &Metadata) -> Metadata {
     known.into_metadata()
 }
 
-/// Prepares a job's table for an output that lacks some of its rows, reorders them, or splits them into files.
+/// Removes row-dependent metadata from the schema of a job's table. Call it if the output omits rows, reorders them, or
+/// splits them into several files.
 pub fn drop_row_metadata(schema: &mut TableSchema) {
     if let Some(types) = arrow_schema(schema).ok().flatten().filter(|types| !types.metadata().is_empty()) {
         let metadata = without_row_metadata(types.metadata());
@@ -163,7 +167,7 @@ pub fn drop_row_metadata(schema: &mut TableSchema) {
 }
 
 /// Returns the schema of an output of `fields`, with the part of the input's `metadata` that remains valid. `unchanged`
-/// names the columns that pass through.
+/// names the columns that are copied unchanged from the input.
 pub fn output_types(metadata: &Metadata, fields: Vec<FieldRef>, unchanged: &HashSet<&str>) -> Schema {
     let types = Schema::new(fields);
     let mut known = KnownMetadata { losses: Vec::new(), ..KnownMetadata::parse(metadata) };
@@ -177,7 +181,7 @@ pub fn output_types(metadata: &Metadata, fields: Vec<FieldRef>, unchanged: &Hash
     types.with_metadata(known.into_metadata())
 }
 
-/// Returns the names of the columns that hold periods of pandas, which are stored as ints that count from 1970.
+/// Returns the names of the columns with the pandas `Period` type, whose values are stored as ints counted from 1970.
 pub fn period_columns(schema: &TableSchema) -> Vec<String> {
     let Ok(Some(types)) = arrow_schema(schema) else { return Vec::new() };
     let periods = types.fields().iter().filter(|field| field.extension_type_name() == Some("pandas.period"));
@@ -189,8 +193,9 @@ fn is_polars_categorical(field: &Field) -> bool {
     field.metadata().keys().any(|key| key.starts_with("_PL_CATEGORICAL") || key.starts_with("_PL_ENUM"))
 }
 
-/// Returns the Arrow schema that a Parquet file declares so that pandas and polars restore its categoricals, or `None` if it
-/// has none. Parquet stores a dictionary type like its values, so the pages do not change.
+/// Returns the Arrow schema to embed in a Parquet file so that pandas and polars restore categorical columns, or `None`
+/// if no column is categorical. The new schema gives these columns dictionary types. That does not change the pages,
+/// because Parquet stores a dictionary type in the same way as its value type.
 pub fn with_categoricals(types: &Schema) -> Option<Schema> {
     let pandas: Option<PandasMetadata> = parsed(types.metadata(), PANDAS);
     let categoricals = pandas.as_ref().map(PandasMetadata::categoricals).unwrap_or_default();
@@ -208,8 +213,8 @@ pub fn with_categoricals(types: &Schema) -> Option<Schema> {
     (fields[..] != types.fields()[..]).then(|| Schema::new_with_metadata(fields, types.metadata().clone()))
 }
 
-/// Returns a warning for each logical type and each part of the metadata that an output in `format` loses. The output
-/// has the table's `unchanged` columns, and further ones if `adds_columns`.
+/// Returns a warning for each logical type and each metadata entry that an output in `format` cannot preserve.
+/// `unchanged` lists the table's columns that the output keeps, and `adds_columns` is whether it also has new columns.
 pub fn output_losses(schema: &TableSchema, unchanged: &[usize], adds_columns: bool, format: RowFormat) -> Vec<String> {
     let Ok(Some(types)) = arrow_schema(schema) else { return Vec::new() };
     let KnownMetadata { pandas, geo, mut losses, .. } = KnownMetadata::parse(types.metadata());

@@ -1,4 +1,4 @@
-//! Values within structs and lists, by dotted names: `geo.lat`, `tags.0`.
+//! Reads values inside struct and list columns, which formulas refer to by dotted names such as `geo.lat` or `tags.0`.
 
 use super::schema::{arrow_schema, check_conflict, default_type};
 use arrow_array::cast::AsArray;
@@ -11,11 +11,11 @@ use quipu_table_base::names::words;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// Maximum number of dotted names in one job. Each becomes a column of its blocks.
+/// Maximum number of dotted names, such as `geo.lat`, in one job. Each name adds a column to every block.
 const NAMES_MAX: usize = 256;
 
-/// Returns the words in `formulas` that name a value within a column, each with that column's index and the value's
-/// type.
+/// Finds the dotted names in `formulas` that refer to a value inside a struct or list column. Returns each name with
+/// the index of the column and the type of the value.
 pub fn nested_variables<'f>(
     schema: &TableSchema,
     formulas: impl Iterator<Item = &'f str>,

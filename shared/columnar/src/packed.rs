@@ -1,8 +1,8 @@
 //! Packs the parts of a file that a shard needs into one byte string, for workers that can't open the file.
 //!
-//! A packing begins with its table of contents (four bytes of length, little endian; then the file's length and each
-//! part's offset), and the parts follow. The sender reads a packing at any offset without building it; the
-//! receiver makes a [`Source`] of it.
+//! The byte string, called a packing, has three sections: the length of the table of contents (four bytes, little
+//! endian), the table of contents (the file's length and each part's offset), and the parts. The sender can read any
+//! range of a packing without building the whole string. The receiver converts the packing to a [`Source`].
 
 use super::guard::invalid;
 use super::{ChunkCopy, ColumnarFile, CopyTarget, Source};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::ops::Range;
 
-/// Size of the length prefix.
+/// Size of the prefix that holds the length of the table of contents.
 const LENGTH_BYTES: usize = 4;
 
 /// The table of contents at the start of a packing.
@@ -31,12 +31,13 @@ pub struct ShardColumns {
     pub all: Vec<usize>,
     /// The columns that formulas read.
     pub wanted: Vec<usize>,
-    /// The output, if it may copy column chunks.
+    /// The output's columns, if column chunks may be copied to the output without being decoded.
     pub copy_to: Option<CopyTarget>,
 }
 
 impl ShardColumns {
-    /// Returns the parts of `file` for the shard of `rows`. Only the shard in which a row group begins gets its copied chunks.
+    /// Returns the byte ranges of `file` that the shard covering `rows` needs. Column chunks that are copied without
+    /// decoding are sent only to the shard in which their row group begins.
     pub fn packing(&self, file: &ColumnarFile, rows: &Range<u64>) -> Packing {
         let copy = self.copy_to.as_ref().and_then(|target| Some((ChunkCopy::new(file, target)?, target)));
         let Some(((copy, target), parquet)) = copy.zip(file.parquet()) else {
@@ -106,7 +107,7 @@ impl Packing {
     }
 }
 
-/// Parses a packing into a source with the parts of the file.
+/// Parses the bytes of a [`Packing`] into a [`Source`] that serves the packed byte ranges of the original file.
 ///
 /// # Errors
 /// The bytes are not a valid packing.

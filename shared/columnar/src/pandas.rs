@@ -9,9 +9,10 @@ use std::collections::{HashMap, HashSet};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct PandasMetadata {
-    /// The levels of the index: the name of a column, or an object that describes a range.
+    /// The levels of the pandas index. Each level is either the name of a column, or a JSON object that describes a
+    /// range index.
     index_columns: Vec<Value>,
-    /// The levels of the column labels.
+    /// The levels of the frame's column index, which holds the column labels.
     #[serde(default)]
     column_indexes: Vec<Value>,
     columns: Vec<PandasColumn>,
@@ -22,7 +23,7 @@ pub(super) struct PandasMetadata {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct PandasColumn {
-    /// The label, or the name of an index level.
+    /// The column's label in pandas or, for an index column, the name of its index level.
     name: Value,
     field_name: String,
     pandas_type: Value,
@@ -31,7 +32,8 @@ struct PandasColumn {
 }
 
 impl PandasColumn {
-    /// Describes a column as pandas reads it without metadata. fastparquet needs an entry for every column.
+    /// Builds the entry that matches how pandas reads `field` when there is no metadata. Even these default entries are
+    /// needed, because fastparquet requires an entry for every column.
     fn plain(field: &Field) -> Self {
         let mut metadata = Value::Null;
         let (pandas_type, numpy_type) = match field.data_type() {
@@ -58,7 +60,8 @@ impl PandasColumn {
         self.metadata["categorical"] == true
     }
 
-    /// Returns whether pandas would choose another dtype without this entry: `Int64`, `boolean`, `int64[pyarrow]`.
+    /// Returns whether pandas needs this entry to restore the column's dtype, as for `Int64`, `boolean` or
+    /// `int64[pyarrow]`.
     fn has_own_dtype(&self) -> bool {
         let dtype = self.numpy_type.as_str().unwrap_or_default();
         let is_extension = dtype.starts_with(char::is_uppercase) || dtype == "boolean" || dtype.ends_with("[pyarrow]");
@@ -72,11 +75,11 @@ fn fields_by_name(types: &Schema) -> HashMap<&str, &Field> {
 }
 
 impl PandasMetadata {
-    /// Drops the entries that [`Self::restrict`] derives from the types, and marks categoricals with a key that only
-    /// Quipu reads.
+    /// Drops the column entries that [`Self::restrict`] can rebuild from the Arrow types, and replaces pandas' mark on
+    /// categorical columns with a key that only Quipu reads.
     ///
-    /// pyarrow takes a categorical from the Arrow type. fastparquet takes it from its entry, and then assumes that all row
-    /// groups have one dictionary, which is not true for an output.
+    /// pyarrow recognises a categorical by its Arrow type. fastparquet recognises it by pandas' mark, and then assumes
+    /// that all row groups share one dictionary, which is not true in the files that Quipu writes.
     pub(super) fn normalize(&mut self, types: &Schema, format: TableFormat) {
         let fields = fields_by_name(types);
         self.columns.retain_mut(|column| {
@@ -88,7 +91,7 @@ impl PandasMetadata {
             if column.pandas_type == "categorical" {
                 let is_ordered = column.metadata["ordered"] == true;
                 *column = PandasColumn { name: column.name.take(), ..plain.clone() };
-                // From Parquet, pandas restores only categories that are strings.
+                // When pandas reads Parquet, it restores a categorical only if the categories are strings.
                 if field.data_type().is_string() || format == TableFormat::Arrow {
                     column.metadata["categorical"] = true.into();
                     column.metadata["ordered"] = is_ordered.into();
@@ -112,8 +115,9 @@ impl PandasMetadata {
         (!is_default).then(|| lost_range(&range))
     }
 
-    /// Returns a [`MetadataLoss`] if pandas converts the column names to other labels, which fails for the name of a
-    /// new column.
+    /// Returns a [`MetadataLoss`] if the pandas column labels are not strings but, for example, numbers, dates or
+    /// tuples. An output with a new column cannot keep those labels, because pandas would fail to convert the new
+    /// column's name to the label type.
     pub(super) fn lost_labels(&self) -> Option<MetadataLoss> {
         let are_strings = match &self.column_indexes[..] {
             [] => true,
@@ -157,7 +161,7 @@ impl PandasMetadata {
         }
     }
 
-    /// Merges the metadata of `parts` for a dataset of `types`.
+    /// Merges the pandas metadata of several files (`parts`) for a dataset whose schema is `types`.
     pub(super) fn unite(
         parts: &[(&Schema, Option<&Self>)],
         types: &Schema,

@@ -34,7 +34,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 const FORMAT: TableFormat = TableFormat::Parquet;
-/// The first and last bytes of a file.
+/// The magic bytes at the start and the end of a Parquet file.
 const MAGIC: &[u8] = b"PAR1";
 /// The last bytes of a file with an encrypted footer.
 const MAGIC_ENCRYPTED: &[u8] = b"PARE";
@@ -46,9 +46,9 @@ pub(super) struct ParquetFile {
     source: Arc<Source>,
     metadata: Arc<ParquetMetaData>,
     footer_at: u64,
-    /// The types of the columns, with dictionaries resolved.
+    /// The types of the columns, with each dictionary type replaced by the type of its values.
     types: SchemaRef,
-    /// `types` without the additions of [`annotated`] and [`with_logical_types`].
+    /// The column types before [`annotated`] and [`with_logical_types`] were applied to them.
     plain_types: Schema,
     /// The first row of each row group, followed by the total number of rows.
     pub(super) starts: Vec<u64>,
@@ -91,7 +91,7 @@ impl ParquetFile {
         Ok(Self { source: Arc::new(source), metadata, footer_at, types, plain_types, starts })
     }
 
-    /// Returns whether `types` are those that an earlier release would have stored in a job for this file.
+    /// Returns whether `types` equals the schema that an earlier release derived from this file and stored in its jobs.
     pub(super) fn had_types(&self, types: &Schema) -> bool {
         types.fields() == self.plain_types.fields()
             || types.fields() == annotated(&self.plain_types, self.metadata.file_metadata().schema_descr()).fields()
@@ -125,14 +125,14 @@ impl ParquetFile {
         self.starts[group]..self.starts[group + 1]
     }
 
-    /// Returns the first leaf of a column in the file's schema.
+    /// Returns the index of the first Parquet leaf column within the top-level column `column`.
     pub(super) fn leaf_of(&self, column: usize) -> Option<usize> {
         let leaves = self.metadata.file_metadata().schema_descr();
         (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == column)
     }
 
-    /// Returns the row ranges that statistics exclude by one of the bounds, in the row groups of `rows`. The ranges are
-    /// sorted and disjoint.
+    /// Returns the row ranges in which, according to the statistics, no row satisfies all `bounds`. Only the row groups
+    /// that overlap `rows` are examined. The ranges are sorted and disjoint.
     pub(super) fn gaps(&self, rows: &Range<u64>, bounds: &[ColumnBound]) -> Arc<[Range<u64>]> {
         if bounds.is_empty() {
             return Vec::new().into();
@@ -177,8 +177,8 @@ impl ParquetFile {
         first..end.max(first)
     }
 
-    /// Creates a decoder of these rows. `columns` must be non-empty and in the file's order. The decoder yields whole
-    /// blocks, or smaller parts of limited size.
+    /// Creates a decoder for the requested rows. `columns` must be non-empty and in the file's order. Unless the
+    /// request asks for whole blocks, the decoder may yield less than a block at a time to limit memory.
     pub(super) fn rows_of(
         &self,
         &RowsRequest { ref rows, whole_blocks, bounds, .. }: &RowsRequest<'_>,
@@ -244,7 +244,8 @@ impl ParquetFile {
         Ok(ParquetRows { reader, charges, batch_rows, gaps, _rows_charge: rows_charge })
     }
 
-    /// Returns the rows of a group that statistics exclude by one of the bounds. The ranges may overlap.
+    /// Returns the row ranges of a row group in which, according to the statistics, no row satisfies all `bounds`. The
+    /// ranges may overlap.
     fn excluded_rows(&self, group: &RowGroupMetaData, bounds: &[ColumnBound]) -> Vec<Range<u64>> {
         let chunks = bounds.iter().filter_map(|bound| {
             let leaf = self.leaf_of(bound.column)?;
@@ -299,8 +300,8 @@ pub(super) struct ParquetRows {
     _rows_charge: Charge,
 }
 
-/// State for skipping row groups or pages. Nulls stand in for the skipped rows, so that all other rows keep their
-/// numbers and blocks.
+/// State for skipping row groups or pages. Skipped rows are returned as nulls, so that every other row keeps its row
+/// number and its position in a block.
 struct RowGaps {
     spans: VecDeque<RowSpan>,
     nulls: RecordBatch,

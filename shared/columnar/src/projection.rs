@@ -1,4 +1,4 @@
-//! Copies some columns of a Parquet file, chunk by chunk, into a file of their own.
+//! Copies selected columns of a Parquet file into a new Parquet file, without decoding their chunks.
 
 use super::guard::guarded;
 use super::parquet_file::ParquetFile;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 const WRITE_BYTES: usize = 256 << 10;
 
-/// Writes `columns` of `source` to `out`, and checks that the copy is read with the types of `schema`.
+/// Writes `columns` of `source` to `out`, and checks that the new file has the column types in `schema`.
 pub fn project_parquet(source: File, columns: &[usize], schema: &TableSchema, out: &File) -> Result<(), TableError> {
     let source = ParquetFile::open(Source::file(source)?)?;
     guarded(TableFormat::Parquet, || copy_columns(&source, columns, schema, out))?;
@@ -38,8 +38,8 @@ fn copy_columns(source: &ParquetFile, columns: &[usize], schema: &TableSchema, o
     for group in source.metadata().row_groups() {
         let mut copy = writer.next_row_group()?;
         for leaf in (0..stored.num_columns()).filter(is_kept) {
-            // Drop the statistics: an old writer may have computed them in another sort order than the new footer
-            // declares.
+            // Drop the statistics, because an old writer may have computed them in a sort order that differs from the
+            // order declared in the new footer.
             let chunk = group.column(leaf).clone().into_builder().clear_statistics().build()?;
             copy.append_column(&source.shared_source(), closed_chunk(chunk, group.num_rows().cast_unsigned()))?;
         }

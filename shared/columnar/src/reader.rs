@@ -24,29 +24,30 @@ use std::sync::Arc;
 pub struct ColumnarReader {
     format: TableFormat,
     batches: Batches,
-    /// The columns that formulas read. For a value within a column, the name is its path in that column.
+    /// The columns that formulas read. If a formula reads a value inside a struct or list column, the `TableColumn`'s
+    /// name is the path of that value within the column.
     wanted: Vec<(Origin, TableColumn)>,
-    /// For each wanted column, whether it has yet to be decoded for the current block.
+    /// For each column in `wanted`, whether it still has to be decoded for the current block.
     deferred: Vec<bool>,
     /// The output's columns, if their decoding is deferred to [`Self::read_selected`].
     pub(super) selected: Option<Vec<SelectedColumn>>,
-    /// The rows of the last block.
+    /// The row range of the most recently read block.
     block_rows: Range<u64>,
     /// The types to convert a batch's columns to, if the caller needs exact types.
     types: Option<SchemaRef>,
     whole_blocks: bool,
     /// The rows that remain to be read.
     rows: Range<u64>,
-    /// Decoded rows that are returned by the next calls.
+    /// Rows that are already decoded but did not fit in the previous block. The next blocks return them.
     rest: Option<RecordBatch>,
     memory: Arc<RunMemory>,
-    /// The memory charge of texts copied into the block, and into columns of the file's types.
+    /// The memory charge for strings that are copied, either into the block or when columns are converted to `types`.
     texts: Charge,
 }
 
-/// Where the values of a wanted column come from.
+/// The source from which the reader gets the values of a column that formulas read.
 enum Origin {
-    /// The column at this index of a batch.
+    /// The values are in the decoded record batch, at this column index.
     Batch(usize),
     Pages(Box<DirectColumn>),
 }
@@ -61,16 +62,17 @@ pub(super) enum Batches {
 
 /// A source of record batches other than a single file.
 pub trait BatchSource: Send {
-    /// Returns the next batch, which begins with the first of `rows`. With `whole`, it ends only at the end of a block.
+    /// Returns the next record batch, which starts at `rows.start`. If `whole` is set, the batch must not end in the
+    /// middle of a block.
     fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError>;
 }
 
-/// The parts of a dataset that hold the rows of a shard.
+/// The files of a dataset that hold the rows of a shard.
 pub trait DatasetParts {
-    /// The parts that stay open between shards.
+    /// The state that keeps files of the dataset open from one shard to the next.
     type Open;
 
-    /// Returns the batches of these `columns` of the dataset.
+    /// Returns a source of record batches that contain the given `columns` of the dataset.
     fn batches(
         parts: (Arc<Self>, Arc<Self::Open>),
         schema: &TableSchema,
@@ -81,8 +83,8 @@ pub trait DatasetParts {
 }
 
 impl ColumnarReader {
-    /// Creates a reader. `batches` have the `decoded` columns of the table. A wanted column with an entry in `direct`
-    /// is read from that entry instead.
+    /// Creates a reader. `decoded` lists the table columns that `batches` contain. If a column that formulas read has a
+    /// page reader in `direct`, its values come from that page reader instead of from `batches`.
     pub(super) fn new(
         schema: &TableSchema,
         RowsRequest { wanted, whole_blocks, rows, .. }: RowsRequest<'_>,
@@ -117,7 +119,7 @@ impl ColumnarReader {
         })
     }
 
-    /// Reads the rows of a shard of a dataset.
+    /// Creates a reader for a shard's rows in a dataset of files.
     pub fn from_parts<P: DatasetParts>(
         parts: (Arc<P>, Arc<P::Open>),
         schema: &TableSchema,
@@ -133,8 +135,8 @@ impl ColumnarReader {
         Self::new(schema, request, (batches, &decoded), Vec::new(), None, memory)
     }
 
-    /// Reads up to [`BLOCK_ROWS`] rows into the block, with one column for each that is wanted. Returns the columns that
-    /// were decoded as Arrow arrays, or `None` at the end.
+    /// Reads up to [`BLOCK_ROWS`] rows into `block`, which gets the columns that formulas read. Returns a record batch
+    /// of the columns that were decoded as Arrow arrays, or `None` if no rows remain.
     ///
     /// # Errors
     /// The file is corrupt, or there is no memory for the rows.
@@ -144,8 +146,8 @@ impl ColumnarReader {
         Ok(batch)
     }
 
-    /// Like [`Self::next_block`], but may defer columns to [`Self::load`]. No cell of a deferred column can fail its
-    /// row.
+    /// Like [`Self::next_block`], but may leave columns undecoded until [`Self::load`] is called for them. A column is
+    /// deferred in this way only if none of its cells can cause a row error.
     ///
     /// # Errors
     /// As [`Self::next_block`].
@@ -162,7 +164,7 @@ impl ColumnarReader {
         self.rows.start = self.block_rows.end;
         self.fill(&batch, block)?;
         let Some(types) = &self.types else { return Ok(Some(batch)) };
-        // Converting to the file's types copies the bytes that views share with pages.
+        // Charge for the conversion to the file's types, which copies the strings that views only borrow from pages.
         let copies = batch.columns().iter().map(|array| unfolded_bytes(array)).sum();
         self.memory.grow(&mut self.texts, copies)?;
         let columns = batch.columns().iter().zip(types.fields());
@@ -172,7 +174,8 @@ impl ColumnarReader {
         typed.map(Some).map_err(|error| invalid(self.format, error))
     }
 
-    /// Sets the variable that each wanted column is read for: the column's own, or a dotted name of a value within it.
+    /// Tells the reader which variable each requested column supplies. A variable is either the column itself, or a
+    /// dotted name such as `geo.lat` that selects a value inside the column.
     pub fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
         for ((_, column), (variable, ty)) in self.wanted.iter_mut().zip(variables) {
             if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
@@ -182,13 +185,13 @@ impl ColumnarReader {
         self
     }
 
-    /// Whether the wanted column `index` of the last block still awaits [`Self::load`].
+    /// Returns whether column `index` of the current block is still undecoded, and so needs a call to [`Self::load`].
     pub fn is_deferred(&self, index: usize) -> bool {
         self.deferred[index]
     }
 
-    /// Reads a deferred column of the last block: its rows at `offsets`, or all of them. Does nothing for other
-    /// columns.
+    /// Decodes a deferred column of the current block: only the rows at `offsets`, or all rows if `offsets` is `None`.
+    /// Does nothing if the column is not deferred.
     ///
     /// # Errors
     /// As [`Self::next_block`].
@@ -205,8 +208,9 @@ impl ColumnarReader {
         Err(invalid(self.format, format_args!("column {name:?} holds a value outside the bounds of its statistics")))
     }
 
-    /// Completes the `batch` of the last block for [`super::Decode::Selected`]: returns its rows at `offsets`, or all of
-    /// them, in parts of limited size. Returns `None` if `batch` is complete.
+    /// Decodes the output columns that [`super::Decode::Selected`] left out of the current block's `batch`. Returns the
+    /// rows at `offsets` (all rows for `None`), split into batches of limited size. Returns `None` if the reader does
+    /// not defer output columns, so that `batch` is already complete.
     ///
     /// # Errors
     /// As [`Self::next_block`].
@@ -246,12 +250,14 @@ impl ColumnarReader {
             (&mut block.columns[index], &mut block.nulls[index]),
             faults,
         )?;
-        // The copy is no larger than the pages, which were charged before they were read.
+        // Charging the copied strings only after the copy is safe, because they are no larger than their pages, which
+        // were charged before they were read.
         let copied = if let Column::String(texts) = &block.columns[index] { texts.memory_bytes() } else { 0 };
         Ok(self.memory.grow(&mut self.texts, copied as u64)?)
     }
 
-    /// Fills the block with the rows of a batch, and with the columns that cannot be deferred.
+    /// Fills `block` from the columns of `batch`, and decodes the directly read Parquet columns that cannot be
+    /// deferred.
     fn fill(&mut self, batch: &RecordBatch, block: &mut Block) -> Result<(), TableError> {
         self.memory.resize(&mut self.texts, 0)?;
         block.first_row = self.block_rows.start;
@@ -287,7 +293,7 @@ impl ColumnarReader {
                 block.nulls[index].get_or_insert_with(|| vec![false; block.len])[*row] = true;
             }
         }
-        // Keep only the first fault of each row, in column order.
+        // If several cells of a row are invalid, report only the error of the first column.
         faults.sort_by_key(|(row, _)| *row);
         faults.dedup_by_key(|(row, _)| *row);
         block.bad_rows.extend(faults.into_iter().map(|(_, fault)| fault));

@@ -1,4 +1,4 @@
-//! Converts text and bytes that were decoded as views into a file's pages back to the file's own types.
+//! Converts string and binary views, which point into a file's pages, to the Arrow types that the file declares.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{

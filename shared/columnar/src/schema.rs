@@ -9,20 +9,22 @@ use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSche
 use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, NOTES_MAX, TableError, TableWarning, names, shorten};
 use std::sync::Arc;
 
-/// Maximum size of a file's encoded types, which every job carries. Wide tables of nested columns stay below it.
+/// Maximum size of a file's encoded Arrow schema, which is stored in every job spec. Even wide tables with nested
+/// columns stay below this limit.
 const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The metadata key of a field whose files have no common type. Its value is the error for a job that reads the field.
+/// The metadata key that marks a field whose types in different files have no common type. The key's value is the error
+/// message for a job that reads the field.
 const CONFLICT: &str = "quipu:conflict";
 
 /// The schema of a columnar table, with its notes and warnings.
 #[derive(Debug)]
 pub struct ColumnarSchema {
-    /// Names and types.
+    /// The names and types of the table's columns.
     pub schema: TableSchema,
-    /// Notes for the user: replaced names, and columns that formulas can't read. At most [`NOTES_MAX`], plus one that
-    /// counts the rest.
+    /// Notes that tell the user which columns have a different name in formulas, and which columns formulas can't read.
+    /// There are at most [`NOTES_MAX`], plus a final note that says how many were omitted.
     pub notes: Vec<String>,
-    /// Reasons why a result may not be what the user means.
+    /// Warnings that the table may not be read as the user expects.
     pub warnings: Vec<TableWarning>,
 }
 
@@ -118,8 +120,8 @@ pub fn check_columnar(schema: &TableSchema) -> Result<(), TableError> {
     Ok(())
 }
 
-/// Whether a column whose own type is `default` can be read as `ty`: dates also as the ints that the file holds,
-/// ints and decimals as floats, and all numbers as decimals.
+/// Returns whether a column whose default type is `default` can be read as `ty`. Dates and timestamps can be read as
+/// the numbers that the file stores, ints and decimals as floats, and all numbers as decimals.
 pub fn reads_as(default: ColumnType, ty: ColumnType) -> bool {
     let is_date = matches!(default, ColumnType::Date | ColumnType::Timestamp);
     match ty {
@@ -152,7 +154,8 @@ pub fn check_formula_inputs(schema: &TableSchema, inputs: &[String]) -> Result<(
 /// Checks that the output can hold the columns that `keeps` selects.
 ///
 /// # Errors
-/// The files disagree on the type of such a column, or the output is text and the type has no text representation.
+/// A selected column has conflicting types in different files, or the output is text and the column's type has no text
+/// representation.
 pub fn check_text_output(
     schema: &TableSchema,
     format: RowFormat,
@@ -178,7 +181,8 @@ pub fn check_text_output(
     Ok(())
 }
 
-/// Returns the placeholder for a field whose files have no common type. No formula can read it.
+/// Returns the placeholder for a field whose types in different files have no common type. No formula can read the
+/// placeholder.
 pub(crate) fn conflict_field(name: &str, message: String) -> Field {
     let mut field = Field::new(name, DataType::Struct(Fields::empty()), true);
     field.metadata_mut().insert(CONFLICT, message);
@@ -189,7 +193,7 @@ pub(crate) fn is_conflict(field: &Field) -> bool {
     field.metadata().contains_key(CONFLICT)
 }
 
-/// Returns the message of the first conflict in a field or within it.
+/// Returns the error message of the first type conflict between files that is recorded in `field` or its nested fields.
 pub fn conflict_in(field: &Field) -> Option<&str> {
     match field.data_type() {
         _ if is_conflict(field) => field.metadata().get(CONFLICT).map(String::as_str),
@@ -241,7 +245,7 @@ fn has_text(ty: &DataType) -> bool {
     }
 }
 
-/// Returns the schema with each type, including nested ones, replaced if `replace` returns a new one.
+/// Applies `replace` to every type in the schema, including nested types. A type is kept if `replace` returns `None`.
 pub(super) fn map_types(schema: &Schema, replace: &dyn Fn(&DataType) -> Option<DataType>) -> Schema {
     Schema::new(map_fields(schema.fields(), replace))
 }
@@ -281,7 +285,7 @@ pub(super) fn without_dictionaries(schema: &Schema) -> Schema {
     })
 }
 
-/// Encodes Arrow types as a [`TableSchema`] holds them.
+/// Encodes an Arrow schema as the string that a [`TableSchema`] stores.
 pub fn encode(schema: &Schema) -> String {
     parquet::arrow::encode_arrow_schema(schema)
 }

@@ -9,16 +9,17 @@ use quipu_table_base::TableError;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Where a column of the selected rows comes from.
+/// The source of one output column's values, for the rows that pass the filter.
 pub(super) enum SelectedColumn {
-    /// The column at this index of the batch that has all rows.
+    /// The values are in the unfiltered record batch, at this column index.
     Batch(usize),
     Pages(Box<OutputColumn>),
     /// A column that only formulas read.
     Unused,
 }
 
-/// Returns the rows at `offsets` among `rows`, or all of them. `batch` has the columns that are decoded already.
+/// Builds a record batch of the rows at `offsets` within `rows`, or of all `rows` if `offsets` is `None`. `batch` holds
+/// the columns that are already decoded.
 pub(super) fn selected_rows(
     columns: &mut [SelectedColumn],
     (batch, rows): (&RecordBatch, &Range<u64>),

@@ -26,8 +26,8 @@ pub struct ColumnBound {
 }
 
 impl ColumnBound {
-    /// Whether statistics prove that no value of a column chunk satisfies the bound. They omit NaN, for which only `!=`
-    /// holds.
+    /// Returns whether `statistics` prove that no value in a column chunk satisfies this comparison. Statistics ignore
+    /// NaN, which is harmless because NaN satisfies only `!=`, and `!=` never excludes a chunk.
     pub(super) fn excludes(&self, statistics: &Statistics, ty: &DataType) -> bool {
         let Some([least, greatest]) = ends(statistics, ty) else { return false };
         let Some((least, greatest)) = order(&least, &self.value).zip(order(&greatest, &self.value)) else {
@@ -41,7 +41,8 @@ impl ColumnBound {
         }
     }
 
-    /// Returns the rows of the pages that the bound excludes, or `None` if the chunk has no readable page index.
+    /// Returns the row ranges of the pages in which no value satisfies this comparison, or `None` if the chunk has no
+    /// readable page index.
     pub(super) fn excluded_pages(
         &self,
         source: &Source,
@@ -87,7 +88,7 @@ fn page_statistics(index: &ColumnIndexMetaData, page: usize) -> Option<Statistic
     })
 }
 
-/// Returns the minimum and maximum as formulas see them.
+/// Converts the minimum and maximum in `statistics` to the values that formulas use for a column of type `ty`.
 pub(super) fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]> {
     fn both<T>(typed: &ValueStatistics<T>, scalar: impl Fn(&T) -> Option<Scalar>) -> Option<[Scalar; 2]> {
         Some([scalar(typed.min_opt()?)?, scalar(typed.max_opt()?)?])
@@ -109,7 +110,8 @@ pub(super) fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]
         }
         (Statistics::Float(typed), DataType::Float32) => both(typed, |float| Some(Scalar::Float((*float).into()))),
         (Statistics::Double(typed), DataType::Float64) => both(typed, |float| Some(Scalar::Float(*float))),
-        // Early writers compared bytes as signed numbers.
+        // Ignore the deprecated min/max fields for strings, because early writers computed them by comparing bytes as
+        // signed numbers.
         (Statistics::ByteArray(typed), DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
             if !statistics.is_min_max_deprecated() =>
         {

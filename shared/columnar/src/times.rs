@@ -16,11 +16,11 @@ use quipu_table_base::{TableError, same_name};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Memory limit for searching one column for nanoseconds.
+/// Memory limit for scanning a timestamp column to find out whether any value has digits below a microsecond.
 const SEARCH_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const UTC_NAMES: [&str; 8] = ["", "UTC", "Etc/UTC", "Z", "GMT", "Etc/GMT", "+00:00", "-00:00"];
 
-/// A timestamp column of a columnar table, or a timestamp within a column.
+/// A timestamp column of a columnar table, or a timestamp field inside a struct or list column.
 #[derive(Debug)]
 pub struct StoredTime {
     /// The index of the column that holds the timestamp.
@@ -29,7 +29,7 @@ pub struct StoredTime {
     pub variable: String,
     /// The time zone, unless it is UTC or missing.
     pub zone: Option<String>,
-    /// Whether the unit is finer than the microseconds of formulas.
+    /// Whether the timestamp is stored in nanoseconds, which is finer than the microseconds that formulas use.
     pub has_nanoseconds: bool,
 }
 
@@ -54,7 +54,8 @@ impl StoredTime {
         Ok(found)
     }
 
-    /// Returns a warning about the time zone, unless the `named` words of the formulas include that zone.
+    /// Returns a warning that formulas treat this timestamp as UTC although it has another time zone. Returns `None` if
+    /// the formulas mention that zone; `named` holds the words that occur in them.
     pub fn zone_warning(&self, named: &BTreeSet<String>) -> Option<String> {
         let (variable, zone) = (&self.variable, self.zone.as_deref()?);
         let cause = format!("column {variable:?} has the time zone {zone}, but formulas take it in UTC");
@@ -66,7 +67,8 @@ impl StoredTime {
     }
 }
 
-/// Returns the name by which functions know a zone. Offsets have one only if they are whole hours.
+/// Returns the IANA name of a time zone, which formula functions require. A fixed UTC offset has an IANA name only if
+/// it is a whole number of hours.
 fn iana_name(zone: &str) -> Option<String> {
     let Some(offset) = zone.strip_prefix(['+', '-']) else { return Some(zone.to_owned()) };
     let hours: u8 = offset.strip_suffix(":00")?.parse().ok()?;

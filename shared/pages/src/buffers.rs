@@ -1,28 +1,30 @@
-//! A per-thread pool of page buffers. Zeroing a new buffer and faulting it in takes as long as reading into it.
+//! A per-thread pool of page buffers. Reuse pays, because zeroing a new buffer and handling its page faults takes as
+//! long as reading data into it.
 
 use bytes::Bytes;
 use std::cell::RefCell;
 
 /// Minimum size of a pooled buffer. Smaller buffers are cheap to allocate.
 const REUSED_BYTES_MIN: usize = 32 * 1024;
-/// Maximum idle bytes per thread: two pages of a million numbers.
+/// Maximum total size of the unused buffers that a thread keeps: enough for two pages of a million numbers each.
 const IDLE_BYTES_MAX: usize = 20 << 20;
 
 thread_local! {
-    /// The idle buffers. The most recently used one, which may still be in cache, is last.
+    /// The thread's unused buffers. The most recently used buffer, which may still be in the CPU cache, is last.
     static IDLE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
 struct ReusedBuffer(Vec<u8>);
 
-/// Returns `len` bytes written by `fill`, which must write all of them or fail: the buffer may still hold another page,
-/// from any job.
+/// Returns a buffer of `len` bytes that `fill` has written. `fill` must overwrite every byte or fail, because a reused
+/// buffer may still contain another page, possibly from another job.
 pub(super) fn filled<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Bytes, E> {
     if !(REUSED_BYTES_MIN..=IDLE_BYTES_MAX / 2).contains(&len) {
         let mut bytes = vec![0; len];
         return fill(&mut bytes).map(|()| bytes.into());
     }
-    // Round the size up, since the pages of a column differ slightly in length.
+    // Round the buffer size up, so that the pages of a column, whose lengths differ slightly, can reuse the same
+    // buffer.
     let size = len.next_multiple_of(len.next_power_of_two() / 16);
     let idle =
         IDLE.with_borrow_mut(|idle| idle.iter().rposition(|buffer| buffer.len() == size).map(|at| idle.remove(at)));
@@ -39,7 +41,7 @@ impl AsRef<[u8]> for ReusedBuffer {
 
 impl Drop for ReusedBuffer {
     fn drop(&mut self) {
-        // While the thread exits, its pool is gone, and the buffer is freed.
+        // If the thread is exiting, its pool no longer exists: `try_with` fails, and the buffer is simply freed.
         let _ = IDLE.try_with(|idle| {
             let mut idle = idle.borrow_mut();
             idle.push(std::mem::take(&mut self.0));

@@ -8,7 +8,7 @@ use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
 use std::sync::Arc;
 
-/// Charges the memory of pages and of the values that are decoded from them.
+/// Charges pages, and the values decoded from them, to the memory budget.
 #[derive(Debug)]
 pub struct PageCharges {
     pub(super) memory: Arc<RunMemory>,
@@ -20,7 +20,7 @@ pub struct PageCharges {
 
 #[derive(Debug, Default)]
 struct ChargesState {
-    /// Charges of the pages that the current rows are decoded from.
+    /// The memory charges of the pages from which the current batch of rows is decoded.
     current: Vec<Arc<Charge>>,
     refused: Option<OverBudget>,
 }
@@ -31,7 +31,8 @@ impl PageCharges {
         Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
     }
 
-    /// Releases the charges of pages that no decoder uses any more. Call this before decoding the next rows.
+    /// Releases the memory charges of pages that no decoder uses any more. Call this before decoding each batch of
+    /// rows.
     pub fn begin(&self) {
         self.state.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
     }
@@ -41,7 +42,7 @@ impl PageCharges {
         self.state.lock().refused.take()
     }
 
-    /// Holds a page's charge until [`Self::begin`] finds that no decoder uses the page.
+    /// Keeps a page's memory charge until [`Self::begin`] finds that no decoder uses the page.
     pub(super) fn hold(&self, charge: Arc<Charge>) {
         self.state.lock().current.push(charge);
     }

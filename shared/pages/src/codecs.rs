@@ -1,7 +1,8 @@
 //! The compression codecs of Parquet pages.
 //!
 //! The `parquet` crate inflates gzip, Brotli and LZ4 frames without a limit, and checks their length only afterwards.
-//! Here a page is decompressed into exactly the size that its header declares, which was already checked and charged.
+//! Here a page is decompressed into exactly the size that its header declares, and that size has already been checked
+//! and charged to the memory budget.
 
 use parquet::basic::Compression;
 use std::io::{self, Read, Write};
@@ -11,11 +12,11 @@ const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 /// The first byte of Brotli's extension for windows of up to 1 GiB, which Parquet does not use.
 const BROTLI_LARGE_WINDOW: u8 = 0x11;
 const BROTLI_BUFFER_BYTES: usize = 32 * 1024;
-/// The quality level, from 0 to 11. The highest levels compress only about a megabyte per second.
+/// The Brotli quality level, from 0 to 11. The highest levels compress only about a megabyte per second.
 const BROTLI_QUALITY: u32 = 4;
 const BROTLI_WINDOW_BITS: u32 = 22;
 
-/// How an output is compressed.
+/// The compression codec of an output file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Codec {
@@ -55,14 +56,14 @@ impl Codec {
         }
     }
 
-    /// The name of [`Self::to_parquet`] in earlier releases.
+    /// An alias of [`Self::to_parquet`], kept because earlier releases used this name.
     #[doc(hidden)]
     pub fn of_parquet(self) -> Compression {
         self.to_parquet()
     }
 
-    /// Compresses a Parquet page. The output is one gzip member or Zstandard frame, of which a file may have any
-    /// number.
+    /// Compresses a Parquet page or a chunk of a text file. For gzip and Zstandard, the output is one complete member
+    /// or frame, so the outputs of several calls can be concatenated into a valid compressed file.
     ///
     /// # Errors
     /// If the input is too large for the codec.
@@ -95,7 +96,8 @@ pub(super) fn decompress(codec: Compression, packed: &[u8], out: &mut [u8]) -> i
         Compression::BROTLI(_) if packed.first() != Some(&BROTLI_LARGE_WINDOW) => {
             read_into(brotli::Decompressor::new(packed, BROTLI_BUFFER_BYTES), out)?
         }
-        // Writers have used the legacy LZ4 codec for three different formats.
+        // Writers have stored three formats under the legacy LZ4 codec id, so try each: Hadoop framing, an LZ4 frame
+        // and a raw block.
         Compression::LZ4 if hadoop_lz4(packed, out).is_some() => out.len(),
         Compression::LZ4 if packed.starts_with(&LZ4_MAGIC) => {
             read_into(lz4_flex::frame::FrameDecoder::new(packed), out)?
@@ -113,7 +115,8 @@ fn read_into(mut reader: impl Read, out: &mut [u8]) -> io::Result<usize> {
 }
 
 fn lz4_block(packed: &[u8], out: &mut [u8]) -> io::Result<usize> {
-    // LZ4 decoders have had bugs in which a damaged block exposed the buffer's previous contents.
+    // Zero the buffer first, because LZ4 decoders have had bugs in which a damaged block exposed the buffer's previous
+    // contents.
     out.fill(0);
     lz4_flex::block::decompress_into(packed, out).map_err(io::Error::other)
 }

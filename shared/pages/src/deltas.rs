@@ -1,21 +1,24 @@
 //! Rewrites pages of 32-bit integers in `DELTA_BINARY_PACKED` that the `parquet` crate cannot decode.
 //!
-//! The format asks writers to wrap their arithmetic. DuckDB computes in 64 bits, which gives first values and minimum deltas
-//! outside the range of `i32`, and widths of 33 bits; their low 32 bits are what wrapping gives. The crate also fails to
-//! skip in a valid miniblock of width 0 if the sum of its deltas overflows.
+//! The format asks writers to wrap their arithmetic. DuckDB computes in 64 bits, which gives first values and minimum
+//! deltas outside the range of `i32`, and widths of 33 bits; the low 32 bits of these numbers equal the results of
+//! wrapping arithmetic. The `parquet` crate also fails to skip values in a valid miniblock of width 0 if the sum of the
+//! miniblock's deltas overflows.
 
 use crate::PAGE_BYTES_MAX;
 use crate::levels::Bits;
 
-/// Re-encodes `values` for the `parquet` crate. Returns `None` if they need no change, or are damaged.
+/// Re-encodes delta-encoded `values` so that the `parquet` crate can decode them. Returns `None` if they need no
+/// change, or are damaged.
 pub(crate) fn wrapped_deltas(values: &[u8]) -> Option<Vec<u8>> {
-    // Most pages need no change, which their block headers alone show.
+    // First scan only the block headers, which is enough to show that most pages need no rewriting.
     walk(values, None).filter(|is_decodable| !is_decodable)?;
     let mut out = Vec::with_capacity(values.len());
     walk(values, Some(&mut out)).map(|_| out)
 }
 
-/// Returns whether the `parquet` crate can decode `bytes`. With `out`, also writes a decodable encoding there.
+/// Returns whether the `parquet` crate can decode `bytes`. If `out` is given, also appends a re-encoding that the crate
+/// can decode.
 fn walk(bytes: &[u8], mut out: Option<&mut Vec<u8>>) -> Option<bool> {
     let mut input = Bits { bytes, at: 0 };
     let (block, minis, count, first) = (input.varint()?, input.varint()?, input.varint()?, input.zigzag()?);
@@ -37,7 +40,7 @@ fn walk(bytes: &[u8], mut out: Option<&mut Vec<u8>>) -> Option<bool> {
             write_varint(out, zigzag(least as i32));
             out.extend(widths.iter().map(fitting));
         }
-        // The miniblocks after the last value have arbitrary widths and no bytes.
+        // Ignore the miniblocks after the last value: their declared widths are arbitrary, and they contain no bytes.
         for width in widths.iter().take(left.div_ceil(per_mini) as usize) {
             if *width > 64 {
                 return None;
@@ -59,7 +62,7 @@ fn walk(bytes: &[u8], mut out: Option<&mut Vec<u8>>) -> Option<bool> {
     Some(is_decodable)
 }
 
-/// Appends the low `to` bits of `count` values of `from` bits.
+/// Reads `count` values of `from` bits each, and appends them to `out`, bit-packed at `to` bits each.
 fn repack(input: &mut Bits<'_>, count: u64, [from, to]: [u32; 2], out: &mut Vec<u8>) -> Option<()> {
     let (mut pending, mut bits) = (0_u64, 0);
     for _ in 0..if from == 0 { 0 } else { count } {

@@ -14,20 +14,21 @@ use std::collections::VecDeque;
 
 /// Size of the first read of a page header, which suffices for most headers.
 const HEADER_BYTES_GUESS: usize = 512;
-/// Memory that the index of a chunk takes per page.
+/// Bytes of memory per page in the page index that is built for a column chunk.
 const FACTS_BYTES: u64 = (size_of::<PageFacts>() + size_of::<PageLocation>()) as u64;
 
-/// A compact copy of a page's header, since a file may have millions.
+/// The needed fields of a page header. They are stored compactly, because a file may have millions of pages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PageFacts {
     pub(super) offset: u64,
-    /// Bytes in the file, with the header.
+    /// The page's size in the file, in bytes, including its header.
     pub(super) size: u32,
     pub(super) uncompressed: u32,
     pub(super) values: u32,
     pub(super) is_data: bool,
     pub(super) has_indexes: bool,
-    /// The length of the header, if the page may consist of Snappy literals and has no checksum to verify; otherwise 0.
+    /// The length of the page header if the page is a candidate for streaming: its body may consist only of Snappy
+    /// literals, and it has no checksum to verify. Otherwise 0.
     pub(super) literals_at: u16,
 }
 
@@ -92,7 +93,8 @@ pub enum ChunkDamage {
     Checksum,
 }
 
-/// Checks the headers and checksums of a chunk that is copied. Returns the length of its dictionary page, or 0.
+/// Checks the page headers and checksums of a column chunk that is copied without decoding. Returns the length of the
+/// chunk's dictionary page, or 0 if it has none.
 pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result::Result<usize, ChunkDamage> {
     let (len, mut values, mut dictionary_bytes) = (bytes.len(), 0_i64, 0);
     while !bytes.is_empty() {

@@ -1,4 +1,5 @@
-//! A cache of decoded parts of a file: the next shard often begins in the same part.
+//! A cache of a file's decoded pages and record batches. A shard often begins in the page or batch in which the
+//! previous shard ended.
 
 use arrow_array::RecordBatch;
 use parking_lot::Mutex;
@@ -8,10 +9,10 @@ use quipu_kernel::memory::KeptMemory;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Maximum number of cached parts: enough for one page per column of a few concurrent shards.
+/// Maximum number of cached pages or record batches: enough for one page per column for a few concurrent shards.
 const PARTS_KEPT_MAX: usize = 64;
 
-/// A part of a file, with the charge of its memory.
+/// A decoded page or record batch, with its charge to the memory budget.
 #[derive(Clone, Debug)]
 pub enum Decoded {
     /// A decompressed Parquet page.
@@ -20,20 +21,20 @@ pub enum Decoded {
     Batch(RecordBatch, Arc<Charge>),
 }
 
-/// The most recently decoded parts of one file.
+/// A cache of the most recently decoded pages or record batches of one file.
 #[derive(Debug, Default)]
 pub struct KeptPages {
-    /// The parts with their offsets in the file, oldest first.
+    /// The cached pages or record batches, each with its offset in the file, oldest first.
     parts: Mutex<VecDeque<(u64, Decoded)>>,
 }
 
 impl KeptPages {
-    /// Returns the part at this offset of the file.
+    /// Returns the cached page or record batch that starts at this offset of the file.
     pub fn get(&self, offset: u64) -> Option<Decoded> {
         self.parts.lock().iter().find(|(kept, _)| *kept == offset).map(|(_, part)| part.clone())
     }
 
-    /// Caches a part, and evicts the oldest one if there are too many.
+    /// Caches a page or record batch, and evicts the oldest entry if the cache is full.
     pub fn keep(&self, offset: u64, part: Decoded) {
         let mut parts = self.parts.lock();
         parts.retain(|(kept, _)| *kept != offset);
@@ -45,7 +46,7 @@ impl KeptPages {
 }
 
 impl KeptMemory for KeptPages {
-    /// Empties the cache. A part that a reader still uses stays allocated until that reader drops it.
+    /// Empties the cache. An entry that a reader still uses stays allocated until that reader drops it.
     fn release(&self) {
         self.parts.lock().clear();
     }

@@ -1,4 +1,5 @@
-//! Decodes a Parquet footer, corrects the known mistakes of old writers, and drops bounds whose order is unknown.
+//! Decodes a Parquet footer, corrects the known mistakes of old writers, and drops min/max statistics whose sort order
+//! is unknown.
 
 use super::thrift::without_foreign_fields;
 use parquet::basic::{ColumnOrder, SortOrder, Type};
@@ -9,7 +10,7 @@ use parquet::file::statistics::Statistics;
 /// The longest header of a dictionary page that parquet-mr wrote before 1.2.9.
 const DICTIONARY_HEADER_BYTES_MAX: i64 = 100;
 
-/// Decodes a checked footer that begins at `data_end`.
+/// Decodes a footer that has passed `check_footer`. `data_end` is the footer's offset in the file.
 pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
     let metadata = ParquetMetaDataReader::decode_metadata(footer).or_else(|error| {
         without_foreign_fields(footer).map_or(Err(error), |footer| ParquetMetaDataReader::decode_metadata(&footer))
@@ -20,7 +21,8 @@ pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
         let column = file.schema_descr().column(*leaf);
         match file.column_order(*leaf) {
             ColumnOrder::UNKNOWN => true,
-            // Writers without column orders compared everything as signed, and decimals byte by byte.
+            // Writers that declare no column order computed min/max with signed comparisons, and compared decimals byte
+            // by byte. Their statistics are therefore unreliable for binary and unsigned columns.
             ColumnOrder::UNDEFINED => {
                 let is_bytes = matches!(column.physical_type(), Type::BYTE_ARRAY | Type::FIXED_LEN_BYTE_ARRAY);
                 is_bytes || matches!(column.sort_order(), SortOrder::UNSIGNED | SortOrder::UNDEFINED)
@@ -42,7 +44,8 @@ pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
         }
     }
     let mut chunks: Vec<_> = groups.iter_mut().flat_map(|group| group.columns_mut()).collect();
-    // Some writers store 0 for "no dictionary"; no page can begin there.
+    // Treat a dictionary page offset of 0 as absent. Some writers store 0 for "no dictionary", and no page can begin at
+    // offset 0.
     for chunk in chunks.iter_mut().filter(|chunk| chunk.dictionary_page_offset() == Some(0)) {
         **chunk = chunk.clone().into_builder().set_dictionary_page_offset(None).build()?;
     }
@@ -75,7 +78,8 @@ pub fn without_bounds(statistics: &Statistics) -> Statistics {
     }
 }
 
-/// Returns whether this writer left the header of the dictionary page out of a chunk's size.
+/// Returns whether the writer named in `created_by` omits the dictionary page's header from a column chunk's declared
+/// size.
 fn omits_dictionary_headers(created_by: &str) -> bool {
     let Some(rest) = created_by.strip_prefix("parquet-mr") else { return false };
     let numbers = rest.split(|sign: char| !sign.is_ascii_digit()).filter_map(|digits| digits.parse::<u32>().ok());

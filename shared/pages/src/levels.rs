@@ -1,10 +1,10 @@
-//! The decoded size of a page's values, computed from their lengths before they are decoded.
+//! Computes upper bounds on the decoded size of a page's values, without decoding the values.
 //!
 //! Decoded values can be much larger than their page in two cases: a row of a nested column can have any number of
 //! values, as given by its repetition levels, and a string may be stored as its difference from the previous one.
 
 /// Returns the number of values in a page's longest record. `levels` are the page's repetition levels, in Parquet's
-/// hybrid encoding. Returns `count` if they are damaged.
+/// hybrid encoding. Returns `count` if the levels are damaged.
 pub(super) fn longest_record(levels: &[u8], level_max: i16, count: u64) -> u64 {
     let width = u16::BITS - level_max.cast_unsigned().leading_zeros();
     let mut input = Bits { bytes: levels, at: 0 };
@@ -46,7 +46,7 @@ pub(super) fn longest_record(levels: &[u8], level_max: i16, count: u64) -> u64 {
 }
 
 /// Returns an upper bound on the string lengths of a `DELTA_BYTE_ARRAY` page: the longest shared prefix plus the
-/// longest suffix. Returns `None` if a length is damaged, or if there are more than `count`.
+/// longest suffix. Returns `None` if a length is damaged, or if the page declares more than `count` strings.
 pub(super) fn longest_text(values: &[u8], count: u64) -> Option<u64> {
     let mut input = Bits { bytes: values, at: 0 };
     let shared = input.longest_delta(count)?;

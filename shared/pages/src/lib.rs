@@ -1,8 +1,8 @@
-//! Parquet below the level of tables: byte sources, Thrift checks, codecs, and the pages of a column chunk.
+//! The low-level parts of reading Parquet: byte sources, Thrift checks, codecs, and the pages of a column chunk.
 //!
 //! [`CheckedPages`] passes the pages of a chunk to a decoder: the `parquet` crate's, or [`ChunkReader`]. Files are
-//! untrusted, so each declared size is checked against the limits here and charged before it is allocated. Callers
-//! catch the panics of decoders. No function of this crate is called per value.
+//! untrusted, so each declared size is checked against the limits here and charged to the memory budget before it is
+//! allocated. Callers catch the panics of decoders. No function of this crate is called per value.
 //!
 //! Schemas, logical types, statistics and the errors of a table do not belong here.
 
@@ -38,7 +38,7 @@ use parquet::errors::ParquetError;
 const SCHEMA_NODES_MAX: usize = 65_536;
 /// Maximum nesting depth of columns. Decoders recurse, so a file must not control the stack depth.
 const SCHEMA_DEPTH_MAX: usize = 32;
-/// Largest decompressed page, in bytes. Writers make pages of about a megabyte, and of 100 MiB at most.
+/// Maximum size of a decompressed page, in bytes. Writers typically produce pages of about 1 MB, and at most 100 MiB.
 const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Largest page header, in bytes. A header may hold the page's minimum and maximum string.
 const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;

@@ -1,20 +1,23 @@
-//! Reads a Snappy stream that has only literals, as pages of measured floats do, straight from its file.
+//! Reads a Snappy stream directly from its file, if the stream consists only of literals (uncompressed runs of bytes).
+//! Pages of incompressible data, such as floating-point measurements, are stored like this.
 
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-/// Minimum length of a literal that is worth its own system call. Encoders cut their input into blocks of 64 KiB.
+/// Minimum length of a Snappy literal for which a separate read system call pays off. Snappy encoders split their input
+/// into blocks of 64 KiB.
 pub(super) const LITERAL_BYTES_MIN: usize = 32 * 1024;
-/// The maximum length of a literal's tag.
+/// The maximum length in bytes of the tag that precedes a Snappy literal.
 pub(super) const TAG_BYTES_MAX: usize = 5;
 
-/// A position in a stream of literals. Its methods return `None` for any other stream, valid or not, and for read errors;
-/// the caller then decompresses the whole stream.
+/// A reader of a Snappy stream that consists only of literals. Its methods return `None` if a read fails, or if the
+/// stream is invalid or contains anything else; the caller then decompresses the whole stream.
 pub(super) struct LiteralReader {
-    /// The unread bytes of the stream in the file.
+    /// The byte range in the file of the part of the stream that has not been read yet.
     stream: Range<u64>,
-    /// Number of undecoded bytes, in the whole stream and in the current literal.
+    /// The number of bytes still to be decoded in the whole stream (`left`) and in the current literal
+    /// (`literal_left`).
     left: usize,
     literal_left: usize,
     /// The stream's next bytes, if an earlier read has already fetched them.
@@ -22,7 +25,7 @@ pub(super) struct LiteralReader {
 }
 
 impl LiteralReader {
-    /// Opens the bytes `stream` of a file, which must decode to `len` bytes.
+    /// Opens the Snappy stream in the byte range `stream` of `file`. The stream must decode to `len` bytes.
     pub(super) fn open(file: &File, stream: Range<u64>, len: usize) -> Option<Self> {
         let mut head = [0; 2 * TAG_BYTES_MAX];
         file.read_exact_at(&mut head, stream.start).ok()?;
@@ -36,7 +39,8 @@ impl LiteralReader {
         self.left
     }
 
-    /// Decodes the next bytes into `out`, which has [`TAG_BYTES_MAX`] spare bytes at its end.
+    /// Decodes the next bytes of the stream into `out`. The last [`TAG_BYTES_MAX`] bytes of `out` are scratch space,
+    /// and receive no decoded data.
     pub(super) fn read(&mut self, file: &File, mut out: &mut [u8]) -> Option<()> {
         while out.len() > TAG_BYTES_MAX {
             let (offset, len) = self.advance(file, out.len() - TAG_BYTES_MAX)?;
@@ -48,7 +52,7 @@ impl LiteralReader {
         Some(())
     }
 
-    /// Skips `len` decoded bytes, reading only their tags.
+    /// Skips `len` decoded bytes. Only the Snappy tags are read from the file.
     pub(super) fn skip(&mut self, file: &File, mut len: usize) -> Option<()> {
         while len > 0 {
             len -= self.advance(file, len)?.1;
@@ -79,7 +83,8 @@ impl LiteralReader {
     }
 }
 
-/// Returns the lengths of a tag and of its literal, or `None` for the tag of a copy.
+/// Parses a Snappy tag. Returns the length of the tag and the length of the literal after it, or `None` if the tag
+/// denotes a copy instead of a literal.
 fn parse_tag([first, rest @ ..]: [u8; TAG_BYTES_MAX]) -> Option<(usize, usize)> {
     match usize::from(first >> 2) {
         _ if first & 3 != 0 => None,

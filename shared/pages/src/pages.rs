@@ -1,8 +1,9 @@
-//! The pages of a column chunk, each checked before it is decoded and charged before it is allocated.
+//! Reads the pages of a column chunk. Each page is validated before it is decoded, and charged to the memory budget
+//! before it is allocated.
 //!
-//! The page headers of a chunk are scanned first, without their bodies. That shows which rows each page holds (so pages
-//! of other rows are never read), how much memory it takes, and that none exceeds a limit. Sizes declared inside a
-//! page, which the decoders would allocate unchecked, are validated after decompression.
+//! The page headers of a chunk are scanned first, without their bodies. The scan shows which rows each page holds (so
+//! unneeded pages are never read), how much memory each page takes, and whether any page exceeds a limit. Sizes
+//! declared inside a page, which the decoders would allocate unchecked, are validated after decompression.
 
 use super::buffers::filled;
 use super::charges::PageCharges;
@@ -25,17 +26,17 @@ use quipu_kernel::budget::Charge;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Pages of at least this size are cached for the next shard, which may begin within them. Decompressing them again
-/// takes longer than most shards.
+/// Pages of at least this size are cached for the next shard, which may begin within them. Decompressing a page of this
+/// size again takes longer than most shards take to run.
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Bytes of the repetition and definition levels of one value of a nested column.
 const LEVEL_BYTES: u64 = 4;
-/// Largest Julian day of an INT96 timestamp whose microseconds fit in 64 bits, given a valid time of day.
+/// Largest Julian day for which an INT96 timestamp with a valid time of day fits in a 64-bit count of microseconds.
 const INT96_SAFE_DAYS: u32 = 104_000_000;
 /// Bytes of a string view.
 const VIEW_BYTES: u64 = 16;
 
-/// The bytes of a page. The charge is released when the last reference to them is dropped.
+/// The bytes of a page with their memory charge, which is released when the last reference to the bytes is dropped.
 struct ChargedBytes {
     bytes: Bytes,
     _charge: Arc<Charge>,
@@ -68,17 +69,18 @@ pub struct CheckedPages {
     physical_type: Type,
     /// Whether another shard may read rows of the same row group.
     is_shared: bool,
-    /// Highest repetition and definition level.
+    /// The column's maximum repetition level and maximum definition level.
     levels: [i16; 2],
     value_bytes: u64,
     charges: Arc<PageCharges>,
-    /// The pages that `inner` returns next.
+    /// The headers of the pages that `inner` has not returned yet, in file order.
     ahead: VecDeque<PageFacts>,
-    /// A skipped dictionary that may be requested later.
+    /// A dictionary page that was skipped, and that the decoder may request later.
     deferred: Option<PageFacts>,
     values_bytes_max: u64,
     _ahead_charge: Charge,
-    /// The charge for the decoder's copy of the dictionary, which lasts until the column is read.
+    /// The memory charge for the decoder's copy of the dictionary, which stays allocated until the whole chunk has been
+    /// read.
     _dictionary_charge: Option<Arc<Charge>>,
 }
 
@@ -95,7 +97,8 @@ impl CheckedPages {
         let descriptor = chunk.column_descr();
         let (ahead, ahead_charge) = walk(source, chunk, &charges)?;
         let rows = usize::try_from(group.num_rows()).map_err(|error| general(error.to_string()))?;
-        // In a nested column, only the levels determine which rows a page holds.
+        // Compute page locations only for a flat column. In a nested column, the page headers do not show which rows a
+        // page holds; only the levels do.
         let locations = (descriptor.max_rep_level() == 0).then(|| locations(&ahead)).transpose()?;
         let packed = chunk.clone().into_builder().set_compression(Compression::UNCOMPRESSED).build()?;
         let inner = SerializedPageReader::new(Arc::new(source.clone()), &packed, rows, locations)?;
@@ -134,7 +137,7 @@ impl CheckedPages {
         self.values_bytes_max
     }
 
-    /// Keeps a page charged for as long as a decoder uses it.
+    /// Keeps a page's memory charged to the budget for as long as a decoder uses the page.
     fn hold(&mut self, facts: PageFacts, charge: Arc<Charge>) {
         if !facts.is_data {
             self._dictionary_charge = Some(Arc::clone(&charge));
@@ -156,7 +159,7 @@ impl CheckedPages {
             return Ok(Some(page));
         }
         let bytes = u64::from(facts.uncompressed);
-        // All values of a dictionary are decoded.
+        // A dictionary page is decoded in full, so also charge the memory of all its decoded values.
         let decoded = if facts.is_data { 0 } else { u64::from(facts.values).saturating_mul(self.value_bytes) };
         let taken = bytes.saturating_add(decoded);
         let mut charge = charges.granted(charges.memory.charge(taken.saturating_add(facts.size.into())))?;
@@ -167,7 +170,8 @@ impl CheckedPages {
             let Some(page) = read(&mut self.inner)? else { return Ok(None) };
             self.unpacked(page, facts.uncompressed as usize)?
         };
-        // Use the page's real length too, because the header's size is not checked for an uncompressed page.
+        // Charge the larger of the declared and the actual length, because the declared size of an uncompressed page is
+        // never verified.
         charge.shrink_to(decoded.saturating_add(bytes.max(page.buffer().len() as u64)));
         let expanded = self.check(&page)?.saturating_add(self.wrap_deltas(&mut page)?);
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
@@ -187,7 +191,8 @@ impl CheckedPages {
         if let Source::File { file, .. } = &*self.source.0 { Some(file) } else { None }
     }
 
-    /// Opens the next page without consuming it, if its plain values may be stored as Snappy literals only.
+    /// Returns a reader that streams the next page from the file, if that page is plain-encoded and may consist only of
+    /// Snappy literals. Does not advance to the following page.
     pub(super) fn peek_literals(&self) -> Option<LiteralReader> {
         self.literals(*self.ahead.front()?)
     }
@@ -198,7 +203,7 @@ impl CheckedPages {
         LiteralReader::open(self.file()?, stream, facts.uncompressed as usize)
     }
 
-    /// Reads a whole page of Snappy literals without a second copy.
+    /// Reads a page that consists only of Snappy literals straight into its final buffer, which saves a copy.
     fn read_incompressible(&self, facts: PageFacts) -> Option<Page> {
         let (mut literals, file, len) = (self.literals(facts)?, self.file()?, facts.uncompressed as usize);
         let bytes = filled(len + TAG_BYTES_MAX, |out| literals.read(file, out).ok_or(())).ok()?;
@@ -213,7 +218,7 @@ impl CheckedPages {
     }
 
     fn unpacked(&self, mut page: Page, len: usize) -> Result<Page> {
-        // In version 2 the levels are never compressed.
+        // In a version 2 data page, the levels at the start are never compressed; `plain` is their length.
         let (buf, plain) = match &mut page {
             _ if self.codec == Compression::UNCOMPRESSED => return Ok(page),
             Page::DataPageV2 { is_compressed: false, .. } => return Ok(page),
@@ -233,7 +238,7 @@ impl CheckedPages {
         Ok(page)
     }
 
-    /// Applies [`wrapped_deltas`] to a checked page. Returns the number of bytes by which it has grown.
+    /// Rewrites a validated page with [`wrapped_deltas`]. Returns the number of bytes by which the page has grown.
     fn wrap_deltas(&self, page: &mut Page) -> Result<u64> {
         if self.physical_type != Type::INT32 || page.encoding() != Encoding::DELTA_BINARY_PACKED {
             return Ok(0);
@@ -251,7 +256,8 @@ impl CheckedPages {
         Ok(growth as u64)
     }
 
-    /// Rejects INT96 timestamps in plain pages and dictionaries that would overflow in the decoder.
+    /// Rejects INT96 timestamps that would overflow in the decoder. `values` comes from a plain-encoded page or a
+    /// dictionary page.
     fn check_int96(&self, values: &[u8]) -> Result<()> {
         if self.physical_type == Type::INT96 && !values.as_chunks().0.iter().all(int96_fits) {
             return Err(general(
@@ -265,7 +271,8 @@ impl CheckedPages {
     fn check(&self, page: &Page) -> Result<u64> {
         match page {
             Page::DictionaryPage { buf, num_values, .. } => {
-                // A value takes at least one byte, since booleans have no dictionaries.
+                // Every dictionary value takes at least one byte. Only booleans are smaller, and they are never
+                // dictionary-encoded.
                 if *num_values as usize > buf.len() {
                     return Err(general("a dictionary has fewer bytes than values"));
                 }
@@ -289,8 +296,8 @@ impl CheckedPages {
         }
     }
 
-    /// Returns an upper bound on the memory that one decoded batch takes beyond the page's bytes, for values of nested
-    /// columns and for strings stored as their difference from the previous one.
+    /// Returns an upper bound on the memory that decoding one batch needs in addition to the page itself. Nested
+    /// columns need extra memory, and so do strings that are stored as a difference from the previous string.
     fn expanded(&self, encoding: Encoding, repetition: &[u8], values: &[u8], count: u32) -> Result<u64> {
         if encoding == Encoding::PLAIN {
             self.check_int96(values)?;
@@ -301,7 +308,8 @@ impl CheckedPages {
             level => longest_record(repetition, level, count).saturating_mul(rows).min(count),
         };
         let nested = if self.levels[0] == 0 { 0 } else { self.value_bytes + LEVEL_BYTES };
-        // The decoders hold the lengths of all strings of a page.
+        // The delta decoders keep the lengths of all strings of a page in memory, which takes `length_bytes` per
+        // string.
         let (text, length_bytes) = match encoding {
             Encoding::DELTA_BYTE_ARRAY if !values.is_empty() => {
                 (longest_text(values, count).ok_or_else(|| general("a page has damaged lengths of texts"))?, 8)
@@ -313,7 +321,8 @@ impl CheckedPages {
     }
 }
 
-/// Returns whether wrapping arithmetic gives the right microseconds for an INT96 timestamp.
+/// Returns whether the decoder, which uses wrapping arithmetic, converts this INT96 timestamp to the correct number of
+/// microseconds.
 fn int96_fits(&[ref nanos @ .., a, b, c, d]: &[u8; 12]) -> bool {
     const MICROSECONDS_PER_DAY: i128 = 86_400_000_000;
     const JULIAN_DAY_OF_1970: i128 = 2_440_588;
@@ -323,12 +332,14 @@ fn int96_fits(&[ref nanos @ .., a, b, c, d]: &[u8; 12]) -> bool {
     }
     let nanos = i64::from_le_bytes(*nanos);
     let julian = i128::from(days) * MICROSECONDS_PER_DAY + i128::from(nanos / 1_000);
-    // Spark's own sum wraps after the year 287,000, which leaves a negative time of day. Decoding wraps it back.
+    // When Spark writes a timestamp after the year 287,000, its arithmetic overflows and it stores a negative time of
+    // day. The decoder's wrapping arithmetic undoes that overflow, so these values are accepted.
     let is_wrapped = nanos < 0 && i64::try_from(julian).is_ok();
     is_wrapped || i64::try_from(julian - JULIAN_DAY_OF_1970 * MICROSECONDS_PER_DAY).is_ok()
 }
 
-/// Binds the charge to the page's bytes, because arrays of text keep them alive.
+/// Attaches the memory charge to the page's buffer, because string arrays keep the buffer alive after the page is
+/// dropped.
 fn with_charge(mut page: Page, charge: &Arc<Charge>) -> Page {
     let (Page::DataPage { buf, .. } | Page::DataPageV2 { buf, .. } | Page::DictionaryPage { buf, .. }) = &mut page;
     *buf = Bytes::from_owner(ChargedBytes { bytes: std::mem::take(buf), _charge: Arc::clone(charge) });
@@ -347,9 +358,11 @@ fn after_levels(buf: &Bytes, levels: [i16; 2]) -> Result<Bytes> {
     Ok(rest)
 }
 
-/// Checks the value count of the delta encodings, whose decoders trust it.
+/// Checks that the value count in a delta encoding's header does not exceed the page's value count, because the
+/// decoders trust the header.
 fn check_values(encoding: Encoding, mut values: Bytes, page_values: u32) -> Result<()> {
-    // In `DELTA_BYTE_ARRAY`, the suffixes follow the prefixes, and the crate checks their counts against each other.
+    // For `DELTA_BYTE_ARRAY`, checking the prefixes' header is enough: the `parquet` crate checks that the suffixes,
+    // which follow, have the same count.
     let delta = matches!(
         encoding,
         Encoding::DELTA_BINARY_PACKED | Encoding::DELTA_LENGTH_BYTE_ARRAY | Encoding::DELTA_BYTE_ARRAY

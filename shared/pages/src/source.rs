@@ -22,7 +22,7 @@ pub enum Source {
         /// The file's length when it was opened.
         len: u64,
     },
-    /// Bytes that are fetched when they are read.
+    /// A file whose byte ranges are fetched on demand.
     Ranges(Arc<dyn ByteRanges>),
     /// Parts of a remote file, in order of their offsets.
     Parts {
@@ -93,7 +93,8 @@ impl Source {
         }
     }
 
-    /// Like [`Self::read`], but a file is read straight into `out`.
+    /// Like [`Self::read`], but appends the bytes to `out`. A local file is read into `out` without an intermediate
+    /// buffer.
     pub fn append_to(&self, out: &mut Vec<u8>, offset: u64, len: usize) -> io::Result<()> {
         let Self::File { file, .. } = self else {
             return self.read(offset, len).map(|bytes| out.extend_from_slice(&bytes));
@@ -103,7 +104,7 @@ impl Source {
         file.read_exact_at(&mut out[start..], offset)
     }
 
-    /// Reads `len` bytes at `offset`, or fewer at the end of the file or part.
+    /// Reads `len` bytes at `offset`, or fewer if the file or its locally available range ends earlier.
     ///
     /// # Errors
     /// As [`Self::read`].

@@ -1,12 +1,13 @@
-//! Checks Parquet's Thrift structures before the `parquet` crate decodes them, because the crate recurses as deep and
-//! allocates as much as a footer or page header declares.
+//! Checks Parquet's Thrift structures before the `parquet` crate decodes them. That crate trusts the nesting depths and
+//! the lengths that a footer or page header declares, when it recurses and allocates.
 
 use super::{PAGE_BYTES_MAX, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX};
 
 /// Maximum nesting depth of a Thrift structure.
 const DEPTH_MAX: usize = 64;
 
-/// The reason why a structure is rejected. Truncation is a separate case, since more bytes may fix it.
+/// The reason why a Thrift structure is rejected. Truncation has its own variant, because the caller may retry with
+/// more bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ThriftError {
     /// The bytes end within the structure.
@@ -24,9 +25,9 @@ fn bad(text: &str) -> ThriftError {
 pub(super) struct PageHeader {
     /// The page type: 0 and 3 are data, 2 is a dictionary, and 1 is an index.
     pub(super) kind: i64,
-    /// Bytes after decompression.
+    /// The size of the page's body after decompression, in bytes.
     pub(super) uncompressed: i64,
-    /// Bytes in the file.
+    /// The size of the page's body as stored in the file, in bytes.
     pub(super) compressed: i64,
     /// The number of values, including nulls.
     pub(super) values: i64,
@@ -87,7 +88,8 @@ impl PageHeader {
     }
 }
 
-/// Checks that a structure lies within `bytes`, and therefore has no more elements than there are bytes.
+/// Checks that a Thrift structure ends within `bytes`. This also ensures that no list in it declares more elements than
+/// there are bytes.
 pub fn check_structure(bytes: &[u8]) -> Result<(), ThriftError> {
     Input { bytes, at: 0 }.skip(12, 0)
 }
@@ -117,8 +119,9 @@ pub fn check_footer(bytes: &[u8]) -> Result<(), ThriftError> {
     check_tree(&children)
 }
 
-/// Returns the footer without the list that Dremio has appended to each column's metadata under field 15, which the
-/// format has since given to the length of the Bloom filter. `None` if there is no such list.
+/// Returns a copy of the footer without the non-standard list that Dremio writes as field 15 of each column's metadata.
+/// The Parquet format has since assigned field 15 to the Bloom filter's length. Returns `None` if the footer has no
+/// list in that field.
 pub(super) fn without_foreign_fields(footer: &[u8]) -> Option<Vec<u8>> {
     let (mut input, mut kept, mut copied) = (Input { bytes: footer, at: 0 }, Vec::new(), 0);
     // Descend through the row groups and their columns to each column's metadata.
@@ -135,9 +138,10 @@ pub(super) fn without_foreign_fields(footer: &[u8]) -> Option<Vec<u8>> {
     (walked.is_ok() && copied > 0).then_some(kept)
 }
 
-/// Checks a tree given as each node's number of children, in depth-first order.
+/// Checks that the schema is one complete tree and is not too deep. `children` holds each node's number of children, in
+/// depth-first order.
 fn check_tree(children: &[i64]) -> Result<(), ThriftError> {
-    // The number of children that each open node still expects.
+    // For each node on the path from the root, the number of its children that have not been visited yet.
     let mut open: Vec<i64> = Vec::new();
     for (at, count) in children.iter().enumerate() {
         if at > 0 && open.is_empty() {
@@ -224,8 +228,8 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Follows the field ids of `path` through structures and lists of them, and calls `field` as [`Self::fields`] does
-    /// for each structure at its end.
+    /// Follows the field ids in `path` through nested Thrift structs and lists of structs. Calls `field` for every
+    /// field of each struct at the end of the path, as [`Self::fields`] does.
     fn descend(&mut self, path: &[i64], field: FieldReader<'_, 'a>) -> Result<(), ThriftError> {
         let Some((wanted, rest)) = path.split_first() else { return self.fields(0, field) };
         self.fields(0, |input, id, ty| match ty {
@@ -250,7 +254,7 @@ impl<'a> Input<'a> {
 
     fn skip(&mut self, ty: u8, depth: usize) -> Result<(), ThriftError> {
         match ty {
-            // A boolean field holds its value in its type.
+            // A boolean field has no value bytes to skip: its type code is 1 for true and 2 for false.
             1 | 2 => Ok(()),
             3 => self.advance(1),
             4..=6 => self.varint().map(|_| ()),
@@ -287,7 +291,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Skips an element of a list or map. Unlike a field, a boolean element takes a byte.
+    /// Skips an element of a list or map. A boolean element takes one byte, whereas a boolean struct field takes none.
     fn skip_element(&mut self, ty: u8, depth: usize) -> Result<(), ThriftError> {
         if depth > DEPTH_MAX {
             return Err(bad("structures nest too deep"));

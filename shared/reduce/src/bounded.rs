@@ -4,7 +4,8 @@ use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Reads a list of at most `MAX` elements. An element encoded in one byte may take forty in memory.
+/// Deserializes a list of at most `MAX` elements. The input's size alone is too weak a limit, because an element that
+/// is encoded in one byte may take forty bytes in memory.
 pub(super) fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
     d: D,
 ) -> Result<Vec<T>, D::Error> {

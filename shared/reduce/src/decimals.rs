@@ -1,4 +1,4 @@
-//! Exact sums of decimals, which do not depend on the order and keep the values' scale.
+//! Exact sums of decimals. A sum does not depend on the order of its values, and keeps their scale.
 
 use super::bounded::bounded;
 use super::kernels;
@@ -16,10 +16,11 @@ use std::collections::BTreeMap;
 pub(super) struct DecimalSums {
     /// The scale of the first value.
     scale: Option<u8>,
-    /// The sum of the values at `scale`, while it fits in 64 bits. Most sums never use `rest`.
+    /// The sum of the unscaled integers of the values that have `scale`, while it fits in 64 bits. Most sums need only
+    /// this field, and never allocate `rest`.
     units: i64,
     count: u64,
-    /// The remaining sums, by scale.
+    /// The sums of values with other scales, and any sum that overflowed `units`, keyed by scale.
     #[expect(clippy::box_collection, reason = "a job holds millions of states, and few have a map")]
     rest: Option<Box<BTreeMap<u8, Halves>>>,
 }
@@ -46,7 +47,8 @@ impl Halves {
         Self { low: (units as u64).into(), high: units >> 64 }
     }
 
-    /// Carries the bits of `low` above 64 into `high`, so that equal sums have equal halves.
+    /// Adds `other`. Bits of `low` above the lowest 64 are carried into `high`, so that equal sums have the same
+    /// representation.
     fn add(&mut self, other: Self) {
         let low = Self::new(self.low.saturating_add(other.low));
         *self = Self { low: low.low, high: self.high.saturating_add(other.high).saturating_add(low.high) };
@@ -63,7 +65,8 @@ impl DecimalSums {
         if self.rest.is_some() { 384 } else { 0 }
     }
 
-    /// Adds the sum of `count` values if that needs no allocation. Returns whether it did.
+    /// Adds `units`, the unscaled sum of `count` decimals, if that needs no allocation. Returns whether the sum was
+    /// added.
     #[inline(always)]
     pub(super) fn add_quickly(&mut self, units: i64, scale: u8, count: u64) -> bool {
         if self.scale.is_some_and(|own| own != scale) {
@@ -80,7 +83,7 @@ impl DecimalSums {
         self.add_total(value.units(), value.scale(), 1);
     }
 
-    /// Adds the sum of `count` values.
+    /// Adds `units`, the unscaled sum of `count` decimals of the given scale.
     pub(super) fn add_total(&mut self, units: i128, scale: u8, count: u64) {
         self.add(scale, Halves::new(units));
         self.count = self.count.saturating_add(count);
@@ -102,7 +105,8 @@ impl DecimalSums {
     fn add(&mut self, scale: u8, sum: Halves) {
         let short = Some(sum.low as i64).filter(|short| Halves::new((*short).into()) == sum);
         if !short.is_some_and(|short| self.add_quickly(short, scale, 0)) {
-            // Move the 64-bit sum into the map too, so that the next values can take the fast path.
+            // Also move `self.units` into the map and reset it to 0, so that `add_quickly` can succeed for the
+            // following values.
             let own = self.scale.map(|own| (own, Halves::new(std::mem::take(&mut self.units).into())));
             for (scale, sum) in own.into_iter().chain([(scale, sum)]) {
                 self.rest.get_or_insert_default().entry(scale).or_default().add(sum);
@@ -119,7 +123,8 @@ impl DecimalSums {
         parts.into_iter().collect()
     }
 
-    /// Returns the units, scale and count of a sum that needs no map.
+    /// Returns the unscaled sum, its scale and the count of values, if the whole sum is held in the 64-bit field
+    /// `units`.
     #[inline]
     pub(super) fn short(&self) -> Option<(i64, u8, u64)> {
         if self.rest.is_some() {
@@ -133,7 +138,8 @@ impl DecimalSums {
         self.count = self.count.saturating_add(other.count);
     }
 
-    /// Returns the sum plus `ints` as units and scale, or `None` beyond 256 bits.
+    /// Returns the sum of the decimals plus `ints`, as an unscaled integer and a scale. Returns `None` if the result
+    /// overflows 256 bits.
     fn total(&self, ints: i128) -> Option<(i256, u8)> {
         if let (Some((units, scale, _)), 0) = (self.short(), ints) {
             return Some((i256::from_i128(units.into()), scale));

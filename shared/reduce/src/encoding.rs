@@ -16,7 +16,7 @@ pub(super) fn from_ordered_bits(bits: u64) -> f64 {
     f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN })
 }
 
-/// Appends a value as postcard.
+/// Appends `value` to `out` in the postcard encoding.
 pub(super) fn put(out: &mut Vec<u8>, value: &impl Serialize) {
     // Writing to memory cannot fail.
     *out = postcard::to_extend(value, std::mem::take(out)).unwrap_or_default();
@@ -28,7 +28,7 @@ pub(super) fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
     Some(value)
 }
 
-/// Like [`put`], optimised for small numbers.
+/// Appends `count` as a varint. The bytes are the same as from [`put`], but small numbers are written faster.
 #[inline]
 pub(super) fn put_count(out: &mut Vec<u8>, mut count: u64) {
     while count >= 0x80 {
@@ -49,7 +49,7 @@ pub(super) fn take_count(bytes: &mut &[u8]) -> Option<u64> {
     Some(count)
 }
 
-/// Adds the count at the front of `bytes`.
+/// Consumes a varint from the front of `bytes`, and adds it to `count`.
 #[inline]
 pub(super) fn absorb_count(count: &mut u64, bytes: &mut &[u8]) -> Option<()> {
     *count = count.checked_add(take_count(bytes)?).filter(|sum| *sum < SIGN)?;
@@ -69,7 +69,7 @@ pub(super) fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     bytes.split_off(..len)
 }
 
-/// Appends words in ascending order.
+/// Sorts `words`, and appends them to `out` after their total length in bytes.
 pub(super) fn put_sorted(out: &mut Vec<u8>, mut words: Vec<u64>) {
     words.sort_unstable();
     put_count(out, size_of_val(&*words) as u64);

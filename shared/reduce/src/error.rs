@@ -1,4 +1,4 @@
-//! Errors of reductions, except for a row's value of the wrong type.
+//! The errors of reductions. A row whose value has the wrong type is reported as a `RowError` instead.
 
 use super::limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
 use quipu_spec::error::Code;
@@ -6,60 +6,60 @@ use quipu_spec::error::Code;
 /// An error in parsing reductions, merging a partial or computing a result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReduceError {
-    /// No reduction at all.
+    /// No reduction was given.
     #[error("no reduction given; write for example sum,mean")]
     Empty,
-    /// Too many reductions.
+    /// The job has more reductions than are allowed.
     #[error("{0} reductions in one job; at most {REDUCTIONS_MAX} are allowed")]
     TooMany(usize),
-    /// An unknown name.
+    /// The name of a reduction is unknown.
     #[error("unknown reduction {name:?}{hint}; known are {known}")]
     Unknown {
-        /// The text as it was given.
+        /// The unknown name, as the user wrote it.
         name: String,
         /// A suggestion of a similar name, or an empty string.
         hint: String,
         /// The names of all reductions.
         known: &'static str,
     },
-    /// Parentheses that do not match, or an empty entry.
+    /// The list of reductions has unbalanced parentheses or an empty entry.
     #[error("can't read the reductions {text:?}: {problem}")]
     Syntax {
-        /// The text as it was given.
+        /// The list of reductions, as the user wrote it.
         text: String,
-        /// The problem.
+        /// A description of the syntax error.
         problem: String,
     },
-    /// Arguments that the reduction does not take.
+    /// A reduction has invalid arguments.
     #[error("{reduction}: {problem}")]
     Argument {
         /// Name of the reduction.
         reduction: &'static str,
-        /// The problem and its solution.
+        /// What is wrong with the arguments, and how to fix them.
         problem: String,
     },
-    /// Two results with the same name.
+    /// Two results have the same name.
     #[error("{0} is asked for twice; each result of a job has one name, so leave one out")]
     Repeated(String),
-    /// Too many bins.
+    /// A histogram has more bins than are allowed.
     #[error("histogram: {0} bins; at most {BINS_MAX} are allowed")]
     TooManyBins(u64),
-    /// An exact count was requested for more distinct values than are counted exactly.
+    /// An exact `distinct` count was requested, but the number of distinct values exceeds the limit for exact counting.
     #[error(
         "distinct can't be exact for more than {DISTINCT_EXACT_MAX} values; leave out --exact for an estimate, or count \
          the rows that --by gives"
     )]
     NeverExact,
-    /// A result for which the rows would have to be read again.
+    /// A result was requested that needs another pass over the rows.
     #[error("{0} takes further passes over the same rows, which only a job makes")]
     NeedsPasses(&'static str),
-    /// The rows of the groups exceed this many bytes.
+    /// The result rows of a grouped job exceed this many bytes.
     #[error("the rows of the groups take more than {0} bytes")]
     ResultTooLarge(u64),
     /// Exact results were requested without any reduction.
     #[error("--exact is about reductions, and none is given; add for example --reduce sum,mean")]
     ExactWithoutReductions,
-    /// An integer sum outside i64.
+    /// A sum of integers is outside the range of `i64`.
     #[error(
         "the {reduction} is {value}, which is outside the range of an int (64 bits); reduce floats instead: multiply the \
          formula by 1.0"
@@ -70,16 +70,16 @@ pub enum ReduceError {
         /// The exact value.
         value: i128,
     },
-    /// A sum of decimals with too many digits.
+    /// A sum of decimals needs more than 38 digits.
     #[error("the {0} needs more than 38 digits; round the formula's value to the decimal places that count")]
     DecimalOverflow(&'static str),
-    /// Decimals in some rows and floats in others, whose sum would be neither.
+    /// A sum or mean received decimals in some rows and floats in others, so its result has no single type.
     #[error("the {0} mixes decimals and floats; write dec(..) or float(..) around the formula")]
     DecimalsAndFloats(&'static str),
-    /// More groups than a job may have.
+    /// The job has more groups than its limit allows.
     #[error("there are more than {0} groups (limits.formula.groups_max); group by something that has fewer values")]
     TooManyGroups(u64),
-    /// Results that cannot be written in the job's row format.
+    /// The results cannot be written in the job's output format.
     #[error("write the groups: {0}")]
     Write(String),
     /// Groups could not be written to storage, or read back.
@@ -98,24 +98,24 @@ pub enum ReduceError {
         /// The result's name and the error.
         message: String,
     },
-    /// Partials of different reductions or inputs.
+    /// Two partials cannot be merged, because they have different reductions or inputs.
     #[error("a partial of other reductions or inputs can't be merged")]
     Mismatch,
-    /// The same rows in two partials.
+    /// Two partials that are being merged cover the same rows.
     #[error("rows from {row} on are in two partials")]
     Overlap {
         /// The first repeated row.
         row: u64,
     },
-    /// Bytes that are not a valid partial.
+    /// The bytes are not a valid partial.
     #[error("read partial: {0}")]
     Corrupt(&'static str),
-    /// A partial from another version of the product.
+    /// A partial was written in an encoding version that this build does not read.
     #[error("read partial: its version is {found}, this node reads version {known}")]
     Version {
         /// The version of the partial.
         found: u8,
-        /// The version of this build.
+        /// The encoding version that this build reads.
         known: u8,
     },
     /// A partial exceeds its size limit.

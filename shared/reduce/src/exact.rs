@@ -14,23 +14,26 @@ use super::kernels::{self, GRIDS};
 use super::lanes::Mask;
 use super::wide::Wide;
 
-/// Values per chunk, which share their grids. The bounds above hold for up to 2^10.
+/// The number of values in a chunk, all of which are rounded to the same grids. The error bounds in the module
+/// documentation hold for up to 2^10 values.
 const CHUNK: usize = 1 << CHUNK_BITS;
 const CHUNK_BITS: i32 = 10;
-/// How often the residue is split before it is added value by value. Even data of all magnitudes leaves little by then.
+/// The number of times that a chunk's rounding residues are split again before the rest is added value by value. Few
+/// residues remain after this many rounds, even if the data spans all magnitudes.
 const ROUNDS: usize = 4;
-/// Bits that one grid extracts, allowing for the sign and the bound on its sum.
+/// The number of bits of each value that one rounding grid extracts. It is less than a float's 53 bits, to leave room
+/// for the sign and for summing a whole chunk exactly.
 const GRID_STEP: i32 = 44;
-/// The greatest exponent of a grid, low enough that its sums cannot overflow.
+/// The greatest exponent of a rounding grid. It is low enough that a sum of values on the grid cannot overflow.
 const GRID_MAX: i32 = 1020;
-/// The least exponent of a grid, whose spacing is then the smallest float.
+/// The least exponent of a rounding grid. At this exponent, the grid's spacing equals the smallest positive float.
 const GRID_MIN: i32 = -1022;
-/// Calls `add` with floats whose exact sum equals that of the values.
+/// Calls `add` with a series of floats whose exact sum equals the exact sum of the `values` that `mask` selects.
 pub(super) fn sum<M: Mask>(values: &[f64], mask: M, mut add: impl FnMut(f64)) {
     for_each_chunk(values, mask, |chunk| sum_chunk(chunk, &mut add));
 }
 
-/// Adds the squares of the values. A non-finite value adds a meaningless number.
+/// Adds the exact squares of `values` to `total`. If a value is not finite, `total` becomes meaningless.
 pub(super) fn squares<M: Mask>(values: &[f64], mask: M, total: &mut Wide) {
     let (mut products, mut errors) = ([0.0; CHUNK], [0.0; CHUNK]);
     for_each_chunk(values, mask, |chunk| {
@@ -46,7 +49,8 @@ pub(super) fn squares<M: Mask>(values: &[f64], mask: M, total: &mut Wide) {
 
 /// Adds the squares of integers.
 pub(super) fn int_squares<M: Mask>(values: &[i64], mask: M, total: &mut Wide) {
-    // Sum the halves separately, so that 2^64 squares fit.
+    // Sum the low and the high 64 bits of the squares separately, so that up to 2^64 squares can be added without
+    // overflow.
     let (mut low, mut high) = (0_u128, 0_u128);
     for (i, x) in values.iter().enumerate() {
         let x = if mask.valid(i) { u128::from(x.unsigned_abs()) } else { 0 };
@@ -58,7 +62,7 @@ pub(super) fn int_squares<M: Mask>(values: &[i64], mask: M, total: &mut Wide) {
     total.add_integer(high, 64);
 }
 
-/// Splits a block into chunks, with 0 in place of masked rows.
+/// Calls `each` for every chunk of `values`, with 0 in place of the rows that `mask` excludes.
 fn for_each_chunk<M: Mask>(values: &[f64], mask: M, mut each: impl FnMut(&[f64])) {
     if M::DENSE {
         return values.chunks(CHUNK).for_each(each);
@@ -80,7 +84,7 @@ fn sum_chunk(chunk: &[f64], add: &mut impl FnMut(f64)) {
         if greatest == 0 {
             return;
         }
-        // This overestimates the exponent of a subnormal, which is harmless.
+        // If the greatest value is subnormal, this formula overestimates its exponent, which is harmless.
         let first = (greatest >> 52) as i32 - 1023 + CHUNK_BITS;
         if first > GRID_MAX {
             return values.iter().for_each(|x| add(*x));

@@ -1,8 +1,8 @@
-//! Least and greatest values, with the row that has them.
+//! Finds the minimum or maximum value, and the row in which it occurs.
 //!
-//! NaN wins over everything, -0 is below +0, an integer and a float compare as the real numbers that they are (integer
-//! 0 as +0), and among equals the lowest row wins. That is a total order of (value, row), so any grouping of the rows
-//! gives the same answer.
+//! NaN counts as both the minimum and the maximum, -0 is below +0, an integer and a float are compared exactly (integer
+//! 0 as +0), and among equal values the lowest row is chosen. These rules define a total order of (value, row), so any
+//! grouping of the rows gives the same answer.
 
 use super::bounded::bounded;
 use super::kernels;
@@ -27,7 +27,8 @@ pub(super) enum Number {
 }
 
 impl Number {
-    /// Returns the rank of the type in mixed results: numbers sort before dates, and dates before timestamps.
+    /// Returns the sort position of the value's type, for comparing values of different types: numbers sort before
+    /// dates, and dates before timestamps.
     fn rank(self) -> u8 {
         match self {
             Self::Int(_) | Self::Float(_) | Self::Decimal(_) => 0,
@@ -65,7 +66,7 @@ fn compare(a: Number, b: Number) -> Ordering {
 
 fn compare_int(a: i64, b: f64) -> Ordering {
     let order = math::order(a, b).unwrap_or(Ordering::Equal);
-    // Equal numbers have the same sign, except for 0 and -0, which sorts lower.
+    // Break ties by sign. This affects only the int 0 and the float -0, which compare as equal; -0 must sort lower.
     order.then(b.is_sign_negative().cmp(&(a < 0)))
 }
 
@@ -84,7 +85,7 @@ struct Best {
     inputs: Vec<InputCell>,
 }
 
-/// A row's input; inputs are never tuples.
+/// The value of one input variable in a row. There is no variant for tuples, because an input is never a tuple.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum InputCell {
     Int(i64),
@@ -136,10 +137,11 @@ pub(super) struct Extreme {
 
 const DATE: u64 = 1;
 const TIMESTAMP: u64 = 2;
-/// Tags a decimal. Its value exceeds 64 bits, so it is stored in [`super::decimals::DecimalsRepr`].
+/// The type tag of a decimal minimum or maximum. The value does not fit in 64 bits, so it is stored separately, in
+/// [`super::decimals::DecimalsRepr`].
 const DECIMAL: u64 = 3;
 
-/// [`Extreme`] in a partial.
+/// The serialized form of [`Extreme`] in a partial.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ExtremeRepr {
     int: Option<i64>,
@@ -169,7 +171,7 @@ impl Extreme {
         order.is_lt() || (order.is_eq() && row < best.row)
     }
 
-    /// Adds a block's floats. `bounds` has their minimum, their maximum, and whether any is NaN.
+    /// Adds a block's floats. `bounds` holds the block's minimum, its maximum, and whether it contains NaN.
     pub(super) fn push_floats<M: Mask>(
         &mut self,
         values: &[f64],
@@ -180,7 +182,8 @@ impl Extreme {
     ) {
         let (least, greatest, nan) = bounds;
         let bound = if self.end == End::Lowest { least } else { greatest };
-        // The block may have both zeros, so search first for -0 for a minimum, and for +0 for a maximum.
+        // A bound of zero does not say whether the block has -0, +0 or both. So for a minimum search for -0 before +0,
+        // and for a maximum search for +0 before -0.
         let (first, second) = if nan {
             (f64::NAN, f64::NAN)
         } else if bound != 0.0 {
@@ -204,8 +207,8 @@ impl Extreme {
         }
     }
 
-    /// Adds a block's integers. `number` converts each to the value that it represents, and `bounds` has their minimum
-    /// and maximum.
+    /// Adds a block's integers. `number` wraps an integer as an int, a date or a timestamp. `bounds` holds the block's
+    /// minimum and maximum.
     pub(super) fn push_ints<M: Mask>(
         &mut self,
         values: &[i64],
@@ -232,7 +235,8 @@ impl Extreme {
         first_row: u64,
         inputs: impl Fn(usize) -> Vec<InputCell>,
     ) {
-        // With one scale, only the block's least and greatest value can be a new extreme.
+        // If all decimals have the same scale, find the block's minimum and maximum first, because only rows with those
+        // values can become the new extreme.
         let ends = if let Decimals::Scaled { units, .. } = values {
             Some((units, kernels::int_bounds(units, mask)))
         } else {
@@ -285,8 +289,8 @@ impl Extreme {
         }
     }
 
-    /// Restores the state from a partial. `inputs` is the number of inputs per row, and `decimal` is the value if it is
-    /// a decimal. Returns `None` if `repr` contradicts either.
+    /// Restores the state from a partial. `inputs` is the expected number of input cells per row, and `decimal` is the
+    /// minimum or maximum if that is a decimal. Returns `None` if `repr` is inconsistent with `inputs` or `decimal`.
     pub(super) fn from_repr(
         end: End,
         repr: Option<ExtremeRepr>,

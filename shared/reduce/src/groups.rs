@@ -32,18 +32,20 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use table::KeyTable;
 
-/// First byte of a partial of groups.
+/// The first byte of a grouped job's serialized partial.
 pub(super) const GROUPS: u8 = 0xf2;
-/// A shard whose groups take more memory ends after the current block, and its other rows go to a new shard.
+/// Memory limit for the groups of one shard. A shard that exceeds it ends after the current block, and its remaining
+/// rows go to a new shard.
 const SHARD_BYTES_MAX: u64 = 32 << 20;
-/// Entries that are prefetched and written as one batch.
+/// The number of groups that are prefetched and then serialized together.
 const WRITTEN_AT_ONCE: usize = 64;
-/// Runs are left unmerged up to this count and this total size.
+/// Sorted runs are left unmerged while their number and their total size stay within these two limits.
 const RUNS_MAX: usize = 512;
 const UNMERGED_BYTES_MIN: usize = 16 << 20;
-/// Runs without common keys may grow this many times larger before they are merged, because merging only copies them.
+/// If the sorted runs have no keys in common, the size at which they are merged is multiplied by this factor, because
+/// merging would only copy them.
 const DISJOINT_FACTOR: usize = 4;
-/// Most runs in files. Each holds an open file.
+/// Maximum number of sorted runs in spill files before the runs are merged. Each spilled run keeps a file open.
 const FILES_MAX: usize = 16;
 
 /// The keys and reductions of a grouped job, and the format of its results.
@@ -53,11 +55,11 @@ pub struct GroupPlan {
     pub keys: Vec<(String, ColumnType)>,
     /// The type of each column that is reduced.
     pub columns: Vec<ColumnType>,
-    /// The results, in their order.
+    /// The reductions to compute, with their names, in output order.
     pub results: Vec<NamedResult>,
     /// The format of the result rows.
     pub format: RowFormat,
-    /// Most groups that the job may have.
+    /// The maximum number of groups that the job may have.
     pub groups_max: u64,
     /// The names of a block's columns.
     pub inputs: Vec<String>,
@@ -69,7 +71,7 @@ impl GroupPlan {
     /// Rejects reductions that are not available by group, or do not accept their column's type.
     ///
     /// # Errors
-    /// For the first such reduction.
+    /// Returns the error for the first rejected reduction.
     pub fn check(&self) -> Result<(), ReduceError> {
         use Reduction::{Argmax, Argmin, AutoHistogram, Histogram};
         if self.results.len() > REDUCTIONS_MAX {
@@ -113,7 +115,8 @@ impl GroupPlan {
     }
 }
 
-/// Returns the result type of a reduction over values of type `ty`. A result with several values is JSON text.
+/// Returns the result type of a reduction over values of type `ty`. A result that consists of several values, such as a
+/// histogram, is a JSON string.
 pub fn result_type(reduction: &Reduction, ty: ColumnType) -> ColumnType {
     use Reduction as R;
     match reduction {
@@ -134,16 +137,16 @@ fn merge_entries(states: &mut Accumulators, entries: &[RunEntry<'_>]) -> Result<
     entries.iter().try_for_each(|entry| states.absorb(0, entry.states))
 }
 
-/// The groups of a set of blocks.
+/// The groups and their aggregation states, for the blocks that have been added so far.
 #[derive(Clone, Debug)]
 pub struct GroupReducers {
     plan: Arc<GroupPlan>,
-    /// The groups of the blocks that were pushed, with their states.
+    /// The keys of the groups in the blocks that were pushed. `states` holds the aggregation states of these groups.
     table: KeyTable,
     states: Accumulators,
     /// The sorted runs taken from partials.
     runs: Vec<Arc<SortedRun>>,
-    /// The total bytes of runs above which they are merged.
+    /// The sorted runs are merged when their total size exceeds this many bytes.
     merge_at_bytes: usize,
 }
 
@@ -161,8 +164,8 @@ impl CompactedRuns {
         self.run.len() as u64
     }
 
-    /// Splits the run into partials of `job`, each with a range of keys and about `bytes_min` bytes. This may read from
-    /// a file.
+    /// Splits the merged run by key range into serialized partials of `job`, each of about `bytes_min` bytes. If the
+    /// run was spilled, this reads its file.
     pub fn partials(
         &self,
         job: &JobReducers,
@@ -231,13 +234,14 @@ impl GroupReducers {
         self.states.may_take_passes()
     }
 
-    /// Fails if the groups are already known to exceed the limit. The exact count is known only at the end.
+    /// Fails if the number of groups is already known to exceed the job's limit. The exact number is known only after
+    /// the final merge.
     pub(super) fn check(&self) -> Result<(), ReduceError> {
         self.plan.check_count(self.runs.iter().map(|run| run.groups()).fold(self.table.len(), usize::max))
     }
 
-    /// Adds a block: its keys, the values of each column, and the states of its rows. With `offsets`, the block holds
-    /// only those rows of the source's block.
+    /// Adds the rows of a block, given their `keys`, the values of each reduced column, and each row's state. If the
+    /// block holds only selected rows of a source block, `offsets` gives their positions in the source block.
     pub fn push(
         &mut self,
         block: &Block,
@@ -246,7 +250,8 @@ impl GroupReducers {
         states: &[RowState],
         offsets: Option<&[u32]>,
     ) -> Result<(), ReduceError> {
-        // Each pass after the first begins with runs that hold its initial states, so move them into the table.
+        // In the second and later passes over the rows, `runs` initially holds the groups' starting states. Move those
+        // states into the hash table before adding rows.
         for run in std::mem::take(&mut self.runs) {
             for entry in entries_of(&run.read_all()?) {
                 let group = self.table.group_of((entry.prefix, entry.key));
@@ -261,8 +266,8 @@ impl GroupReducers {
     }
 
     fn write_table(&self, out: &mut Vec<u8>) {
-        // Encode the states in memory order first, because the encoded bytes are cheaper to visit in key order than the
-        // states.
+        // Serialize the states in memory order first, and only then sort by key. Random access to the serialized bytes
+        // is cheaper than random access to the states.
         let (mut states, mut starts) =
             (Vec::with_capacity(self.states.memory_bytes()), Vec::with_capacity(self.table.len() + 1));
         starts.push(0);
@@ -284,7 +289,7 @@ impl GroupReducers {
         }
     }
 
-    /// Returns all groups as runs.
+    /// Returns all groups as sorted runs: the existing runs, and a new run with the groups in the hash table.
     fn all_runs(&self) -> Result<Vec<Arc<SortedRun>>, ReduceError> {
         let (mut runs, mut own) = (self.runs.clone(), Vec::new());
         self.write_table(&mut own);
@@ -295,7 +300,7 @@ impl GroupReducers {
 
     /// Appends the runs of another partial without merging them.
     pub(super) fn append(&mut self, other: &Self) -> Result<(), ReduceError> {
-        // The limit may have been changed while the job ran.
+        // Ignore `groups_max` when comparing the plans, because that limit may have been changed while the job ran.
         if *self.plan != (GroupPlan { groups_max: self.plan.groups_max, ..GroupPlan::clone(&other.plan) }) {
             return Err(ReduceError::Mismatch);
         }
@@ -310,7 +315,8 @@ impl GroupReducers {
 
     /// Returns whether enough runs have accumulated to merge them.
     pub fn is_compaction_due(&self) -> bool {
-        // Only merging reveals whether there are too many groups.
+        // Merge early if the runs together have far more entries than the group limit. Runs may share keys, so only
+        // merging shows whether the job really has too many groups.
         let is_suspect = self.runs.iter().map(|run| run.groups() as u64).sum::<u64>() / 2 > self.plan.groups_max;
         let are_many = self.runs.len() > RUNS_MAX || self.files() > FILES_MAX;
         let bytes = self.run_bytes();
@@ -326,8 +332,8 @@ impl GroupReducers {
         Ok(())
     }
 
-    /// Merges all runs into one, which goes to `storage` if it is large. This is slow; a clone shares the runs, and can
-    /// do it on another thread.
+    /// Merges all sorted runs into one, and writes that run to `storage` if it is large. Merging is slow, so the caller
+    /// may do it on another thread, using a clone of `self`; the clone shares the runs.
     ///
     /// # Errors
     /// If a partial was damaged, or the storage fails.
@@ -335,13 +341,15 @@ impl GroupReducers {
         let mut merged = RunWriter::new(storage.map(|storage| (storage, storage.memory_bytes_max())));
         self.write_merged(&self.runs, |entries| merged.push(entries))?;
         let run = merged.finish();
-        // If few keys were repeated, postpone the next merge, which would do little but copy.
+        // If the merge shrank the runs only a little, few keys were repeated. Then postpone the next merge, which would
+        // mostly just copy.
         let growth = if run.len() > self.run_bytes() / 4 * 3 { 32 } else { 4 };
         let merge_at_bytes = UNMERGED_BYTES_MIN.max(run.len().saturating_mul(growth));
         Ok(CompactedRuns { made_of: self.runs.clone(), run, merge_at_bytes })
     }
 
-    /// Merges the runs in memory into one in a file. Runs that are already in files are not rewritten.
+    /// Merges the sorted runs that are in memory into a single run in a file. Runs that are already in files are not
+    /// rewritten.
     ///
     /// # Errors
     /// As [`Self::compacted`].
@@ -352,7 +360,8 @@ impl GroupReducers {
         Ok(CompactedRuns { made_of, run: merged.finish(), merge_at_bytes: self.merge_at_bytes })
     }
 
-    /// Replaces the runs that were merged with their result, if all of them are still present.
+    /// Replaces the input runs of a merge with the merged run. Does nothing if any of the input runs is no longer
+    /// present.
     pub fn adopt(&mut self, CompactedRuns { made_of, run, merge_at_bytes }: CompactedRuns) {
         let mut runs = self.runs.clone();
         let remove = |old| runs.iter().position(|run| Arc::ptr_eq(run, old)).map(|at| runs.remove(at)).is_some();
@@ -389,7 +398,8 @@ impl GroupReducers {
         for_ranges(runs, (0, usize::MAX), merge, |part| out(&part))
     }
 
-    /// Appends the plan, the merged run and its length to `begin`. Returns no bytes at all if a state is damaged.
+    /// Serializes the partial by appending the plan, the merged run and the run's length to `begin`. Returns an empty
+    /// vector if an aggregation state is damaged.
     pub(super) fn to_bytes(&self, begin: Vec<u8>) -> Vec<u8> {
         // Writing to memory cannot fail, and every length in the plan is known.
         let mut out = postcard::to_extend(&*self.plan, begin).unwrap_or_default();
@@ -457,8 +467,8 @@ impl GroupReducers {
         rows.write(&self.all_runs()?, out).map(|()| rows.into_estimates())
     }
 
-    /// Passes the rows of the groups to `take` as blocks of [`GroupPlan::output_columns`], whose sizes depend on the
-    /// shards.
+    /// Passes the result rows to `take` as blocks with the columns of [`GroupPlan::output_columns`]. The sizes of the
+    /// blocks depend on how the job was sharded.
     ///
     /// # Errors
     /// As [`Self::write_rows`].

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The state of `histogram`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Histogram {
-    /// The edges, strictly ascending. There is one more than there are bins.
+    /// The edges of the bins, strictly ascending. A histogram of n bins has n + 1 edges.
     edges: Vec<f64>,
     bins_per_unit: f64,
     counts: Vec<u64>,
@@ -21,7 +21,8 @@ pub(super) struct Histogram {
     nan: u64,
 }
 
-/// [`Histogram`] in a partial; its edges follow from the reduction.
+/// The serialized form of [`Histogram`] in a partial. The edges are omitted, because they follow from the reduction's
+/// arguments.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HistogramRepr {
     #[serde(deserialize_with = "bounded_bins")]
@@ -86,10 +87,11 @@ impl Histogram {
         let last = bins - 1;
         let (lo, hi) = (self.edges[0], self.edges[bins]);
         let mut near = [0; CHUNK];
-        // Counts of underflow, overflow and NaN, in the order in which the kernel numbers them after the last bin.
+        // The counts of values below the range, values above the range, and NaN. `bins_near` assigns these three cases,
+        // in this order, the bin numbers after the last bin.
         let mut outside = [0_u64; 3];
         for (p, chunk) in values.chunks(CHUNK).enumerate() {
-            // At most BINS_MAX bins, far below 2^32.
+            // The cast of `last` is lossless, because a histogram has at most `BINS_MAX` bins, far below 2^32.
             kernels::bins_near(chunk, &mut near, (lo, hi), self.bins_per_unit, last as u32);
             for (i, (x, near)) in chunk.iter().zip(near).enumerate() {
                 let counts = M::DENSE || mask.valid(p * CHUNK + i);
@@ -100,7 +102,8 @@ impl Histogram {
                     }
                     continue;
                 }
-                // Rounding puts a few values in a neighbouring bin, so correct the bin by its edges.
+                // Rounding puts a few values in a neighbouring bin, so correct the bin number by comparing the value
+                // with the bin's edges.
                 while *x < self.edges[bin] {
                     bin -= 1;
                 }
@@ -134,7 +137,7 @@ impl Histogram {
         HistogramRepr { counts: self.counts.clone(), under: self.under, over: self.over, nan: self.nan }
     }
 
-    /// Restores the counts from a partial. Returns `None` if their number differs from that of the bins.
+    /// Restores the counts from a partial. Returns `None` if the partial has a different number of bins.
     pub(super) fn with_repr(self, repr: HistogramRepr) -> Option<Self> {
         let fits = repr.counts.len() == self.counts.len();
         fits.then_some(Self { counts: repr.counts, under: repr.under, over: repr.over, nan: repr.nan, ..self })

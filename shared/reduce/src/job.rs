@@ -1,4 +1,4 @@
-//! The reductions of a job: of its one column, of several columns, or of groups of rows.
+//! The state of all reductions of a job, which may reduce a single column, several columns, or groups of rows.
 
 use super::groups::{GROUPS, GroupReducers};
 use super::partial::ReductionRepr;
@@ -8,29 +8,30 @@ use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 
-/// First byte of a partial of several columns. A partial of one column begins with its version.
+/// The first byte of a serialized partial that reduces several columns. A single-column partial begins with its version
+/// number instead.
 const SEVERAL: u8 = 0xf0;
 /// First byte of a partial from any pass over the rows after the first. A [`FurtherPass`] and an ordinary partial
 /// follow.
 const FURTHER: u8 = 0xf3;
-/// Most columns of a partial, since a reduction has one or two.
+/// Maximum number of reduced columns in a partial. Each reduction reads at most two columns.
 const COLUMNS_MAX: usize = 2 * super::REDUCTIONS_MAX;
 
 /// The state of a job's reductions over some of its blocks.
 #[derive(Clone, Debug)]
 pub enum JobReducers {
-    /// The reductions of the job's one column.
+    /// The job has a single column of values, which all its reductions read.
     One(Box<ReducerSet>),
-    /// Reductions of columns by name.
+    /// Each reduction specifies the column that it reads.
     Several(ColumnReducers),
-    /// Reductions by group.
+    /// The reductions are computed separately for each group of rows.
     Groups(Box<GroupReducers>),
-    /// One of the other variants, in a further pass over the rows.
+    /// The job is in its second or a later pass over the rows. The box holds one of the other variants.
     Further(FurtherPass, Box<JobReducers>),
 }
 
-/// The pass that a partial belongs to. Every partial carries it in full, so a new master can resume from any recorded
-/// partial.
+/// Describes the second or a later pass over the rows. Every partial of that pass contains this description, so that a
+/// new master can resume the job from any recorded partial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FurtherPass {
     /// The number of earlier passes.
@@ -59,7 +60,7 @@ pub struct NamedResult {
 }
 
 impl NamedResult {
-    /// Rejects a column type that the reduction does not accept.
+    /// Fails if this result's reduction does not accept a column of type `ty`.
     pub fn check_type(&self, ty: ColumnType) -> Result<(), ReduceError> {
         let takes = |ty: &ColumnType| super::set::takes(&self.reduction, *ty);
         if takes(&ty) {
@@ -100,7 +101,8 @@ impl ColumnReducers {
                 }
             }
             if reductions.is_empty() {
-                // The column is only the second argument of another column's reduction.
+                // No reduction has this column as its first argument; it is only the second argument of another
+                // reduction. Add `count`, because a reducer set must not be empty.
                 reductions.push(Reduction::Count);
             }
             ReducerSet::new(&reductions, input_names, exact)
@@ -137,7 +139,7 @@ impl JobReducers {
         }
     }
 
-    /// Returns whether a reduction needs the inputs of rows as well as their values.
+    /// Returns whether any reduction needs the rows' input variables, and not only the values that it reduces.
     pub fn wants_inputs(&self) -> bool {
         match self {
             Self::One(set) => set.wants_inputs(),
@@ -149,8 +151,8 @@ impl JobReducers {
         }
     }
 
-    /// Returns whether these values give the same partial at any position in their block. That holds for ints and
-    /// decimals that are only counted and summed.
+    /// Returns whether the partial would be the same if these values were at other positions in their block. That is
+    /// the case for ints and decimals whose only reductions are `count`, `sum` and `mean`.
     pub fn ignores_positions(&self, values: &Values) -> bool {
         let only_sums = |set: &ReducerSet| {
             set.reductions
@@ -189,7 +191,7 @@ impl JobReducers {
         }
     }
 
-    /// Returns the bytes that precede the run in a partial of groups.
+    /// Returns the header of a grouped job's serialized partial: the bytes that precede its sorted run.
     pub(super) fn head_of_groups(&self) -> Vec<u8> {
         match self {
             Self::One(_) | Self::Several(_) => Vec::new(),
@@ -233,7 +235,8 @@ impl JobReducers {
         self.groups().filter(|groups| groups.is_compaction_due()).map_or(Ok(()), GroupReducers::compact)
     }
 
-    /// Like [`Self::merge`], but leaves the slow compaction of group runs to the caller.
+    /// Like [`Self::merge`], but only collects the sorted runs of a grouped job. Merging those runs is slow, and is
+    /// left to the caller.
     ///
     /// # Errors
     /// As [`Self::merge`].
@@ -249,8 +252,8 @@ impl JobReducers {
         }
     }
 
-    /// Fails if there are more groups or bytes than a job may have. Merging does not check this, because stored
-    /// partials must always be readable.
+    /// Fails if the partial exceeds the job's limit on groups, or the size limit of a partial. Merging does not check
+    /// these limits, because stored partials must always be readable.
     ///
     /// # Errors
     /// [`ReduceError::TooManyGroups`], [`ReduceError::TooLarge`].
@@ -276,7 +279,8 @@ impl JobReducers {
         if let Self::Groups(groups) = self.current() { Some(groups) } else { None }
     }
 
-    /// Returns whether the shard should end here, to keep its memory bounded.
+    /// Returns whether the groups have reached a shard's memory limit, in which case the shard should end after the
+    /// current block.
     pub fn is_full(&self) -> bool {
         match self {
             Self::One(_) | Self::Several(_) => false,
@@ -303,7 +307,7 @@ impl JobReducers {
         if let [FURTHER, pass, ..] = bytes { *pass } else { 0 }
     }
 
-    /// Returns whether a serialized partial holds groups, and so grows with its rows.
+    /// Returns whether a serialized partial belongs to a grouped job, whose partials grow with the number of rows.
     pub fn has_groups(bytes: &[u8]) -> bool {
         match bytes {
             [FURTHER, _, rest @ ..] => matches!(super::encoding::take_slice(&mut &*rest), Some([GROUPS, ..])),
@@ -311,7 +315,7 @@ impl JobReducers {
         }
     }
 
-    /// Returns whether any reduction may need more than one pass.
+    /// Returns whether any reduction may need more than one pass over the rows.
     pub fn may_take_passes(&self) -> bool {
         match self {
             Self::One(set) => set.others.may_take_passes(),
@@ -321,9 +325,9 @@ impl JobReducers {
         }
     }
 
-    /// Returns the reducers that each shard of a further pass starts from, if one is needed. `self` must cover all
-    /// rows. The result has no rows, only the narrowed ranges. A pass recomputes every reduction, so nothing else of
-    /// the previous pass has to be kept.
+    /// If another pass over the rows is needed, returns the reducers with which each of its shards starts. `self` must
+    /// cover all rows. The returned reducers contain no rows, only the value ranges that the earlier passes have
+    /// determined. Nothing else has to be kept, because each pass recomputes every reduction.
     ///
     /// # Errors
     /// If a partial was damaged.
@@ -358,7 +362,8 @@ impl JobReducers {
         })
     }
 
-    /// Returns the results that are estimates. For groups, [`GroupReducers::write_rows`] reports them instead.
+    /// Returns the results that are estimates. For a grouped job it returns none; [`GroupReducers::write_rows`] reports
+    /// that job's estimates.
     pub fn estimates(&self) -> ResultEstimates {
         let mut estimates = ResultEstimates::default();
         match self {
@@ -378,8 +383,8 @@ impl JobReducers {
         estimates
     }
 
-    /// Renders the job's result: the document of [`ReducerSet::finish`] on one line, or a row per group in the job's
-    /// format.
+    /// Renders the job's result. An ungrouped job gets the JSON document of [`ReducerSet::finish`] on one line, and a
+    /// grouped job gets one row per group in its output format.
     ///
     /// # Errors
     /// [`ReduceError::IntOverflow`] if a sum of integers is outside i64.
@@ -387,7 +392,7 @@ impl JobReducers {
         self.finish_within(rows, failed, u64::MAX)
     }
 
-    /// Like [`Self::finish`], but limits the rows of groups to `bytes_max` bytes.
+    /// Like [`Self::finish`], but fails if the result rows of a grouped job exceed `bytes_max` bytes.
     ///
     /// # Errors
     /// As [`Self::finish`], and [`ReduceError::ResultTooLarge`].

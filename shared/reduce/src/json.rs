@@ -1,4 +1,4 @@
-//! Values as the JSON of a result document.
+//! Converts values to JSON for a job's result document.
 
 use super::extremes::{InputCell, Number};
 use quipu_kernel::calendar::{date_text, timestamp_text};
@@ -42,7 +42,8 @@ pub(super) fn cell_json(cell: &InputCell) -> Value {
     }
 }
 
-/// Converts a float to its shortest round-trip JSON number, or to its name if it is not finite.
+/// Converts a float to the shortest JSON number that round-trips. An infinity or NaN becomes a JSON string with its
+/// name.
 pub(super) fn float_json(x: f64) -> Value {
     match float_name(x) {
         Some(name) => name.into(),

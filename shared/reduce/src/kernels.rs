@@ -1,26 +1,29 @@
 //! Loops over a block, compiled for each vector width that the machine may have.
 //!
 //! Every loop either works in [`LANES`] fixed lanes or has an order-independent result, so it is bit-identical at every
-//! width. None fuses a product with a sum.
+//! width. No loop uses fused multiply-add.
 
 use super::lanes::{Dense, LANES, Mask, add};
 use multiversion::multiversion;
 use quipu_spec::block::RowState;
 
-/// The number of rounding grids that an exact sum splits values on. Three cover all bits of ordinary data.
+/// The number of rounding grids into which exact summation splits each value (see the `exact` module). Three grids
+/// cover all bits of ordinary data.
 pub(super) const GRIDS: usize = 3;
-/// Squares of magnitudes between 2^-480 and 2^500, and their errors, are normal floats.
+/// If a value's magnitude is between 2^-480 and 2^500, both its square and the square's rounding error are normal
+/// floats.
 const SQUARE_MIN: f64 = f64::from_bits((1023 - 480) << 52);
 const SQUARE_MAX: f64 = f64::from_bits((1023 + 500) << 52);
-/// 2^27 + 1, which splits 53 bits into two halves of 26 bits and a sign.
+/// Veltkamp's constant 2^27 + 1, which splits a float's 53-bit mantissa into two signed halves of 26 bits.
 const SPLITTER: f64 = 134_217_729.0;
-/// Values that a histogram or a sketch processes in one batch.
+/// The number of values that a histogram or a sketch processes in one batch.
 pub(super) const CHUNK: usize = 1024;
 
-/// Calls `f(lane, value, is_valid)` for each row of a block in order, and then with invalid padding up to a multiple of
-/// [`LANES`].
+/// Calls `f(lane, value, is_valid)` for each row of a block in order. It then calls `f` with `is_valid` false until the
+/// number of calls is a multiple of [`LANES`].
 ///
-/// A loop that ended early would need the lanes in memory. With padding, they stay in vector registers.
+/// This padding lets the compiler keep the per-lane accumulators in vector registers. A loop that could end in the
+/// middle of a chunk would force them into memory.
 #[inline(always)]
 fn each_row<M: Mask, T: Copy + Default>(values: &[T], mask: M, mut f: impl FnMut(usize, T, bool)) {
     let (chunks, rest) = values.as_chunks::<LANES>();
@@ -46,7 +49,8 @@ fn each<M: Mask, T: Copy + Default>(values: &[T], mask: M, neutral: T, mut f: im
     each_row(values, mask, |l, x, valid| f(l, if valid { x } else { neutral }));
 }
 
-/// Folds the valid values with an order-independent function, so the compiler may choose the lanes.
+/// Folds the valid values with `f`. The result of `f` must not depend on the order of the values, so that the compiler
+/// may vectorise the loop in any way.
 #[inline(always)]
 fn fold<M: Mask, T: Copy, A>(values: &[T], mask: M, neutral: T, start: A, f: impl Fn(A, T) -> A) -> A {
     match mask.flags() {
@@ -57,7 +61,8 @@ fn fold<M: Mask, T: Copy, A>(values: &[T], mask: M, neutral: T, start: A, f: imp
 
 /// Returns the sum of a block's floats.
 ///
-/// A lane starts at +0 and is therefore never -0, so adding +0 for a masked row changes no bit.
+/// A row that `mask` excludes adds +0. That never changes a lane's sum, because the sum starts at +0 and so is never
+/// -0.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn sum<M: Mask>(values: &[f64], mask: M) -> f64 {
     let mut lanes = [0.0; LANES];
@@ -92,19 +97,20 @@ pub(super) fn deviations<M: Mask>(values: &[f64], mask: M, mean: f64) -> (f64, f
 /// Returns the sums of the integers' lower and upper 32 bits, which cannot overflow within a block.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn sum_of_halves<M: Mask>(values: &[i64], mask: M) -> (u64, i64) {
-    // Use two passes, because the compiler does not vectorise a combined one.
+    // Sum the low and the high halves in separate loops, because the compiler does not vectorise a combined loop.
     let low = fold(values, mask, 0, 0, |low: u64, x: i64| low.wrapping_add(x as u64 & 0xffff_ffff));
     let high = fold(values, mask, 0, 0, |high: i64, x: i64| high.wrapping_add(x >> 32));
     (low, high)
 }
 
-/// Returns the minimum and maximum of a block's floats, ignoring NaN, and whether there was a NaN. Either zero may
-/// stand for both. With no values, the minimum is infinity and the maximum is minus infinity.
+/// Returns the minimum and maximum of a block's floats, ignoring NaN, and whether there was a NaN. If the block
+/// contains both -0 and +0, a bound of zero may have either sign. With no values, the minimum is infinity and the
+/// maximum is minus infinity.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn bounds<M: Mask>(values: &[f64], mask: M) -> (f64, f64, bool) {
     let (mut least, mut greatest) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
     let mut nan = [0_u64; LANES];
-    // Use comparisons, because `f64::min` leaves the choice between zeros to the processor.
+    // Use explicit comparisons, because whether `f64::min` returns -0 or +0 for two zeros depends on the processor.
     each_row(values, mask, |l, x, valid| {
         least[l] = if valid & (x < least[l]) { x } else { least[l] };
         greatest[l] = if valid & (x > greatest[l]) { x } else { greatest[l] };
@@ -123,7 +129,7 @@ pub(super) fn int_bounds<M: Mask>(values: &[i64], mask: M) -> (i64, i64) {
     (least, greatest)
 }
 
-/// Returns the first valid row that is bit-identical to `wanted`.
+/// Returns the index of the first valid row whose value is bit-identical to `wanted`.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn position<M: Mask>(values: &[f64], mask: M, wanted: f64) -> Option<usize> {
     let wanted = wanted.to_bits();
@@ -143,7 +149,7 @@ pub(super) fn position<M: Mask>(values: &[f64], mask: M, wanted: f64) -> Option<
 /// Counts the valid booleans that are true.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn truths<M: Mask>(values: &[bool], mask: M) -> u64 {
-    // Sum chunks in a `u8`, because that vectorises.
+    // Count up to 255 values at a time in a `u8`, because the compiler vectorises that loop.
     const BYTE: usize = u8::MAX as usize;
     let count = |chunk: &[bool], flags: Option<&[bool]>| match flags {
         None => chunk.iter().fold(0_u8, |n, truth| n.wrapping_add(u8::from(*truth))),
@@ -169,9 +175,11 @@ pub(super) fn to_floats(ints: &[i64], floats: &mut [f64]) {
 /// `last + 2`, and NaN gets `last + 3`.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn bins_near(values: &[f64], bins: &mut [u32; CHUNK], (lo, hi): (f64, f64), bins_per_unit: f64, last: u32) {
-    /// Adding this leaves an integer in the lowest bits, which is faster than a range-checked conversion.
+    /// Adding this constant to a float leaves the rounded integer in the low bits of the sum, which is faster than a
+    /// range-checked conversion.
     const TO_BITS: f64 = 4_503_599_627_370_496.0; // 2^52
-    /// Nearly a half. Subtracting it makes rounding to nearest round down, except for values just below an edge.
+    /// Slightly less than 0.5. Subtracting it before rounding to the nearest integer has the effect of rounding down,
+    /// except for values just below a bin edge.
     const DOWN: f64 = 0.499_999;
     let top = f64::from(last);
     for (bin, &x) in bins.iter_mut().zip(values) {
@@ -185,7 +193,8 @@ pub(super) fn bins_near(values: &[f64], bins: &mut [u32; CHUNK], (lo, hi): (f64,
     }
 }
 
-/// Copies the valid values, and writes 0 for the others. The values begin at row `start` of the masked block.
+/// Copies `values` to `chosen`, with 0 in place of the rows that `mask` excludes. `values[0]` corresponds to row
+/// `start` of the mask.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn choose<M: Mask>(values: &[f64], mask: M, start: usize, chosen: &mut [f64]) {
     match mask.flags().and_then(|flags| flags.get(start..)) {
@@ -198,14 +207,15 @@ pub(super) fn choose<M: Mask>(values: &[f64], mask: M, start: usize, chosen: &mu
     }
 }
 
-/// Returns the bits of the greatest magnitude. Those of NaN and infinity exceed those of any finite float.
+/// Returns the bit pattern of the greatest absolute value. The patterns of NaN and infinity are greater than that of
+/// any finite float.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn greatest_magnitude(values: &[f64]) -> u64 {
     fold(values, Dense, 0.0, 0, |greatest, x| x.abs().to_bits().max(greatest))
 }
 
-/// Returns the sum of the values' parts on each grid, and whether any value has a residue. The grids make every sum
-/// exact.
+/// Splits each value into one part per rounding grid. Returns the exact sum of the parts for each grid, and whether any
+/// value has a residue below the finest grid.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn extract(values: &[f64], grids: [f64; GRIDS]) -> ([f64; GRIDS], bool) {
     let [mut first, mut second, mut third] = [[0.0; LANES]; GRIDS];
@@ -225,7 +235,7 @@ pub(super) fn extract(values: &[f64], grids: [f64; GRIDS]) -> ([f64; GRIDS], boo
     ([add(first), add(second), add(third)], left.iter().any(|left| *left != 0))
 }
 
-/// Replaces each value with its residue after the grids of [`extract`].
+/// Replaces each value with the residue that remains after subtracting the parts that [`extract`] sums.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn keep_rests(values: &mut [f64], grids: [f64; GRIDS]) {
     for x in values {
@@ -235,8 +245,8 @@ pub(super) fn keep_rests(values: &mut [f64], grids: [f64; GRIDS]) {
     }
 }
 
-/// Writes each square as a rounded product and its error. Returns false if any pair would be inexact. All slices have
-/// the same length.
+/// Writes each value's rounded square to `products`, and the rounding error to `errors`. Returns false if any square
+/// cannot be represented exactly by these two floats. All three slices must have the same length.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn squares(values: &[f64], products: &mut [f64], errors: &mut [f64]) -> bool {
     let mut wild = 0_u64;
@@ -254,7 +264,8 @@ pub(super) fn squares(values: &[f64], products: &mut [f64], errors: &mut [f64]) 
     wild == 0
 }
 
-/// Counts the rows that have a value. It sums chunks in a `u8`, because that vectorises.
+/// Counts the rows that have a value. It counts up to 255 rows at a time in a `u8`, because the compiler vectorises
+/// that loop.
 pub(super) fn count_valid(states: &[RowState]) -> usize {
     let count = |states: &[RowState]| states.iter().fold(0_u8, |n, s| n.wrapping_add(u8::from(*s == RowState::Valid)));
     states.chunks(u8::MAX as usize).map(|states| usize::from(count(states))).sum()

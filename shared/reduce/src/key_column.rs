@@ -4,16 +4,17 @@ use quipu_kernel::decimal::i256;
 use quipu_spec::block::Column;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
 
-/// One key of the groups: a column and its null flags.
+/// A column by which rows are grouped, with its null flags.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyColumn<'a> {
     /// The key of each row.
     pub column: &'a Column,
-    /// Which keys are null, if any is.
+    /// For each row, whether its key is null. `None` if no key is null.
     pub nulls: Option<&'a [bool]>,
 }
 
-/// Returns the factor that converts units with `places` decimal places to the maximum scale.
+/// Returns the power of ten that rescales a decimal's unscaled integer from `places` decimal places to the maximum
+/// scale.
 pub(crate) fn scaling(places: u8) -> i256 {
     i256::from_i128(POWERS_OF_TEN[usize::from(DIGITS_MAX - places)])
 }

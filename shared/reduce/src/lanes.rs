@@ -1,15 +1,17 @@
 //! Folds a block in a fixed number of lanes, so that the result is bit-identical at every vector width.
 //!
-//! A row's lane is its number modulo [`LANES`], in row order; rows without a value leave their lane as it is.
+//! A row belongs to the lane given by its number modulo [`LANES`], and each lane folds its rows in order. A row without
+//! a value does not change its lane.
 
-/// Lanes of a fold: wide enough for the widest vectors in use, and to hide the latency of an addition.
+/// The number of independent accumulators (lanes) in a fold. It is enough to fill the widest SIMD vectors in use, and
+/// to hide the latency of an addition.
 pub(super) const LANES: usize = 16;
 
 /// Selects the valid rows of a block.
 pub(super) trait Mask: Copy {
     /// Whether the mask always selects every row.
     const DENSE: bool;
-    /// Returns the flags of chunk `c`, which has one row per lane.
+    /// Returns the validity flags of the `c`th chunk of [`LANES`] rows.
     fn chunk(self, c: usize) -> [bool; LANES];
     /// Returns one flag per row, or `None` if the mask is dense.
     fn flags(&self) -> Option<&[bool]>;

@@ -1,16 +1,17 @@
 //! Aggregates and groups whose results are bit-identical for any sharding. Evaluating formulas does not belong here.
 //!
 //! A [`ReducerSet`] takes blocks ([`ReducerSet::push`]), merges with other sets of the same job in any order
-//! ([`ReducerSet::merge`]) and yields one JSON document ([`ReducerSet::finish`]). Each block aggregator has its own
-//! file. [`sum`](self) exactly adds block sums that are computed in fixed lanes, variance merges over the aligned tree
-//! of block numbers, extremes use a total order of (value, row), and histograms count. The other reductions use the
-//! aggregators of groups, with a single group.
+//! ([`ReducerSet::merge`]) and yields one JSON document ([`ReducerSet::finish`]). Each aggregator that processes whole
+//! blocks has its own file. [`sum`](self) sums each block in a fixed number of lanes and adds the block sums exactly,
+//! variance merges blocks along a fixed binary tree of block numbers, minimum and maximum use a total order of (value,
+//! row), and histograms add integer counts. The other reductions use the same aggregators as grouped jobs, with a
+//! single group.
 //!
 //! A row without a value (null, filtered or failed) is ignored. With no values, `count` and `sum` are 0, `any` is
 //! false, `all` is true, `histogram` has zeros, and everything else is null. `variance` and `stddev` need two values.
 //!
-//! An exact set adds every value and its square to wide accumulators, so that `sum`, `mean`, `variance` and `stddev`
-//! are the correctly rounded true values. Its quantiles may take further passes ([`JobReducers::next_pass`]).
+//! In exact mode, a set adds every value and its square to wide accumulators, so that `sum`, `mean`, `variance` and
+//! `stddev` are the correctly rounded true values. Its quantiles may take further passes ([`JobReducers::next_pass`]).
 
 #![warn(missing_docs, unnameable_types)]
 

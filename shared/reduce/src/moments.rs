@@ -1,15 +1,17 @@
-//! Sample variance over the aligned binary tree of block numbers.
+//! Computes the sample variance by merging per-block moments along a fixed binary tree of block numbers.
 //!
 //! Each block gives (count, mean, sum of squared deviations). Node (level, k) of the tree covers blocks `k * 2^level`
-//! to `(k + 1) * 2^level - 1` and is the merge of its two children, lower blocks first. A partial keeps the nodes that
-//! its blocks complete and no more: a canonical set, whatever the order in which the blocks came.
+//! to `(k + 1) * 2^level - 1` and is the merge of its two children, lower blocks first. A partial stores only the
+//! largest nodes that its blocks cover completely. That set of nodes does not depend on the order in which the blocks
+//! were added.
 
 use super::kernels;
 use super::lanes::Mask;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Rows have 64-bit numbers and a block has 2^12 of them, so that block numbers have 52 bits.
+/// The highest level in the tree of blocks. Row numbers have 64 bits and a block has 2^12 rows, so block numbers have
+/// 52 bits.
 const LEVEL_MAX: u8 = 52;
 
 /// The count, mean and sum of squared deviations of a set of rows.
@@ -21,7 +23,7 @@ pub(super) struct Moments {
 }
 
 const EMPTY: Moments = Moments { n: 0, mean: 0.0, m2: 0.0 };
-/// Returns the moments of rows that include a NaN or an infinity.
+/// Returns the moments for `n` rows of which at least one is NaN or infinite: the mean and the variance are NaN.
 const fn undefined(n: u64) -> Moments {
     Moments { n, mean: f64::NAN, m2: f64::NAN }
 }
@@ -32,7 +34,8 @@ impl Moments {
         if n == 0 {
             return EMPTY;
         }
-        // Sum the differences from one of the values, so that a large common offset costs no precision.
+        // Compute the mean from the differences to the first value, so that a large offset common to all values costs
+        // no precision.
         let mean = origin + kernels::sum_of_differences(values, mask, origin) / n as f64;
         if !mean.is_finite() {
             // Either a value is not finite, or the differences of finite values overflowed.
@@ -74,7 +77,7 @@ struct Node {
     moments: Moments,
 }
 
-/// Completed nodes by their first block.
+/// The moments of the completely covered nodes of the tree of blocks, keyed by each node's first block number.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct MomentTree {
     nodes: BTreeMap<u64, Node>,
@@ -143,7 +146,8 @@ impl MomentTree {
         Ok(())
     }
 
-    /// Merges the remaining nodes, treating missing blocks as empty: a node without a sibling is its own parent.
+    /// Merges all stored nodes into the moments of the tree's root. Missing blocks count as empty, so a node without a
+    /// sibling moves up a level unchanged.
     fn root(&self) -> Moments {
         // The level of the lowest common ancestor of two blocks.
         let meet = |a: u64, b: u64| u64::BITS - (a ^ b).leading_zeros();

@@ -1,4 +1,5 @@
-//! Aggregates of groups that the caller has numbered, with the same states and results as those of `--by`.
+//! Aggregates rows by group numbers that the caller assigns, instead of by keys. The states and results are the same as
+//! for `--by`.
 
 use super::ReduceError;
 use super::aggregators::{Accumulators, AggregateResult, PassNeed};
@@ -13,7 +14,8 @@ pub struct NumberedGroups {
 }
 
 impl NumberedGroups {
-    /// Creates the reductions without any groups. Each must accept the columns' `types`, and yield a single value.
+    /// Creates the reductions, with no groups yet. Each reduction must accept the column `types`, and must yield a
+    /// single value.
     pub fn new(reductions: &[Reduction], types: &[ColumnType]) -> Self {
         let wanted = Vec::from_iter(reductions.iter().map(|reduction| (0, reduction)));
         Self { states: Accumulators::new(&wanted, types, &[], false), groups: 0 }
@@ -25,8 +27,8 @@ impl NumberedGroups {
         self.states.resize(self.groups);
     }
 
-    /// Adds up to a block of rows to existing `groups`, or else all to group 0. `first` and `last` order rows by
-    /// [`Values::first_row`].
+    /// Adds at most one block of rows. `groups` holds each row's group, which must already exist; if it is `None`, all
+    /// rows go to group 0. The reductions `first` and `last` take the row order from [`Values::first_row`].
     pub fn push(&mut self, columns: &[&Values], groups: Option<&[u32]>) {
         self.states.push(&Block::default(), columns, groups, None);
     }
@@ -45,7 +47,8 @@ impl NumberedGroups {
         })
     }
 
-    /// Prepares for all rows to be pushed once more, if an exact quantile needs that. Returns whether it does.
+    /// If an exact quantile needs another pass over the rows, prepares the states for that pass and returns true. The
+    /// caller must then push all rows again.
     ///
     /// # Errors
     /// If a state is damaged.

@@ -1,4 +1,4 @@
-//! Reductions as users write them: `sum,mean,histogram(0,1,10),quantile(0.5)`.
+//! Parses and formats lists of reductions, such as `sum,mean,histogram(0,1,10),quantile(0.5)`.
 
 use super::error::ReduceError;
 use super::histogram;
@@ -6,7 +6,7 @@ use super::limits::REDUCTIONS_MAX;
 use quipu_kernel::syntax::split_at_commas;
 use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
 
-/// Most rows of `top` and `bottom`.
+/// Maximum number of rows that `top` or `bottom` may return.
 const RANKED_ROWS_MAX: u32 = 1_000;
 
 const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
@@ -49,8 +49,8 @@ pub fn parse_aggregates(text: &str) -> Result<Vec<Aggregate>, ReduceError> {
     Ok(aggregates)
 }
 
-/// Splits the list as a job stores it: as plain reductions if none has a formula or a name, and as aggregates
-/// otherwise.
+/// Converts `aggregates` to the two lists that a job spec stores, of which only one is filled: plain reductions if no
+/// aggregate has a formula or a name, and the aggregates themselves otherwise.
 pub fn plain_reductions(aggregates: Vec<Aggregate>) -> (Vec<Reduction>, Vec<Aggregate>) {
     if aggregates.iter().any(|aggregate| aggregate.of.is_some() || aggregate.name.is_some()) {
         return (Vec::new(), aggregates);
@@ -58,7 +58,8 @@ pub fn plain_reductions(aggregates: Vec<Aggregate>) -> (Vec<Reduction>, Vec<Aggr
     (aggregates.into_iter().map(|aggregate| aggregate.reduction).collect(), Vec::new())
 }
 
-/// Splits `name=rest`. An `=` that is part of a comparison, or follows a parenthesis or quote, does not end a name.
+/// Splits `name=rest` into the name, if there is one, and the rest. An `=` is not treated as the separator if it is
+/// part of a comparison operator, or comes after a parenthesis or a quote.
 pub fn split_name(part: &str) -> (Option<&str>, &str) {
     match part.split_once('=') {
         Some((name, rest)) if !name.contains(['(', '"', '`', '<', '>', '!']) && !rest.starts_with('=') => {
@@ -68,7 +69,8 @@ pub fn split_name(part: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// Returns our name for a reduction, which may be written in any letter case or as in other tools.
+/// Returns the canonical name of a reduction. `name` may be in any letter case, and may be an alias from other tools,
+/// such as `avg`.
 fn canonical(name: &str) -> Option<&'static str> {
     let known = KNOWN.split_whitespace().filter_map(|known| known.split('(').next()).map(|known| (known, known));
     known.chain(ALIASES).find(|(spelling, _)| spelling.eq_ignore_ascii_case(name)).map(|(_, ours)| ours)
@@ -97,7 +99,8 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         ("top" | "bottom", [_, ..]) => (&arguments[1..], &arguments[..1]),
         ("histogram", [_, _, _, _] | [_, "auto", _]) => arguments.split_at(1),
         ("quantile", [_, p, ..]) if !is_quantile_option(p) => arguments.split_at(1),
-        // Take the first argument as a column even if it is `lower` or `estimate`; see `median_option`.
+        // Treat the first argument of `median` as a formula, even if it is spelled like the option `lower` or
+        // `estimate`. See `median_option`.
         ("median", [first, ..]) if *first != "exact" => arguments.split_at(1),
         ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
         _ => arguments.split_at(arguments.len()),
@@ -116,7 +119,8 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
     Ok(Aggregate { reduction, of: first, with: second, name })
 }
 
-/// Rejects `top` and `bottom` if the names of their rows' inputs alone would make the result too large.
+/// Rejects `top` and `bottom` if their result would be too large. Each result row repeats the names of all `inputs`,
+/// and the estimate counts only these names, not the values.
 pub(super) fn check_ranked<'a>(
     reductions: impl Iterator<Item = &'a Reduction>,
     inputs: &[String],
@@ -151,7 +155,8 @@ fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError
     Ok(())
 }
 
-/// Returns the name of a result: the given one, or else the reduction as it is written.
+/// Returns the name of an aggregate's result: the name that the user gave, or else the text of the call, such as
+/// `sum(price)`.
 pub fn aggregate_name(aggregate: &Aggregate) -> String {
     let formulas: Vec<String> = aggregate.of.iter().chain(&aggregate.with).cloned().collect();
     aggregate.name.clone().unwrap_or_else(|| written(&aggregate.reduction, formulas))
@@ -176,7 +181,7 @@ fn written(reduction: &Reduction, mut arguments: Vec<String>) -> String {
     if arguments.is_empty() { name.to_owned() } else { format!("{name}({})", arguments.join(",")) }
 }
 
-/// Rejects too many aggregates, invalid ones, and two with the same name.
+/// Fails if there are too many aggregates, if an aggregate is invalid, or if two have the same name.
 pub fn check_aggregates(aggregates: &[Aggregate]) -> Result<(), ReduceError> {
     if aggregates.len() > REDUCTIONS_MAX {
         return Err(ReduceError::TooMany(aggregates.len()));
@@ -237,7 +242,8 @@ pub(super) fn base_name(reduction: &Reduction) -> &'static str {
     }
 }
 
-/// Rejects what [`parse_reductions`] would reject, since specs also arrive as JSON.
+/// Applies the checks of [`parse_reductions`] to reductions that are already parsed. Job specs can arrive as JSON,
+/// which bypasses the parser.
 pub(super) fn check(reductions: &[Reduction]) -> Result<(), ReduceError> {
     if reductions.is_empty() {
         return Err(ReduceError::Empty);
@@ -350,7 +356,7 @@ fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError
             let [p, options @ ..] = arguments else { return Err(argument("quantile", USAGE)) };
             let order =
                 |_| argument("quantile", format!("{p:?} is not a finite number; write it as quantile(x, 0.95)"));
-            // Adding zero gives -0 and 0 the same name.
+            // Adding 0.0 turns -0 into 0, so that `quantile(-0)` and `quantile(0)` get the same result name.
             return quantile_of(number("quantile", p).map_err(order)? + 0.0, options);
         }
         "top" => return rows_of("top", arguments).map(|rows| Reduction::Top { rows }),
@@ -409,8 +415,9 @@ fn quantile_of(p: f64, options: &[&str]) -> Result<Reduction, ReduceError> {
     })
 }
 
-/// `median(estimate)` parses as the median of a column. Reads the word as the option instead, unless `is_variable` says
-/// that the job has a variable of that name.
+/// Resolves the ambiguity of `median(estimate)`, which the parser reads as the median of a variable named `estimate`.
+/// If `is_variable` says that the job has no variable of that name, the word is treated as the `estimate` option
+/// instead.
 pub fn median_option(aggregate: Aggregate, is_variable: impl Fn(&str) -> bool) -> Aggregate {
     if aggregate.reduction != Reduction::Median || aggregate.of.as_deref() != Some(ESTIMATE) || is_variable(ESTIMATE) {
         return aggregate;

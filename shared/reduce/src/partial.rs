@@ -18,10 +18,12 @@ use serde::{Deserialize, Serialize};
 /// The version of the encoding below. Raise it when any aggregator or encoding changes.
 const PARTIAL_VERSION: u8 = 2;
 
-/// Most nodes of the tree of blocks. A shard has at most a hundred, and shards are merged as they arrive.
+/// Maximum number of nodes that a partial may hold in the variance's tree of blocks. One shard produces at most a
+/// hundred nodes, and shards are merged as they arrive.
 const NODES_MAX: usize = 1 << 18;
 
-/// The encoding of a reduction, as its index in this list. Append new variants at the end, and never remove one.
+/// The serialized form of a reduction. A variant is encoded as its index in this enum, so append new variants at the
+/// end, and never remove a variant.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Reduction")]
 pub(super) enum ReductionRepr {
@@ -79,11 +81,12 @@ struct PartialRepr {
     others: OthersRepr,
 }
 
-/// The states of the reductions that use the aggregators of groups.
+/// The serialized states of the reductions that a `ReducerSet` computes with the aggregators of grouped jobs.
 #[derive(Serialize, Deserialize)]
 enum OthersRepr {
     None,
-    /// Read but never written. Stores may hold quantiles in this older encoding, which keeps no values.
+    /// An older encoding of quantiles, as a sketch without the individual values. It is never written, but is still
+    /// read because stored partials may use it.
     Sketch(SketchRepr),
     States(bytes::Bytes),
 }
@@ -131,8 +134,8 @@ impl ReducerSet {
     /// Reads a partial.
     ///
     /// # Errors
-    /// If [`ReducerSet::to_bytes`] of this version could not have written the bytes. Memory stays within a small
-    /// multiple of the input, whatever lengths it claims.
+    /// If [`ReducerSet::to_bytes`] of this version could not have written the bytes. Memory use stays within a small
+    /// multiple of the input's size, even if the input declares huge lengths.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ReduceError> {
         if bytes.len() > PARTIAL_BYTES_MAX {
             return Err(ReduceError::TooLarge(bytes.len()));

@@ -1,11 +1,12 @@
-//! Prefetching of groups. Rows reach their groups in random order, so each would stall on memory once the groups exceed
-//! the cache (Chen et al., "Improving hash join performance through prefetching", 2004).
+//! Prefetches the states of groups. Rows access their groups in random order, so once the states exceed the CPU cache,
+//! every row would stall on memory (Chen et al., "Improving hash join performance through prefetching", 2004).
 
 use quipu_kernel::prefetch::prefetch_line;
 
 /// The prefetch distance, in rows.
 pub(super) const ROWS_AHEAD: usize = 16;
-/// Bytes that fit in the nearest caches alongside a block.
+/// The size up to which per-group data fits in the fastest CPU caches together with a block, and so needs no
+/// prefetching.
 const CACHED_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn is_beyond_cache<T>(all: &[T]) -> bool {

@@ -32,20 +32,23 @@ pub struct ReducerSet {
     pub(super) sums: Option<Sums>,
     /// The exact sums of the decimal values.
     pub(super) decimals: DecimalSums,
-    /// The sum of the decimals as floats, kept only with `squares`.
+    /// The sum of the decimal values after conversion to floats. It is maintained only if `squares` is set, for the
+    /// exact variance.
     pub(super) decimal_floats: Sums,
     pub(super) moments: Option<MomentTree>,
     pub(super) squares: Option<Squares>,
     pub(super) lowest: Option<Extreme>,
     pub(super) highest: Option<Extreme>,
     pub(super) histogram: Option<Histogram>,
-    /// The reductions that have no whole-block implementation. They use the aggregators of groups, with a single group.
+    /// The states of the reductions that have no whole-block implementation. They use the same aggregators as grouped
+    /// jobs, with a single group.
     pub(super) others: Accumulators,
     pub(super) wants_inputs: bool,
     pub(super) wants_numbers: bool,
-    /// Whether the numeric reductions all accept dates, which have an order but no sum.
+    /// Whether every reduction that takes numbers also accepts dates. Dates can be compared, but not summed.
     pub(super) takes_dates: bool,
-    /// Whether the numeric reductions all accept strings. In a reducer set, only `top` and `bottom` do.
+    /// Whether every reduction that takes numbers also accepts strings. In a `ReducerSet`, only `top` and `bottom`
+    /// accept them.
     pub(super) takes_strings: bool,
     pub(super) wants_booleans: bool,
     pub(super) scratch: SetScratch,
@@ -70,7 +73,8 @@ impl ReducerSet {
     /// results are rounded only once.
     ///
     /// # Errors
-    /// Refuses the same reductions as [`parse_reductions`], as specs also come as JSON.
+    /// If [`parse_reductions`] would refuse the reductions. They are checked again here, because a job spec that
+    /// arrives as JSON bypasses the parser.
     pub fn new(reductions: &[Reduction], input_names: &[String], exact: bool) -> Result<Self, ReduceError> {
         parse::check(reductions)?;
         parse::check_ranked(reductions.iter(), input_names)?;
@@ -120,16 +124,16 @@ impl ReducerSet {
         bytes as u64
     }
 
-    /// Returns whether a reduction needs the inputs of rows as well as their values.
+    /// Returns whether any reduction needs the rows' input variables, and not only the values that it reduces.
     pub(crate) fn wants_inputs(&self) -> bool {
         self.wants_inputs || self.reductions.iter().any(|reduction| ranked_rows(reduction).is_some())
     }
 
-    /// Adds a block's values. `block` holds their inputs.
+    /// Adds the `values` that were computed for one block. `block` holds the input variables of the same rows.
     ///
     /// # Errors
     /// Returns the first row whose value has a type that a reduction does not accept. The set is then unchanged, so the
-    /// caller may turn that row into a null or a hole and push again.
+    /// caller may turn that row into a null or an excluded row (`RowState::Hole`), and push again.
     ///
     /// # Panics
     /// If the values do not form a block: they are unaligned, too many, or lack a state for each value.
@@ -137,7 +141,7 @@ impl ReducerSet {
         self.push_with(block, values, values)
     }
 
-    /// Like [`Self::push`], with the `second` column of two-column reductions.
+    /// Like [`Self::push`], but also takes `second`, the second argument of two-column reductions such as `corr`.
     pub(super) fn push_with(&mut self, block: &Block, values: &Values, second: &Values) -> Result<(), RowError> {
         assert!(
             values.first_row.is_multiple_of(BLOCK_ROWS)
@@ -155,7 +159,7 @@ impl ReducerSet {
             let message = format!("rows from {} on have been reduced before", values.first_row);
             return Err(RowError::new(values.first_row, Code::RepeatedRows, message));
         }
-        // Take the scratch out, so that its mask can be borrowed while the reducers change.
+        // Move the scratch buffers out of `self`, so that the mask in them can be borrowed while `self` is mutated.
         let mut scratch = std::mem::take(&mut self.scratch);
         if valid == values.states.len() {
             self.push_masked(block, values, Dense, &mut scratch, valid as u64);
@@ -185,7 +189,8 @@ impl ReducerSet {
         let mut rows = (0..values.states.len()).filter(|&i| values.states[i] == RowState::Valid);
         let is_number = |value: &Scalar| matches!(value, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_));
         let found = match &values.column {
-            // A reduction that accepts decimals accepts all numbers, and this test needs no branch on each row's type.
+            // Fast path for a mixed column that holds only numbers: reductions that accept decimals accept every type
+            // of number, and `is_number` needs no branch on each row's type.
             Column::Mixed(mixed) if fits(&Scalar::Decimal(Decimal::ZERO)) && mixed.iter().all(is_number) => None,
             Column::Mixed(mixed) => rows.find(|&i| {
                 !fits(&mixed[i])
@@ -374,7 +379,7 @@ impl ReducerSet {
         }
     }
 
-    /// Updates only the extremes. `number` converts each int to the value that it represents.
+    /// Updates only the minimum and the maximum. `number` wraps an integer as an int, a date or a timestamp.
     fn push_extremes<M: Mask>(
         &mut self,
         block: &Block,
@@ -393,11 +398,12 @@ impl ReducerSet {
         }
     }
 
-    /// Updates the aggregators that treat every number as a float. Blocks without values count too: they fill their
-    /// leaves in the variance's tree of blocks.
+    /// Updates the variance and the histogram, which treat every number as a float. It must be called even for a block
+    /// without values, so that the block's leaf in the variance's tree of blocks is filled.
     fn push_as_floats<M: Mask>(&mut self, number: u64, floats: &[f64], mask: M, valid: u64) {
         if let Some(tree) = &mut self.moments {
-            // `push` has made sure that the block is new.
+            // `tree.push` cannot fail here, because `push_with` has already checked that this block was not added
+            // before.
             let _ = tree.push(number, Moments::from_block(floats, mask, valid));
         }
         if valid == 0 {
@@ -443,8 +449,8 @@ impl ReducerSet {
         self.others.absorb(0, &states)
     }
 
-    /// Returns the initial set of the next pass over the rows, and whether this set needs that pass. `self` must cover
-    /// all rows.
+    /// Returns the `ReducerSet` with which the next pass over the rows starts, and whether any of these reductions
+    /// needs that pass. `self` must cover all rows.
     pub(super) fn next_pass(&self) -> Result<(Self, bool), ReduceError> {
         let (mut next, mut states) = (Self::new(&self.reductions, &self.inputs, self.exact)?, Vec::new());
         let need = self.others.write_next_pass(0, &mut states);
@@ -519,7 +525,7 @@ impl ReducerSet {
         })
     }
 
-    /// Adds the result `name` to `estimates` if it is an estimate.
+    /// If the result of `reduction` is an estimate, records it in `estimates` under `name`.
     pub(super) fn note_estimate(&self, name: &str, reduction: &Reduction, estimates: &mut ResultEstimates) {
         let is_large = self.count > VALUES_KEPT_MAX.min(DISTINCT_EXACT_MAX) as u64;
         if is_large && (*reduction == Reduction::Distinct || reduction.as_quantile().is_some()) {
@@ -540,7 +546,8 @@ impl ReducerSet {
     }
 }
 
-/// Returns the reduction that replaces `reduction` for strings, since a reducer set's extremes hold only numbers.
+/// Returns the reduction to use on a string column. `min` and `max` become `bottom(1)` and `top(1)`, because their
+/// states in a [`ReducerSet`] can hold only numbers.
 pub(super) fn for_strings(reduction: &Reduction) -> Reduction {
     match reduction {
         Reduction::Min => Reduction::Bottom { rows: 1 },
@@ -549,7 +556,7 @@ pub(super) fn for_strings(reduction: &Reduction) -> Reduction {
     }
 }
 
-/// Returns whether a reducer set computes the reduction with an aggregator of whole blocks.
+/// Returns whether [`ReducerSet`] has its own implementation of the reduction, which processes a whole block at a time.
 fn has_block_aggregator(reduction: &Reduction) -> bool {
     use Reduction::{All, Any, Argmax, Argmin, Count, Histogram, Max, Mean, Min, Stddev, Sum, Variance};
     matches!(
@@ -577,7 +584,7 @@ fn wants_numbers(reduction: &Reduction) -> bool {
     !matches!(reduction, R::Count | R::First | R::Last | R::Distinct | R::Any | R::All)
 }
 
-/// Returns the inputs of the block's row `i`, or nothing unless they are `wanted`.
+/// Returns the input cells of row `i` of the block, or an empty list if `wanted` is false.
 fn row_inputs(block: &Block, i: usize, wanted: bool) -> Vec<InputCell> {
     if !wanted {
         return Vec::new();

@@ -13,14 +13,17 @@ use serde::{Deserialize, Serialize};
 /// The nine leading bits of the mantissa choose the bucket.
 const MANTISSA_BITS_KEPT: u32 = 9;
 const BUCKETS_PER_OCTAVE: u64 = 1 << MANTISSA_BITS_KEPT;
-/// The low bits of a float that its bucket does not determine.
+/// The number of low bits of a float that do not affect which bucket it falls in.
 pub(super) const SHIFT: u32 = 52 - MANTISSA_BITS_KEPT;
-/// Subnormals are scaled up by 2^54, and get their own octaves below the normal ones.
+/// Subnormal floats are multiplied by this factor, 2^54, before their bucket is computed. Their buckets come before
+/// those of the normal floats.
 const SUBNORMAL_SCALE: f64 = 18_014_398_509_481_984.0;
 const SUBNORMAL_OCTAVES: u64 = 54;
-/// Buckets per sign, covering every finite float. They bound a sketch's memory to 17 MB, for data that fills them all.
+/// The number of buckets for each sign, enough to cover every finite float. A sketch that uses every bucket takes 17 MB
+/// of memory.
 pub(super) const BUCKETS: u64 = (2046 + SUBNORMAL_OCTAVES) * BUCKETS_PER_OCTAVE;
-/// Counters are allocated by the page, so that ordinary data takes a few kilobytes.
+/// The number of bucket counters that are allocated together, as one page. Pages are allocated on demand, so a sketch
+/// of ordinary data takes only a few kilobytes.
 const PAGE: usize = BUCKETS_PER_OCTAVE as usize;
 
 #[derive(Clone, Debug, Default)]
@@ -45,10 +48,12 @@ impl Buckets {
         &mut self.pages[page].get_or_insert_with(|| Box::new([0; PAGE]))[bucket % PAGE]
     }
 
-    /// Returns the counters of the normal numbers with this exponent field, if allocated. A page is one octave.
+    /// Returns the page of counters for the normal floats whose exponent field is `field`, if that page is allocated.
+    /// Each page covers one power of two.
     #[inline(always)]
     fn octave(&mut self, field: usize) -> Option<&mut [u64; PAGE]> {
-        // Subnormals have field 0 but several octaves. Infinities and NaN lie beyond the last page.
+        // Subnormals all have exponent field 0 but are spread over several pages, so no single page can be returned for
+        // them. Infinities and NaN need no check, because their index lies beyond the last page.
         if field == 0 {
             return None;
         }
@@ -75,7 +80,8 @@ impl Buckets {
 /// Returns the bucket of a positive, finite float.
 #[inline]
 fn bucket(x: f64) -> u64 {
-    // Exponent field 1 is the lowest octave of the normal numbers.
+    // Normal floats start at exponent field 1. Offset their buckets so that they come right after the buckets of the
+    // subnormals.
     if x >= f64::MIN_POSITIVE {
         (x.to_bits() >> SHIFT) + (SUBNORMAL_OCTAVES - 1) * BUCKETS_PER_OCTAVE
     } else {
@@ -92,7 +98,8 @@ fn value(bucket: u64) -> f64 {
         (bucket + BUCKETS_PER_OCTAVE, 1.0 / SUBNORMAL_SCALE)
     };
     let low = f64::from_bits(low_bits << SHIFT);
-    // Use the bucket's width relative to its lower end, since the product of both ends could overflow.
+    // Compute `2ab / (a + b)` for the bucket `[a, b)` from the ratio of its width to `a`, because the product `ab`
+    // could overflow.
     let width = f64::from_bits((low_bits / BUCKETS_PER_OCTAVE) << 52) / BUCKETS_PER_OCTAVE as f64;
     let ratio = width / low;
     low * (2.0 * (1.0 + ratio) / (2.0 + ratio)) * scale
@@ -111,7 +118,8 @@ pub(super) struct Sketch {
     range: Option<(f64, f64)>,
 }
 
-/// [`Sketch`] in a partial. Buckets are delta-encoded, each with its count.
+/// The serialized form of [`Sketch`] in a partial. Each non-empty bucket is stored as its delta-encoded index and its
+/// count.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SketchRepr {
     #[serde(deserialize_with = "bounded_buckets")]
@@ -138,7 +146,8 @@ impl Sketch {
         for (i, x) in values.iter().enumerate() {
             let bits = x.to_bits();
             let buckets = if bits >> 63 == 0 { &mut self.positive } else { &mut self.negative };
-            // The value is nearly always a normal number whose page is allocated.
+            // Take the fast path if the value is a normal float whose page of counters is already allocated, which is
+            // nearly always the case.
             let key = (bits & (u64::MAX >> 1)) >> SHIFT;
             let octave = (key / BUCKETS_PER_OCTAVE) as usize;
             match buckets.octave(octave) {
@@ -161,7 +170,8 @@ impl Sketch {
             least = if a < least { a } else { least };
             greatest = if b > greatest { b } else { greatest };
         }
-        // Adding zero turns -0 into 0, so that the order of zeros in the rows does not show.
+        // Adding 0.0 turns -0 into 0, so that the stored range does not depend on whether -0 or +0 came first in the
+        // rows.
         self.range = (least <= greatest).then_some((least + 0.0, greatest + 0.0));
     }
 

@@ -4,7 +4,7 @@ use super::lanes::{Mask, Sparse};
 use quipu_spec::block::Decimals;
 use quipu_spec::job::Scalar;
 
-/// Flags for the rows of one type.
+/// For each row of a mixed column, whether its value has one particular type.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TypeRows(Vec<bool>);
 
@@ -18,7 +18,8 @@ impl TypeRows {
     }
 }
 
-/// One column per type. Each has all rows of the block, with zero in the rows of other types.
+/// A mixed column split into one column per numeric type. Each of these columns has all rows of the block, with zero in
+/// the rows whose value has another type.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Split {
     pub(super) ints: (Vec<i64>, TypeRows),
@@ -33,14 +34,14 @@ fn zeroed<T: Copy + Default>(values: &mut Vec<T>, len: usize) -> &mut [T] {
 }
 
 impl Split {
-    /// Refills the columns from the valid rows of `mixed`. Returns the counts of false and of true, which are also
-    /// stored as ints if `booleans_are_ints`.
+    /// Refills the columns from the valid rows of `mixed`. Returns the number of false and of true values. If
+    /// `booleans_are_ints` is set, booleans are also stored in the int column, as 0 and 1.
     pub(super) fn fill<M: Mask>(&mut self, mixed: &[Scalar], mask: M, booleans_are_ints: bool) -> [u64; 2] {
         let (len, mut booleans) = (mixed.len(), [0; 2]);
         let (ints, are_ints) = (zeroed(&mut self.ints.0, len), zeroed(&mut self.ints.1.0, len));
         let (floats, are_floats) = (zeroed(&mut self.floats.0, len), zeroed(&mut self.floats.1.0, len));
         let (units, are_decimals) = (zeroed(self.decimals.0.units_mut(0), len), zeroed(&mut self.decimals.1.0, len));
-        // One bit for each scale that occurs.
+        // `scales` is a bit set of the scales that occur among the decimals.
         let (mut scales, mut are_short) = (0_u64, true);
         for (row, value) in mixed.iter().enumerate() {
             match *value {

@@ -1,4 +1,5 @@
-//! Exact sums: block sums of floats in a wide fixed-point accumulator, integers in i128.
+//! Exact sums. The per-block sums of floats are added in a wide fixed-point accumulator, and integers are added in an
+//! `i128`.
 //!
 //! Both kinds of addition are associative and commutative, so neither the order nor the grouping of shards matters.
 
@@ -9,7 +10,8 @@ use super::wide::{self, WIDE_UNIT, Wide};
 use bitrep::SumF64;
 use serde::{Deserialize, Serialize};
 
-/// Limbs of the accumulator: a two's complement integer in units of 2^-1074, low limb first.
+/// The number of 64-bit limbs in the float accumulator, which is a two's complement integer in units of 2^-1074, with
+/// the low limb first.
 const LIMBS: usize = 34;
 
 /// The state of `sum` and `mean`.
@@ -18,7 +20,7 @@ pub(super) struct Sums {
     /// The sum of the integers, which cannot overflow within 2^63 rows.
     ints: i128,
     int_count: u64,
-    /// Sum of the floats' block sums.
+    /// The exact total of the per-block sums of the floats.
     floats: SumF64,
     float_count: u64,
 }
@@ -26,13 +28,13 @@ pub(super) struct Sums {
 /// A sum, before its conversion to the result's type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Total {
-    /// Only integers so far, or no value.
+    /// The sum if all values were integers, or if there were no values.
     Int(i128),
-    /// At least one float.
+    /// The sum if at least one value was a float.
     Float(f64),
 }
 
-/// [`Sums`] in a partial.
+/// The serialized form of [`Sums`] in a partial.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SumsRepr {
     ints: i128,
@@ -56,8 +58,8 @@ impl Sums {
         if sum.is_finite() {
             self.floats.add(sum);
         } else {
-            // A lane may overflow although the sum does not, and infinities may cancel to NaN, so add the values one by
-            // one.
+            // The block's sum is not finite, so add the values one by one. One SIMD lane may have overflowed although
+            // the true sum is finite, or infinities in different lanes may have produced NaN.
             for (i, x) in values.iter().enumerate() {
                 if mask.valid(i) {
                     self.floats.add(*x);
@@ -73,7 +75,7 @@ impl Sums {
         self.int_count = self.int_count.saturating_add(count);
     }
 
-    /// Adds a block's floats, each of them exactly.
+    /// Adds each float of a block exactly, instead of adding the block's rounded sum.
     pub(super) fn push_floats_exactly<M: Mask>(&mut self, values: &[f64], mask: M, count: u64) {
         exact::sum(values, mask, |part| self.floats.add(part));
         self.float_count = self.float_count.saturating_add(count);
@@ -102,10 +104,11 @@ impl Sums {
         (count > 0).then(|| divide(&self.exact(), count))
     }
 
-    /// Returns the ints and the floats in one accumulator.
+    /// Returns the exact total of the ints and the floats, in one float accumulator.
     fn exact(&self) -> SumF64 {
         let mut exact = self.floats.clone();
-        // Chunks of 48 bits are exact as floats, and the top chunk carries the sign.
+        // Add the int sum in chunks of 48 bits, because each chunk is exactly representable as a float. The top chunk
+        // carries the sign.
         let mut rest = self.ints;
         let mut weight = 1.0;
         while rest != 0 && rest != -1 {
@@ -180,7 +183,8 @@ struct Variance {
     more: bool,
 }
 
-/// Limbs of the variance below the unit of squares, so that its root has 64 bits below the smallest float.
+/// The number of extra low limbs that the variance has compared with the sum of squares. They give the variance's
+/// square root 64 bits of precision below the smallest float.
 const VARIANCE_LIMBS_BELOW: usize = 2;
 const VARIANCE_UNIT: i32 = WIDE_UNIT - 64 * VARIANCE_LIMBS_BELOW as i32;
 
@@ -197,7 +201,8 @@ impl Squares {
         self.0.merge(&other.0);
     }
 
-    /// Returns the sample variance, rounded once. It is `None` for fewer than two rows, and NaN if any was not finite.
+    /// Returns the sample variance, rounded once. It is `None` for fewer than two rows, and NaN if any value was not
+    /// finite.
     pub(super) fn variance(&self, sums: &Sums) -> Option<f64> {
         let exact = |v: Variance| wide::nearest(&v.limbs, VARIANCE_UNIT, v.more);
         self.exact_variance(sums).map(|found| found.map_or(f64::NAN, exact))
@@ -209,7 +214,8 @@ impl Squares {
         self.exact_variance(sums).map(|found| found.map_or(f64::NAN, exact))
     }
 
-    /// Returns `(n * sum of squares - square of the sum) / (n * (n - 1))`. The inner `None` stands for NaN.
+    /// Returns `(n * sum of squares - square of the sum) / (n * (n - 1))`. The result is `None` for fewer than two
+    /// rows, and `Some(None)` if the variance is NaN.
     fn exact_variance(&self, sums: &Sums) -> Option<Option<Variance>> {
         let n = sums.int_count.saturating_add(sums.float_count);
         if n < 2 {
@@ -257,8 +263,8 @@ fn round(limbs: &[u64; LIMBS], half: u128, unit: u128) -> f64 {
         bit(drop - 1) == 1 && (sticky || kept & 1 == 1)
     };
     let kept = kept + u64::from(up);
-    // Below 2^52 the kept bits are those of a subnormal. A carry out of the mantissa increments the exponent, and a
-    // carry out of the exponent gives infinity.
+    // If `kept` is below 2^52, it is the bit pattern of a subnormal float. Otherwise it is added to the exponent bits:
+    // a carry out of the mantissa increments the exponent, and a carry out of the exponent gives infinity.
     if kept < 1 << 52 {
         return f64::from_bits(kept);
     }

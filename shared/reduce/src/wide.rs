@@ -1,11 +1,11 @@
 //! Wide integers: an accumulator for squares of floats, and the operations needed to round exact moments to a float.
 //!
-//! Magnitudes are limbs of 64 bits, lowest first, of any length.
+//! An unsigned integer is represented as a slice of any number of 64-bit limbs, least significant first.
 
-/// Limbs of a [`Wide`]. The square of the least float is 2^-2148, and 2^64 squares of the greatest stay below 2^2112:
-/// 4,260 bits and a sign.
+/// The number of 64-bit limbs in a [`Wide`]. The square of the smallest float is 2^-2148, and a sum of 2^64 squares of
+/// the largest float stays below 2^2112, so 4,260 bits and a sign bit are needed.
 pub(super) const WIDE_LIMBS: usize = 67;
-/// The exponent of one unit of a [`Wide`].
+/// The binary exponent of the least significant bit of a [`Wide`].
 pub(super) const WIDE_UNIT: i32 = -2148;
 /// The exponent of the smallest float.
 const FLOAT_UNIT: i32 = -1074;
@@ -45,7 +45,8 @@ impl Wide {
         self.add_at(WIDE_UNIT.unsigned_abs() as usize + position, x, false);
     }
 
-    /// Adds or subtracts `part * 2^position` units. Overflow is discarded, since only a damaged partial can cause it.
+    /// Adds `part`, shifted left by `position` bits, or subtracts it if `negative` is set. Overflow is ignored, because
+    /// only a damaged partial can cause it.
     fn add_at(&mut self, position: usize, part: u128, negative: bool) {
         let (limb, shift) = (position / 64, position % 64);
         let low = part << shift;
@@ -79,7 +80,7 @@ impl Wide {
         }
     }
 
-    /// Returns the limbs, or none if the number is negative.
+    /// Returns the accumulator's limbs, or an empty vector if its value is negative.
     pub(super) fn magnitude(&self) -> Vec<u64> {
         if self.0[WIDE_LIMBS - 1] >> 63 == 0 { self.0.to_vec() } else { Vec::new() }
     }
@@ -96,7 +97,7 @@ impl Wide {
     }
 }
 
-/// `limbs * factor`
+/// Returns the wide integer `limbs` multiplied by `factor`.
 pub(super) fn times(limbs: &[u64], factor: u64) -> Vec<u64> {
     let mut carry = 0;
     let mut product: Vec<u64> = Vec::with_capacity(limbs.len() + 1);
@@ -109,7 +110,7 @@ pub(super) fn times(limbs: &[u64], factor: u64) -> Vec<u64> {
     product
 }
 
-/// `limbs * limbs`
+/// Returns the square of the wide integer `limbs`.
 pub(super) fn square(limbs: &[u64]) -> Vec<u64> {
     let mut product = vec![0_u64; 2 * limbs.len()];
     for (i, a) in limbs.iter().enumerate().filter(|(_, a)| **a != 0) {
@@ -123,7 +124,7 @@ pub(super) fn square(limbs: &[u64]) -> Vec<u64> {
     product
 }
 
-/// Returns `a - b`, or no limbs if `b` is greater.
+/// Returns `a - b`, or an empty vector if `b` is greater than `a`.
 pub(super) fn minus(mut a: Vec<u64>, b: &[u64]) -> Vec<u64> {
     let longer = a.len().max(b.len());
     a.resize(longer, 0);
@@ -148,7 +149,7 @@ pub(super) fn divide(limbs: &mut [u64], divisor: u64) -> bool {
     rest > 0
 }
 
-/// Returns the bit length of a magnitude.
+/// Returns the number of significant bits in the wide integer `limbs`.
 fn bit_length(limbs: &[u64]) -> usize {
     limbs.iter().rposition(|limb| *limb != 0).map_or(0, |top| top * 64 + 64 - limbs[top].leading_zeros() as usize)
 }
@@ -172,21 +173,23 @@ fn any_below(limbs: &[u64], n: usize) -> bool {
         || limbs.get(n / 64).is_some_and(|limb| limb & ((1 << (n % 64)) - 1) != 0)
 }
 
-/// Returns `(limbs + rest) * 2^unit` as the nearest float, ties to even. `rest` is below 1, and is nonzero if `more`.
+/// Returns `(limbs + rest) * 2^unit` as the nearest float, ties to even. Here `rest` is a discarded fraction below 1,
+/// and `more` says whether it is nonzero.
 ///
-/// The unit must lie below the last bit of the result, so that `rest` only breaks ties: below 2^-1074, or 54 bits below
-/// the highest bit.
+/// `2^unit` must be smaller than the last bit of the result, so that `rest` only breaks ties. That holds if `2^unit` is
+/// below 2^-1074, or lies at least 54 bits below the highest set bit.
 pub(super) fn nearest(limbs: &[u64], unit: i32, more: bool) -> f64 {
     let bits = bit_length(limbs) as i32;
     let last = (bits + unit - MANTISSA_BITS).max(FLOAT_UNIT);
     let Ok(drop @ 1..) = usize::try_from(last - unit) else {
-        // The precondition on the unit excludes this case.
+        // This branch is never reached if `unit` meets the precondition in this function's documentation.
         return f64::NAN;
     };
     let kept = window(limbs, drop) as u64;
     let half = bit(limbs, drop - 1) == 1;
     let up = half && (more || kept & 1 == 1 || any_below(limbs, drop - 1));
-    // A carry out of the mantissa increments the exponent, and a carry out of the exponent gives infinity.
+    // Rounding up needs no special handling: a carry out of the mantissa increments the exponent, and a carry out of
+    // the exponent gives infinity.
     let field = (last - FLOAT_UNIT) as u64;
     if field > 2045 {
         return f64::INFINITY;
@@ -194,11 +197,11 @@ pub(super) fn nearest(limbs: &[u64], unit: i32, more: bool) -> f64 {
     f64::from_bits((field << 52) + kept + u64::from(up))
 }
 
-/// Returns the square root of `(limbs + rest) * 2^unit` as the nearest float. `rest` is below 1, and is nonzero if
-/// `more`.
+/// Returns the square root of `(limbs + rest) * 2^unit` as the nearest float. Here `rest` is a discarded fraction below
+/// 1, and `more` says whether it is nonzero.
 ///
-/// `unit` must be even. Either `limbs` has at least 128 bits, or the unit is at most 2^-2276, whose root lies 64 bits
-/// below the smallest float.
+/// `unit` must be even. Either `limbs` has at least 128 bits, or `2^unit` is at most 2^-2276, so that its square root
+/// lies 64 bits below the smallest float.
 pub(super) fn root(limbs: &[u64], unit: i32, more: bool) -> f64 {
     let drop = bit_length(limbs).saturating_sub(128).next_multiple_of(2);
     let top = window(limbs, drop);

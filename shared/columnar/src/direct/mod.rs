@@ -1,7 +1,8 @@
 //! Decodes the requested rows of flat Parquet columns from their pages straight into a block.
 //!
-//! This covers the plain and dictionary encodings, which most files use, and keeps strings dictionary-encoded. Other
-//! columns go through the `parquet` crate's Arrow reader, which can do neither cheaply for scattered rows.
+//! This module handles the plain and dictionary encodings, which most files use. Other columns go through the `parquet`
+//! crate's Arrow reader, which cannot cheaply decode scattered rows or keep their strings dictionary-encoded, as this
+//! module does.
 
 mod output;
 
@@ -32,7 +33,8 @@ pub(super) struct DirectColumn {
     text_bytes_max: usize,
     /// The row groups of the shard.
     groups: Range<usize>,
-    /// The rows that statistics exclude, in order. They are read as nulls.
+    /// The sorted row ranges in which, according to Parquet statistics, no row passes the filter. They are not decoded,
+    /// and are returned as nulls.
     gaps: Arc<[Range<u64>]>,
     charges: Arc<PageCharges>,
     /// The open column chunk, with the number of its row group.
@@ -41,7 +43,8 @@ pub(super) struct DirectColumn {
 }
 
 impl DirectColumn {
-    /// Creates a reader for `rows` of the column `index`. Returns `None` if only the Arrow reader can decode them.
+    /// Creates a reader for `rows` of the column `index`. Returns `None` if the column's type or encoding requires the
+    /// `parquet` crate's Arrow reader.
     pub(super) fn new(
         file: &Arc<ParquetFile>,
         (index, ty): (usize, ColumnType),
@@ -79,7 +82,8 @@ impl DirectColumn {
         })
     }
 
-    /// Whether all cells of `rows` are known to be valid. Only then may the reader skip some of those cells.
+    /// Returns whether the metadata proves that no cell in `rows` is an out-of-range date or an overlong string. Only
+    /// then may the reader skip cells, because skipping an invalid cell would hide its error.
     pub(super) fn is_faultless(&mut self, rows: &Range<u64>) -> Result<bool, TableError> {
         let groups = self.file.groups_of(rows);
         match self.stored {
@@ -95,18 +99,18 @@ impl DirectColumn {
         }
     }
 
-    /// Whether every block is small enough that it need not be split.
+    /// Returns whether the column's strings are short enough that no block has to be split to limit its memory.
     pub(super) fn has_small_blocks(&mut self) -> bool {
         let groups = if self.storage == Storage::Text { self.groups.clone() } else { 0..0 };
-        // Visit the row groups in reverse, so that the first chunk stays open.
+        // Visit the row groups in reverse, so that the column chunk left open is the first one that will be read.
         groups.rev().all(|group| {
             let longest = self.guarded(|this| Ok(this.open(group)?.0.longest_text_bound()));
             longest.is_ok_and(|bytes| bytes <= super::ROW_BYTES_AT_ONCE / quipu_spec::BLOCK_ROWS)
         })
     }
 
-    /// Replaces `values` and `nulls` with the cells of `rows`, or only those at `offsets` within `rows`. Calls must be
-    /// in row order.
+    /// Replaces `values` and `nulls` with the cells of `rows`, or only the cells at `offsets` within `rows`. Successive
+    /// calls must request ascending rows.
     pub(super) fn read(
         &mut self,
         column: &TableColumn,

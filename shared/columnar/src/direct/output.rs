@@ -1,4 +1,5 @@
-//! Decodes the filtered rows of an output column into the array that the Arrow reader would produce.
+//! Decodes an output column directly from Parquet pages, for only the rows that pass the filter. The resulting array is
+//! the same as the `parquet` crate's Arrow reader would produce.
 
 use super::DirectColumn;
 use arrow_array::builder::StringViewBuilder;
@@ -17,11 +18,12 @@ use quipu_table_base::TableError;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Limits on a chunk's text, per row and in total. Larger chunks go to the Arrow reader, which copies no text.
+/// Maximum uncompressed size of a string column chunk that is decoded directly, per row and in total. Larger chunks are
+/// decoded by the Arrow reader, which does not copy strings.
 const ROW_TEXT_BYTES_MAX: i64 = 256;
 const CHUNK_TEXT_BYTES_MAX: i64 = 64 << 20;
 
-/// A column that passes from the input to the output. Its cells never fail a row.
+/// A reader for an input column that is written unchanged to the output. Its cells never cause a row error.
 pub(crate) struct OutputColumn(DirectColumn);
 
 impl OutputColumn {
@@ -39,7 +41,8 @@ impl OutputColumn {
         is_supported.then(|| Self(DirectColumn { text_bytes_max: usize::MAX, ..pages }))
     }
 
-    /// Returns the cells of `rows`, or only those at `offsets` within `rows`. Calls must be in row order.
+    /// Returns the cells of `rows`, or only the cells at `offsets` within `rows`. Successive calls must request
+    /// ascending rows.
     pub(crate) fn read(&mut self, rows: &Range<u64>, offsets: Option<&[u32]>) -> Result<ArrayRef, TableError> {
         let (mut flags, mut present) = (Vec::new(), Vec::new());
         let mut values = Column::from_type(match self.0.storage {
@@ -77,7 +80,8 @@ fn text_array(texts: &Texts, nulls: &[bool]) -> ArrayRef {
     Arc::new(array.finish())
 }
 
-/// Builds an array of an integer-backed type. Returns `None` for the less common types.
+/// Builds an Arrow array of type `ty` from its raw integers. Returns `None` for the less common types, which are not
+/// supported here.
 fn int_array(ints: &[i64], nulls: Option<NullBuffer>, ty: &DataType) -> Option<ArrayRef> {
     fn typed<T: ArrowPrimitiveType>(values: Vec<T::Native>, nulls: Option<NullBuffer>, ty: &DataType) -> ArrayRef {
         Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(ty.clone()))

@@ -1,4 +1,4 @@
-//! Reads rows of one column chunk, front to back. A page without a wanted row is not decompressed.
+//! Reads the rows of one column chunk in order. A page that contains no requested row is not decompressed.
 
 use super::hybrid::{Damaged, Hybrid};
 use super::values::{Storage, append_texts, check_indexes, find_texts};
@@ -16,7 +16,8 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Maximum size of a streamed page's definition levels. A page with more is read whole, and charged to the worker.
+/// Maximum size of the definition levels of a page that is streamed from the file. A page with larger levels is read
+/// into memory as a whole, and charged to the worker's memory budget.
 const STREAMED_LEVEL_BYTES_MAX: usize = 32 * 1024;
 
 impl From<Damaged> for ParquetError {
@@ -31,7 +32,7 @@ pub struct DecodedCells<'a> {
     pub values: &'a mut Column,
     /// For each row whether it is null.
     pub nulls: &'a mut Vec<bool>,
-    /// The strings that are too long for a formula: index among the values, and length.
+    /// The strings that are too long for a formula, each as its index in `values` and its length.
     pub too_long: Vec<(usize, usize)>,
 }
 
@@ -74,8 +75,8 @@ struct DataPage {
 enum PageValues {
     /// The plain values that have not been read yet.
     Plain(Bytes),
-    /// Plain numbers that are read from the file block by block, and so stay in cache. Their page stays unconsumed in
-    /// the chunk's page reader.
+    /// Plain-encoded numbers that are read from the file one block at a time, so that they stay in the CPU cache. The
+    /// chunk's page reader has not yet advanced past this page.
     Streamed(LiteralReader),
     Indexes(Hybrid),
 }
@@ -101,8 +102,8 @@ impl ChunkReader {
         }
     }
 
-    /// Appends `rows`, or those of them whose distance from `base` is in `picks`. Rows before the end of an earlier call
-    /// cannot be read.
+    /// Decodes `rows` and appends them to `out`. If `picks` is given, only the rows `base + pick` are appended. The
+    /// reader only moves forward, so `rows` must not start before the end of the previous call's range.
     pub fn read(
         &mut self,
         rows: Range<u64>,
@@ -215,7 +216,8 @@ impl ChunkReader {
         Ok(Dictionary::Texts(Arc::new(list), too_long))
     }
 
-    /// Consumes `count` rows of the open page, and appends those at `picks`, or all of them.
+    /// Advances by `count` rows in the current page. Appends to `out` the rows at the offsets `picks`, or all `count`
+    /// rows if `picks` is `None`.
     fn read_page(
         &mut self,
         count: usize,
@@ -271,12 +273,14 @@ impl ChunkReader {
             (PageValues::Streamed(literals), _, values) => {
                 let (len, left) = (count * self.storage.width(), literals.bytes_left());
                 let mut rest = None;
-                // Fills `bytes`, except for the spare bytes at its end, which are reserved for a Snappy tag.
+                // This closure reads the next `len` bytes of the page into `bytes`. The spare bytes at the end of
+                // `bytes` are scratch space for a Snappy tag.
                 let mut fill = |bytes: &mut [u8]| -> Result<()> {
                     let file = self.pages.file().ok_or(Damaged)?;
                     let read = if let Some([]) = picks { literals.skip(file, len) } else { literals.read(file, bytes) };
                     if read.is_none() {
-                        // The rest of the page is compressed or damaged.
+                        // Streaming failed, because the rest of the page is compressed or damaged, so decompress the
+                        // whole page.
                         let whole = self.pages.get_next_page()?.ok_or(Damaged)?;
                         let mut unread = whole.buffer().slice(whole.buffer().len().checked_sub(left).ok_or(Damaged)?..);
                         bytes[..len].copy_from_slice(unread.get(..len).ok_or(Damaged)?);
@@ -300,7 +304,8 @@ impl ChunkReader {
                 }
             }
             (PageValues::Indexes(stream), dictionary, values) => {
-                // Unpacking a value along with its neighbours costs a quarter of extracting it alone.
+                // If more than a third of the rows are picked, unpack all dictionary indexes and filter them
+                // afterwards. Bulk unpacking costs a quarter as much per value as extracting single values.
                 let is_dense = picks.is_some_and(|picks| 3 * picks.len() > count);
                 stream.read(count, if is_dense { None } else { picks }, indexes)?;
                 if is_dense && let Some(picks) = picks {
@@ -338,7 +343,8 @@ impl DataPage {
         let values = match encoding {
             Encoding::PLAIN => PageValues::Plain(values),
             Encoding::PLAIN_DICTIONARY | Encoding::RLE_DICTIONARY => {
-                // A page of nulls may have no bytes at all.
+                // The first byte is the bit width of the dictionary indexes, but a page that holds only nulls may be
+                // empty.
                 let width = values.first().copied();
                 PageValues::Indexes(Hybrid::new(values.slice(usize::from(width.is_some())..), width.unwrap_or(0))?)
             }

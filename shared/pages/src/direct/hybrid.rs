@@ -7,7 +7,7 @@ use multiversion::multiversion;
 #[derive(Debug, PartialEq)]
 pub(super) struct Damaged;
 
-/// A stream of values of up to 32 bits.
+/// A decoder of values of up to 32 bits in Parquet's hybrid of run-length encoding and bit packing.
 pub(super) struct Hybrid {
     bytes: Bytes,
     width: usize,
@@ -48,7 +48,8 @@ impl Hybrid {
                 (Run::Repeated(value.iter().rev().fold(0, |all, byte| all << 8 | u32::from(*byte))), count);
             value.len()
         } else {
-            // Some writers leave out the padding of the last group of eight.
+            // The run may be shorter than declared, because some writers omit the padding of its last group of eight
+            // values.
             let len = (count * self.width).min(rest.len());
             let values = if len < count * self.width { 8 * len / self.width } else { 8 * count };
             (self.run, self.left) = (Run::Packed(8 * self.next), values);
@@ -58,7 +59,8 @@ impl Hybrid {
         Ok(())
     }
 
-    /// Consumes `count` values. Calls `visit` for each run among them, with the index of its first value and their number.
+    /// Consumes `count` values. For each run that they span, calls `visit` with the index of the run's first consumed
+    /// value and the number of values consumed from the run.
     #[inline(always)]
     fn runs(&mut self, count: usize, mut visit: impl FnMut(&[u8], Run, usize, usize)) -> Result<(), Damaged> {
         let mut done = 0;
@@ -76,7 +78,7 @@ impl Hybrid {
         Ok(())
     }
 
-    /// Consumes `count` values if they are one run of `value`, and returns whether it did.
+    /// If the next `count` values all belong to one repeated run of `value`, skips them and returns true.
     pub(super) fn skip_run_of(&mut self, value: u32, count: usize) -> Result<bool, Damaged> {
         if self.left == 0 && count > 0 {
             self.start_run()?;
@@ -86,7 +88,8 @@ impl Hybrid {
         Ok(is_run)
     }
 
-    /// Consumes `count` values, and replaces `out` with those at `picks`, which ascend, or with all of them.
+    /// Consumes `count` values. Replaces the contents of `out` with the values at the ascending offsets `picks`, or
+    /// with all `count` values if `picks` is `None`.
     pub(super) fn read(&mut self, count: usize, picks: Option<&[u32]>, out: &mut Vec<u32>) -> Result<(), Damaged> {
         let width = self.width;
         out.resize(picks.map_or(count, <[u32]>::len), 0);
@@ -126,7 +129,7 @@ fn value_at(bytes: &[u8], bit: usize, width: usize) -> u32 {
     (word >> (bit % 8) & !u64::MAX.wrapping_shl(width as u32)) as u32
 }
 
-/// Unpacks the values from a bit offset on.
+/// Fills `out` with the bit-packed values of `width` bits that start at bit offset `bit`.
 fn unpack(bytes: &[u8], mut bit: usize, width: usize, mut out: &mut [u32]) {
     let one = |out: &mut u32, bit: &mut usize| (*out, *bit) = (value_at(bytes, *bit, width), *bit + width);
     while !bit.is_multiple_of(8)
@@ -139,7 +142,8 @@ fn unpack(bytes: &[u8], mut bit: usize, width: usize, mut out: &mut [u32]) {
     out[done..].iter_mut().for_each(|out| one(out, &mut bit));
 }
 
-/// Unpacks groups of eight values, as long as whole words can be loaded for them. Returns the number of groups.
+/// Unpacks groups of eight values, and stops before a 64-bit load would pass the end of `bytes`. Returns the number of
+/// groups unpacked.
 #[multiversion(targets("x86_64+avx2"))]
 fn unpack_groups(bytes: &[u8], width: usize, out: &mut [[u32; 8]]) -> usize {
     #[inline(always)]
@@ -148,7 +152,7 @@ fn unpack_groups(bytes: &[u8], width: usize, out: &mut [[u32; 8]]) -> usize {
         for (group, values) in out[..groups].iter_mut().enumerate() {
             let own = &bytes[group.wrapping_mul(WIDTH)..][..WIDTH + 8];
             *values = std::array::from_fn(|index| {
-                // Narrow values share one word.
+                // At a width of up to 8 bits, all eight values lie in the same 64-bit word.
                 let byte = if WIDTH <= 8 { 0 } else { index * WIDTH / 8 };
                 let word = own[byte..].first_chunk().map_or(0, |word| u64::from_le_bytes(*word));
                 (word >> (index * WIDTH - 8 * byte) & ((1 << WIDTH) - 1)) as u32

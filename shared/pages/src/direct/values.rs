@@ -1,4 +1,4 @@
-//! Converts the values of a page into those of a block's column.
+//! Converts the values in a Parquet page to the representation that a block's column uses.
 
 use super::hybrid::Damaged;
 use arrow_schema::DataType;
@@ -6,15 +6,15 @@ use parquet::basic::Type;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_spec::block::{Column, Decimals, TextList};
 
-/// How the values of a column are stored.
+/// The physical representation of a column's values in a Parquet page.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum Storage {
-    /// Little-endian, 32 bits.
+    /// A signed 32-bit little-endian integer.
     Int32,
     UInt32,
     Int64,
-    /// Two's complement in up to eight bytes.
+    /// A big-endian two's complement integer of the given number of bytes, at most eight.
     BigEndian(usize),
     Float,
     Double,
@@ -22,7 +22,8 @@ pub enum Storage {
 }
 
 impl Storage {
-    /// Returns `None` unless the column is flat, and is stored in a way that this module decodes.
+    /// Returns the representation of a column's values, or `None` if the column is nested or this module cannot decode
+    /// its type.
     pub fn for_column(leaf: &ColumnDescriptor, stored: &DataType) -> Option<Self> {
         use DataType as T;
         if leaf.max_rep_level() != 0 || leaf.max_def_level() > 1 {
@@ -55,7 +56,8 @@ impl Storage {
         }
     }
 
-    /// Appends the plain-encoded numbers at `indexes`, or all of them.
+    /// Appends plain-encoded numbers from `bytes` to `column`: the numbers at `indexes`, or all of them if `indexes` is
+    /// `None`.
     pub(super) fn append_numbers(
         self,
         bytes: &[u8],
@@ -119,7 +121,8 @@ pub(super) fn check_indexes(indexes: &[u32], len: usize) -> Result<(), Damaged> 
     if indexes.is_empty() || (greatest as usize) < len { Ok(()) } else { Err(Damaged) }
 }
 
-/// Replaces `spans` with those of the first `count` plain-encoded strings. Returns the bytes that they take.
+/// Replaces the contents of `spans` with the start and end offsets of the first `count` plain-encoded strings in
+/// `bytes`. Returns the number of bytes that these strings occupy.
 pub(super) fn find_texts(bytes: &[u8], count: usize, spans: &mut Vec<(usize, usize)>) -> Result<usize, Damaged> {
     spans.clear();
     let mut end = 0_usize;
@@ -132,8 +135,8 @@ pub(super) fn find_texts(bytes: &[u8], count: usize, spans: &mut Vec<(usize, usi
     if end <= bytes.len() { Ok(end) } else { Err(Damaged) }
 }
 
-/// Appends spans of `bytes`. A string of more than `bytes_max` is appended as an empty one, and `too_long` gets its
-/// index among the spans and its length.
+/// Appends the strings at `spans` of `bytes` to `list`. A string longer than `bytes_max` is replaced by an empty
+/// string, and `too_long` is called with its index in `spans` and its length.
 pub(super) fn append_texts(
     bytes: &[u8],
     spans: &[(usize, usize)],

@@ -1,4 +1,5 @@
-//! `histogram(auto, bins)`: the first pass finds the least and the greatest finite value, and the second one counts.
+//! `histogram(auto, bins)`: a first pass over the rows finds the least and the greatest finite value, and a second pass
+//! counts the values in each bin.
 
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
@@ -9,7 +10,7 @@ use crate::lanes::Dense;
 use quipu_spec::block::Column;
 use quipu_spec::job::Reduction;
 
-/// Values buffered before they are counted in one batch.
+/// The number of values that are buffered before they are added to the histogram in one batch.
 const BATCH: usize = 1_024;
 
 #[derive(Clone, Debug)]
@@ -19,7 +20,8 @@ pub(super) struct BinsAggregator {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BinsState {
-    /// The range of the values in the first pass, and of the bins in the second.
+    /// In the first pass over the rows, the minimum and maximum seen so far. In the second pass, the histogram's outer
+    /// edges.
     range: Option<(f64, f64)>,
     histogram: Option<Histogram>,
     waiting: Vec<f64>,

@@ -1,6 +1,7 @@
-//! `distinct`: an exact set of the values' hashes while it is small, and a HyperLogLog sketch after that.
+//! `distinct`: counts with an exact set of the values' hashes while that set is small, and with a HyperLogLog sketch
+//! once it is large.
 //!
-//! The choice depends only on the set of values, not on the order of insertions and merges.
+//! Which of the two is used depends only on the set of values, not on the order of insertions and merges.
 
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
@@ -13,7 +14,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const REGISTER_BITS: u32 = 16;
 const REGISTERS: usize = 1 << REGISTER_BITS;
-/// The highest value of a register.
+/// The highest value of a HyperLogLog register.
 const RANK_MAX: usize = 65 - REGISTER_BITS as usize;
 
 #[derive(Clone, Debug)]
@@ -26,7 +27,7 @@ pub(super) struct SeenValues {
     hashes: Vec<u64>,
     /// The number of leading hashes that are sorted and distinct.
     settled: usize,
-    /// The HyperLogLog registers. Empty while hashes are kept.
+    /// The HyperLogLog registers. Empty while the values are still counted exactly in `hashes`.
     registers: Vec<u8>,
 }
 
@@ -63,8 +64,9 @@ impl SeenValues {
         std::mem::take(&mut self.hashes).into_iter().for_each(|hash| self.insert(hash));
     }
 
-    /// Returns the improved raw estimate of Ertl 2017 ("New cardinality estimation algorithms for HyperLogLog
-    /// sketches"), which needs no bias table. No job has enough rows to saturate a 48-bit rank.
+    /// Estimates the distinct count with the improved raw estimator of Ertl 2017 ("New cardinality estimation
+    /// algorithms for HyperLogLog sketches"), which needs no bias table. Saturated registers need no correction,
+    /// because no job has enough rows to saturate a 48-bit rank.
     fn estimate(&self) -> f64 {
         let mut counts = [0.0; RANK_MAX + 1];
         self.registers.iter().for_each(|register| counts[usize::from(*register).min(RANK_MAX)] += 1.0);

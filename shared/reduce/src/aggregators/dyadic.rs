@@ -1,4 +1,5 @@
-//! Exact sums in 32 bytes. Every float, and every product of two, is an integer times a power of two.
+//! Exact sums whose state takes 32 bytes. They rely on the fact that every float, and every product of two floats, is
+//! an integer times a power of two.
 //!
 //! The sum of ordinary data fits in 128 bits with an exponent. Anything that does not fit moves to a big integer.
 
@@ -8,20 +9,22 @@ use crate::wide;
 use num_bigint::{BigInt, Sign};
 use std::ops::{Add, Mul, Sub};
 
-/// The largest shift that keeps a term of up to 2^64 within 128 bits.
+/// The largest left shift after which an addend of magnitude up to 2^64 still fits in 128 bits.
 const SHIFT_MAX: u32 = 62;
-/// Low bits reserved when a sum starts with a float, so that smaller floats rarely force a shift.
+/// The number of extra low bits that a sum reserves when its first addend is a float, so that adding smaller floats
+/// rarely has to rescale the sum.
 const SPARE_BITS: i32 = 24;
-/// No sum of products of two floats has a bit beyond this exponent, in either direction.
+/// Bound on the exponent of a sum: every set bit in a sum of products of two floats lies between 2^-2304 and 2^2304.
 const EXPONENT_MAX: u32 = 2_304;
-/// The bytes charged for a big-integer sum. Its real size is at most twice this, and usually a fifth.
+/// The memory charged for a sum that has moved to a big integer. The real size is at most twice this value, and usually
+/// a fifth of it.
 const LONG_BYTES: usize = 288;
 const PLUS_INFINITY: u8 = 1;
 const MINUS_INFINITY: u8 = 2;
 /// NaN has both infinity flags, because adding opposite infinities gives NaN.
 const NAN: u8 = PLUS_INFINITY | MINUS_INFINITY;
 
-/// `units * 2^exponent`
+/// An exact number with the value `units * 2^exponent`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dyadic {
     units: BigInt,
@@ -63,13 +66,14 @@ impl Dyadic {
         self.units.sign() == Sign::Minus
     }
 
-    /// Returns the quotient as the nearest float, or `None` if the divisor is 0.
+    /// Returns `self / divisor` as the nearest float, or `None` if the divisor is 0.
     pub(super) fn over(&self, divisor: &Self) -> Option<f64> {
         let magnitude = self.rounded_quotient(divisor, wide::nearest)?;
         Some(if self.units.sign() * divisor.units.sign() == Sign::Minus { -magnitude } else { magnitude })
     }
 
-    /// Like [`Self::over`], for the square root of the quotient's magnitude.
+    /// Returns the square root of the absolute value of `self / divisor` as the nearest float, or `None` if the divisor
+    /// is 0.
     pub(super) fn root_over(&self, divisor: &Self) -> Option<f64> {
         self.rounded_quotient(divisor, wide::root)
     }
@@ -79,7 +83,7 @@ impl Dyadic {
         if below.bits() == 0 || above.bits() == 0 {
             return (below.bits() > 0).then_some(0.0);
         }
-        // A square root needs 128 bits and an even exponent.
+        // Scale the dividend so that the quotient has at least 128 bits and an even exponent, as `wide::root` requires.
         let exponent = self.exponent - divisor.exponent;
         let unit = (exponent - (130 + below.bits()).saturating_sub(above.bits()) as i32) & !1;
         let shifted = above << exponent.abs_diff(unit);
@@ -88,7 +92,7 @@ impl Dyadic {
     }
 }
 
-/// Splits a number into units and exponent. Returns `None` if it is not finite.
+/// Returns `(units, exponent)` such that `x` equals `units * 2^exponent`, or `None` if `x` is not finite.
 #[inline(always)]
 pub(super) fn term(x: Numeric) -> Option<(i64, i32)> {
     match x {
@@ -101,7 +105,7 @@ pub(super) fn term(x: Numeric) -> Option<(i64, i32)> {
     }
 }
 
-/// `units * 2^exponent + long`
+/// An exact sum with the value `units * 2^exponent + long`. `long` holds what did not fit in 128 bits.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExactSum {
     units: i128,
@@ -140,7 +144,7 @@ impl ExactSum {
         sum.is_some()
     }
 
-    /// Adds a term of up to 2^64.
+    /// Adds `units * 2^exponent`, where the magnitude of `units` is at most 2^64.
     #[inline(always)]
     fn add_short(&mut self, units: i128, exponent: i32) {
         let shift = exponent.wrapping_sub(self.exponent).cast_unsigned();
@@ -179,13 +183,13 @@ impl ExactSum {
         **long = std::mem::take(&mut **long) + more;
     }
 
-    /// Returns the sum, or `None` if a term was not finite.
+    /// Returns the sum, or `None` if an infinity or NaN was added.
     pub(super) fn total(&self) -> Option<Dyadic> {
         let short = Dyadic { units: self.units.into(), exponent: self.exponent };
         (self.special == 0).then(|| self.long.iter().fold(short, |sum, long| sum + Dyadic::clone(long)))
     }
 
-    /// Returns a sum of ints as an integer, if it fits.
+    /// Returns the sum as an `i128`, or `None` if it does not fit. Intended for sums to which only ints were added.
     pub(super) fn int(&self) -> Option<i128> {
         let shift = u32::try_from(self.exponent).ok().filter(|shift| *shift < 127 && self.long.is_none())?;
         self.units.checked_mul(1 << shift)
@@ -215,8 +219,8 @@ impl ExactSum {
         if self.long.is_some() { LONG_BYTES } else { 0 }
     }
 
-    /// Appends the odd units in two's complement, and the exponent. For 0 or a non-finite sum, appends no units, and
-    /// the `special` flags as the exponent.
+    /// Serializes the sum as an odd integer in two's complement, followed by its binary exponent. A sum that is 0 or
+    /// not finite is written as an empty integer, with the `special` flags in place of the exponent.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let exponent = if self.long.is_some()
             && let Some(Dyadic { units, exponent }) = self.total()
@@ -273,16 +277,16 @@ impl ProductSum {
         high.add_short(units >> SHIFT_MAX, exponent + SHIFT_MAX as i32);
     }
 
-    /// Adds the total of int products whose magnitudes are below 2^62; `negative` counts the negative ones. The sums of
-    /// the low and of the high bits get the same values as from [`Self::add`], so that the serialized state is
-    /// identical.
+    /// Adds many int products at once. `total` is their sum, and `negative` is how many of them are negative; each
+    /// product's magnitude must be below 2^62. The serialized state is the same as if each product had been added with
+    /// [`Self::add`].
     pub(super) fn add_total(&mut self, total: i64, negative: i64) {
         self.0[0].add_any(i128::from(total) + (i128::from(negative) << SHIFT_MAX), 0);
         self.0[1].add_any((-negative).into(), SHIFT_MAX as i32);
     }
 
-    /// Returns the units that the low and the high sum would have after adding the square of `x`, or `None` if their
-    /// exponents would have to change. See [`Self::set`].
+    /// Computes, without storing them, the `units` that the two partial sums would have after adding the square of `x`.
+    /// [`Self::set`] stores the result. Returns `None` if the addition would have to change an exponent.
     #[inline(always)]
     pub(super) fn with_square(&self, x: Numeric) -> Option<[i128; 2]> {
         let (units, exponent) = term(x)?;

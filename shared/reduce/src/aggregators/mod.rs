@@ -1,7 +1,8 @@
 //! Aggregators that are exact, so that neither the order of rows nor the order of merging affects a result.
 //!
-//! An [`Aggregator`] defines the state of one group. [`Accumulators`] holds the states of many groups for all results of a
-//! job, aggregator by aggregator, so that a block takes one loop for each. States are merged only through their bytes.
+//! An [`Aggregator`] defines the state of one group. [`Accumulators`] holds the states of many groups for all results
+//! of a job, stored per aggregator, so that adding a block takes one loop per aggregator. States are merged only in
+//! their serialized form.
 
 mod bins;
 mod distinct;
@@ -33,12 +34,12 @@ struct AggregateRows<'a> {
     values: &'a Values,
     /// The second column of an aggregator that has two; otherwise `values`.
     second: &'a Values,
-    /// The rows' offsets in the source's block, if they are a selection from it.
+    /// If `block` holds only selected rows of a source block, the offset of each row in that source block.
     offsets: Option<&'a [u32]>,
 }
 
 impl AggregateRows<'_> {
-    /// Returns the global number of a row.
+    /// Converts a row's index in the block to its row number in the whole job.
     fn number(&self, row: usize) -> u64 {
         self.values.first_row + self.offsets.map_or(row as u64, |offsets| offsets[row].into())
     }
@@ -49,7 +50,7 @@ pub(super) enum AggregateResult {
     Scalar(Scalar),
     /// A JSON document, as text.
     Json(String),
-    /// A quantile that is up to `error` from the exact one.
+    /// An estimated quantile, which differs from the exact quantile by at most `error`.
     Estimate {
         value: f64,
         error: f64,
@@ -57,7 +58,7 @@ pub(super) enum AggregateResult {
 }
 
 impl AggregateResult {
-    /// Adds the result `name` to `estimates` if it is an estimate.
+    /// If this result is an estimate, records it in `estimates` under `name`.
     #[inline]
     pub(super) fn note_estimate(&self, name: &str, reduction: &Reduction, estimates: &mut ResultEstimates) {
         match (self, reduction) {
@@ -79,10 +80,10 @@ impl From<Option<f64>> for AggregateResult {
 trait Aggregator: Clone + Debug + Send + Sync + 'static {
     type State: Clone + Debug + Default + Send + Sync;
 
-    /// Adds a row that has a value.
+    /// Adds the value in `row` to `state`. It is called only for rows that have a value.
     fn add(&self, state: &mut Self::State, rows: &AggregateRows<'_>, row: usize);
-    /// Adds a value as [`Self::add`] would, if that is fast and does not change [`Self::heap_bytes`]. Returns whether
-    /// it did.
+    /// A fast path for [`Self::add`], taken only if the addition is cheap and does not change [`Self::heap_bytes`].
+    /// Returns whether the value was added.
     #[inline(always)]
     fn add_quickly(&self, _state: &mut Self::State, _x: Numeric) -> bool {
         false
@@ -92,20 +93,24 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
         false
     }
-    /// The totals that the aggregator needs, if [`totals::Totals`] can collect them.
+    /// The per-group running totals from which this aggregator can update its state, or `None` if it cannot use
+    /// [`totals::Totals`].
     const NEEDS: Option<Needs> = None;
-    /// Adds rows that were summarised as totals.
+    /// Adds one group's running totals, which summarise several rows, to the group's state.
     fn add_totals(&self, _state: &mut Self::State, _layout: TotalsLayout, _totals: &[i64]) {}
-    /// Adds a block whose rows all have values, if there is a faster way than row by row. Returns whether it did.
+    /// Adds a whole column without nulls to one state, if the aggregator can do that faster than row by row. Returns
+    /// whether the column was added.
     fn add_all(&self, _state: &mut Self::State, _column: &Column) -> bool {
         false
     }
     /// Appends the serialized state. The same rows always give the same bytes.
     fn write(&self, state: &Self::State, out: &mut Vec<u8>);
-    /// Merges the state at the front of `bytes`. Returns `None` if the bytes are invalid.
+    /// Consumes one serialized state from the front of `bytes`, and merges it into `state`. Returns `None` if the bytes
+    /// are invalid.
     fn absorb(&self, state: &mut Self::State, bytes: &mut &[u8]) -> Option<()>;
     fn result(&self, state: &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
-    /// Returns the result as units and scale, if it is an int or a decimal that needs no further computation.
+    /// A fast path for [`Self::result`]: returns an int or decimal result as its unscaled integer and its scale, if the
+    /// state already holds it in that form.
     fn short_result(&self, _state: &Self::State, _reduction: &Reduction) -> Option<(i64, u8)> {
         None
     }
@@ -125,14 +130,16 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
 /// Whether the states of a group need another pass over the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PassNeed {
-    /// The states need no further pass over the rows, and pass no data on to it.
+    /// The results are final, and a further pass over the rows would need no data from these states.
     Nothing,
-    /// The results are final, but the states must be kept if other states need another pass over the rows.
+    /// The results are final. If other states need another pass over the rows, these states must be carried into that
+    /// pass.
     Settled,
     Wanted,
 }
 
-/// The aggregator that computes a reduction. Reductions of one column with the same aggregator share their states.
+/// The aggregator that computes a reduction. Reductions that read the same column and use the same aggregator share one
+/// state.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum AggregatorKind {
     Count,
@@ -170,7 +177,8 @@ impl AggregatorKind {
             (R::Min | R::Max, Some(ty)) => Self::Bound { highest: *reduction == R::Max, ty },
             (R::Top { rows }, _) => Self::Ranked { highest: true, rows: Some(*rows) },
             (R::Bottom { rows }, _) => Self::Ranked { highest: false, rows: Some(*rows) },
-            // Argmin, argmax and histograms never get here: groups reject them, and `ReducerSet` has its own states.
+            // The argmin, argmax and histogram cases are never reached: grouped jobs reject these reductions, and
+            // `ReducerSet` computes them without an aggregator.
             (R::Count | R::Argmin | R::Argmax | R::Histogram { .. }, _) => Self::Count,
         }
     }
@@ -213,7 +221,8 @@ pub(super) struct Accumulators {
 }
 
 impl Accumulators {
-    /// Creates accumulators without groups. The columns' `types` may be unknown. `inputs` names the columns of a block.
+    /// Creates accumulators that have no groups yet. `types` is empty if the column types are unknown. `inputs` holds
+    /// the names of a block's columns.
     pub(super) fn new(wanted: &[(usize, &Reduction)], types: &[ColumnType], inputs: &[String], exact: bool) -> Self {
         let aggregator_of = |&(column, reduction): &(usize, &Reduction)| {
             (column, AggregatorKind::new(reduction, types.get(column).copied(), exact))
@@ -250,8 +259,8 @@ impl Accumulators {
         self.aggregators.iter_mut().for_each(|(.., states)| states.reset(group));
     }
 
-    /// Adds a block. `groups` has the group of each row; without it, all rows go to group 0. With `offsets`, the block
-    /// holds only those rows of the source's block.
+    /// Adds the rows of a block. `groups` holds the group of each row; if it is `None`, all rows go to group 0. If the
+    /// block holds only selected rows of a source block, `offsets` gives their positions in the source block.
     pub(super) fn push(&mut self, block: &Block, columns: &[&Values], groups: Option<&[u32]>, offsets: Option<&[u32]>) {
         for (column, kind, states) in &mut self.aggregators {
             let second = *column + usize::from(matches!(kind, AggregatorKind::Pair { .. }));
@@ -283,7 +292,8 @@ impl Accumulators {
         self.results.iter().position(|(_, known)| known == reduction)
     }
 
-    /// See [`Aggregator::short_result`].
+    /// Returns a group's result as an unscaled integer and a scale, if the fast path [`Aggregator::short_result`]
+    /// applies.
     #[inline]
     pub(super) fn short_result(&self, group: usize, index: usize) -> Option<(i64, u8)> {
         let (aggregator, reduction) = &self.results[index];
@@ -309,8 +319,8 @@ impl Accumulators {
     }
 }
 
-/// A value that aggregators compute with. Booleans are 0 and 1, dates their offsets from the Unix epoch, and decimals
-/// the nearest floats.
+/// A value converted to an int or a float for aggregation. Booleans become 0 and 1, dates become offsets from the Unix
+/// epoch, and decimals become the nearest float.
 #[derive(Clone, Copy)]
 enum Numeric {
     Int(i64),

@@ -1,8 +1,9 @@
 //! `product` and `geomean` as a sum of logarithms in fixed point.
 //!
-//! A product of floats depends on their order, and can overflow midway. A sum of integers does neither. Each logarithm
-//! has an error below 2^-88, so a product that is representable, such as 24, comes out exactly. Logarithm and
-//! exponential multiply by factors `1 + 2^-k`, which takes a shift and an addition (Briggs' method).
+//! Multiplying floats directly would depend on their order, and could overflow midway. A sum of fixed-point logarithms
+//! has neither problem. Each logarithm has an error below 2^-88, so a product that is representable, such as 24, comes
+//! out exactly. The logarithm and the exponential are computed by multiplying with factors `1 + 2^-k`, each of which
+//! takes only a shift and an addition (Briggs' method).
 
 use super::dyadic::term;
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
@@ -12,9 +13,10 @@ use quipu_spec::job::Reduction;
 
 const FRACTION_BITS: u32 = 124;
 const ONE: u128 = 1 << FRACTION_BITS;
-/// The number of factors. After the last one, the residual r approximates ln(1 + r) with an error of r^2 / 2.
+/// The number of factors `1 + 2^-k` that the logarithm uses. The remaining factor `1 + r` is so close to 1 that `r`
+/// approximates its logarithm with an error of r^2 / 2.
 const FACTORS: usize = 44;
-/// `ln(1 + 2^-k)`, by the series of `2 atanh(1 / (2^(k+1) + 1))`.
+/// A table of `ln(1 + 2^-k)` in fixed point, computed from the power series of `2 atanh(1 / (2^(k+1) + 1))`.
 const LOGS: [u128; FACTORS + 1] = {
     let (mut logs, mut k) = ([0; FACTORS + 1], 0);
     while k <= FACTORS {
@@ -31,10 +33,10 @@ const LOGS: [u128; FACTORS + 1] = {
 };
 const LN_2: u128 = LOGS[0];
 
-/// Flags for the special values that were seen.
+/// Bit flags that record which special values, such as zero or infinity, were among the factors.
 const ZERO: u8 = 1;
 const INFINITY: u8 = 2;
-/// NaN is the product of 0 and infinity.
+/// NaN is represented by setting both flags, because 0 times infinity is NaN.
 const NAN: u8 = ZERO | INFINITY;
 const NEGATIVE: u8 = 4;
 
@@ -80,7 +82,7 @@ impl LogSum {
         self.octaves = self.octaves.saturating_add(octaves).saturating_add(carries.into());
     }
 
-    /// Returns the nth root of the magnitude.
+    /// Returns the `n`th root of the product's absolute value.
     fn root(&self, n: u64) -> f64 {
         match self.seen & NAN {
             ZERO => 0.0,

@@ -1,8 +1,10 @@
-//! Quantiles: from the values themselves if there are few, and otherwise from a sketch, or exactly by further passes.
+//! Computes quantiles. A group with few values keeps them all. A larger group uses a sketch for an estimate, or further
+//! passes over the rows for an exact result.
 //!
-//! The first pass's sketch determines the 21 leading bits of the value at a rank. A further pass looks only at the
-//! window of values with the known bits. It keeps them if there are few, and otherwise counts them by their next 15
-//! bits, so there are at most four passes. "Few" refers to the count over all rows, never within a shard.
+//! The first pass's sketch determines the 21 leading bits of the value at a rank. Each further pass looks only at the
+//! values that start with the known bits, called a window. The pass keeps these values if there are few, and otherwise
+//! builds a histogram of their next 15 bits, so there are at most four passes. "Few" refers to the count over all rows,
+//! never within a shard.
 
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
@@ -15,18 +17,21 @@ use crate::sketch::{Sketch, SketchRepr};
 use quipu_spec::block::Column;
 use quipu_spec::job::{QuantileMethod, Reduction};
 
-/// Most values of a group that are kept in full, which makes its quantiles exact in one pass.
+/// Maximum number of values that a group stores individually. Up to this count, the group's quantiles are exact after
+/// one pass over the rows.
 pub const VALUES_KEPT_MAX: usize = 65_536;
-/// Values buffered before they are added to a sketch in one batch.
+/// The number of values that are buffered before they are added to a sketch in one batch.
 const BATCH: usize = 1_024;
-/// Most values that a window keeps, so that the windows of 64 quantiles fit in a partial.
+/// Maximum number of values that a [`RankWindow`] stores individually. The limit ensures that the windows for 64
+/// quantiles fit in a partial.
 const WINDOW_VALUES_MAX: usize = 16_384;
 const BITS_PER_PASS: u32 = 15;
 
 /// A quantile's probability and interpolation method.
 type QuantileSpec = (f64, QuantileMethod);
 
-/// Returns the two ranks among `count` values that enclose a quantile, and its fractional distance from the first.
+/// Returns the two adjacent ranks, among `count` sorted values, between which a quantile lies, and the quantile's
+/// fractional distance from the lower rank.
 fn ranks((p, method): QuantileSpec, count: u64) -> ([u64; 2], f64) {
     let last = count.saturating_sub(1);
     let position = p * last as f64;
@@ -39,7 +44,8 @@ fn ranks((p, method): QuantileSpec, count: u64) -> ([u64; 2], f64) {
     ([position.floor(), position.ceil()].map(|rank| (rank as u64).min(last)), position.fract())
 }
 
-/// Interpolates from the nearer end, so that the result never leaves the interval.
+/// Interpolates linearly between `low` and `high`. It computes from the nearer endpoint, so that rounding never puts
+/// the result outside the interval.
 fn interpolate(low: f64, high: f64, share: f64) -> f64 {
     let width = high - low;
     if low == high {
@@ -53,25 +59,26 @@ fn interpolate(low: f64, high: f64, share: f64) -> f64 {
     }
 }
 
-/// Returns the ordered bits of `x`, treating both zeros as one value.
+/// Maps `x` to an integer that sorts like the float. -0 and +0 map to the same integer.
 #[inline(always)]
 fn bits_of(x: f64) -> u64 {
     ordered_bits(x + 0.0)
 }
 
-/// The values whose ordered bits equal `first`, except for the `free` lowest bits.
+/// A range of floats: those whose sortable bit pattern equals `first` in all but the lowest `free` bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct BitRange {
     first: u64,
     free: u32,
 }
 
-/// The values that a pass finds in one bit range.
+/// The values that one pass over the rows finds within a [`BitRange`], and the number of values below that range.
 #[derive(Clone, Debug, Default)]
 struct RankWindow {
     range: BitRange,
     below: u64,
-    /// The bits that are 1, and those that are 0, in any value of the range. If no bit is both, all values are equal.
+    /// `ones` marks the bits that are 1 in some value of the range, and `zeros` the bits that are 0 in some value. If
+    /// the two masks do not overlap, all values in the range are equal.
     ones: u64,
     zeros: u64,
     values: Vec<u64>,
@@ -109,7 +116,7 @@ impl RankWindow {
         std::mem::take(&mut self.values).into_iter().for_each(|bits| self.insert(bits));
     }
 
-    /// Returns the narrowed bit range of the value at `rank`, if this window contains it.
+    /// If the value at `rank` lies in this window, returns a narrower bit range that contains the value.
     fn narrow(&self, rank: u64) -> Option<BitRange> {
         let rank = rank.checked_sub(self.below)?;
         if rank < self.values.len() as u64 {
@@ -154,11 +161,13 @@ pub(super) struct QuantileAggregator {
 #[derive(Clone, Debug, Default)]
 pub(super) struct QuantileState {
     count: u64,
-    /// All values or, once there is a sketch, those not yet added to it.
+    /// All values of the group while there is no sketch. Afterwards, a buffer of the values not yet added to the
+    /// sketch.
     values: Vec<f64>,
     sketch: Option<Box<Sketch>>,
     sketch_bytes: usize,
-    /// After the first pass over the rows, values go to these windows and not to `values`.
+    /// The value ranges that are searched for exact quantiles in the second and later passes over the rows. In those
+    /// passes, `values` is not used.
     windows: Vec<RankWindow>,
 }
 
@@ -190,7 +199,7 @@ impl QuantileState {
         self.values.shrink_to(4 * BATCH);
     }
 
-    /// Returns the sketch of all values, if there are too many to keep.
+    /// Returns a copy of the sketch that also includes the buffered values, or `None` if the group has no sketch.
     fn whole_sketch(&self) -> Option<Box<Sketch>> {
         let mut sketch = self.sketch.clone()?;
         sketch.push(&self.values, Dense);
@@ -214,7 +223,7 @@ impl QuantileState {
     }
 }
 
-/// Serializes the state that consists of a sketch of `count` values.
+/// Builds and serializes a quantile state from a sketch of `count` values.
 pub(crate) fn state_of_sketch(count: u64, sketch: Sketch) -> Vec<u8> {
     let mut bytes = Vec::new();
     QuantileState { count, sketch: Some(Box::new(sketch)), ..QuantileState::default() }.write(&mut bytes);

@@ -25,7 +25,7 @@ fn result_of(cell: Option<&InputCell>) -> AggregateResult {
     AggregateResult::Scalar(cell.cloned().map_or(Scalar::Empty, Into::into))
 }
 
-/// `first` and `last`.
+/// The aggregator of `first` and `last`.
 #[derive(Clone, Debug)]
 pub(super) struct EdgeAggregator {
     pub(super) last: bool,
@@ -66,8 +66,8 @@ impl Aggregator for EdgeAggregator {
     }
 }
 
-/// `min` and `max` of 64-bit values. The state is an int key whose order is reversed for `min`, so the greatest key is
-/// always kept.
+/// The aggregator of `min` and `max` for 64-bit values. The state is an integer sort key. For `min` the key's bits are
+/// inverted, so both reductions keep the greatest key.
 #[derive(Clone, Debug)]
 pub(super) struct BoundAggregator {
     pub(super) highest: bool,
@@ -93,7 +93,7 @@ impl Aggregator for BoundAggregator {
     fn add_quickly(&self, state: &mut Option<i64>, x: Numeric) -> bool {
         *state = (*state).max(Some(match x {
             Numeric::Int(x) => self.directed(x),
-            // This state decodes to NaN for both `min` and `max`.
+            // NaN gets the greatest key, so it wins for both `min` and `max`. That key decodes to NaN in both cases.
             Numeric::Float(x) if x.is_nan() => i64::MAX,
             Numeric::Float(x) => self.directed((ordered_bits(x) ^ SIGN).cast_signed()),
         }));
@@ -119,7 +119,8 @@ impl Aggregator for BoundAggregator {
     }
 }
 
-/// Compares strings, or numbers of any types exactly. NaN is the greatest.
+/// Compares two strings, or two numbers. Numbers of different types are compared without rounding, and NaN is greater
+/// than every other number.
 #[inline]
 fn order(a: &InputCell, b: &InputCell) -> Ordering {
     use InputCell::{Date, Decimal as Dec, Float, Int, Timestamp};
@@ -140,7 +141,7 @@ fn order(a: &InputCell, b: &InputCell) -> Ordering {
     found.unwrap_or(Ordering::Less)
 }
 
-/// The aggregator of `top` and `bottom`. Without `rows`, it yields only the highest or lowest value.
+/// The aggregator of `top` and `bottom`. If `rows` is `None`, its result is only the highest or lowest value.
 #[derive(Clone, Debug)]
 pub(super) struct RankedAggregator {
     pub(super) highest: bool,
@@ -148,7 +149,7 @@ pub(super) struct RankedAggregator {
     pub(super) inputs: Arc<[String]>,
 }
 
-/// Encoded inputs up to this length need no allocation.
+/// A row's encoded input cells are stored inline, without a heap allocation, up to this many bytes.
 const INLINE_BYTES: usize = 24;
 
 #[derive(Clone, Debug)]
@@ -159,7 +160,8 @@ struct RankedRow {
     inputs: SmallVec<[u8; INLINE_BYTES]>,
 }
 
-/// The first cells of a row, which are encoded like [`RowInputs`].
+/// The cells of one row in the first `columns` columns of a block. They serialize in the format that [`RowInputs`]
+/// reads.
 struct RowCells<'a> {
     block: &'a Block,
     columns: usize,
@@ -196,7 +198,7 @@ enum Threshold {
     None,
     Float(f64),
     Int(i64),
-    /// Units and scale.
+    /// A decimal, as its unscaled integer and its scale.
     Decimal(i64, u8),
 }
 
@@ -216,7 +218,7 @@ impl RankedAggregator {
         self.rows.unwrap_or(1) as usize
     }
 
-    /// Returns how a value compares with a value that ranks before it.
+    /// Returns the ordering of a worse value relative to a better one: `Less` for `top`, and `Greater` for `bottom`.
     fn losing_order(&self) -> Ordering {
         if self.highest { Ordering::Less } else { Ordering::Greater }
     }

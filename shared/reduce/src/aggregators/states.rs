@@ -30,7 +30,7 @@ impl Clone for Box<dyn AnyStates> {
     }
 }
 
-/// Returns the states of an aggregator, without groups.
+/// Creates an empty collection of per-group states for an aggregator.
 pub(super) fn new_states<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
     Box::new(AggregatorStates { aggregator, groups: 0, states: Vec::new(), totals: Totals::default(), heap_bytes: 0 })
 }
@@ -39,7 +39,8 @@ pub(super) fn new_states<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
 struct AggregatorStates<L: Aggregator> {
     aggregator: L,
     groups: usize,
-    /// The states of the first groups. A group needs no state while `totals` holds all its rows.
+    /// The states, indexed by group. The list may be shorter than `groups`, because a group needs no state while all
+    /// its rows are summarised in `totals`.
     states: Vec<L::State>,
     totals: Totals,
     heap_bytes: usize,
@@ -76,7 +77,7 @@ impl<L: Aggregator> AggregatorStates<L> {
             if let Some(state) = ahead.get(row).and_then(|group| states.get(*group as usize)) {
                 prefetch(state);
             }
-            // There is no state at `NO_GROUP`.
+            // An excluded row has the group `NO_GROUP`, which is out of bounds, so `get_mut` skips the row.
             if states.get_mut(*group as usize).is_some_and(|state| !add_quickly(aggregator, state, *value)) {
                 refused.push(row);
             }
@@ -95,7 +96,8 @@ impl<L: Aggregator> AggregatorStates<L> {
         self.states.resize_with(self.groups, Default::default);
     }
 
-    /// Adds a block to the totals. Returns `None`, and adds nothing, if its values are unsuitable.
+    /// Adds a block to the running totals. Returns `None`, and adds nothing, if the aggregator uses no totals or the
+    /// block's values have an unsupported type or are too large.
     fn push_totals(&mut self, rows: &AggregateRows<'_>, groups: &[u32]) -> Option<()> {
         let terms = self.totals.terms(L::NEEDS?, [&rows.values.column, &rows.second.column], groups.len())?;
         if !self.totals.accepts(&terms) {
@@ -107,7 +109,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         Some(())
     }
 
-    /// Moves the totals to the states.
+    /// Adds each group's running totals to its state, and clears the totals.
     fn move_totals(&mut self) {
         let totals = std::mem::take(&mut self.totals);
         for group in 0..self.groups {
@@ -117,7 +119,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         }
     }
 
-    /// Returns the state of a group, including the rows in its totals.
+    /// Returns the state of a group, including the rows that are so far only in its running totals.
     #[inline(always)]
     fn state(&self, group: usize) -> Cow<'_, L::State> {
         let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);

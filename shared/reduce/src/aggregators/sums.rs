@@ -1,4 +1,5 @@
-//! Counts, and the statistics derived from exact sums of values and products. Each result is rounded once.
+//! Aggregators for counts, and for the statistics that are derived from exact sums of values and of their products.
+//! Each result is rounded only once.
 
 use super::dyadic::{Dyadic, ExactSum, ProductSum};
 use super::totals::{FLOAT_TERM_BITS, Needs, TotalsLayout};
@@ -44,7 +45,7 @@ impl Aggregator for CountAggregator {
     }
 }
 
-/// `sum`, `mean`, `any` and `all`.
+/// The aggregator of `sum`, `mean`, `any` and `all`.
 #[derive(Clone, Debug)]
 pub(super) struct SumAggregator {
     pub(super) floats: bool,
@@ -113,7 +114,7 @@ impl Aggregator for SumAggregator {
     }
 }
 
-/// `sum` and `mean` of decimals.
+/// The aggregator of `sum` and `mean` for decimals.
 #[derive(Clone, Debug)]
 pub(super) struct DecimalSumAggregator;
 
@@ -150,7 +151,8 @@ impl Aggregator for DecimalSumAggregator {
     }
 
     fn write(&self, sums: &DecimalSums, out: &mut Vec<u8>) {
-        // Both arms write the same bytes: the parts, each a scale and two zigzag-encoded halves, and the count.
+        // The first arm is a fast path that writes the same bytes as the second: a list of sums (each a scale and two
+        // zigzag-encoded halves), followed by the count of values.
         match sums.short() {
             Some((units @ 0.., scale, count)) => {
                 out.extend_from_slice(&[1, scale]);
@@ -195,17 +197,18 @@ impl Aggregator for DecimalSumAggregator {
     }
 }
 
-/// Returns `n` times the sum of the products of the deviations from the means, or `None` if a value was not finite.
+/// Returns `n * sum((a - mean(a)) * (b - mean(b)))`, computed from the sums of `a`, of `b` and of their products.
+/// Returns `None` if a value was not finite.
 fn centred(n: u64, products: &ProductSum, a: &ExactSum, b: &ExactSum) -> Option<Dyadic> {
     Some(&Dyadic::from(n) * &products.total()? - &a.total()? * &b.total()?)
 }
 
-/// Returns n (n - 1), which divides [`centred`] to give the sample variance.
+/// Returns `n * (n - 1)`. The result of [`centred`] divided by this number is the sample variance.
 fn pairs(n: u64) -> Dyadic {
     &Dyadic::from(n) * &Dyadic::from(n - 1)
 }
 
-/// `variance` and `stddev`.
+/// The aggregator of `variance` and `stddev`.
 #[derive(Clone, Debug)]
 pub(super) struct SpreadAggregator;
 
@@ -269,24 +272,26 @@ impl Aggregator for SpreadAggregator {
     }
 }
 
-/// The weighted mean and `cov`; with `squares` also `corr`, `slope` and `intercept`.
+/// The aggregator of the two-column reductions: the weighted mean and `cov`, and, if `squares` is set, `corr`, `slope`
+/// and `intercept`.
 #[derive(Clone, Debug)]
 pub(super) struct PairAggregator {
     pub(super) squares: bool,
 }
 
-/// The sums over the rows that have both values, y and x.
+/// The sums for a reduction of two columns, y and x, over the rows in which both have a value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PairSums {
     count: u64,
     /// The sums of y and x.
     sums: [ExactSum; 2],
-    /// The sums of xy, yy and xx.
+    /// The sums of the products `x * y`, `y * y` and `x * x`.
     products: [ProductSum; 3],
 }
 
 impl PairSums {
-    /// Computes a result. The outer `None` means that a value was not finite, and the inner one a division by 0.
+    /// Computes the result of `reduction`. Returns `None` if a value was not finite, and `Some(None)` if the result
+    /// would need a division by 0.
     fn value(&self, reduction: &Reduction) -> Option<Option<f64>> {
         let (n, [y, x], [xy, yy, xx]) = (self.count, &self.sums, &self.products);
         Some(match reduction {

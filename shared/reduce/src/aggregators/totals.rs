@@ -1,51 +1,57 @@
-//! Running totals by group in plain 64-bit ints, in front of the exact states.
+//! Per-group running totals in plain 64-bit ints: a fast path that collects rows before they are added to the
+//! aggregators' exact states.
 //!
-//! A row becomes a few small ints, its terms, which are added to the cell of its group without a check. A bound on all
-//! terms so far proves that no cell has overflowed. The totals are exact, so a state is the same with or without them.
+//! Each row is converted to a few small ints, called terms, which are added to its group's totals (a cell) without an
+//! overflow check. An upper bound on the sum of all terms so far proves that no cell has overflowed. The totals are
+//! exact, so a state is the same with or without them.
 
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
 use multiversion::multiversion;
 use quipu_kernel::columns::bounds;
 use quipu_spec::block::{Column, Decimals};
 
-/// A float is split into two terms of this many bits.
+/// For the running totals, each float is split into two fixed-point integers of this many bits.
 pub(super) const FLOAT_TERM_BITS: i32 = 42;
-/// Later floats may be this many bits larger than those from which the fixed-point unit was chosen.
+/// Headroom in bits when a block's fixed-point unit is chosen, so that somewhat larger floats in later blocks can use
+/// the same unit.
 const FLOAT_MARGIN_BITS: i32 = 2;
-/// If a block's floats are more than this many bits smaller than the fixed-point unit allows, the unit came from an
-/// outlier.
+/// The fixed-point unit is chosen anew if a block's largest float is more than this many bits below the largest value
+/// that the current unit can represent, because the current unit then came from an outlier.
 const FLOAT_SLACK_BITS: i32 = 24;
-/// Floats are split only if the greatest has an exponent within this bound, so that no term overflows or is subnormal.
+/// A block's floats are converted to fixed point only if the exponent of the largest is within plus or minus this
+/// bound, so that no part of a split float overflows or is subnormal.
 const FLOAT_EXPONENT_MAX: i32 = 900;
-/// Below this many groups, consecutive rows add to different copies of a cell, so that additions can overlap.
+/// With fewer groups than this, each group's totals are kept in several copies, and consecutive rows add to different
+/// copies. The CPU can then run the additions in parallel.
 const FEW_GROUPS: usize = 16;
 const COPIES: usize = 4;
 static NO_DECIMALS: Decimals = Decimals::Any(Vec::new());
 
-/// The totals that an aggregator needs.
+/// The kind of per-group running totals that an aggregator needs.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Needs {
     Count,
     /// The sum of ints or floats.
     Sum,
     DecimalSum,
-    /// The sums of two columns, of their products and of their squares.
+    /// The sum of each of two columns, the sum of their products, and the sums of their squares.
     Products,
 }
 
-/// The meaning of a cell's totals. The first is always the count of rows.
+/// Describes what the running totals of one group contain. In every layout, the first total is the group's row count.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) enum TotalsLayout {
     #[default]
     Count,
-    /// The sum of ints, or of the units of decimals.
+    /// The sum of ints, or of the unscaled integers of decimals that all have this `scale`.
     Ints { scale: u8 },
-    /// Decimals of `scale` mixed with integers, as from `if(paid, price, 0)`: the count and the sum of the decimals,
-    /// and the sum of the integers.
+    /// The layout for decimals of `scale` mixed with integers, as `if(paid, price, 0)` produces. It holds the count of
+    /// the decimals, their sum, and the sum of the integers.
     TwoScales { scale: u8 },
-    /// The sum of floats is `high * 2^(exponent + FLOAT_TERM_BITS) + low * 2^exponent`.
+    /// A sum of floats, held in two totals as `high * 2^(exponent + FLOAT_TERM_BITS) + low * 2^exponent`.
     Floats { exponent: i32 },
-    /// The sums of y, x, xy, yy and xx, for ints, and the count of negative xy.
+    /// For two int columns y and x: the sums of `y`, `x`, `x * y`, `y * y` and `x * x`, and the number of rows in which
+    /// `x * y` is negative.
     Products,
 }
 
@@ -94,7 +100,8 @@ impl Totals {
         };
         let (mut ints, mut floats): ([&[i64]; 2], &[f64]) = Default::default();
         let mut decimals = &NO_DECIMALS;
-        // Keep a two-scale layout once it is in use, since a change of layout visits every group.
+        // Once the `TwoScales` layout is in use, keep it even for a block with a single scale, because changing the
+        // layout has to visit every group.
         let kept_scale = if let TotalsLayout::TwoScales { scale } = self.layout { Some(scale) } else { None };
         let (layout, term_max) = match (needs, first, second) {
             (Needs::Count, ..) => (TotalsLayout::Count, 1),
@@ -127,7 +134,8 @@ impl Totals {
         Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats, decimals })
     }
 
-    /// Returns the exponent of the fixed-point unit for `floats`. The current exponent is kept if it suits them.
+    /// Returns the binary exponent of the fixed-point unit in which `floats` are summed. The current exponent is kept
+    /// if it fits the magnitude of `floats`.
     fn exponent_for(&self, floats: &[f64]) -> Option<i32> {
         // Every value is below 2^top. Infinities and NaN have the greatest exponent.
         let top = (greatest_magnitude(floats) >> 52) as i32 - 1022;
@@ -141,13 +149,14 @@ impl Totals {
         }
     }
 
-    /// Returns whether these terms can be added. If not, the totals must be moved to the states first.
+    /// Returns whether a block can be added to the current totals: it must have the same layout, and must not risk an
+    /// overflow. If not, the caller must first move the totals into the aggregator's states.
     pub(super) fn accepts(&self, terms: &BlockTerms<'_>) -> bool {
         self.cells.is_empty() || (self.layout == terms.layout && self.bound.checked_add(terms.bound).is_some())
     }
 
-    /// Adds each row to its group, if the group's index is below `count`. Skips and returns the rows whose floats have
-    /// bits below the fixed-point unit.
+    /// Adds each row to the totals of its group, and ignores rows whose group index is `count` or more. Returns the
+    /// rows that were not added because their floats are not multiples of the fixed-point unit.
     pub(super) fn add(&mut self, terms: BlockTerms<'_>, groups: &[u32], count: usize) -> Vec<usize> {
         let BlockTerms { layout, bound, ints: [y, x], floats, decimals } = terms;
         (self.layout, self.bound) = (layout, self.bound + bound);
@@ -185,7 +194,7 @@ impl Totals {
         Vec::new()
     }
 
-    /// Returns the totals of a group, or `None` if they contain none of its rows.
+    /// Returns the running totals of a group, or `None` if no row of the group has been added to them.
     #[inline(always)]
     pub(super) fn get(&self, group: usize) -> Option<(TotalsLayout, &[i64])> {
         let width = self.layout.width();
@@ -223,8 +232,8 @@ fn scatter<const N: usize>(cells: &mut [i64], groups: &[u32], terms: impl Iterat
     }
 }
 
-/// Returns the only scale other than 0 among `decimals` and `scale`, and a bound on the units. Returns `None` if there are
-/// several, or the units are too large.
+/// Returns the one nonzero scale that occurs in `decimals` or as `scale` (0 if none does), and an upper bound on the
+/// magnitude of the unscaled integers. Returns `None` if several nonzero scales occur, or the bound exceeds `i64`.
 fn scale_and_magnitude(decimals: &Decimals, scale: u8) -> Option<(u8, i64)> {
     let (scales, bits) = decimals.iter().fold((1_u64 << scale, 1), |(scales, bits), value| {
         (scales | 1 << value.scale(), bits | value.units().unsigned_abs())
@@ -232,14 +241,15 @@ fn scale_and_magnitude(decimals: &Decimals, scale: u8) -> Option<(u8, i64)> {
     ((scales >> 1).count_ones() <= 1).then_some((scales.ilog2() as u8, bits.try_into().ok()?))
 }
 
-/// Returns the bits of the greatest absolute value.
+/// Returns the bit pattern of the greatest absolute value in `floats`.
 #[multiversion(targets("x86_64+avx2"))]
 fn greatest_magnitude(floats: &[f64]) -> i64 {
     floats.iter().fold(0, |greatest, x| greatest.max(x.abs().to_bits().cast_signed()))
 }
 
-/// Rounds a float to a multiple of a power of two by adding a large constant, whose low bits then hold that multiple
-/// (Rump, Ogita and Oishi, "Accurate floating-point summation", 2008).
+/// Splits floats into two fixed-point integers. Adding a large constant rounds a float to a multiple of a power of two,
+/// and the low bits of the sum then hold that multiple (Rump, Ogita and Oishi, "Accurate floating-point summation",
+/// 2008).
 struct FloatSplit {
     high: f64,
     low: f64,
@@ -247,12 +257,13 @@ struct FloatSplit {
 
 impl FloatSplit {
     fn new(exponent: i32) -> Self {
-        // 1.5 * 2^(unit + 52), whose last bit is worth 2^unit.
+        // Builds the float 1.5 * 2^(unit + 52), whose least significant bit has the value 2^unit.
         let constant = |unit: i32| f64::from_bits(((unit + 52 + 1023) as u64) << 52 | 1 << 51);
         Self { high: constant(exponent + FLOAT_TERM_BITS), low: constant(exponent) }
     }
 
-    /// Splits `x` into a count and two terms. Returns `None` if the terms do not represent it exactly.
+    /// Returns a row count of 1, followed by the high and the low fixed-point part of `x`. Returns `None` if the two
+    /// parts do not represent `x` exactly.
     #[inline(always)]
     fn terms(&self, x: f64) -> Option<[i64; 3]> {
         let units = |sum: f64, constant: f64| sum.to_bits().wrapping_sub(constant.to_bits()).cast_signed();

@@ -1,7 +1,8 @@
-//! Finds groups without hashing: keys that are dictionary codes, booleans or ints of a small range index an array.
+//! Finds groups without hashing. Keys that are dictionary codes, booleans or ints in a small range are used as indexes
+//! into an array of group numbers.
 //!
-//! The array is only a cache of the hash table. It is kept while the blocks have the same dictionaries and stay within
-//! its ranges.
+//! The array is only a cache of the hash table. It is reused as long as new blocks have the same dictionaries, and
+//! their int keys stay within the ranges that it covers.
 
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
@@ -9,25 +10,27 @@ use quipu_kernel::columns::bounds;
 use quipu_spec::block::{Column, Decimals, RowState, TextList, Texts};
 use std::sync::Arc;
 
-/// Most cells of the array, so that it fits in the L2 cache.
+/// Maximum number of cells in the array that maps keys to groups, chosen so that the array fits in the L2 cache.
 const CELLS_MAX: usize = 1 << 18;
-/// A new array may have this many cells for each row of its first block: clearing more would cost more than hashing.
+/// Maximum number of cells in a new lookup array, per row of the block that it is built for. Clearing a larger array
+/// would cost more than hashing the rows.
 const CELLS_PER_ROW: usize = 1024;
-/// Marks a cell whose group is being looked up in the hash table.
+/// Marks a cell of the lookup array whose group is being looked up in the hash table.
 const PENDING: u32 = NO_GROUP - 1;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct DirectIndex {
     axes: Vec<Axis>,
-    /// The group of each combination of keys, and a last cell for excluded rows.
+    /// The group number for each combination of key values. One extra cell at the end is used for excluded rows.
     cells: Vec<u32>,
 }
 
-/// The values of one key that the array has cells for. One more cell stands for null.
+/// One dimension of the lookup array: the values of one key column that the array covers. Each dimension has one extra
+/// position for null.
 #[derive(Clone, Debug)]
 enum Axis {
     Dictionary(Arc<TextList>),
-    /// Ints, or the units of decimals of a scale.
+    /// A range of `len` ints starting at `low`. For decimals of the given `scale`, the ints are their unscaled values.
     Range {
         low: i64,
         len: usize,
@@ -67,14 +70,15 @@ impl Axis {
         }
     }
 
-    /// Adds a margin to a range, for the values that later blocks will probably have.
+    /// Widens an int range on both sides, so that it will probably also cover the keys of later blocks.
     fn widened(self) -> Self {
         let Self::Range { low, len, scale } = self else { return self };
         let margin = len / 32;
         low.checked_sub(margin as i64).map_or(self, |low| Self::Range { low, len: len + 2 * margin, scale })
     }
 
-    /// Extends each row's cell index by its position on this axis.
+    /// Folds one key column into each row's array index: multiplies the index by the size of this axis, and adds the
+    /// key's position on the axis.
     fn extend(&self, key: &KeyColumn<'_>, cells: &mut [u32]) {
         #[inline(always)]
         fn each<T>(cells: &mut [u32], size: u32, values: &[T], nulls: Option<&[bool]>, code: impl Fn(&T) -> u32) {
@@ -108,7 +112,8 @@ fn ints_of(column: &Column) -> Option<(&[i64], u8)> {
 }
 
 impl DirectIndex {
-    /// Returns the cell of each row, or `None` if the keys are not suitable.
+    /// Returns each row's index in the lookup array, or `None` if the keys have an unsupported type or too many
+    /// possible values.
     pub(super) fn cells_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Option<Vec<u32>> {
         let axes: Vec<Axis> = keys.iter().map(|key| Axis::for_column(key.column)).collect::<Option<_>>()?;
         if self.axes.len() != axes.len() || !self.axes.iter().zip(&axes).all(|(own, other)| own.covers(other)) {
@@ -132,8 +137,8 @@ impl DirectIndex {
         Some(cells)
     }
 
-    /// Returns the group of each row. `look_up` gets the first row of each cell that has no group yet, and returns
-    /// their groups.
+    /// Returns the group of each row, given the rows' indexes in the lookup array. For array cells that have no group
+    /// yet, `look_up` is called with the first row of each cell, and must return the groups of those rows.
     pub(super) fn groups_of(&mut self, cells: &[u32], look_up: impl FnOnce(&[usize]) -> Vec<u32>) -> Vec<u32> {
         let known = |array: &[u32]| cells.iter().map(|cell| array[*cell as usize]).collect::<Vec<u32>>();
         let (groups, left_out) = (known(&self.cells), self.cells.len() as u32 - 1);
@@ -141,7 +146,8 @@ impl DirectIndex {
         if !groups.iter().zip(cells).fold(false, is_new) {
             return groups;
         }
-        // This loop avoids a branch, which would be unpredictable.
+        // Collect the first row of each cell that has no group yet. The loop is branchless, because the branch would be
+        // unpredictable.
         let (mut firsts, mut count) = (vec![0; cells.len() + 1], 0);
         self.cells[left_out as usize] = PENDING;
         for (row, cell) in cells.iter().enumerate() {

@@ -21,23 +21,27 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// One key in this many is sampled.
+/// On average, one group key in this many is sampled for choosing the boundaries of key ranges.
 const SAMPLING: u64 = 1024;
-/// A row's sampling weight is its size in units of this many bytes, which bounds the bytes in a key range.
+/// When rows are sorted, a row's chance of being sampled is proportional to its size in units of this many bytes. This
+/// limits the bytes in a key range, and not only its rows.
 const ROW_BYTES: usize = 128;
-/// Beyond this many samples, half of them are dropped.
+/// When the number of sampled keys exceeds this limit, half of the samples are dropped.
 const SAMPLES_MAX: usize = 1 << 18;
-/// Longer keys are reported by their prefix, which bounds a range just as well.
+/// Keys are truncated to this length when they serve as range boundaries, because a prefix separates ranges just as
+/// well.
 const BOUND_BYTES_MAX: usize = 256;
-/// A file's index has one entry per span of this many groups or bytes. A range reads up to two spans more than it
-/// needs.
+/// A run's file is indexed in spans, each of which ends after this many groups or bytes. Reading a key range fetches
+/// whole spans, and so up to two spans more than the range needs.
 const SPAN_GROUPS: usize = 256;
 const SPAN_BYTES: usize = 64 << 10;
-/// The default number of ranges, and the bounds on groups per range that override it.
+/// The default number of key ranges. Fewer or more ranges are used if needed to keep the groups per range between the
+/// following two limits.
 const RANGES: u64 = 64;
 const RANGE_GROUPS_MIN: u64 = 1 << 15;
 const RANGE_GROUPS_MAX: u64 = 1 << 19;
-/// A job is over its group limit once its sampled keys exceed twice the number expected at that limit by this margin.
+/// The tolerance, in samples, of the early check of a job's group limit. The job fails when its number of sampled keys
+/// exceeds twice the number expected at the limit, plus this tolerance.
 const SAMPLES_SLACK: u64 = 64;
 
 /// The summary of a shard's groups that is reported to the master.
@@ -65,8 +69,9 @@ struct FileSpan {
     checksum: u64,
 }
 
-/// The index of a [`StageRun`]. A run of groups or rows has a span for every few entries. Any other run consists of opaque
-/// chunks, each with a number as its key.
+/// The index of a [`StageRun`]. For a run of groups or sorted rows, each index entry covers a span of several
+/// consecutive groups or rows. For any other run, each index entry covers one opaque chunk, and has a number as its
+/// key.
 #[derive(Debug, Default)]
 pub struct RunIndex(Vec<FileSpan>);
 
@@ -74,19 +79,21 @@ fn bound(key: &[u8]) -> Vec<u8> {
     key[..key.len().min(BOUND_BYTES_MAX)].to_vec()
 }
 
-/// Turns the partial of the shard that begins at `first_row` into the contents of a file. Returns `None` if it has no
-/// groups.
+/// Converts a grouped shard's partial to the contents of an indexed run file, and the file's summary. `first_row` is
+/// the shard's first row. Returns `None` if the partial has no groups.
 ///
 /// # Errors
-/// If the bytes are not a first-pass partial of groups.
+/// If `partial` is not from a grouped job's first pass over the rows.
 pub fn group_file(partial: &[u8], first_row: u64) -> Result<Option<(Vec<u8>, GroupSummary)>, ReduceError> {
     let rest = partial.strip_prefix(&[GROUPS]).and_then(|rest| postcard::take_from_bytes::<GroupPlan>(rest).ok());
     let (run, _) = rest.and_then(|(_, rest)| rest.split_last_chunk::<8>()).ok_or(ReduceError::DAMAGED)?;
-    // Weigh all groups equally, because the size of their states depends on the sharding.
+    // Give every group the same sampling weight. Weighting by size would make the key ranges depend on the sharding,
+    // because the size of a group's states does.
     indexed_file(run, first_row, |_| 1)
 }
 
-/// Like [`group_file`] for rows, which are entries ([`crate::write_entry`]) with distinct keys, in any order.
+/// Like [`group_file`], but for rows that are to be sorted. `entries` holds the rows, in any order, each written by
+/// [`crate::write_entry`] with a distinct key.
 ///
 /// # Errors
 /// If the index cannot be encoded.
@@ -108,7 +115,7 @@ pub fn sorted_values(runs: &[Bytes]) -> Vec<&[u8]> {
     in_key_order(&runs).map(|entry| entries_of(entry).next().map_or(&[][..], |entry| entry.states)).collect()
 }
 
-/// Returns one run of the `limit` entries with the lowest keys.
+/// Returns a sorted run of the `limit` entries that have the lowest keys among all `runs`.
 pub fn first_entries(runs: &[Bytes], limit: usize) -> Bytes {
     let (runs, mut first) = (Vec::from_iter(runs.iter().map(|run| &run[..])), Vec::new());
     in_key_order(&runs).take(limit).for_each(|entry| first.extend_from_slice(entry));
@@ -189,7 +196,8 @@ impl RunIndex {
         let first = spans_before(&range.start).saturating_sub(1);
         let end = range.end.as_deref().map_or(self.0.len(), spans_before).max(first);
         let (base, bytes) = (self.start(first), self.read_spans(file, first..end)?);
-        // Start scanning one span before the first that begins at or after `key`.
+        // This closure finds the offset of the first entry at or after `key`. It scans from the last span that begins
+        // before `key`.
         let offset_of = |key: &[u8]| {
             let from = self.start(spans_before(key).saturating_sub(1).clamp(first, end)) - base;
             let mut rest = &bytes[from as usize..];
@@ -201,17 +209,20 @@ impl RunIndex {
         };
         let (from, to) = (offset_of(&range.start), range.end.as_deref().map_or(bytes.len(), offset_of));
         let own = bytes.slice(from..to.max(from));
-        // Copy a short slice, which would otherwise keep the whole buffer in memory.
+        // If the requested entries fill under 3/4 of the buffer, copy them, because a slice would keep the whole
+        // buffer in memory.
         Ok(if own.len() < bytes.len() / 4 * 3 { Bytes::copy_from_slice(&own) } else { own })
     }
 
-    /// Adds the next chunk of a run. The keys must ascend, or descend.
+    /// Adds the next chunk of a run to the index. Across calls, the keys must be either all ascending or all
+    /// descending.
     pub fn push_chunk(&mut self, key: u64, chunk: &[u8]) {
         let end = self.start(self.0.len()) + chunk.len() as u64;
         self.0.push(FileSpan { first_key: key.to_be_bytes().into(), end, checksum: xxh3_64(chunk) });
     }
 
-    /// Returns the encoded index, which ends the run of the shard that begins at `first_row`, and the run's descriptor.
+    /// Returns the serialized index, which the caller appends to the run, and the run's descriptor. `first_row` is the
+    /// first row of the shard that wrote the run.
     pub fn encode(&self, first_row: u64) -> (Vec<u8>, StageRun) {
         // Writing to memory cannot fail.
         let (index, index_offset) = (postcard::to_stdvec(&self.0).unwrap_or_default(), self.start(self.0.len()));
@@ -219,7 +230,7 @@ impl RunIndex {
         (index, StageRun { first_row, index_offset, bytes, checksum })
     }
 
-    /// Reads the concatenated chunks that have these keys.
+    /// Reads the chunks whose keys are in the range `keys`, and returns them concatenated.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -268,7 +279,7 @@ pub struct KeySamples {
     /// The summaries so far, without their samples.
     files: Vec<GroupSummary>,
     samples: BTreeSet<Vec<u8>>,
-    /// One sample in this many is kept.
+    /// The downsampling factor: only one in this many of the sampled keys that shards report is kept.
     thinning: u64,
     groups_max: u64,
 }
@@ -279,7 +290,7 @@ impl KeySamples {
         Self { files: Vec::new(), samples: BTreeSet::new(), thinning: 1, groups_max }
     }
 
-    /// Adds the output of a shard, which is empty if it had no groups.
+    /// Adds a shard's output: a serialized [`GroupSummary`], or no bytes if the shard had no groups.
     ///
     /// # Errors
     /// If the output is not a summary, or the job is far over its group limit.
@@ -301,11 +312,13 @@ impl KeySamples {
         Ok(())
     }
 
-    /// Cuts the keys into ranges of about `groups` groups, or of a size that suits their number.
+    /// Splits the key space into ranges of about `groups` groups each. If `groups` is `None`, the size of a range is
+    /// chosen from the estimated total number of groups.
     pub fn into_ranges(self, groups: Option<u64>) -> KeyRanges {
         let sampling = SAMPLING * self.thinning;
         let (samples, estimate) = (Vec::from_iter(&self.samples), self.samples.len() as u64 * sampling);
-        // A power of two divides evenly among the usual numbers of slots.
+        // By default, the number of ranges is a power of two, so that the ranges divide evenly among typical numbers of
+        // worker slots.
         let default = || RANGES.min(1 << (estimate / RANGE_GROUPS_MIN).max(1).ilog2());
         let count = match groups {
             Some(groups) => estimate.div_ceil(groups.max(sampling)),
@@ -321,7 +334,7 @@ impl KeySamples {
     }
 }
 
-/// A partition of all keys into at least one range.
+/// A division of the whole key space into one or more contiguous ranges.
 #[derive(Debug)]
 pub struct KeyRanges {
     files: Vec<GroupSummary>,
@@ -335,18 +348,18 @@ impl KeyRanges {
         self.starts.len() as u64
     }
 
-    /// Returns the number of files, which is the most that one range can list.
+    /// Returns the number of run files, which is an upper bound on the number of runs that one key range reads.
     pub fn file_count(&self) -> u64 {
         self.files.len() as u64
     }
 
-    /// Returns the first row of a run that spans the middle of a range. If the input is ordered by key, that run holds
-    /// most of the range.
+    /// Finds a run whose keys span the middle of the key range `number`, and returns the first row of the shard that
+    /// wrote the run. If the input is ordered by key, that run holds most of the range's groups.
     pub fn main_run(&self, number: u64) -> Option<u64> {
         *self.main_runs.get(number as usize)?
     }
 
-    /// Returns a range by its number in key order.
+    /// Returns the key range with index `number`. Ranges are numbered in key order.
     pub fn get(&self, number: u64) -> Option<KeyRange> {
         let number = usize::try_from(number).ok()?;
         let (start, end) = (self.starts.get(number)?.clone(), self.starts.get(number + 1).cloned());

@@ -9,15 +9,17 @@ use quipu_spec::block::Column;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, Scalar};
 
-/// The tag of a float or a decimal.
+/// The tag byte that precedes a non-null float or decimal in an encoded key.
 const VALUE: u8 = 1;
-/// An int's tag is this plus its length in bytes, complemented if the int is negative.
+/// The base of an int's tag byte. The tag is this value plus the int's length in bytes, with all bits inverted if the
+/// int is negative.
 const INT: u8 = 0x80;
 const NULL: u8 = 0xff;
-/// Bytes of a key that are compared as one number.
+/// The length of a key's prefix: the leading bytes that are compared as a single `u128`.
 pub(super) const PREFIX_BYTES: usize = 16;
 
-/// Returns the zero-padded prefix of the key of length `len` at the start of `bytes`.
+/// Returns the first [`PREFIX_BYTES`] bytes of a key as a big-endian number, padded with zeros. The key is the first
+/// `len` bytes of `bytes`.
 #[inline(always)]
 pub(super) fn prefix(bytes: &[u8], len: usize) -> u128 {
     let word = bytes.first_chunk().copied().unwrap_or_else(|| {
@@ -54,15 +56,16 @@ fn write_int(out: &mut Vec<u8>, x: i64) {
     write_short(out, bits, len);
 }
 
-/// Appends the first `len` bytes of a prefix.
+/// Appends the first `len` bytes of `bits`, in big-endian order.
 #[inline(always)]
 pub(super) fn write_short(out: &mut Vec<u8>, bits: u128, len: usize) {
-    // A fixed-length copy compiles without a call to `memcpy`.
+    // Copy all 16 bytes and then truncate, because a fixed-length copy compiles without a call to `memcpy`.
     out.extend_from_slice(&bits.to_be_bytes());
     out.truncate(out.len() - (PREFIX_BYTES - len));
 }
 
-/// A key as its prefix and its length. For a key longer than a prefix, it records only that the key is long.
+/// An encoded key packed into a `u128`, with its length in bytes. A length above [`PREFIX_BYTES`] means that the key
+/// does not fit, and the `u128` is then meaningless.
 pub(super) type ShortKey = (u128, usize);
 const LONG: ShortKey = (0, PREFIX_BYTES + 1);
 
@@ -75,7 +78,8 @@ fn short_int(x: i64) -> ShortKey {
     (u128::from(tag) << 120 | u128::from(used) << 56, 9 - unused as usize)
 }
 
-/// Returns the short key of what [`write_text`] writes. The text is loaded as two words, which may overlap.
+/// Encodes a string as [`write_text`] does, but into a [`ShortKey`]. The string's bytes are loaded as two words, which
+/// may overlap.
 #[inline(always)]
 fn short_text(text: &str) -> ShortKey {
     const ONES: u128 = u128::MAX / 0xff;
@@ -93,7 +97,8 @@ fn short_text(text: &str) -> ShortKey {
     ((first | u128::from(last).unbounded_shl(unused)).wrapping_add(ONES.unbounded_shl(unused)), len + 1)
 }
 
-/// Appends the values of these rows to their keys, as [`write_key`] does, but without going through memory byte by byte.
+/// Appends the value of `column` in each of `rows` to the corresponding entry of `keys`. The encoding is the same as
+/// [`write_key`]'s, but it is built with integer operations instead of byte-by-byte writes to memory.
 pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: &[usize]) {
     #[inline(always)]
     fn append(keys: &mut [ShortKey], nulls: &[bool], rows: &[usize], encode: impl Fn(usize) -> ShortKey) {
@@ -114,14 +119,16 @@ pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: 
     }
 }
 
-/// Appends a string. UTF-8 has no byte above 0xf4, so each byte is incremented to free 0 as the terminator.
+/// Appends a string, terminated by a 0 byte. Each byte of the string is incremented so that it is never 0; that cannot
+/// overflow, because UTF-8 has no byte above 0xf4.
 #[inline(always)]
 fn write_text(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes().iter().map(|byte| byte.wrapping_add(1)));
     out.push(0);
 }
 
-/// Takes a value from the front of a key. Returns `None` if the bytes are not a value of type `ty`.
+/// Decodes and consumes one value from the front of an encoded key. Returns `None` if the bytes are not a value of type
+/// `ty`.
 pub(super) fn read_key(key: &mut &[u8], ty: ColumnType) -> Option<Scalar> {
     if ty == ColumnType::String && *key.first()? != NULL {
         let end = memchr::memchr(0, key)?;
@@ -156,7 +163,8 @@ fn read_int(tag: u8, key: &mut &[u8]) -> Option<i64> {
     Some(key.split_off(..usize::from(len))?.iter().fold(sign, |int, byte| int << 8 | i64::from(*byte)))
 }
 
-/// Takes an int from the front of a key. Consumes nothing if there is a null or a truncated int.
+/// Decodes and consumes an int from the front of an encoded key. Returns `None`, and consumes nothing, if the value is
+/// null or truncated.
 #[inline(always)]
 pub(super) fn take_int(key: &mut &[u8]) -> Option<i64> {
     let (tag, mut rest) = key.split_first().filter(|(tag, _)| **tag != NULL)?;
@@ -165,8 +173,9 @@ pub(super) fn take_int(key: &mut &[u8]) -> Option<i64> {
 
 /// Returns the indexes of `count` keys in key order. `key` returns each key with its prefix.
 ///
-/// Plain words sort several times faster than anything else. So each word holds the first bits in which the keys
-/// differ, followed by the index. Only keys that tie in those bits are compared in full.
+/// Plain `u64` values sort several times faster than anything else. So each key is reduced to a `u64` that holds the
+/// first bits in which the keys differ, followed by the key's index. Only keys that tie in those bits are compared in
+/// full.
 pub(super) fn sorted_indexes<'a>(count: usize, key: impl Fn(usize) -> (u128, &'a [u8])) -> impl Iterator<Item = usize> {
     let common = (1..count).fold(0, |differ, index| differ | (key(index).0 ^ key(0).0)).leading_zeros();
     let low = count.next_power_of_two() as u64 - 1;

@@ -16,21 +16,22 @@ use quipu_table::render::{
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The initial capacity for the text of a range of groups, which is doubled as needed.
+/// The initial size of the buffer into which one key range's rows are rendered as text. The buffer is doubled as
+/// needed.
 const CAPACITY_BYTES: usize = 1024 * 1024;
 /// A Parquet row group ends early once it has this many bytes.
 const ROW_GROUP_BYTES: u64 = 32 << 20;
-/// Strings are charged in batches of at least this many bytes.
+/// Result strings are counted against the memory limit in batches of at least this many bytes.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
 
-/// Writes the groups of runs in the job's format.
+/// Renders the groups in sorted runs as result rows, in the job's output format.
 pub(super) struct GroupRows<'a> {
     plan: &'a GroupPlan,
     types: Vec<(String, ColumnType)>,
     layout: OutputLayout,
     bytes_max: u64,
-    /// Bytes of strings and rendered rows that are not yet written. Threads count them as they are produced, since both
-    /// may be far larger than the states.
+    /// The total size of the result strings and rendered rows that are in memory and not yet written. Threads add to it
+    /// while they produce results, because results may be far larger than the aggregation states.
     held_bytes: AtomicUsize,
     estimates: Mutex<ResultEstimates>,
 }
@@ -51,7 +52,8 @@ impl<'a> GroupRows<'a> {
         if self.plan.format.is_columnar() { self.write_columns(runs, out) } else { self.write_text(runs, out) }
     }
 
-    /// Returns the approximate bytes of a row without its strings, and the limit on all rows in memory.
+    /// Returns the approximate size of one result row without its strings, and the memory limit for all unwritten rows,
+    /// both in bytes.
     fn sizes(&self) -> (usize, usize) {
         let row_bytes = self.types.iter().map(|(name, _)| name.len() + RESULT_BYTES_GUESS).sum();
         (row_bytes, usize::try_from(self.bytes_max).unwrap_or(usize::MAX))
@@ -67,7 +69,8 @@ impl<'a> GroupRows<'a> {
             while let Some(columns) = self.next_columns(groups, &mut held)? {
                 let (block, witness) = block_of(columns, 0);
                 while !renderer.render(&block, &witness, &mut text) {
-                    // Half of the current capacity was already counted.
+                    // The buffer is about to double. Half of its current capacity has already been counted against the
+                    // memory limit, so count the other half.
                     self.hold(&mut held, capacity / 2)?;
                     capacity *= 2;
                     text.set_capacity(capacity);
@@ -86,8 +89,8 @@ impl<'a> GroupRows<'a> {
         })
     }
 
-    /// Writes a columnar format. Ranges depend on the sharding, and the file's bytes depend on its blocks, so the rows
-    /// are regrouped into full blocks.
+    /// Writes the result in a columnar format. The rows are regrouped into full blocks, because the file's bytes depend
+    /// on the block boundaries, and the key ranges in which the rows arrive depend on the sharding.
     fn write_columns(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
         let output = OutputColumns::for_inputs(&self.types, &self.layout, Vec::new());
         let mut bytes =
@@ -147,7 +150,8 @@ impl<'a> GroupRows<'a> {
         })
     }
 
-    /// Returns the columns of a range of groups, block by block, and the bytes that were counted for them.
+    /// Computes the result columns for one key range, block by block. Also returns the bytes that were counted against
+    /// the memory limit for these columns.
     fn all_columns(&self, groups: RangeGroups<'_, '_>) -> Result<(Vec<Vec<ColumnBuilder>>, usize), ReduceError> {
         let mut held = 0;
         let blocks = std::iter::from_fn(|| self.next_columns(groups, &mut held).transpose());
@@ -158,7 +162,8 @@ impl<'a> GroupRows<'a> {
         if bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
     }
 
-    /// Charges `more` bytes to a range, whose own total is `own`. Fails if all ranges together exceed the limit.
+    /// Counts `more` bytes against the memory limit, and adds them to `own`, the total of the current key range. Fails
+    /// if all key ranges together exceed the limit.
     fn hold(&self, own: &mut usize, more: usize) -> Result<(), ReduceError> {
         *own += more;
         self.check((self.held_bytes.fetch_add(more, Ordering::Relaxed) + more) as u64)
@@ -192,7 +197,8 @@ impl<'a> GroupRows<'a> {
                 let value = match result {
                     None => read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?,
                     Some(result) => match (self.result(&states, result, &mut estimates)?, ty) {
-                        // An empty sum of decimals has no scale of its own.
+                        // Give the decimal the scale of its column, because a sum of no decimals has no scale of its
+                        // own.
                         (AggregateResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
                             Scalar::Decimal(with_places(x, *places).unwrap_or(x))
                         }
@@ -215,7 +221,8 @@ impl<'a> GroupRows<'a> {
         Ok((rows_of(&columns) > 0).then_some(columns))
     }
 
-    /// Returns a result of the group in `states`, and adds it to `estimates` if it is an estimate.
+    /// Returns result number `index` of the single group in `states`. If the result is an estimate, also records that
+    /// in `estimates`.
     #[inline]
     fn result(
         &self,
@@ -233,7 +240,8 @@ fn rows_of(columns: &[ColumnBuilder]) -> usize {
     columns.first().map_or(0, |column| column.nulls.len())
 }
 
-/// Converts the columns to a block, with values that mark every row as valid for writing.
+/// Converts the columns to a block. Also returns a placeholder `Values` in which every row is valid, so that the writer
+/// outputs all rows.
 fn block_of(columns: Vec<ColumnBuilder>, first_row: u64) -> (Block, [Values; 1]) {
     let len = rows_of(&columns);
     let parts = |built: ColumnBuilder| (built.column, built.nulls.contains(&true).then_some(built.nulls));
@@ -242,7 +250,8 @@ fn block_of(columns: Vec<ColumnBuilder>, first_row: u64) -> (Block, [Values; 1])
     (Block { first_row, len, columns, nulls, bad_rows: Vec::new() }, [witness])
 }
 
-/// Returns a column of type `ty` with its nulls, if it has any. Ints become floats in a column of floats.
+/// Builds a column of type `ty` from `values`. Also returns the column's null flags, if any value is null. Ints are
+/// converted to floats if `ty` is float.
 pub fn column_of_values(ty: ColumnType, values: &mut dyn Iterator<Item = Scalar>) -> (Column, Option<Vec<bool>>) {
     let mut built = ColumnBuilder { column: Column::from_type(ty), nulls: Vec::new() };
     for value in values {
@@ -273,7 +282,8 @@ impl ColumnBuilder {
         Self { column, nulls: self.nulls.split_off(at) }
     }
 
-    /// Pushes an int, or a decimal that has the scale of `ty`. Returns false for other decimals.
+    /// Appends an int, or a decimal given as its unscaled `value` and its scale `own`. Returns false, and appends
+    /// nothing, if the decimal's scale differs from the column's.
     #[inline(always)]
     fn push_short(&mut self, value: i64, own: u8, ty: ColumnType) -> bool {
         match &mut self.column {
@@ -289,7 +299,7 @@ impl ColumnBuilder {
         true
     }
 
-    /// Appends a value. One of another type becomes null.
+    /// Appends a value, or a null if the value's type differs from the column's.
     fn push(&mut self, value: Scalar) {
         let is_there = match (&mut self.column, value) {
             (Column::Int(all), Scalar::Int(x))

@@ -1,5 +1,6 @@
 //! Sorted runs: groups serialized in key order, each as a key and its states. Runs are merged without a hash table, one
-//! key range at a time, so a group takes no more memory than its bytes, and almost none if its run is in a file.
+//! key range at a time, so a group needs only as much memory as its serialized size, and almost no memory if its run is
+//! in a file.
 
 use super::keys::{PREFIX_BYTES, prefix};
 use crate::ReduceError;
@@ -12,15 +13,18 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A run is cut into spans of this many groups or bytes. Key ranges begin at span boundaries.
+/// A sorted run is indexed in spans, each of which ends after this many groups or bytes. Key ranges begin at span
+/// boundaries.
 const SPAN_GROUPS: usize = 64;
 const SPAN_BYTES: usize = 16 << 10;
-/// Spans per range, over all runs, few enough that the range's entries are sorted within the cache.
+/// The number of spans in one key range, counted over all runs. It is small enough that sorting the range's entries
+/// stays within the CPU cache.
 const RANGE_SPANS: usize = 256;
-/// A range ends earlier once its groups and their output take this many bytes.
+/// A key range ends before it has [`RANGE_SPANS`] spans if its groups and their estimated output reach this many bytes.
 const RANGE_BYTES: usize = 2 << 20;
 const THREADS_MAX: usize = 8;
-/// The factor by which a range's output may exceed its estimate, as JSON lists do.
+/// A safety factor for the memory of a key range's output, which can be much larger than estimated, for example when
+/// results are JSON lists.
 const RANGE_GROWTH: usize = 16;
 
 /// Storage for runs that are too large for memory.
@@ -50,7 +54,7 @@ pub trait RunFile: Debug + Send + Sync {
     fn read(&self, bytes: Range<usize>) -> Result<Vec<u8>, ReduceError>;
 }
 
-/// A group in one run.
+/// One entry of a sorted run: a group's encoded key and its serialized states.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunEntry<'a> {
     pub(super) prefix: u128,
@@ -85,7 +89,7 @@ pub(super) fn entries_of(mut bytes: &[u8]) -> impl Iterator<Item = RunEntry<'_>>
     std::iter::from_fn(move || RunEntry::take(&mut bytes))
 }
 
-/// Consecutive entries of a run.
+/// A span of consecutive entries in a sorted run, which is the unit of indexing and reading.
 #[derive(Debug)]
 struct RunSpan {
     /// The byte offset at which the span ends.
@@ -106,7 +110,8 @@ struct RunIndex {
 }
 
 impl RunIndex {
-    /// Indexes further entries. Fails unless the bytes are whole entries with ascending keys.
+    /// Extends the index with entries that are appended to the run. Fails unless the bytes are whole entries with
+    /// ascending keys.
     fn extend(&mut self, mut rest: &[u8]) -> Result<(), ReduceError> {
         let mut last = None::<RunEntry<'_>>;
         while !rest.is_empty() {
@@ -126,7 +131,7 @@ impl RunIndex {
         Ok(())
     }
 
-    /// Returns the byte offset of a span, or the run's length for the span after the last.
+    /// Returns the byte offset at which a span starts. If `span` equals the number of spans, returns the run's length.
     fn start(&self, span: usize) -> usize {
         span.checked_sub(1).map_or(0, |before| self.spans[before].end)
     }
@@ -176,7 +181,8 @@ impl SortedRun {
         matches!(self.location, RunLocation::Memory(_))
     }
 
-    /// Returns the memory that the run needs. For a file, that is its index and its largest span, the unit of reading.
+    /// Returns the bytes of memory that the run needs. A run in a file needs only its index and a buffer for its
+    /// largest span, because it is read span by span.
     pub(super) fn memory_bytes(&self) -> usize {
         let own = if self.is_in_memory() { self.len() } else { self.index.span_bytes_max };
         own + size_of_val(&*self.index.spans) + self.index.keys.len()
@@ -223,7 +229,7 @@ impl SortedRun {
 
 /// Builds a run from entries in key order, in memory at first and in a file once it grows too large.
 pub(super) struct RunWriter<'a> {
-    /// The storage, with the most bytes that may stay in memory.
+    /// The storage to spill to, and the maximum size in bytes up to which the run stays in memory.
     storage: Option<(&'a dyn RunStorage, usize)>,
     bytes: Vec<u8>,
     file: Option<Box<dyn RunFile>>,
@@ -258,7 +264,8 @@ impl<'a> RunWriter<'a> {
     }
 }
 
-/// Returns whether each run, ignoring its last span, ends before the next begins. The runs of a sorted table do.
+/// Returns whether the runs cover disjoint key ranges, ignoring the last span of each run. This is the case when the
+/// input table is sorted by the group keys.
 pub(super) fn are_disjoint(runs: &[Arc<SortedRun>]) -> bool {
     fn ends(index: &RunIndex) -> Option<[RunEntry<'_>; 2]> {
         Some([index.first_of(index.spans.first()?)?, index.first_of(index.spans.last()?)?])
@@ -268,7 +275,7 @@ pub(super) fn are_disjoint(runs: &[Arc<SortedRun>]) -> bool {
     ends.windows(2).all(|pair| pair[0][1].order(&pair[1][0]).is_lt())
 }
 
-/// The groups of a key range in order, each as its entries from all runs.
+/// An iterator over the groups of one key range, in key order. Each item holds one group's entries from all runs.
 pub(super) type RangeGroups<'a, 'b> = &'b mut dyn Iterator<Item = &'a [RunEntry<'a>]>;
 
 /// Calls `work` on each key range, in parallel if there are several, and passes the results to `take` in order. `work`
@@ -280,7 +287,8 @@ pub(super) fn for_ranges<T: Send>(
     mut take: impl FnMut(T) -> Result<(), ReduceError>,
 ) -> Result<(), ReduceError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
-    // Each thread holds one finished result and one in progress, and `take` holds one more.
+    // Size the key ranges so that `2 * threads + 1` results fit in `bytes_max`: each thread holds one finished result
+    // and one in progress, and `take` holds one more.
     let firsts = range_firsts(runs, group_bytes, RANGE_BYTES.min(bytes_max / (2 * threads + 1) / RANGE_GROWTH));
     let range = |number: usize| {
         let (first, end) = (&firsts[number], firsts.get(number + 1));
@@ -323,9 +331,10 @@ fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: us
             index.spans.iter().zip(0..).filter_map(|(span, number)| Some((index.first_of(span)?, bytes(number)))),
         );
     }
-    // Each run is already sorted, which the stable sort exploits.
+    // Use the stable sort, which is faster here because the spans of each run are already sorted.
     spans.sort_by(|(a, _), (b, _)| a.order(b));
-    // Each range scans half a span of each run to find its start, so more runs need longer ranges.
+    // Make key ranges longer when there are many runs, because each range has to scan about half a span of every run to
+    // find its first key.
     let spans_max = RANGE_SPANS.max(4 * runs.len());
     let (mut firsts, mut count, mut range_bytes) = (Vec::new(), spans_max, 0);
     for (first, bytes) in spans {

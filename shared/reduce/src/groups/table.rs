@@ -1,7 +1,7 @@
-//! The hash table of a shard, which numbers keys in order of arrival.
+//! The hash table that maps a shard's group keys to group numbers, which are assigned in order of first appearance.
 //!
 //! It uses linear probing, so a key's slot follows from its hash and can be prefetched. While short keys arrive in
-//! ascending order, as they do from a sorted file, they are only appended and there are no slots.
+//! ascending order, as they do from a sorted file, they are only appended to a list, and no slots are allocated.
 
 use super::direct::DirectIndex;
 use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_indexes, write_key, write_short};
@@ -12,9 +12,9 @@ use foldhash::quality::RandomState;
 use quipu_spec::block::{RowState, spread_rows};
 use std::hash::BuildHasher;
 
-/// A table has at least this many slots, and two for each group.
+/// The minimum number of slots in the hash table. The table also has at least two slots for each group.
 const SLOTS_MIN: usize = 1 << 10;
-/// A flag in a group number, set if the group's key is longer than its prefix.
+/// A flag bit in a slot's group number. It is set if the group's key is longer than the prefix stored in the slot.
 const IS_LONG: u32 = 1 << 31;
 
 /// Keys stored contiguously.
@@ -33,7 +33,7 @@ impl KeyList {
     }
 }
 
-/// A group with the prefix of its key, which is usually the whole key.
+/// A slot of the hash table: a group number and the first bytes of the group's key, which are usually the whole key.
 #[derive(Clone, Copy, Debug)]
 struct KeySlot {
     prefix: [u8; PREFIX_BYTES],
@@ -44,13 +44,15 @@ const FREE: KeySlot = KeySlot { prefix: [0; PREFIX_BYTES], group: NO_GROUP };
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyTable {
-    /// Randomly seeded, so that no input can be crafted to collide. No result depends on the order of hashes.
+    /// The hasher is randomly seeded, so that no input can be crafted to cause collisions. No result depends on the
+    /// order of hashes.
     hasher: RandomState,
-    /// The slots, whose number is a power of two. Empty while the keys ascend.
+    /// The hash table's slots, whose number is a power of two. No slots are allocated as long as keys arrive in
+    /// ascending order.
     slots: Vec<KeySlot>,
     keys: KeyList,
     direct: DirectIndex,
-    /// The long keys of a block.
+    /// A reusable buffer for the keys of the current block that do not fit in a [`ShortKey`].
     scratch: KeyList,
 }
 
@@ -72,7 +74,8 @@ impl KeyTable {
         if key.len() <= PREFIX_BYTES { self.hasher.hash_one(first) } else { self.hasher.hash_one(key) }
     }
 
-    /// Returns the group of a key, given with its prefix. Adds the group if it is new.
+    /// Returns the group number of `key`, which is a pair of the key's prefix and its bytes. Adds a group if the key is
+    /// new.
     pub(super) fn group_of(&mut self, key: (u128, &[u8])) -> u32 {
         self.ensure_capacity();
         match key {
@@ -81,7 +84,7 @@ impl KeyTable {
         }
     }
 
-    /// Returns the first slot in the probe sequence of `hash` that is free or wanted.
+    /// Returns the index of the first slot in the probe sequence of `hash` that is free or satisfies `is_wanted`.
     #[inline(always)]
     fn probe(&self, hash: u64, is_wanted: impl Fn(&KeySlot) -> bool) -> usize {
         let mask = self.slots.len().wrapping_sub(1);
@@ -94,7 +97,8 @@ impl KeyTable {
 
     #[inline(always)]
     fn group_of_short(&mut self, hash: u64, (key, len): ShortKey) -> u32 {
-        // No longer key has this prefix, since no key is a prefix of another.
+        // Comparing only the slot's prefix is enough. A longer key cannot start with this short key, because no encoded
+        // key is a prefix of another.
         let at = self.probe(hash, |slot| u128::from_ne_bytes(slot.prefix) == key);
         if self.slots[at].group != NO_GROUP {
             return self.slots[at].group;
@@ -156,7 +160,7 @@ impl KeyTable {
         }
     }
 
-    /// Prefetches the slot of the key a few rows after index `index`.
+    /// Prefetches the hash table slot for the key that comes [`ROWS_AHEAD`] positions after `index`.
     #[inline(always)]
     fn look_ahead(&self, hashes: &[u64], index: usize) {
         if is_beyond_cache(&self.slots)
@@ -183,7 +187,8 @@ impl KeyTable {
         groups
     }
 
-    /// Returns the groups of the `open` rows from the hash table, adding those that are new.
+    /// Looks up the keys of the rows listed in `open` in the hash table, and returns their group numbers. Adds a group
+    /// for each new key.
     fn look_up(&mut self, keys: &[KeyColumn<'_>], open: &[usize]) -> Vec<u32> {
         let mut short = vec![(0, 0); open.len()];
         keys.iter().for_each(|key| append_short(&mut short, key, open));
@@ -206,13 +211,15 @@ impl KeyTable {
             }
             groups[index] = self.group_of_short(hashes[index], (key, len));
         }
-        // Keys are written first and looked up afterwards: reading a word right after its bytes were written is slow.
+        // Hash and look up the long keys only after all of them are encoded, because loading a word right after its
+        // bytes were stored one by one is slow.
         let hashes: Vec<u64> = (0..long.len()).map(|index| self.hash(scratch.get(index))).collect();
         for (index, row) in long.into_iter().enumerate() {
             self.look_ahead(&hashes, index);
             groups[row] = match scratch.get(index) {
                 long if long.1.len() > PREFIX_BYTES => self.group_of_long(hashes[index], long),
-                // Keys with floats or decimals are presumed long, but may turn out short.
+                // Keys that contain floats or decimals are always treated as long at first, but their encoding may turn
+                // out to fit in a prefix.
                 (first, short) => self.group_of_short(hashes[index], (first, short.len())),
             };
         }
@@ -220,7 +227,8 @@ impl KeyTable {
         groups
     }
 
-    /// Appends `keys` and returns their groups if they continue an ascending sequence. Otherwise changes nothing.
+    /// A fast path for sorted input: if `keys` continue the ascending order of all earlier keys, appends them without
+    /// hashing and returns their groups. Otherwise returns `None` and changes nothing.
     fn append_ascending(&mut self, keys: &[ShortKey]) -> Option<Vec<u32>> {
         let mut last = self.len().checked_sub(1).map(|group| self.keys.get(group).0);
         let ascends = self.slots.is_empty()
