@@ -3,13 +3,13 @@
 use quipu_kernel::syntax::{leading_quoted, split_with_blanks, unquoted};
 use quipu_reduce::split_name;
 
-/// A list of renames does not have the syntax `OLD=NEW,..`.
+/// The error for a list of renames that does not have the syntax `OLD=NEW,..`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write it as OLD=NEW, such as qty=quantity")]
 pub struct RenameSyntaxError;
 
-/// Splits a group key `NAME=FORMULA` into its name and its formula, which keep their blanks. The key has no name if its
-/// `=` is part of a comparison, of a chain of assignments, or of a comment.
+/// Splits a group key `NAME=FORMULA` into its name and its formula, without trimming whitespace from either. The key
+/// has no name if its `=` is part of a comparison, of a chain of assignments, or of a comment.
 pub(crate) fn parse_key(text: &str) -> (Option<String>, String) {
     let split = match leading_quoted(text) {
         Some((name, length)) => {
@@ -28,7 +28,8 @@ pub(crate) fn parse_key(text: &str) -> (Option<String>, String) {
     }
 }
 
-/// Splits at the commas between names. A header may have a parenthesis or a quote that it does not close.
+/// Splits a list of column names at the commas outside parentheses and quotes. If that fails because a name has an
+/// unclosed parenthesis or quote, splits at every comma.
 fn parts(text: &str) -> Vec<&str> {
     split_with_blanks(text).unwrap_or_else(|_| text.split(',').map(str::trim).collect())
 }
@@ -42,7 +43,7 @@ pub fn parse_names(text: &str) -> Vec<String> {
     parts(text).into_iter().map(bare).collect()
 }
 
-/// Parses a list `OLD=NEW,..`. A text with a single `=` is one rename, whatever commas it has.
+/// Parses a list `OLD=NEW,..`. Text that contains only one `=` is a single rename, even if it contains commas.
 ///
 /// # Errors
 /// An entry has no `=`.

@@ -50,7 +50,7 @@ impl CompileError {
     }
 }
 
-/// Why an attempt has no output.
+/// The reason why an attempt to run a shard ended without output.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The attempt was cancelled.
@@ -65,7 +65,7 @@ pub enum RunError {
     /// The shard exceeds the memory budget.
     #[error("rows {first} and later need more memory than a worker has: {over}")]
     Memory {
-        /// First row of the shard, from 1.
+        /// The number of the shard's first row, counted from 1.
         first: u64,
         /// The allocation that exceeded the budget.
         over: OverBudget,
@@ -73,7 +73,7 @@ pub enum RunError {
     /// The table is damaged. Every worker that reads it would fail.
     #[error("{0}")]
     Table(String),
-    /// The table was written to after the job was submitted.
+    /// The table's file was modified after the job was submitted.
     #[error("{0}")]
     Changed(String),
     /// The shard exceeds the job's limit on groups.
@@ -82,7 +82,7 @@ pub enum RunError {
     /// The table of a lookup is invalid.
     #[error("{0}")]
     Lookup(CompileError),
-    /// A value does not fit its column of the output.
+    /// A value does not fit the type of its output column.
     #[error("{0}")]
     Output(String),
     /// The input can't be read.
@@ -97,7 +97,7 @@ impl RunError {
         if matches!(error, TableError::Changed) { Self::Changed(message) } else { Self::Input(message) }
     }
 
-    /// Converts an error that already names its file.
+    /// Converts a table error whose message already contains the file's path.
     pub fn from_table_error(error: TableError) -> Self {
         match error.cause() {
             TableError::Changed => Self::Changed(error.to_string()),
@@ -106,7 +106,8 @@ impl RunError {
         }
     }
 
-    /// Returns the code of an error that every attempt would repeat, so that the job fails without retries.
+    /// Returns the error code if every retry would fail in the same way, so that the job can fail at once. Returns
+    /// `None` for other errors.
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Memory { .. } => Some(Code::WorkerMemory),
@@ -153,7 +154,7 @@ impl From<RunError> for StepError {
     }
 }
 
-/// Converts the errors of a dataset, which already name the affected part.
+/// Converts an error from reading a dataset. No path is added, because the error already names the affected file.
 impl From<TableError> for StepError {
     fn from(error: TableError) -> Self {
         if let TableError::Memory(over) = error {

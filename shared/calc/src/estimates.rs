@@ -6,7 +6,8 @@ use quipu_reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::job::{JobKind, JobSpec, Reduction, ResultEstimates};
 
-/// Returns the exact variant of a quantile, unless the quantile is already explicitly exact or explicitly estimated.
+/// Returns the exact variant of a quantile reduction. Returns `None` for other reductions, and for a quantile that is
+/// explicitly marked as exact or as estimated.
 fn exact_variant(reduction: &Reduction) -> Option<Reduction> {
     let is_explicit =
         matches!(reduction, Reduction::QuantileBy { exact: true, .. } | Reduction::QuantileEstimate { .. });
@@ -48,7 +49,7 @@ pub fn apply_quantile_default(spec: &mut JobSpec) {
     spec.exact_quantiles = spec.sink.is_none() && has_default_quantiles(spec) && (spec.exact_quantiles || is_large());
 }
 
-/// Returns which results are estimates, among the groups that workers wrote to files. `file_list` has one
+/// Returns which results are estimates, for a grouped job whose workers wrote the groups to files. `file_list` has one
 /// [`ShardFiles`] per line.
 pub fn estimates_of_files(file_list: &[u8]) -> ResultEstimates {
     let mut estimates = ResultEstimates::default();
@@ -60,7 +61,7 @@ pub fn estimates_of_files(file_list: &[u8]) -> ResultEstimates {
 
 /// Returns a warning for each result that is an estimate.
 pub fn estimate_warnings(estimates: &ResultEstimates) -> Vec<String> {
-    // --exact would make an estimated distinct count fail.
+    // Do not suggest `--exact` if a distinct count is an estimate, because `--exact` would make that count fail.
     let option =
         if estimates.distinct_counts.is_empty() { "--exact" } else { "its option exact, as in median(x,exact)," };
     let condition = if estimates.is_direct { " without --direct" } else { "" };

@@ -3,11 +3,11 @@
 //! To evaluate formulas without a cluster, use the items at the root, beginning with [`Compiler`] and [`Expression`].
 //! docs/LIBRARY.md has examples. The modules are for the other crates of Quipu.
 //!
-//! This crate joins [`formula`], [`engine`], [`table`] and [`reduce`], which it re-exports, into a [`program`]: a job that is
-//! compiled once and run shard by shard. It also has [`lookup`]s and [`workbook`]s.
+//! This crate re-exports [`formula`], [`engine`], [`table`] and [`reduce`], and combines them into a [`program`]: a job
+//! that is compiled once and run shard by shard. It also has [`lookup`]s and [`workbook`]s.
 //!
-//! Scheduling, sockets, actors, async code and configuration files do not belong here. Everything is synchronous, and time
-//! comes in only as a deadline.
+//! Scheduling, sockets, actors, async code and configuration files do not belong here. Everything is synchronous, and
+//! the only use of time is checking a deadline.
 
 #![warn(missing_docs, unnameable_types)]
 

@@ -1,4 +1,5 @@
-//! Lowers a query to a job whose tables are unresolved. `quipu-plan` and the passes of a workbook both begin here.
+//! Lowers a query to a job spec whose tables have not been opened yet. This is the first step both in `quipu-plan` and
+//! for each pass of a workbook.
 
 use crate::column_list::parse_key;
 use crate::error::CompileError;
@@ -16,11 +17,11 @@ use quipu_spec::job::{
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use quipu_spec::query::{JobSources, Query, QueryFormula, QueryLookup, QueryOutput};
 
-/// Returns the job of a query. Its tables are in [`JobSpec::sources`], its totals are not bound, and only groups get the
-/// query's limit.
+/// Lowers a query to a job spec. The spec's tables are unresolved and listed in [`JobSpec::sources`], and its totals
+/// are not bound. The query's limit is copied to the spec only if the query has groups.
 ///
 /// # Errors
-/// Fields of the query exclude each other, or a result does not parse.
+/// The query has mutually exclusive fields, or an entry of its `reduce` list does not parse.
 pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
     check(query)?;
     let is_map = query.table.is_some();
@@ -76,8 +77,8 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
         };
         return Err(invalid(Code::BadField, message));
     }
-    // The master sets the quantile default of a sweep by the job's kind. A sweep over a table of points has the kind
-    // `map`, so its default is set here.
+    // The master sets the default of `exact_quantiles` for sweeps, which it recognises by the job's kind. A sweep over
+    // a table of points has the kind `map`, so its default must be set here.
     spec.exact_quantiles = query.points.is_some() && has_default_quantiles(&spec);
     if let Some(output) = &query.output {
         set_output(&mut spec, output);
@@ -140,17 +141,18 @@ fn kind(query: &Query) -> JobKind {
     }
 }
 
-/// Returns the schema of an unresolved table.
+/// Returns a placeholder schema for a table that has not been resolved yet.
 pub fn no_schema() -> TableSchema {
     TableSchema { format: TableFormat::Csv, delimiter: b',', columns: Vec::new(), arrow: None }
 }
 
-/// Returns the location of an unresolved table.
+/// Returns a placeholder location for a table that has not been resolved yet.
 pub fn no_input() -> TableInput {
     TableInput::Shared { path: String::new(), version: None }
 }
 
-/// Returns the table of an unresolved lookup. It has a path, so that it does not count as an upload.
+/// Returns a placeholder table for a lookup that has not been resolved yet. Its path is set, so that it is not mistaken
+/// for an upload.
 pub fn no_lookup_table() -> LookupTable {
     LookupTable { schema: no_schema(), digest: "0".repeat(64), bytes: 0, path: Some(String::new()) }
 }
@@ -179,8 +181,8 @@ fn set_output(spec: &mut JobSpec, output: &QueryOutput) {
     spec.commit = Some(DatasetCommit { mode, unsafe_commit, ..DatasetCommit::default() });
 }
 
-/// Applies the rule that `order_by` also sorts the output unless `sort` is set. The job must already have its formulas,
-/// keys and results.
+/// Applies the rule that `order_by` also sorts the output unless `sort` is set. The formulas, group keys and results of
+/// `spec` must already be set.
 fn apply_order_by(spec: &mut JobSpec) -> Result<(), CompileError> {
     if spec.order_by.is_empty() {
         return Ok(());
@@ -192,8 +194,8 @@ fn apply_order_by(spec: &mut JobSpec) -> Result<(), CompileError> {
         spec.sort.clone_from(&spec.order_by);
     } else if spec.sort.is_empty() && !spec.by.is_empty() {
         check_results_as_order(spec)?;
-        // Split the keys of `order_by`: a result can only sort the groups, and a column that is not a group key can
-        // only order the input rows.
+        // Divide the keys of `order_by` between `sort` and `order_by`. An aggregate result can only sort the output
+        // groups, and a column that is not a group key can only order the input rows.
         let (keys, results) = (key_names(spec), result_names(spec));
         let is_of_groups = |key: &&SortKey| is_among(spec, &keys, key) || is_among(spec, &results, key);
         let sort = spec.order_by.iter().filter(is_of_groups).cloned().collect();

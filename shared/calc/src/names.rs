@@ -8,7 +8,7 @@ use quipu_table::{arrow_schema, column_of};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Returns the columns of a job's table and lookups, and its other variables.
+/// Returns the names that a job's formulas can read: the columns of its table and lookups, and its other variables.
 pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
     let mut table = NameTable::default();
     if let JobKind::Map { schema, .. } = &spec.kind {
@@ -31,7 +31,7 @@ pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
     table
 }
 
-/// Adds the columns of a table: the job's own without a `prefix`, or those of a lookup.
+/// Adds the columns of `schema` to `table`. `prefix` is empty for the job's input, and `NAME.` for a lookup.
 pub(crate) fn add_columns(table: &mut NameTable, prefix: &str, schema: &TableSchema) {
     let stored = arrow_schema(schema).ok().flatten();
     for (index, column) in schema.columns.iter().enumerate() {
@@ -53,7 +53,7 @@ pub(crate) fn is_float32(schema: &TableSchema, variable: &str) -> bool {
     stored.is_some_and(|(stored, index)| *stored.field(index).data_type() == arrow_schema::DataType::Float32)
 }
 
-/// Returns the formulas of a job that others can read, with their names.
+/// Returns the name and text of each named formula of a job. Other formulas can refer to these by name.
 pub(crate) fn named_formulas(spec: &JobSpec) -> impl Iterator<Item = (&str, &str)> {
     let own = match &spec.kind {
         JobKind::Map { formula, name, .. }
@@ -64,13 +64,14 @@ pub(crate) fn named_formulas(spec: &JobSpec) -> impl Iterator<Item = (&str, &str
     own.into_iter().chain(&spec.set).chain(&spec.lets).map(|(name, text)| (name.as_str(), text.as_str()))
 }
 
-/// Returns the formulas that are evaluated for each row and have no name: keys of groups, arguments of aggregates and sort keys.
+/// Returns the unnamed formulas that are evaluated for each row: group keys, aggregate arguments and sort keys.
 pub(crate) fn unnamed_formulas(spec: &JobSpec) -> impl Iterator<Item = &str> {
     let sorted = spec.row_sort_keys().iter().map(|key| &key.column).filter(|key| row_variable(spec, key).is_none());
     spec.by.iter().chain(spec.aggregates.iter().flat_map(Aggregate::formulas)).chain(sorted).map(String::as_str)
 }
 
-/// Returns the variables by which the formulas of a job read the original text of a column, each with that column's index.
+/// Returns the variables through which a job's formulas read the unparsed text of a column. Each variable maps to the
+/// index of its column.
 pub(crate) fn text_views(
     spec: &JobSpec,
     schema: &TableSchema,
@@ -83,7 +84,7 @@ pub(crate) fn text_views(
     }
     let replacing = named_formulas(spec).filter(|(name, _)| definitions.name_table().column(name).is_some());
     for (name, text) in spec.formulas().map(|text| ("", text)).chain(replacing) {
-        // Errors are reported when the formulas are checked.
+        // Skip a formula that does not parse. Its error is reported later, when the formulas are checked.
         let Ok(formula) = Formula::parse_named(name, text, limits, definitions) else { continue };
         let viewed = |name: &String| Some((name.clone(), column_of(schema, viewed_column(name)?)?));
         views.extend(formula.variables().iter().filter_map(viewed));

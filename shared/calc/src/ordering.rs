@@ -4,7 +4,7 @@ use crate::names::named_formulas;
 use quipu_kernel::syntax::{is_identifier, quoted, unquoted};
 use quipu_spec::job::{JobKind, JobSpec, SortKey};
 
-/// Returns a key without its backticks, if it is one name in backticks.
+/// Removes the backticks from a key that is a single quoted name. Returns any other key unchanged.
 pub(crate) fn bare_key(key: &str) -> String {
     unquoted(key).unwrap_or_else(|| key.to_owned())
 }
@@ -13,7 +13,8 @@ fn folded(name: &str) -> String {
     name.to_lowercase().replace([' ', '_', '`'], "")
 }
 
-/// Returns the index of `wanted`, or else of the only name that differs from it just in letter case and blanks.
+/// Returns the index of `wanted` in `names`. If there is no exact match, ignores letter case, spaces and underscores,
+/// and returns the match only if it is unique.
 pub(crate) fn position_of(names: &[&str], wanted: &str) -> Option<usize> {
     names.iter().position(|name| *name == wanted).or_else(|| {
         let wanted = folded(wanted);
@@ -28,12 +29,14 @@ pub fn is_computation(key: &str) -> bool {
     unquoted(key).is_none() && key.contains(|c| "(+-*/%^<>=!&|".contains(c))
 }
 
-/// Returns the variable of the input column or named formula that a sort key refers to, before or after `rename`.
+/// Returns the variable of the input column or named formula that a sort key refers to. The key may use the name from
+/// before or after `rename`.
 pub(crate) fn row_variable<'a>(spec: &'a JobSpec, key: &str) -> Option<&'a str> {
     variable_named(spec, spec.old_name(&bare_key(key.trim())))
 }
 
-/// Returns the variable of the input column or named formula that is called `wanted`, or has the only similar name.
+/// Returns the variable of the input column or named formula called `wanted`. If there is no exact match, ignores
+/// letter case, spaces and underscores, and returns the match only if it is unique.
 pub(crate) fn variable_named<'a>(spec: &'a JobSpec, wanted: &str) -> Option<&'a str> {
     let columns = if let JobKind::Map { schema, .. } = &spec.kind { &schema.columns[..] } else { &[] };
     let names = || {
@@ -57,12 +60,12 @@ pub(crate) fn generated(spec: &JobSpec) -> impl Iterator<Item = &str> {
     axes.iter().map(|axis| axis.name.as_str()).chain(draws.iter().map(|draw| draw.name.as_str()))
 }
 
-/// Returns the formula that reads a variable.
+/// Returns the formula text that refers to `variable`: its name, in backticks if it is not an identifier.
 pub(crate) fn formula_of(variable: &str) -> String {
     if is_identifier(variable) { variable.to_owned() } else { quoted(variable) }
 }
 
-/// Returns [`JobSpec::order_by`] with a formula for each key.
+/// Returns the keys of [`JobSpec::order_by`], each rewritten as a formula over the input rows.
 pub(crate) fn window_order(spec: &JobSpec) -> Vec<SortKey> {
     let formula = |key: &SortKey| {
         let name = bare_key(&key.column);

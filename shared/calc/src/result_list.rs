@@ -1,4 +1,4 @@
-//! The list of `--reduce`: aggregates such as `sum(a)`, and formulas over them such as `sum(a) / sum(b)`.
+//! Parses the list given to `--reduce`: aggregates such as `sum(a)`, and formulas over them such as `sum(a) / sum(b)`.
 
 use crate::ordering::{bare_key, position_of};
 use quipu_formula::{Formula, FormulaLimits, call_sites};
@@ -10,12 +10,12 @@ use quipu_spec::job::{Aggregate, JobKind, JobSpec, Reduction, ResultFormula};
 use quipu_spec::query::QueryFormula;
 use std::borrow::Cow;
 
-/// One entry of the list.
+/// One entry of the list given to `--reduce`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResultEntry {
     /// The result that the entry produces.
     pub result: ResultFormula,
-    /// The entry's own aggregate, or the aggregates that its formula reads.
+    /// If the entry is an aggregate, that aggregate. If it is a formula, the aggregates that the formula reads.
     pub aggregates: Vec<Aggregate>,
 }
 
@@ -44,7 +44,7 @@ pub fn query_results(results: &[QueryFormula]) -> Result<Vec<ResultEntry>, Reduc
     Ok(entries)
 }
 
-/// Adds the entry `part`. If `name` is set, it replaces the entry's written or default name.
+/// Parses `part` and appends it to `entries`. If `name` is set, it overrides the name in `part` or the default name.
 fn push_entry(entries: &mut Vec<ResultEntry>, name: Option<&String>, part: &str) -> Result<(), ReduceError> {
     if entries.len() > REDUCTIONS_MAX {
         return Err(ReduceError::TooMany(entries.len() + 1));
@@ -67,12 +67,12 @@ fn push_entry(entries: &mut Vec<ResultEntry>, name: Option<&String>, part: &str)
     Ok(())
 }
 
-/// Parses `call` as an aggregate whose name is that text.
+/// Parses `call` as an aggregate, and uses the text of `call` as the aggregate's name.
 pub(crate) fn aggregate_of(call: &str) -> Option<Aggregate> {
     Some(Aggregate { name: Some(call.to_owned()), ..parse_aggregates(call).ok()?.pop()? })
 }
 
-/// Returns the outermost aggregates in a formula, and the variables that it reads outside of them.
+/// Returns the outermost aggregates in a formula, and the variables that the formula reads outside those aggregates.
 pub(crate) fn aggregates_in(text: &str, is_result: impl Fn(&str) -> bool) -> (Vec<Aggregate>, Vec<String>) {
     let (mut aggregates, mut rest, mut end) = (Vec::new(), String::new(), 0);
     for call in call_sites(text, &FormulaLimits::CEILING) {
@@ -100,7 +100,7 @@ fn formula_entry(part: &str, earlier: &[ResultEntry]) -> Option<ResultEntry> {
         .then_some(ResultEntry { result, aggregates })
 }
 
-/// Sets the results of a job. Its group keys must already be set.
+/// Stores `entries` in `spec` as its aggregates and results. `spec.by` must already be set.
 pub(crate) fn set_results(spec: &mut JobSpec, entries: &[ResultEntry]) {
     let (shown, formulas): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.result.formula.is_none());
     let mut aggregates: Vec<Aggregate> = shown.iter().flat_map(|entry| entry.aggregates.clone()).collect();
@@ -116,7 +116,8 @@ pub(crate) fn set_results(spec: &mut JobSpec, entries: &[ResultEntry]) {
 
 /// Appends each `hidden` aggregate that `aggregates` lacks.
 fn add_hidden(aggregates: &mut Vec<Aggregate>, mut hidden: Vec<Aggregate>, spec: &JobSpec) {
-    // Add a hidden count for each grouped `distinct`: only that count can cap the estimate of distinct values.
+    // Add a hidden `count` for each `distinct` in a grouped job. The estimate of distinct values is capped at the
+    // number of values, which only this count provides.
     let distinct =
         aggregates.iter().chain(&hidden).filter(|one| one.reduction == Reduction::Distinct && !spec.by.is_empty());
     let counts: Vec<Aggregate> =
@@ -146,8 +147,8 @@ pub(crate) fn result_names(spec: &JobSpec) -> Vec<String> {
     }
 }
 
-/// Returns the job, extended by the aggregates that only `having` and `sort` read. A group key `NAME=FORMULA` whose
-/// whole text is a header of the table refers to that column.
+/// Returns the job with the additional aggregates that only `having` and `sort` read. Also, if the whole text of a
+/// group key `NAME=FORMULA` is a column header, the key is changed to refer to that column.
 pub fn with_complete_groups(spec: &JobSpec) -> Cow<'_, JobSpec> {
     let mut complete = Cow::Borrowed(spec);
     if let JobKind::Map { schema, .. } = &spec.kind {
@@ -159,7 +160,8 @@ pub fn with_complete_groups(spec: &JobSpec) -> Cow<'_, JobSpec> {
             }
         }
     }
-    // Too many aggregates are refused when the job is compiled.
+    // Add nothing to a job that has no groups or too many aggregates. Too many aggregates are reported when the job is
+    // compiled.
     let is_valid = !spec.by.is_empty() && spec.reductions.len() + spec.aggregates.len() <= REDUCTIONS_MAX;
     if !is_valid || (spec.having.is_none() && spec.sort.is_empty()) {
         return complete;

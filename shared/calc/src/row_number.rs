@@ -1,4 +1,5 @@
-//! The variable `row_number()`, and the lookups by which it joins the values of window functions to a job.
+//! The variable `row_number()`, and the internal lookups that use it as a key to join window function values to a job's
+//! rows.
 
 use quipu_formula::defined_name;
 use quipu_spec::job::{JobKind, JobSpec};
@@ -6,9 +7,9 @@ use quipu_spec::lookup::LookupJoin;
 
 /// The variable that holds a row's number in the input, from 1.
 pub const ROW_NUMBER: &str = "row_number()";
-/// The name of the window value that says whether `unique` keeps a row.
+/// The name of the internal window value that is true for the rows that `unique` keeps.
 pub(crate) const UNIQUE: &str = "--unique";
-/// The key column of a lookup of window values.
+/// The name of the row number column, which is the key of a lookup that holds window function values.
 pub(crate) const ROW_COLUMN: &str = "_window_row";
 
 /// Whether a lookup holds the values of window functions.
@@ -16,7 +17,7 @@ pub(crate) fn has_window_values(join: &LookupJoin) -> bool {
     matches!(&join.keys[..], [key] if key.column == ROW_COLUMN && key.on == ROW_NUMBER)
 }
 
-/// Returns the texts of the calls of window functions that are bound in `spec`.
+/// Returns the text of each window call whose values are already supplied by a lookup in `spec`.
 pub(crate) fn bound_windows(spec: &JobSpec) -> impl Iterator<Item = &str> {
     let lookups = spec.lookups.values().filter(|lookup| has_window_values(&lookup.join));
     lookups.flat_map(|lookup| lookup.table.schema.columns.iter().skip(1)).map(|column| column.name.as_str())

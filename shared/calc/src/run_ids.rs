@@ -1,17 +1,17 @@
-//! The identity part of a run id, which lets a dataset add the rows of a repeated job only once.
+//! The identity part of a run id. It ensures that the rows of a repeated job are added to a dataset only once.
 //!
-//! An id has 32 hexadecimal digits: 12 for the time, 4 random ones, and 16 for the identity. The identity is derived
-//! from an idempotency key, inherited by the retry of a failed job, or random. Runs with the same identity have
-//! separate files, and a dataset commits at most one of them. Every release preserves the ids in a manifest, so no
-//! release loses a key.
+//! A run id has 32 hexadecimal digits: 12 for the time, 4 random digits, and 16 for the identity. The identity is
+//! derived from an idempotency key, inherited by the retry of a failed job, or random. Runs with the same identity
+//! write separate files, and a dataset commits at most one of those runs. Every release of Quipu preserves the run ids
+//! in a manifest, so an idempotency key is not lost when another release rewrites the manifest.
 
 use quipu_spec::access::Namespace;
 
-/// The number of digits that precede the identity.
+/// The number of hexadecimal digits in a run id before its identity part.
 const UNIQUE_DIGITS: usize = 16;
 const IDENTITY_DIGITS: usize = 16;
 
-/// Returns the identity of a run.
+/// Returns the identity part of the run id `run`.
 pub fn identity_of(run: &str) -> &str {
     run.get(UNIQUE_DIGITS..).unwrap_or(run)
 }
@@ -22,7 +22,7 @@ pub fn identity_of_key(namespace: &Namespace, key: &str) -> String {
     blake3::hash(format!("{namespace} {key}").as_bytes()).to_hex()[..IDENTITY_DIGITS].to_owned()
 }
 
-/// Returns the id of a new run with its identity replaced.
+/// Returns the run id `run` with its identity part replaced by `identity`.
 pub fn with_identity(run: &str, identity: &str) -> String {
     format!("{run:.UNIQUE_DIGITS$}{identity}")
 }

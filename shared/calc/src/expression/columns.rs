@@ -94,7 +94,7 @@ impl<'a> ColumnRef<'a> {
     }
 }
 
-/// Replaces out-of-range dates and timestamps by 0, and returns their rows, except those that are null.
+/// Replaces out-of-range dates and timestamps by 0. Returns the indexes of the replaced rows that are not null.
 fn refuse_outside(values: &mut Column, nulls: Option<&[bool]>) -> Vec<usize> {
     let (range, values) = match values {
         Column::Date(values) => (&DATES, values),
@@ -140,10 +140,10 @@ pub enum ColumnError {
     /// The named column is missing, or there are fewer columns than were declared.
     #[error("the column {0} is missing")]
     Missing(String),
-    /// A column has values of another type.
+    /// A column's values do not have the declared type.
     #[error("the column {name} must be {wanted}, but has {given}")]
     WrongType {
-        /// The column.
+        /// The name of the column.
         name: String,
         /// The declared type.
         wanted: &'static str,
@@ -153,14 +153,14 @@ pub enum ColumnError {
     /// The columns or their null flags differ in length.
     #[error("the column {name} has {given} rows where the others have {wanted}")]
     WrongLength {
-        /// The column.
+        /// The name of the column.
         name: String,
         /// The length of the first column.
         wanted: usize,
         /// The length of this column or of its null flags.
         given: usize,
     },
-    /// The values have several types, or are tuples: no Arrow array holds them.
+    /// The result values have mixed types or are tuples, so they cannot be converted to an Arrow array.
     #[error("the values have several types or are tuples, which no Arrow array holds: convert them, as with str::from")]
     Mixed,
     /// A decimal has too many digits when it is rescaled to the largest scale in the column.
@@ -237,7 +237,7 @@ impl<'a> BorrowedRows<'a> {
         Ok(rows)
     }
 
-    /// Fills `block` with `rows`, numbered from `first_row`.
+    /// Fills `block` with the range `rows` of the borrowed columns. The block's rows are numbered from `first_row`.
     pub(super) fn fill(&self, rows: std::ops::Range<usize>, first_row: u64, block: &mut Block) {
         block.first_row = first_row;
         block.len = rows.len();
@@ -271,7 +271,7 @@ impl<'a> BorrowedRows<'a> {
     }
 }
 
-/// A single-threaded evaluator of columns.
+/// Evaluates a formula over columns of values, on a single thread.
 pub struct ColumnEvaluator {
     expression: Expression,
     engine: Engine,
@@ -293,7 +293,8 @@ impl ColumnEvaluator {
     /// mention needs only a placeholder.
     ///
     /// # Errors
-    /// The slices are not those that the formula was compiled for. Rows that fail are in the result.
+    /// The slices do not match the columns that the formula was compiled for. A failed row is not an error here: it is
+    /// reported in the result.
     pub fn evaluate(&mut self, columns: &[ColumnRef<'_>]) -> Result<ColumnResult, ColumnError> {
         let expression = self.expression.clone();
         let rows = BorrowedRows::from_slices(&expression.inner, columns, false)?;
@@ -303,18 +304,20 @@ impl ColumnEvaluator {
     /// Evaluates the rows of a batch, whose columns are found by their names.
     ///
     /// # Errors
-    /// The batch is not one that the formula was compiled for. Rows that fail are in the result.
+    /// The batch does not match the columns that the formula was compiled for. A failed row is not an error here: it is
+    /// reported in the result.
     pub fn evaluate_batch(&mut self, batch: &RecordBatch) -> Result<ColumnResult, ColumnError> {
         let expression = self.expression.clone();
         let rows = BorrowedRows::from_batch(&expression.inner, batch, false)?;
         Ok(self.evaluate_rows(&rows))
     }
 
-    /// Evaluates a batch into an array of the type that a job writes, which does not depend on the rows. Also returns the
-    /// rows that failed, which are null.
+    /// Evaluates a batch into an Arrow array. The array has the type that a job would write for this formula, whatever
+    /// the rows contain. Also returns the errors of the failed rows, which are null in the array.
     ///
     /// # Errors
-    /// The batch is not one that the formula was compiled for, or a value does not fit that type.
+    /// The batch does not match the columns that the formula was compiled for, or a value does not fit the array's
+    /// type.
     #[doc(hidden)]
     pub fn evaluate_array(&mut self, batch: &RecordBatch) -> Result<(ArrayRef, Vec<RowError>), ServiceError> {
         let inner = &self.expression.inner;

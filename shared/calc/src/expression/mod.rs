@@ -109,7 +109,8 @@ impl Compiler {
         self
     }
 
-    /// Sets what `/` gives for two ints; by default an int. [`Self::policy`] replaces this setting.
+    /// Sets whether `/` on two ints is integer division (the default) or float division. A later call of
+    /// [`Self::policy`] replaces this setting.
     #[must_use]
     pub fn division(mut self, division: quipu_spec::job::Division) -> Self {
         self.policy.division = Some(division);
@@ -161,10 +162,11 @@ pub struct Expression {
 
 struct CompiledExpression {
     plan: Arc<Plan>,
-    /// Set if the formula compiles to the typed intermediate representation.
+    /// The program for evaluating single rows. `None` unless the formula compiles to the typed intermediate
+    /// representation.
     row: Option<RowProgram>,
     columns: Vec<(String, ColumnType)>,
-    /// For each column, whether the formula reads or assigns a variable of its name.
+    /// For each column, whether the formula reads or assigns a variable with that column's name.
     mentioned: Vec<bool>,
     symbols: Symbols,
 }
@@ -202,7 +204,7 @@ impl Expression {
         self.inner.plan.facts().because
     }
 
-    /// Evaluates one row; see [`RowEvaluator::evaluate`], which is faster from the second row on.
+    /// Evaluates one row with a new evaluator. For more than one row, reusing [`RowEvaluator::evaluate`] is faster.
     ///
     /// # Errors
     /// Returns the row's error if evaluation fails.
@@ -237,7 +239,7 @@ impl fmt::Debug for Expression {
     }
 }
 
-/// The errors of a formula, at least one.
+/// The errors from compiling a formula. There is always at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompileErrors {
     errors: Vec<FormulaError>,

@@ -18,7 +18,7 @@ pub struct Reducer {
     expression: Expression,
     engine: Engine,
     reducers: ReducerSet,
-    /// Rows that do not fill a block yet.
+    /// The buffered rows, which are evaluated once they fill a block.
     pending: Block,
     chunk: Block,
     values: Values,
@@ -45,7 +45,7 @@ impl Reducer {
     /// Adds rows from slices of equal length, one per column in declaration order.
     ///
     /// # Errors
-    /// The slices are not those that the formula was compiled for. No row is added in that case.
+    /// The slices do not match the columns that the formula was compiled for. No row is added in that case.
     pub fn push(&mut self, columns: &[ColumnRef<'_>]) -> Result<(), ColumnError> {
         self.push_rows(|inner| BorrowedRows::from_slices(inner, columns, true))
     }
@@ -53,7 +53,7 @@ impl Reducer {
     /// Adds the rows of a batch, whose columns are matched by name.
     ///
     /// # Errors
-    /// The batch is not one that the formula was compiled for. No row is added in that case.
+    /// The batch does not match the columns that the formula was compiled for. No row is added in that case.
     pub fn push_batch(&mut self, batch: &RecordBatch) -> Result<(), ColumnError> {
         self.push_rows(|inner| BorrowedRows::from_batch(inner, batch, true))
     }
@@ -98,7 +98,8 @@ impl Reducer {
         self.pending.len = 0;
     }
 
-    /// Returns the errors of the first ten failed rows, among the complete blocks so far.
+    /// Returns the errors of the first ten failed rows. Buffered rows that do not yet fill a block have not been
+    /// evaluated, and so have no errors yet.
     pub fn errors(&self) -> &[RowError] {
         &self.errors
     }

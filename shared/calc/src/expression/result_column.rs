@@ -1,4 +1,5 @@
-//! The library's results over columns. Blocks have a more compact column type, which may change between releases.
+//! The public result types for evaluating a formula over columns. They are separate from the more compact column type
+//! that blocks use internally, because that type may change between releases.
 
 use super::ColumnError;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray};
@@ -119,11 +120,13 @@ fn take_values(column: &mut block::Column) -> ResultValues {
 /// The values of a formula over columns.
 #[derive(Clone, Debug)]
 pub struct ColumnResult {
-    /// One value per row, of a single type if all valid values share one. Values of invalid rows are arbitrary.
+    /// One value per row. The column has a single type if all valid rows have the same type. The values of invalid rows
+    /// are arbitrary.
     pub values: ResultValues,
     /// Whether each row has a value. A row has none if it failed or if the formula read a null.
     pub valid: Vec<bool>,
-    /// The failed rows, in order and numbered from 0. Only the first thousand have a code and a message.
+    /// The errors of the failed rows, in row order, with rows numbered from 0. Only the first 1,000 errors have a code
+    /// and a message.
     pub errors: Vec<RowError>,
     any_valid: bool,
 }
@@ -134,11 +137,12 @@ impl ColumnResult {
         Self { values, valid: Vec::new(), errors: Vec::new(), any_valid: false }
     }
 
-    /// Appends a block's values, whose column may be left empty.
+    /// Moves the values and errors of `block` to the end of this result. The column of `block` may be left empty.
     pub(super) fn append(&mut self, block: &mut Values) {
         let (any_valid, mut more) = (block.states.contains(&RowState::Valid), take_values(&mut block.column));
         if !any_valid && std::mem::discriminant(&self.values) != std::mem::discriminant(&more) {
-            // The block has no valid value, so its column can take the type of the result so far.
+            // The block has no valid value, so append placeholders of the result's current type instead of mixing
+            // types.
             extend_arbitrary(&mut self.values, block.states.len());
         } else if self.valid.is_empty() {
             self.values = more;

@@ -8,11 +8,12 @@ use quipu_spec::job::{ColumnType, Scalar};
 
 /// A single-threaded evaluator of rows.
 ///
-/// Formulas of numbers and booleans allocate nothing here; others run on evalexpr.
+/// Formulas that use only numbers and booleans are evaluated without allocating. Other formulas run on evalexpr.
 pub struct RowEvaluator {
     expression: Expression,
     registers: Vec<u64>,
-    /// Created on first use, when the formula has no typed intermediate representation or a row fails.
+    /// The evalexpr evaluator, created on first use. It is needed if the formula has no typed intermediate
+    /// representation, or if a row fails.
     evaluator: Option<Evaluator>,
 }
 
@@ -32,11 +33,12 @@ impl RowEvaluator {
         self.evaluate_with(|column, _| row.get(column).copied().ok_or_else(|| "no value is given".into()))
     }
 
-    /// Evaluates a row whose values are fetched when they are needed: `fetch` is called with a column's index and name,
-    /// at most once for each column that the formula reads, in the order of their first use, and not again after a null.
+    /// Evaluates a row whose values are fetched on demand. `fetch` receives a column's index and name. It is called at
+    /// most once for each column that the formula reads, in order of first use, and is not called again after it
+    /// returns a null.
     ///
     /// # Errors
-    /// The same as [`RowEvaluator::evaluate`]; an error of `fetch` becomes one with the code `variable_failed`.
+    /// The same as [`RowEvaluator::evaluate`]. An error from `fetch` is returned with the code `variable_failed`.
     #[inline]
     pub fn evaluate_with<'v>(
         &mut self,
@@ -102,7 +104,8 @@ impl RowEvaluator {
         });
         match value {
             Err(error) => Err(error),
-            // The tiers are tested to agree. If they ever differ, an error is safer than a wrong value.
+            // The row failed in the typed program but not on evalexpr. Tests check that the two agree; if they ever
+            // differ, an error is safer than a wrong value.
             Ok(_) => Err(FormulaError {
                 code: ErrorCode::Malformed,
                 message: "the tiers disagree on this row; please report it".into(),

@@ -1,4 +1,5 @@
-//! The rows of a lookup in memory: a map of their keys, and the rows of each key in order.
+//! The in-memory index of a lookup's table. It maps each key to its row or, in an as-of or range lookup, to a sorted
+//! list of rows.
 
 use super::key_map::KeyMap;
 use super::keys::{is_null, shown, value, write_alias, write_key};
@@ -21,12 +22,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The memory of one row of an as-of or range lookup.
+/// The bytes of memory that are charged for each row of an as-of or range lookup.
 const ORDERED_ROW_BYTES: u64 = 64;
-/// The memory of each key's row list in an as-of or range lookup.
+/// The bytes of memory that are charged for each key's row list in an as-of or range lookup.
 const LIST_BYTES: u64 = 128;
 
-/// The map value of an alias that matches several keys of the table. No row has this number.
+/// A sentinel row number that the key map stores for a key alias that matches several keys of the table. No real row
+/// has this number.
 const AMBIGUOUS: usize = u32::MAX as usize;
 
 /// The columns and key aliases that a job needs in a lookup's index.
@@ -34,32 +36,34 @@ const AMBIGUOUS: usize = u32::MAX as usize;
 pub(crate) struct IndexNeeds {
     /// The value columns, as indexes into the join's value columns.
     pub(crate) values: BTreeSet<usize>,
-    /// For each equality key, its type in the job if that type [has aliases](super::has_aliases) in the table. `None`
-    /// if the job does not search the index.
+    /// For each equality key, the key's type in the job if the table needs [aliases](super::has_aliases) to match that
+    /// type. The whole field is `None` if the job does not search the index.
     pub(crate) aliased: Option<Vec<Option<ColumnType>>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct LookupIndex {
-    /// All rows, with the columns that the join names.
+    /// All rows of the lookup's table, with only the columns that the join uses.
     table: Block,
     /// The join's columns, as indexes into `table`.
     columns: JoinColumns,
-    /// Maps the index of each loaded value column in the join to its index in `table` and its type.
+    /// The loaded value columns. Maps a column's index among the join's value columns to its index in `table` and its
+    /// type.
     values: BTreeMap<usize, (usize, ColumnType)>,
     /// Maps each key to its row or, in an as-of or range lookup, to its index in `sorted`.
     by_key: KeyMap,
-    /// For each key, its rows with their start values, in ascending order.
+    /// For an as-of or range lookup, one list per key of `(start value, row)` pairs, sorted by ascending start value.
     sorted: Option<Vec<Vec<(Scalar, usize)>>>,
-    /// Whether null matches like any other key. True only for the groups of a workbook.
+    /// Whether a null key matches a null key. True only if the table holds the groups from an earlier pass of a
+    /// workbook.
     has_null_keys: bool,
     /// The key types for which `by_key` has aliases; see [`IndexNeeds::aliased`].
     aliased: Vec<Option<ColumnType>>,
-    /// Whether an alias is [`AMBIGUOUS`].
+    /// Whether `by_key` maps any key alias to [`AMBIGUOUS`].
     has_ambiguous: bool,
-    /// The size in bytes, excluding `by_key`.
+    /// The size of the index in bytes, excluding `by_key`.
     memory_bytes: u64,
-    /// The memory charge, which is updated after each block.
+    /// The index's charge against the memory budget. It is updated after each block of rows is indexed.
     charge: Charge,
 }
 
@@ -129,7 +133,8 @@ impl LookupIndex {
         Ok(index)
     }
 
-    /// Resizes the charge to the current size. Fails if that exceeds a limit or the run is cancelled.
+    /// Resizes the memory charge to the index's current size. Fails if the size exceeds a limit or the run is
+    /// cancelled.
     fn account(&mut self, bytes_max: u64, memory: &RunMemory, control: &RunControl) -> Result<(), StepError> {
         control.check()?;
         let bytes = self.memory_bytes();
@@ -137,9 +142,9 @@ impl LookupIndex {
         Ok(memory.resize(&mut self.charge, bytes)?)
     }
 
-    /// Adds aliases so that the job's keys match other representations: 1234 finds `01234`, and a date finds a
-    /// timestamp of that day. An exact match takes precedence. `is_aliased` marks the values of `by_key` that have an
-    /// alias.
+    /// Adds key aliases to `by_key`, so that the job's keys match other representations in the table: 1234 finds
+    /// `01234`, and a date finds a timestamp of that day. An exact match takes precedence over an alias. `is_aliased`
+    /// is indexed by the values of `by_key`, and marks those that have an alias.
     fn add_aliases(&mut self, rows: Range<usize>, is_aliased: &mut [bool]) {
         let compared = self.columns.compared.clone();
         let (keys, _) = self.split(&compared);
@@ -166,7 +171,8 @@ impl LookupIndex {
         needs.aliased.as_ref().is_none_or(|aliased| *aliased == self.aliased)
     }
 
-    /// Sets the rows for which [`Self::find`] had several matches to null, and returns them.
+    /// Sets to null each row of `found` for which [`Self::find`] had several matches, and returns the indexes of those
+    /// rows.
     pub(crate) fn take_ambiguous(&self, found: &mut Values) -> Vec<usize> {
         if !self.has_ambiguous {
             return Vec::new();
@@ -218,7 +224,7 @@ impl LookupIndex {
         Ok(())
     }
 
-    /// Refuses rows that begin at the same value, and ranges that overlap.
+    /// Returns an error if two rows with the same key have the same start value, or have overlapping ranges.
     fn check_order(&self) -> Result<(), CompileError> {
         for pair in self.sorted.iter().flatten().flat_map(|rows| rows.windows(2)) {
             let ((from, row), (next_from, next)) = (&pair[0], &pair[1]);
@@ -247,7 +253,7 @@ impl LookupIndex {
         }
     }
 
-    /// Returns whether `at` lies before the end of the range of `row`.
+    /// Returns whether the value `at` is below the end of the range in table row `row`. True if the range has no end.
     fn reaches(&self, row: usize, at: &Scalar) -> bool {
         let to = self.columns.to.filter(|to| !is_null(&self.table, *to, row));
         to.is_none_or(|to| order(at, &self.table.columns[to].get(row)) == Some(Ordering::Less))
@@ -264,7 +270,8 @@ impl LookupIndex {
         let (mut key, mut last_key, mut last) = (Vec::new(), Vec::new(), None);
         let mut by_bytes = |row: usize| {
             write_key(&mut key, block, keys, row);
-            // Reuse the last result: tables are often sorted by the key, and a total has no key.
+            // Reuse the previous row's match if the key is the same. This is common: inputs are often sorted by the
+            // key, and a lookup of a total has an empty key in every row.
             if last.is_none() || key != last_key {
                 last = self.by_key.get(&key);
                 std::mem::swap(&mut key, &mut last_key);
@@ -322,7 +329,8 @@ impl LookupIndex {
     }
 }
 
-/// Stores the result of `find` for each valid row of `found`. Returns the rows without a match, which become null.
+/// Calls `find` for each valid row of `found`, and stores the matching table row in `found`. Rows without a match
+/// become null, and their indexes are returned.
 #[inline(always)]
 fn find_each(found: &mut Values, mut find: impl FnMut(usize) -> Option<usize>) -> Vec<usize> {
     let (mut rows, mut missing) = (vec![0; found.states.len()], Vec::new());

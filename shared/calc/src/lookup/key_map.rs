@@ -7,10 +7,10 @@ use quipu_kernel::columns::bounds;
 use quipu_spec::block::Column;
 use std::hash::BuildHasher;
 
-/// The maximum size of a dense bitmap, in bits per key.
+/// The maximum size of the bitmap of [`DenseKeys`], in bits per key. Sparser keys use a hash table.
 const BITS_PER_KEY: u64 = 64;
 
-/// Keys are the bytes of [`super::keys::write_key`]. Values fit in 32 bits.
+/// A map from lookup keys, encoded by [`super::keys::write_key`], to indexes that fit in 32 bits.
 #[derive(Debug)]
 pub(super) enum KeyMap {
     Hashed(HashedKeys),
@@ -19,7 +19,7 @@ pub(super) enum KeyMap {
 
 #[derive(Debug, Default)]
 pub(super) struct HashedKeys {
-    /// Randomly seeded, so that a crafted table cannot cause collisions.
+    /// The hasher is randomly seeded, so that a crafted table cannot cause hash collisions.
     hasher: RandomState,
     entries: HashTable<Entry>,
     /// The concatenated bytes of all keys.
@@ -39,13 +39,15 @@ impl Entry {
     }
 }
 
-/// Ints of a small range, as a bitmap. The number of set bits before a key's bit is its rank among the keys.
+/// A set of int keys from a small range, stored as a bitmap. The number of set bits before a key's bit is the key's
+/// rank.
 #[derive(Debug)]
 pub(super) struct DenseKeys {
     low: i64,
     /// Each word of the bitmap, with the number of set bits in all earlier words.
     words: Vec<(u64, u32)>,
-    /// The row of each rank; empty if the keys ascend, so that the rank is the row.
+    /// The table row of each key, indexed by the key's rank. Empty if the table is sorted by ascending key, because
+    /// each rank then equals the row number.
     rows: Vec<u32>,
 }
 
@@ -103,7 +105,7 @@ impl KeyMap {
 }
 
 impl DenseKeys {
-    /// Returns an empty bitmap, unless the range is too wide for `count` keys.
+    /// Returns an empty bitmap for keys from `low` to `high`, or `None` if that range is too wide for `count` keys.
     fn spanning((low, high): (i64, i64), count: usize) -> Option<Self> {
         let range = Some(high.abs_diff(low)).filter(|range| *range < BITS_PER_KEY * count as u64)?;
         Some(Self { low, words: vec![(0, 0); range as usize / 64 + 1], rows: Vec::new() })

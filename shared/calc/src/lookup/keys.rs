@@ -8,7 +8,7 @@ use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::cmp::Ordering;
 
-/// The first byte of a value in a key.
+/// The type tag that precedes each value in an encoded key.
 #[derive(Clone, Copy)]
 enum KeyTag {
     Null,
@@ -28,13 +28,14 @@ pub(super) fn value(block: &Block, column: usize, row: usize) -> Scalar {
 
 const DAY_MICROSECONDS: i64 = 86_400_000_000;
 
-/// Whether a key of type `given` must be converted before it is compared with a lookup column of type `wanted`. Type
-/// inference can give the same codes or dates different types in two files.
+/// Whether a key of type `given` must be converted before it is compared with a lookup column of type `wanted`.
+/// Conversion is needed because type inference can assign different types to the same identifiers or dates in two
+/// files.
 pub(super) fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool) -> bool {
     use ColumnType::{Date, Int, String, Timestamp};
     match (given, wanted) {
         (Date, Timestamp) | (Timestamp, Date) | (String, Date) => true,
-        // Numbers do not sort numerically as text.
+        // Convert to or from text only for equality keys, because numbers written as text do not sort numerically.
         (Int | Date, String) | (String, Int) => !by_order,
         _ => false,
     }
@@ -44,13 +45,14 @@ pub(super) fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LookupKeyType {
     pub(crate) ty: ColumnType,
-    /// Whether the file stores it as 32-bit floats.
+    /// Whether the lookup's file stores the column as 32-bit floats.
     pub(crate) is_float32: bool,
-    /// Whether the user has declared it a string, so that `007` is not the key 7.
+    /// Whether the user declared the column as a string. The cell `007` then does not match the int key 7.
     pub(crate) is_declared_text: bool,
 }
 
-/// Returns whether several values of a lookup's column stand for one key of type `given`, as `01234` and `1234` do for an int.
+/// Returns whether several values in a lookup column of type `wanted` can match the same key of type `given`. For
+/// example, the strings `01234` and `1234` both match the int 1234.
 pub(crate) fn has_aliases(given: ColumnType, wanted: ColumnType) -> bool {
     use ColumnType::{Date, Int, String, Timestamp};
     matches!((given, wanted), (Int | Date, String) | (Date, Timestamp))
@@ -72,8 +74,8 @@ fn convert(value: Scalar, ty: ColumnType) -> Scalar {
     }
 }
 
-/// Returns the 32-bit float that prints as `value`, widened to 64 bits as in the lookup's table. If there is none, the
-/// number keeps its value.
+/// Returns the 32-bit float that prints as `value`, widened to 64 bits like the cells of the lookup's table. If no
+/// 32-bit float prints as `value`, returns `value` unrounded.
 fn widened_float32(value: Scalar) -> Scalar {
     let x = match value {
         Scalar::Float(x) => x,
@@ -86,7 +88,7 @@ fn widened_float32(value: Scalar) -> Scalar {
     Scalar::Float(if is_printed { f64::from(narrow) } else { x })
 }
 
-/// Returns the `compared` columns of a block in the `wanted` types, if any has to be converted.
+/// Returns the `compared` columns of a block converted to the `wanted` types, or `None` if no column needs conversion.
 pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[LookupKeyType]) -> Option<Block> {
     let needs_conversion = |(column, wanted): (&usize, &LookupKeyType)| {
         let given = (block.len > 0).then(|| block.columns[*column].get(0).column_type()).flatten();
@@ -106,8 +108,9 @@ pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[Lookup
     Some(Block { first_row: block.first_row, len: block.len, columns, nulls, bad_rows: Vec::new() })
 }
 
-/// Writes to `key` the alias of a lookup's row: its key, converted to the job's key types and encoded. `given` holds
-/// the job's key types where they [have aliases](has_aliases). Returns false if no key can match the row.
+/// Writes the alias of a lookup's row to `key`. The alias is the row's key, normalised by converting it to the job's
+/// key types and back, and then encoded. `given` holds the job's type for each key column that
+/// [has aliases](has_aliases). Returns false if no key of the job can match the row.
 pub(super) fn write_alias(
     key: &mut Vec<u8>,
     table: &Block,
@@ -129,8 +132,8 @@ pub(super) fn write_alias(
     true
 }
 
-/// Encodes the `columns` of a row into `key`, so that equal values have equal bytes. As in groups, nulls are equal, and
-/// so are NaNs.
+/// Encodes the `columns` of a row into `key`, so that equal values have equal bytes. As in group keys, null equals null
+/// and NaN equals NaN.
 pub(super) fn write_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row: usize) {
     key.clear();
     for column in columns {
@@ -188,7 +191,8 @@ fn write_value(key: &mut Vec<u8>, value: &Scalar) {
 /// Formats the `columns` of a row for an error message.
 pub(super) fn shown(block: &Block, columns: &[usize], row: usize) -> String {
     let one = |column: &usize| {
-        // A scalar serialises as an object whose only key is its type.
+        // Extract the bare value: a scalar serialises as a JSON object with one member, whose name is the scalar's
+        // type.
         let json = serde_json::to_value(value(block, *column, row)).unwrap_or_default();
         let inner = json.as_object().and_then(|object| object.values().next());
         format!("{:.80}", inner.unwrap_or(&serde_json::Value::Null).to_string())

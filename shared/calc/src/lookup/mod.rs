@@ -1,4 +1,5 @@
-//! Lookups: the needed columns of a table are read and indexed by its keys, and each row of a job finds at most one row of it.
+//! Lookups: left joins with a small table. The needed columns of the table are read and indexed by key, and each row of
+//! a job matches at most one row of the table.
 
 mod index;
 mod key_map;
@@ -37,19 +38,20 @@ pub(crate) const GROUP_KEY: &str = "_key";
 /// The configuration key that limits the size of a job's lookups.
 const LIMIT: &str = "limits.formula.lookup_bytes_max";
 
-/// The digest prefix of a table that is identified by its file's metadata instead of its content.
+/// The prefix that marks a table's digest as derived from its file's metadata instead of its content.
 const IN_PLACE: &str = "file-";
 
-/// The bytes of a lookup's table, and their index once a shard has needed it.
+/// The bytes of a lookup's table, with an index that is built when a shard first needs it.
 #[derive(Debug)]
 pub struct LoadedLookup {
     lookup: JobLookup,
-    /// `None` for a table that is read in place.
+    /// The content of the table's file, or `None` if the table is read from its path.
     bytes: Option<Bytes>,
-    /// Held while the index is built, so that other shards wait for it.
+    /// A lock that is held while the index is built, so that other shards wait instead of building it again.
     building: Mutex<()>,
     index: Arc<KeptIndex>,
-    /// For the values of window functions: the rows whose arguments have failed, in row order.
+    /// If the lookup holds the values of window functions, the errors of the rows whose window arguments failed, in row
+    /// order.
     pub(crate) failures: Arc<[RowError]>,
 }
 
@@ -63,7 +65,8 @@ impl KeptMemory for KeptIndex {
     }
 }
 
-// An index is stored only when it is complete, so callers may pass a lookup into `catch_unwind`.
+// Unwind safety holds because an index is stored only when it is complete. Callers may therefore pass a lookup into
+// `catch_unwind`.
 impl UnwindSafe for LoadedLookup {}
 impl RefUnwindSafe for LoadedLookup {}
 
@@ -73,14 +76,15 @@ impl LoadedLookup {
         Self { lookup, bytes: Some(bytes), building: Mutex::default(), index: Arc::default(), failures: Arc::default() }
     }
 
-    /// Sets the rows that fail when the values of window functions are joined to them. `failures` is in row order.
+    /// For a lookup of window function values, sets the errors of the rows whose window arguments failed. The join
+    /// reports these errors again. `failures` must be in row order.
     #[must_use]
     pub fn with_failures(self, failures: Arc<[RowError]>) -> Self {
         Self { failures, ..self }
     }
 
-    /// Creates a lookup that reads a table described by [`describe_file`] from its path. Returns `None` for other
-    /// tables. Only a process that trusts the job may call this.
+    /// Creates a lookup that reads its table from the table's path. Returns `None` unless [`describe_file`] described
+    /// the table. Only a process that trusts the job may call this, because the job chooses the path.
     pub fn in_place(lookup: &JobLookup) -> Option<Self> {
         let is_in_place = lookup.table.path.is_some() && lookup.table.digest.starts_with(IN_PLACE);
         is_in_place.then(|| Self { bytes: None, ..Self::new(lookup.clone(), Bytes::new()) })
@@ -96,7 +100,7 @@ impl LoadedLookup {
         self.bytes.as_ref()
     }
 
-    /// Reads the whole table, as the first shard of a job does.
+    /// Validates the lookup by reading and indexing its whole table, as the first shard of a job would.
     ///
     /// # Errors
     /// A cell does not fit its type, two rows have the same key, or the index takes more than `bytes_max`.
@@ -107,14 +111,14 @@ impl LoadedLookup {
         })
     }
 
-    /// Builds the index in a memory budget of its own.
+    /// Builds the index under a separate memory budget, instead of charging a run's memory.
     fn build_apart(
         &self,
         needs: Option<&IndexNeeds>,
         bytes_max: u64,
         control: &RunControl,
     ) -> Result<LookupIndex, RunError> {
-        // Double the budget, to cover the data that is being decoded.
+        // The budget is twice `bytes_max`, to leave memory for the data that is being decoded.
         let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
         self.build(needs, bytes_max, &memory, control).map_err(|error| match error {
             StepError::Run(error) => error,
@@ -143,7 +147,8 @@ impl LoadedLookup {
         built
     }
 
-    /// Returns an index that has at least what a job `needs`.
+    /// Returns an index with at least the columns and key aliases in `needs`. Reuses the cached index if it is
+    /// sufficient.
     pub(crate) fn index(
         &self,
         name: &str,
@@ -155,7 +160,7 @@ impl LoadedLookup {
         let _building = self.building.lock();
         let kept = self.index.0.lock().take();
         if let Some(index) = kept {
-            // Another job may have read other columns of the same table.
+            // Keep the columns of the cached index too, because another job may read other columns of the same table.
             needs.values.extend(index.values());
             if index.values().count() == needs.values.len() && index.fits_keys(&needs) {
                 return Ok(Arc::clone(self.index.0.lock().insert(index)));
@@ -175,7 +180,7 @@ impl LoadedLookup {
     }
 }
 
-/// Hashes the bytes of a table, and returns its description with their digest and size.
+/// Hashes the bytes of a table, and returns a table description with the resulting digest and the size in bytes.
 ///
 /// # Errors
 /// Reading `bytes` fails.
@@ -185,7 +190,8 @@ pub fn describe_table(schema: TableSchema, bytes: impl Read) -> io::Result<Looku
     Ok(LookupTable { schema, digest: hasher.finalize().to_hex().to_string(), bytes: hasher.count(), path: None })
 }
 
-/// Describes a table for a cluster in this process, without reading it. See [`LoadedLookup::in_place`].
+/// Describes a table by its path and file metadata, without reading it. This is for an embedded cluster; see
+/// [`LoadedLookup::in_place`].
 ///
 /// # Errors
 /// The file does not exist.
@@ -225,7 +231,7 @@ pub(crate) fn lookup_error(name: &str, error: &CompileError) -> CompileError {
 /// Rewrites the input options in `message`, such as `--types`, to the matching options of the lookup `name`.
 pub fn with_lookup_options(name: &str, message: &str) -> String {
     let message = message.replace("--types ", &format!("--lookup-types {name}."));
-    // `--on-error` does not apply to the rows of a lookup.
+    // Suggest `--null` instead of `--on-error`, which does not apply to the rows of a lookup's table.
     let message = message.replace("--on-error null reads the others", "--null TEXT,.. reads the others");
     let message = message.replace("--no-header", &format!("--lookup-option {name}.no-header"));
     ["skip-lines", "skip-footer", "delimiter", "quote", "names"].iter().fold(message, |message, option| {
@@ -300,7 +306,8 @@ impl JoinColumns {
     }
 }
 
-/// Rejects keys whose types can never match: `columns` are the types in the table, `given` those of the formulas.
+/// Rejects lookup keys whose types can never match. `columns` holds the types of the table's key columns, and `given`
+/// the types of the job's key formulas.
 pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
     for (index, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
         let by_order = index == join.keys.len();
@@ -315,8 +322,8 @@ pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[Col
     Ok(())
 }
 
-/// Returns whether values of two types can be matched. Floats and decimals are compared only by order, because a float
-/// rarely equals the decimal that it was parsed from.
+/// Returns whether a lookup can compare values of two types. A float and a decimal can be compared by order but not for
+/// equality, because a float rarely equals the decimal that it was parsed from.
 fn is_comparable(first: ColumnType, second: ColumnType, by_order: bool) -> bool {
     use ColumnType::{Decimal, Float, Int};
     match (first, second) {

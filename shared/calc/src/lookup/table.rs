@@ -17,10 +17,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 
-/// The approximate minimum number of rows per part. Several threads read a columnar file in parts, because the other
-/// executors wait for the lookup.
+/// The approximate minimum number of rows in each part of a columnar file that a thread reads. The file is read by
+/// several threads in parallel, because all other executors wait until the lookup is loaded.
 const PART_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
-/// The maximum number of rows per part. A part is in memory twice while it is appended.
+/// The maximum number of rows that a thread reads as one part. The limit bounds memory use, because a part is in memory
+/// twice while it is appended to the table.
 const PART_ROWS_MAX: u64 = 256 * BLOCK_ROWS;
 const THREADS_MAX: u64 = 8;
 /// The maximum capacity in bytes that is reserved for rows before they are read.
@@ -37,7 +38,8 @@ fn failed(error: TableError) -> StepError {
     }
 }
 
-/// Returns the `wanted` columns, which take at most `bytes_max`, and their charge.
+/// Reads the `wanted` columns into one block, and returns it with its memory charge. Fails if the columns need more
+/// than `bytes_max`.
 pub(super) fn read_table(
     schema: &TableSchema,
     wanted: &[usize],
@@ -71,7 +73,7 @@ impl Reading<'_> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u64;
         let threads = (file.rows() / PART_ROWS_MIN).clamp(1, cores.min(THREADS_MAX));
         let share = file.rows().div_ceil(threads).clamp(1, PART_ROWS_MAX);
-        // Parts end with a row group where they can, so that no page is decompressed twice.
+        // Where possible, end each part at a row group boundary, so that no page is decompressed twice.
         let part_from = |first: u64| {
             first..file.next_group_start(first + PART_ROWS_MIN).min((first + share).next_multiple_of(BLOCK_ROWS))
         };
@@ -97,7 +99,8 @@ impl Reading<'_> {
             let count = parts.clone().skip(1).take(threads as usize).count();
             let readers: Vec<_> = (1..=count).map(start_reader).collect();
             self.read_rows(&file, part_from(0), &mut all)?;
-            // A reader that ends early has panicked, and the scope propagates the panic.
+            // Stop at the first closed channel. If a reader thread closed it early, that thread panicked, and the scope
+            // propagates the panic.
             for part in readers.iter().cycle().map_while(|reader| reader.recv().ok()) {
                 let mut part = part?;
                 self.memory.grow(&mut all.charge, part.charge.bytes())?;
@@ -107,7 +110,8 @@ impl Reading<'_> {
         })
     }
 
-    /// Reserves capacity for `rows` rows, up to a limit, because a file's footer may claim any row count.
+    /// Reserves capacity for `rows` rows. The reservation is capped, because `rows` comes from the file's footer, which
+    /// may claim any row count.
     fn reserve(&self, all: &mut TableRows, rows: u64) {
         all.reserve(rows.min(self.bytes_max.min(RESERVED_BYTES_MAX) / 8 / self.wanted.len().max(1) as u64) as usize);
     }
@@ -165,9 +169,9 @@ impl Reading<'_> {
     }
 }
 
-/// The rows collected so far.
+/// The rows of a lookup's table that have been read so far.
 struct TableRows {
-    /// String columns are empty until [`Self::finish`].
+    /// The rows. String columns are collected in `texts`, and stay empty here until [`Self::finish`].
     block: Block,
     texts: Vec<CodedTexts>,
     charge: Charge,
@@ -177,7 +181,8 @@ struct TableRows {
 struct CodedTexts {
     dictionary: TextList,
     codes: Vec<u32>,
-    /// The dictionary of the last block that had one, and where its copy starts in `dictionary`.
+    /// The dictionary of the most recent dictionary-encoded block, and the index in `dictionary` at which its entries
+    /// were copied.
     last: (Weak<TextList>, u32),
 }
 

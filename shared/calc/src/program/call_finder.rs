@@ -16,18 +16,18 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The maximum number of parsed formulas that a [`Finder`] caches. It bounds the memory of a hostile job.
+/// The maximum number of parsed formulas that a [`Finder`] caches, so that a hostile job cannot exhaust memory.
 const CACHED_FORMULAS_MAX: usize = 128;
 
 /// A pass that must run before the formulas of a job.
 pub(super) enum EarlierPass {
     Totals(TotalsPass),
-    /// Window calls, with a job that has the named formulas that they read.
+    /// A pass that computes these window calls. The job spec holds the named formulas that the calls read.
     Windows(JobSpec, Vec<WindowCall>),
 }
 
-/// Returns whether `spec` has a window function, `unique`, or an unbound total. If its table has no schema yet, returns
-/// whether it may have one.
+/// Returns whether `spec` needs an earlier pass, because it has a window function, `unique`, or an unbound total. If
+/// the table's schema is not known yet, returns true whenever an earlier pass might be needed.
 pub fn has_earlier_pass(spec: &JobSpec, limits: &FormulaLimits) -> bool {
     let lacks_schema = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.columns.is_empty());
     let spec = with_complete_groups(spec);
@@ -49,7 +49,7 @@ fn lookup_keys(spec: &JobSpec) -> impl Iterator<Item = &str> {
     lookups.into_iter().flatten().flat_map(|lookup| lookup.join.compared()).map(|key| key.on.as_str())
 }
 
-/// A call whose value comes from an earlier pass.
+/// A call of a total or window function, whose value an earlier pass computes.
 #[derive(Clone)]
 pub(crate) struct PassCall {
     pub(crate) text: String,
@@ -84,7 +84,8 @@ impl PassCall {
         matches!(&self.kind, CallKind::Window(Ok(window)) if window.needs_order())
     }
 
-    /// Returns the call's result type, if it has a single one. `types` has one entry for each of its formulas.
+    /// Returns the call's result type, or `None` if it has no single type. `types` holds the type of each entry of
+    /// `self.formulas`.
     pub(crate) fn value_type(&self, types: &[FormulaType]) -> Result<Option<ColumnType>, CompileError> {
         match &self.kind {
             CallKind::Total(total) => {
@@ -107,7 +108,7 @@ pub(crate) fn calls_of(spec: &JobSpec, texts: &[&str], limits: &FormulaLimits) -
     texts.iter().map(|text| finder.totals_in(text)).collect()
 }
 
-/// The filters that rows pass before a total or window function sees them.
+/// The filters that a pass applies to the input rows before it computes its totals or window functions.
 #[derive(Clone, Copy, PartialEq)]
 enum AppliedFilters {
     None,
@@ -116,13 +117,14 @@ enum AppliedFilters {
 }
 
 pub(super) struct Finder<'a> {
-    /// Whether the table's schema is unknown. Any argument may then be a header, even `e` or `2024`.
+    /// Whether the table's schema is unknown. Any argument of a call might then be a column name, even `e` or `2024`.
     lacks_schema: bool,
     spec: &'a JobSpec,
     limits: &'a FormulaLimits,
     definitions: Arc<Definitions>,
     named: BTreeMap<&'a str, &'a str>,
-    /// The remaining parse budget, in nodes. Nested calls are parsed once per level, which a hostile job could exploit.
+    /// The number of formula nodes that may still be parsed. The budget is needed because nested calls are parsed again
+    /// at each nesting level, which a hostile job could exploit.
     nodes_left: Cell<usize>,
     /// The formulas that are already parsed, by their text; `None` for a text that does not parse.
     parsed: RefCell<BTreeMap<String, Option<Formula>>>,
@@ -132,12 +134,13 @@ pub(super) struct Finder<'a> {
 #[derive(Default)]
 struct Reach<'a> {
     named: BTreeSet<&'a str>,
-    /// The calls, each with the name of the formula that contains it.
+    /// The calls of totals and window functions, each with the name of the formula that contains it.
     totals: Vec<(&'a str, PassCall)>,
 }
 
 impl<'a> Finder<'a> {
-    /// Returns `None` if no formula of the job has a call that could be a total.
+    /// Creates a finder, or returns `None` if the job has no `unique` and no call that could be a total or window
+    /// function.
     pub(super) fn new(spec: &'a JobSpec, limits: &'a FormulaLimits) -> Option<Self> {
         let named = named_formulas(spec).map(|(_, text)| text);
         let keys = spec.unique.iter().flatten().chain(spec.order_by.iter().map(|key| &key.column)).map(String::as_str);
@@ -185,7 +188,7 @@ impl<'a> Finder<'a> {
         first.or_else(|| self.spec.unique.as_ref().map(|_| UNIQUE.to_owned()))
     }
 
-    /// Returns the formulas of the keys of `unique`, if the job has it.
+    /// Returns the formula of each key of `unique`, or `None` if the job does not use `unique`.
     fn unique_keys(&self) -> Option<Vec<String>> {
         let (spec, table) = (self.spec, self.definitions.name_table());
         let variable = |text: &str| table.column_named(text).map_or(text.trim(), |column| &column.variable).to_owned();
@@ -207,8 +210,8 @@ impl<'a> Finder<'a> {
         Some(keys.into_iter().map(formula).collect())
     }
 
-    /// Parses a formula, or returns it from the cache. Both count against `nodes_left`, which also bounds the work that
-    /// callers do on the result.
+    /// Parses a formula, or returns it from the cache. A cache hit also counts against `nodes_left`, so that the budget
+    /// bounds the work that callers do on the returned formula too.
     fn parse(&self, text: &str) -> Option<Formula> {
         let nodes_left = self.nodes_left.get().checked_sub(1)?;
         let mut parsed = self.parsed.borrow_mut();
@@ -223,9 +226,11 @@ impl<'a> Finder<'a> {
         formula
     }
 
-    /// Returns the unbound totals and windows in a formula, each before those in its argument.
+    /// Returns the unbound totals and window calls in a formula. An outer call precedes the calls nested in its
+    /// arguments.
     fn totals_in(&self, text: &str) -> Vec<PassCall> {
-        // Check for a header first: tables that Quipu writes have headers such as `sum(qty)`.
+        // Text that equals a column header is not a call, even if it looks like one. Tables that Quipu writes have
+        // headers such as `sum(qty)`.
         let is_header = |text: &str| self.definitions.name_table().column_named(text).is_some();
         let Some(formula) = self.parse(text) else { return Vec::new() };
         if !text.contains('(') || is_header(text) {
@@ -240,7 +245,7 @@ impl<'a> Finder<'a> {
         for site in call_sites(text, self.limits) {
             let (call_end, call) = (site.range.end, &text[site.range]);
             if std::mem::take(&mut follows_over) {
-                // The aggregate of `over` is not a total.
+                // Skip the first argument of `over`, such as `sum(x)` in `over(sum(x), g)`: it is not a total.
                 continue;
             }
             if is_bound(call) || bound_windows(self.spec).any(|bound| bound == call) {
@@ -272,7 +277,8 @@ impl<'a> Finder<'a> {
                 let columns: Vec<_> =
                     argument.variables().iter().filter(varies).map(|name| (name.clone(), ColumnType::Float)).collect();
                 let is_local = argument.variables().iter().any(|name| formula.assigned().contains(name));
-                // A built-in function also takes its arguments as one tuple.
+                // The call is not a total if its one argument may be a tuple, because a built-in function treats a
+                // tuple as its argument list.
                 let symbols = Symbols::new(&columns, &self.spec.bindings, &self.spec.symbols);
                 let may_be_tuple =
                     function_named(&site.name).is_ok() && argument.value_type(&symbols) == FormulaType::Any;
@@ -292,8 +298,8 @@ impl<'a> Finder<'a> {
         self.reach_from(roots.into_iter().map(|(owner, text)| (owner, text, true)).collect())
     }
 
-    /// Collects the named formulas and calls that the `pending` formulas read, transitively. Each entry has a formula's
-    /// name, its text, and whether to collect its own calls.
+    /// Collects the named formulas and calls that the `pending` formulas read, transitively. Each entry of `pending`
+    /// holds a formula's name, its text, and whether the calls in that text are collected.
     fn reach_from(&self, mut pending: Vec<(&'a str, String, bool)>) -> Reach<'a> {
         let (mut reach, mut seen) = (Reach::default(), BTreeSet::new());
         while let Some((owner, text, has_calls)) = pending.pop() {
@@ -331,7 +337,7 @@ impl<'a> Finder<'a> {
         reach
     }
 
-    /// Returns the lookup whose column `variable` is.
+    /// If `variable` refers to a column of a lookup, returns that lookup.
     fn lookup_of(&self, variable: &str) -> Option<&'a JobLookup> {
         let spec = self.spec;
         if let Some((name, column)) = variable.split_once('.') {
@@ -356,7 +362,8 @@ impl<'a> Finder<'a> {
         let (filters, mut wanted) = self.wanted_calls(&mut needed);
         let order = window_order(self.spec);
         let order_reach = self.reach(order.iter().map(|key| ("", key.column.clone())));
-        // A call that `order_by` itself reads sees the rows in input order.
+        // `order_by` applies to a window call that needs an order, unless the call is used in a key of `order_by`. Such
+        // a call processes the rows in input order.
         let is_ordered =
             |call: &PassCall| call.needs_order() && order_reach.totals.iter().all(|(_, own)| own.text != call.text);
         if wanted.iter().any(|(_, call)| is_ordered(call)) {
@@ -396,7 +403,8 @@ impl<'a> Finder<'a> {
         let mut lookups = self.spec.lookups.clone();
         let mut keys_reach = self.reach_of_keys(lookups.values());
         if !keys_reach.totals.is_empty() {
-            // Drop the lookups whose keys have an unbound call. This pass neither reads them nor could compute the keys.
+            // Drop each lookup whose key contains an unbound call. This pass does not read such a lookup, and could not
+            // compute its key.
             lookups.retain(|_, lookup| self.reach_of_keys([&*lookup]).totals.is_empty());
             keys_reach = self.reach_of_keys(lookups.values());
         }
@@ -409,8 +417,9 @@ impl<'a> Finder<'a> {
         }))
     }
 
-    /// Returns the unbound calls of the first filter (the condition, then `unique`) that has any, or else the unbound
-    /// calls of all other formulas. Adds the named formulas that the earlier filters read to `needed`.
+    /// Returns the unbound calls to compute next, and the filters to apply before them. Calls in the condition come
+    /// first, then those of `unique`, then those in all other formulas. Adds the named formulas that the applied
+    /// filters read to `needed`.
     fn wanted_calls(&self, needed: &mut BTreeSet<&'a str>) -> (AppliedFilters, Vec<(&'a str, PassCall)>) {
         let condition_reach = self.reach(condition_of(self.spec).map(|text| ("", text.to_owned())));
         if !condition_reach.totals.is_empty() {
@@ -430,8 +439,9 @@ impl<'a> Finder<'a> {
         (AppliedFilters::ConditionAndUnique, calls.collect())
     }
 
-    /// Rejects a call that reads a replaced column both in that column's formula and elsewhere. Calls are bound by their
-    /// text, so the two would get the same value.
+    /// Rejects a call such as `sum(x)` that appears both in the formula that replaces column `x` and in another
+    /// formula. The two occurrences read different values of `x`, but would get the same result, because calls are
+    /// bound by their text.
     fn check_unambiguous(&self, calls: &[(&str, PassCall)]) -> Result<(), CompileError> {
         let mut owners: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (owner, call) in calls {
@@ -453,7 +463,8 @@ impl<'a> Finder<'a> {
         Ok(())
     }
 
-    /// Returns the job that computes `totals`, with the named formulas in `needed` and without lookups.
+    /// Returns the job spec of a pass that computes `totals`. It includes the named formulas in `needed`, and has no
+    /// lookups.
     fn job(
         &self,
         totals: Vec<Aggregate>,

@@ -28,9 +28,10 @@ const UPLOADED: &str = "the uploaded table";
 #[derive(Debug, Default)]
 pub(crate) struct OpenFile {
     file: Mutex<Option<(Arc<TableFile>, Arc<ColumnarFile>)>>,
-    /// The most recently decoded pages. They are also cached for uploaded files, which each shard reopens.
+    /// A cache of the most recently decoded pages. It is also used for uploaded files, although each shard reopens
+    /// those.
     kept: Arc<KeptPages>,
-    /// The open parts of a table with several files.
+    /// The files that are currently open, if the table is a dataset of several files.
     parts: Arc<OpenParts>,
 }
 
@@ -47,7 +48,8 @@ impl OpenFile {
         Ok(file)
     }
 
-    /// Returns the shard's only file and its name for error messages, or `None` for a table with several files.
+    /// If the shard reads a single file, returns the file's name for error messages and the open file. Returns `None`
+    /// for a table with several files.
     pub(super) fn single<'i>(
         &self,
         input: &'i ProgramInput,
@@ -78,7 +80,8 @@ impl OpenFile {
             let parts = (Arc::clone(slices), Arc::clone(&self.parts));
             return Ok(("the table", ColumnarReader::from_parts(parts, schema, request, memory)?));
         };
-        // A record batch of an uploaded table keeps the whole input of its shard alive.
+        // Use a shard-local cache for an uploaded Arrow table. In the shared cache, one of its record batches would
+        // keep the shard's whole input in memory.
         let own: Arc<KeptPages> = Arc::default();
         let is_pinning = path == UPLOADED && schema.format == TableFormat::Arrow;
         let kept = if is_pinning { &own } else { &self.kept };
@@ -98,10 +101,10 @@ impl OpenFile {
 pub(super) fn at(path: &str, error: TableError) -> StepError {
     match error {
         TableError::Memory(_) | TableError::InPart { .. } => error.into(),
-        // Do not retry: another worker would read the same uploaded bytes.
+        // Return an error that is not retried, because another worker would read the same uploaded bytes.
         error if path == UPLOADED => RunError::Table(format!("{path}: {error}")).into(),
-        // A damaged file fails on every worker too, but an I/O error may be local. Decoders report I/O errors only as
-        // text.
+        // Do not retry a damaged file, which fails on every worker, but retry an I/O error, which may be local.
+        // Decoders report I/O errors only as text, so the message is matched.
         TableError::Columnar { ref reason, .. } if !reason.contains("(os error") => {
             RunError::Table(format!("{path}: {error}")).into()
         }
@@ -109,7 +112,7 @@ pub(super) fn at(path: &str, error: TableError) -> StepError {
     }
 }
 
-/// Rows of a shard, decoded block by block.
+/// The row source for a shard of a columnar table. It decodes the rows block by block.
 pub(super) struct ColumnarRows {
     path: String,
     reader: ColumnarReader,
@@ -118,10 +121,11 @@ pub(super) struct ColumnarRows {
     writer: Option<ChargedWriter>,
     keyed: Option<KeyedRows>,
     null_values: Vec<NullValue>,
-    /// The indexes in the table of a batch's columns.
+    /// For each column of a decoded batch, its index in the table.
     decoded: Vec<usize>,
     batch: Option<RecordBatch>,
-    /// The rows that passed the filter, in several batches. Set only if `batch` lacks some output columns.
+    /// The rows that passed the filter, decoded with all output columns into one or more batches. Set only if `batch`
+    /// lacks some output columns.
     selected: Option<Vec<RecordBatch>>,
 }
 
@@ -237,12 +241,12 @@ pub(super) fn written_bytes(batch: &RecordBatch, values: &[Values]) -> u64 {
     inputs.chain(values.iter().map(|values| column_bytes(&values.column))).sum()
 }
 
-/// The largest size of a value without its text.
+/// The maximum size in bytes of one value, not counting the content of a string.
 const CELL_BYTES: u64 = 16;
 /// The number of copies of a row in memory during columnar output: as arrays, encoded, and in the output buffer.
 pub(super) const COPIES_WRITTEN: u64 = 3;
 
-/// A writer of columnar output that charges its memory.
+/// A writer of columnar output that charges its buffers to the run's memory budget.
 struct ChargedWriter {
     writer: ColumnarWriter,
     charge: Charge,
@@ -261,7 +265,7 @@ impl ChargedWriter {
         Ok(Some(Self { writer, charge: memory.charge(0)?, memory: Arc::clone(memory) }))
     }
 
-    /// Runs `write` for rows whose size as arrays is `bytes`, and charges their memory.
+    /// Calls `write` and charges the memory that it needs. `bytes` is the size of the rows as Arrow arrays.
     fn write(
         &mut self,
         bytes: u64,

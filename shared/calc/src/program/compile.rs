@@ -38,7 +38,7 @@ const SOURCE_NS: f64 = 1.0;
 const RECORD_BYTES_GUESS: u64 = 128;
 /// The assumed size in bytes of a cell of a columnar table.
 const CELL_BYTES_GUESS: u64 = 16;
-/// The number of formulas of an `eval` that [`JobProgram::notes`] examines.
+/// The maximum number of an `eval` job's formulas that [`JobProgram::notes`] checks for warnings.
 const FORMULAS_NOTED_MAX: usize = 1_000;
 
 /// Rejects fields that do not apply to this kind of job.
@@ -93,7 +93,7 @@ pub(super) fn refuse(code: Code) -> impl Fn(&dyn Display) -> CompileError {
 pub struct JobProgram {
     /// The submitted spec, without the formulas of an `eval` and without queue options.
     given: Arc<JobSpec>,
-    /// `given`, plus the lookups of its window functions.
+    /// The spec in `given`, extended by the internal lookups that supply the values of its window functions.
     pub(super) spec: Arc<JobSpec>,
     pub(super) windows: Vec<WindowPass>,
     pub(super) limits: FormulaLimits,
@@ -101,19 +101,20 @@ pub struct JobProgram {
     pub(super) definitions: Arc<Definitions>,
     /// The row formulas and the condition. `None` for `eval`, whose formulas come with each shard.
     pub(super) formulas: Option<FormulaSet>,
-    /// The part of the condition that runs before everything else.
+    /// The filter that evaluates the condition, or its leading conjuncts, before any formula runs.
     pub(super) filter: Option<Filter>,
-    /// The columns of an output of rows.
+    /// The layout of the output columns, if the job outputs rows.
     pub(super) layout: OutputLayout,
-    /// The sort keys of rows that are not output columns.
+    /// The row sort keys that are not among the output columns.
     pub(super) hidden_keys: Vec<HiddenKey>,
     /// The inputs of the reductions.
     pub(super) reduced: Reduced,
-    /// Names of formulas that nothing reads.
+    /// The names of the `let` formulas that no other part of the job reads.
     pub(super) unused: Vec<String>,
     /// The source of generated rows.
     pub(super) source: Option<Box<dyn RowSource>>,
-    /// The steps that turn a sample's generated columns into its draws, in order, each with its column index.
+    /// The steps that turn a sample's generated columns into its final draws, in execution order. Each comes with the
+    /// index of the column that it replaces.
     pub(super) draw_steps: Vec<(usize, DrawStep)>,
     /// Warnings about the draws.
     pub(super) draw_notes: Vec<String>,
@@ -121,27 +122,29 @@ pub struct JobProgram {
     pub(super) columns: Vec<(String, ColumnType)>,
     /// For a table, the index in `variables` of each of `columns`.
     pub(super) wanted: Vec<usize>,
-    /// The source column of each variable that follows the table's own columns. Such a variable names a value nested in
-    /// a column, or a column's original text.
+    /// For each extra variable that comes after the table's own columns in `variables`, the table column that it is
+    /// read from. An extra variable is a value nested in a column, or a column's unparsed text.
     nested: Vec<usize>,
-    /// The column of the table that each wanted variable is read from.
+    /// For each entry of `wanted`, the index of the table column that the variable is read from.
     pub(super) wanted_columns: Vec<usize>,
     /// The columns of a block that are only copied to the output, and that no formula reads.
     pub(super) copied: Vec<usize>,
-    /// Bounds that a row of a columnar table must satisfy to pass the condition.
+    /// Column bounds derived from the condition, for predicate pushdown. A row of a columnar table that is outside them
+    /// cannot pass the condition.
     pub(super) bounds: Vec<ColumnBound>,
     /// The columns of a columnar output.
     pub(super) output: Option<OutputColumns>,
-    /// The full schema of keyed text rows. `output` then holds only their keys.
+    /// If the job writes text rows together with their sort keys, the full schema of that output. `output` then holds
+    /// only the key columns.
     pub(super) keyed_schema: Option<arrow_schema::SchemaRef>,
     /// The file of a columnar table.
     pub(super) file: OpenFile,
-    /// Every per-row variable, whether or not blocks include it.
+    /// The name and type of every per-row variable, including those that are not loaded into blocks.
     pub(super) variables: Vec<(String, ColumnType)>,
     header: Vec<u8>,
     pub(super) reducers: Option<JobReducers>,
     pub(super) shape: Arc<ResultShape>,
-    /// The number of formulas of an `eval`, and the first `FORMULAS_NOTED_MAX` of them.
+    /// For an `eval` job, its number of formulas and the text of the first `FORMULAS_NOTED_MAX` formulas.
     pub(super) batch: (u64, Vec<String>),
 }
 
@@ -167,12 +170,13 @@ impl JobProgram {
         let mut given = lean(spec);
         let mut bound = given.clone();
         let (windows, _) = bind_windows(&mut bound, limits, tier)?;
-        // Disable the cache: it identifies a shard by the shard's own rows, but a window function also reads others.
+        // Disable the result cache if there are window functions. The cache key covers only a shard's own rows, but a
+        // window function also reads rows of other shards.
         given.queue.cache &= windows.is_empty();
         Ok(Self { given: Arc::new(given), windows, ..Self::compile_bound(&bound, limits, tier)? })
     }
 
-    /// Compiles a job that has a lookup for each of its window functions.
+    /// Compiles a job whose window functions have already been bound to lookups.
     pub(super) fn compile_bound(
         spec: &JobSpec,
         limits: &FormulaLimits,
@@ -275,14 +279,14 @@ impl JobProgram {
         Ok(job)
     }
 
-    /// Returns the reducers of a job that reduces its one formula.
+    /// Returns the reducers for a job that has a single formula and applies all reductions to it.
     fn plain_reducers(&self) -> Result<JobReducers, ReduceError> {
         let (spec, inputs) = (&*self.spec, self.column_names());
         let set = ReducerSet::new(&spec.reductions, &inputs, spec.exact)?;
         if !spec.exact_quantiles {
             return Ok(JobReducers::One(Box::new(set)));
         }
-        // Results keep the names of the reductions as they were written.
+        // Name each result after the reduction that the user wrote, even if its exact variant is computed.
         let named = |reduction| NamedResult {
             name: reduction_name(reduction),
             column: 0,
@@ -292,7 +296,7 @@ impl JobProgram {
             .map(JobReducers::Several)
     }
 
-    /// Sets the source of generated rows. Each of its blocks has all variables.
+    /// Sets the source of generated rows. Its blocks contain a column for every variable.
     fn take_source(&mut self, source: Box<dyn RowSource>) {
         self.variables = source.variables().iter().cloned().zip(source.column_types().iter().copied()).collect();
         self.columns = self.variables.clone();
@@ -308,7 +312,8 @@ impl JobProgram {
         tier: TierChoice,
     ) -> Result<(), CompileError> {
         self.take_own_formulas(text, name, condition, tier)?;
-        // The output layout determines which sort keys need hidden formulas.
+        // Hidden sort keys are those that the output lacks, so they can be found only now that the output layout is
+        // known.
         self.hidden_keys = self.find_hidden_keys()?;
         if self.hidden_keys.is_empty() { Ok(()) } else { self.take_sheet((name, text), condition, tier) }
     }
@@ -375,7 +380,8 @@ impl JobProgram {
         Ok(())
     }
 
-    /// Chooses the columns of a table's blocks: the variables in `read`, and those that the output needs as values.
+    /// Chooses which variables of a table are loaded into blocks: the variables in `read`, and the input columns whose
+    /// parsed values the output needs.
     pub(super) fn take_columns(&mut self, read: &BTreeSet<usize>) -> Result<(), CompileError> {
         let spec = Arc::clone(&self.spec);
         let JobKind::Map { schema, .. } = &spec.kind else { return Ok(()) };
@@ -388,7 +394,8 @@ impl JobProgram {
                 .map_err(|error| refuse(Code::ColumnWithoutText)(&error))?;
         }
         self.check_null_values(schema)?;
-        // A columnar file supplies the values of the other output columns directly.
+        // Collect the input columns that must be parsed only for the output. A columnar file needs none, because its
+        // decoded batches are written to the output directly.
         let mut written = BTreeSet::new();
         if has_rows && !schema.format.is_columnar() {
             written.extend(self.replaced_columns().iter().map(|replaced| replaced.column));
@@ -457,7 +464,8 @@ impl JobProgram {
     fn check_bindings(&self) -> Result<(), CompileError> {
         for (name, value) in &self.spec.bindings {
             let Some((_, ty)) = self.variables.iter().find(|(input, _)| input == name) else { continue };
-            // A binding with the name of a column replaces its nulls, but generated rows have none.
+            // A binding with the name of a column replaces that column's nulls. Generated rows have no nulls, so there
+            // such a binding is an error.
             if self.source.is_some() {
                 let message = format!("{name} is an input of the job and bound with -v too");
                 return Err(refuse(Code::BoundTwice)(&message));
@@ -503,7 +511,8 @@ impl JobProgram {
         }
     }
 
-    /// Returns the columns of a block, in order. Partials use them to name the inputs of a row.
+    /// Returns the name and type of each column of a block, in order. Partials use these names when they report the
+    /// input values of a row.
     pub fn columns(&self) -> &[(String, ColumnType)] {
         &self.columns
     }
@@ -517,7 +526,8 @@ impl JobProgram {
         &self.wanted_columns
     }
 
-    /// Returns the [source columns](Self::source_columns) without those that only the output needs.
+    /// Returns the [source columns](Self::source_columns) that formulas read, omitting columns that are only copied to
+    /// the output.
     pub fn formula_columns(&self) -> impl Iterator<Item = usize> {
         let columns = self.wanted_columns.iter().enumerate();
         columns.filter(|(slot, _)| !self.copied.contains(slot)).map(|(_, column)| *column)
@@ -529,8 +539,8 @@ impl JobProgram {
         self.formulas.as_ref().map(types).unwrap_or_default()
     }
 
-    /// Returns the names of the columns that a columnar output of rows writes as text, although their values need not
-    /// be strings.
+    /// Returns the names of the columns that a columnar row output writes as text even though their values may have
+    /// another type.
     pub fn stringified_columns(&self) -> Vec<String> {
         let Some(output) = &self.output else { return Vec::new() };
         let layout = self.typed_layout().into_owned().with_computed(&self.hidden_columns());
@@ -544,7 +554,7 @@ impl JobProgram {
         stringified.map(|(_, field)| field.name().clone()).collect()
     }
 
-    /// Returns the column layout of an output of rows.
+    /// Returns the layout of the output columns, for a job that outputs rows.
     pub fn layout(&self) -> &OutputLayout {
         &self.layout
     }
@@ -574,8 +584,8 @@ impl JobProgram {
         &self.shape
     }
 
-    /// Returns the program for a further pass, whose shards begin with the partial `start`
-    /// ([`JobReducers::next_pass`]).
+    /// Returns this program with its reducers set to the partial `start`, so that its shards run an additional pass
+    /// over the rows (see [`JobReducers::next_pass`]).
     ///
     /// # Errors
     /// `start` is not a valid partial.
@@ -611,8 +621,8 @@ impl JobProgram {
         self.formulas.as_ref().map_or(0.0, FormulaSet::cost_ns) + derived + SOURCE_NS * self.columns.len() as f64
     }
 
-    /// Describes how the formulas are evaluated, and returns the columns that they read. `None` for an `eval` of
-    /// several formulas or of an invalid one.
+    /// Returns a description of how the formulas are evaluated, and the columns that they read. Returns `None` for an
+    /// `eval` job that has several formulas or an invalid formula.
     pub fn facts(&self) -> Option<(FormulaFacts, Vec<(String, ColumnType)>)> {
         let formula = match &self.formulas {
             None => match &self.batch.1[..] {
@@ -625,7 +635,8 @@ impl JobProgram {
                 None => return Some((formulas.facts(), Vec::new())),
             },
         };
-        // Keep only the columns that the formula reads, because the intermediate representation numbers them.
+        // Pass only the columns that the formula reads. The intermediate representation refers to columns by index, and
+        // those indexes must match the returned list.
         let read = self.variables.iter().filter(|(name, _)| formula.variables().contains(name)).cloned();
         let columns: Vec<_> = read.collect();
         let plan = Plan::new(&formula, &columns, &self.spec.bindings, &self.limits, TierChoice::Auto);
@@ -633,7 +644,7 @@ impl JobProgram {
     }
 }
 
-/// Whether no Arrow type holds all values of this type, so that they are written as text.
+/// Whether values of type `ty` are converted to text for output, because no Arrow type can hold all of them.
 pub fn is_stringified(ty: FormulaType) -> bool {
     result_column(ty) == ResultColumn::Text && ty != FormulaType::One(ColumnType::String)
 }

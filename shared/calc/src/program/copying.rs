@@ -1,4 +1,4 @@
-//! Rows of a Parquet file whose unchanged columns are copied into the output without being decoded.
+//! Copies the unchanged column chunks of a Parquet file into the output without decoding them.
 
 use super::columnar::{COPIES_WRITTEN, at, written_bytes};
 use super::output::ShardText;
@@ -24,7 +24,7 @@ impl JobProgram {
         sizes.get(sizes.len() / 2).copied()
     }
 
-    /// Describes the job's output, if the job may copy column chunks.
+    /// Returns a description of the job's output for copying column chunks, or `None` if the job may not copy chunks.
     pub(super) fn copy_target(&self) -> Option<CopyTarget> {
         let spec = &*self.spec;
         let is_allowed = spec.copy_chunks
@@ -41,7 +41,8 @@ impl JobProgram {
     }
 }
 
-/// A row source over a shard's range, extended to the end of its last row group.
+/// A row source that copies unchanged column chunks to the output. It reads past the end of the shard's range, up to
+/// the end of the shard's last row group.
 pub(super) struct CopyingRows {
     path: String,
     reader: ColumnarReader,
@@ -52,7 +53,8 @@ pub(super) struct CopyingRows {
 }
 
 impl CopyingRows {
-    /// Returns `None` if the job or its file does not allow copying. The answer is the same for all shards of a job.
+    /// Opens the row source, or returns `None` if the job or its file does not allow copying column chunks. All shards
+    /// of a job make the same decision.
     pub(super) fn open(
         range: &Range<u64>,
         input: &ProgramInput,
@@ -89,7 +91,7 @@ impl Rows for CopyingRows {
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
         let Some(batch) = &self.batch else { return Ok(()) };
         let rows = block.first_row..block.first_row + block.len as u64;
-        // A copied chunk is in memory twice while it is appended.
+        // Charge the copied column chunks twice, because each is in memory twice while it is appended to the output.
         let bytes = COPIES_WRITTEN * written_bytes(batch, values) + 2 * self.writer.copied_bytes(rows.end);
         self.memory.grow(&mut self.charge, bytes)?;
         out.append(|out| {

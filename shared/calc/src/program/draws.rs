@@ -1,4 +1,4 @@
-//! Draws that depend on other values: the formulas of their parameters, and their order in a sample.
+//! Compiles and evaluates draws whose parameters are formulas, and orders a sample's draws by their dependencies.
 
 use super::compile::refuse;
 use super::{CompileError, JobProgram, RunControl};
@@ -21,10 +21,10 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-/// The maximum number of characters of a draw that a message quotes.
+/// The maximum number of characters of a draw's definition that are quoted in a message.
 const LABEL_CHARS_MAX: usize = 200;
-/// The size in bytes of a parameter's value and state. The first `PARAMETERS_FREE` parameters of a draw are not charged
-/// to the run's memory.
+/// The size in bytes of one row's value and row state for a draw parameter. The first `PARAMETERS_FREE` parameters of a
+/// draw are not charged to the run's memory.
 const VALUE_BYTES: u64 = 9;
 const PARAMETERS_FREE: usize = 5;
 
@@ -36,7 +36,7 @@ pub(super) struct ParameterParser<'a> {
     nodes: usize,
 }
 
-/// A dependent distribution whose formulas are parsed, but not yet checked.
+/// A draw whose parameters are formulas, after parsing but before type checking.
 #[derive(Debug)]
 pub(super) struct ParsedDraw {
     /// The draw as the user wrote it.
@@ -65,12 +65,12 @@ pub(super) struct ParameterScope<'a> {
     pub(super) rows: Option<u64>,
 }
 
-/// A compiled dependent distribution.
+/// A compiled draw whose parameters are formulas.
 #[derive(Debug)]
 pub(super) struct DependentDraw {
     label: String,
     sampler: DependentSampler,
-    /// The parameters that are not constant.
+    /// The evaluation plans of the parameters that are not constant.
     plans: Vec<Arc<Plan>>,
     pub(super) notes: Vec<String>,
 }
@@ -91,7 +91,7 @@ impl<'a> ParameterParser<'a> {
         Ok(Arc::clone(self.real.as_ref().unwrap_or(definitions)))
     }
 
-    /// Returns `None` for a draw with fixed parameters.
+    /// Parses the parameter formulas of `draw`. Returns `None` for a draw with fixed parameters.
     pub(super) fn parse(&mut self, draw: &Draw) -> Result<Option<ParsedDraw>, CompileError> {
         let Distribution::Dependent(dependent) = &draw.distribution else { return Ok(None) };
         let label = format!("{}={dependent}", draw.name).chars().take(LABEL_CHARS_MAX).collect();
@@ -126,8 +126,8 @@ impl<'a> ParameterParser<'a> {
         Ok(Some(parsed))
     }
 
-    /// Returns the first aggregate call in `formula`, such as `mean(x)`. No pass computes totals for parameters, so the
-    /// call would just yield the row's own `x`.
+    /// Returns the first aggregate call in `formula`, such as `mean(x)`, so that the caller can reject it. Totals are
+    /// not computed for draw parameters, so `mean(x)` would just return the current row's `x`.
     fn total_in<'f>(&self, formula: &'f Formula) -> Option<&'f str> {
         let is_defined = |name: &str| self.job.definitions.names().any(|own| own == name);
         let is_one_value = |argument: &str| {
@@ -169,7 +169,7 @@ impl ParsedDraw {
         CompileError::Formula { text: text.to_owned(), error }
     }
 
-    /// Checks the formulas, and folds those that are constant.
+    /// Checks and compiles the parameter formulas, and constant-folds those that read no column.
     pub(super) fn compile(
         &self,
         scope: &ParameterScope<'_>,
@@ -188,7 +188,8 @@ impl ParsedDraw {
             let refused = |error| self.formula_error(formula.text(), error);
             formula.check(symbols).map_err(refused)?;
             notes.extend(formula.notes(symbols).into_iter().map(|note| format!("draw {:?}: {note}", self.label)));
-            // Masters compile jobs too, so only cheap formulas are folded.
+            // Constant-fold only cheap (scalar) formulas, because this code also runs on a master when it compiles the
+            // job.
             let is_constant =
                 formula.is_scalar() && columns.iter().all(|(name, _)| !formula.variables().contains(name));
             let value = is_constant.then(|| Evaluator::new(formula, &[], bindings, limits).evaluate_once());
@@ -237,7 +238,8 @@ impl DrawRun {
         Ok(Self { draw: Arc::clone(draw), engines, parameters, _charge: charge })
     }
 
-    /// Draws for the valid rows of `out`, with parameters from `block`. A row with a null parameter becomes null.
+    /// Draws a value for each valid row of `out`, evaluating the parameters on `block`. A row with a null parameter
+    /// becomes null.
     pub(super) fn fill(
         &mut self,
         block: &Block,
@@ -312,9 +314,11 @@ impl StepRun {
         }
     }
 
-    /// Replaces a column of `block`, and adds the rows that fail to its bad rows. `values` is a buffer.
+    /// Replaces `column` of `block` with this step's result, and adds the failed rows to `block.bad_rows`. `values` is
+    /// a scratch buffer.
     pub(super) fn apply(&mut self, column: usize, block: &mut Block, values: &mut Values) -> Result<(), OverBudget> {
-        // A draw that failed is null, and affects only the draws that read it.
+        // Set the earlier errors aside so that their rows are still evaluated. A failed draw is null, and affects only
+        // the draws that read it.
         let mut errors = std::mem::take(&mut block.bad_rows);
         match self {
             Self::Dependent(run) => {
@@ -338,7 +342,7 @@ impl StepRun {
     }
 }
 
-/// A draw of a sample that reads other values.
+/// A sample's draw that still has to be compiled, because it has parameter formulas or a transform.
 struct PendingDraw<'a> {
     column: usize,
     name: &'a str,
@@ -347,7 +351,7 @@ struct PendingDraw<'a> {
 }
 
 impl JobProgram {
-    /// Compiles the draws of a sample that read other values, each after the draws that it reads.
+    /// Compiles the draws of a sample that have parameter formulas or a transform, in dependency order.
     pub(super) fn take_draw_steps(
         &mut self,
         draws: &[Draw],
@@ -430,7 +434,7 @@ impl JobProgram {
     }
 }
 
-/// Returns the indexes of `draws` in an order in which each follows those that it reads.
+/// Returns the indexes of `draws` in topological order: each draw comes after the draws that it reads.
 fn dependency_order(draws: &[PendingDraw<'_>]) -> Result<Vec<usize>, CompileError> {
     let indexes: HashMap<&str, usize> = draws.iter().map(|draw| draw.name).zip(0..).collect();
     let (mut missing, mut readers) = (vec![0_usize; draws.len()], vec![Vec::new(); draws.len()]);

@@ -1,4 +1,5 @@
-//! `drop` and `rename`: the last changes to the columns of an output, whether of rows or of groups.
+//! Applies `drop` and `rename` to the columns of a job's output. This is the last change to the columns, both for rows
+//! and for groups.
 
 use super::compile::refuse;
 use super::{CompileError, JobProgram};
@@ -9,7 +10,7 @@ use quipu_table::render::{OutputCell, OutputLayout, own_names};
 use quipu_table::{TableError, check_name};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The changes to a list of columns, by their indexes.
+/// The effect of `drop` and `rename`: which columns are kept and which get new names, by column index.
 pub(super) struct ColumnEdits {
     pub(super) kept: Vec<usize>,
     pub(super) new_names: BTreeMap<usize, String>,
@@ -62,7 +63,7 @@ impl JobProgram {
         Ok(ColumnEdits { kept, new_names })
     }
 
-    /// Returns the names of the columns of an output of rows. No two are equal.
+    /// Returns the column names of a job that outputs rows. The names are unique.
     pub(super) fn output_names<'a>(&'a self, layout: &'a OutputLayout) -> Vec<&'a str> {
         let inputs = match &self.spec.kind {
             JobKind::Map { schema, .. } => own_names(schema),
@@ -71,7 +72,8 @@ impl JobProgram {
         layout.headers(|input| inputs[input])
     }
 
-    /// Returns the indexes of the columns such as `geo.lat` that JSON output has only within their object.
+    /// Returns the indexes of nested columns such as `geo.lat`. JSON output writes them inside their parent object,
+    /// `geo`, rather than as separate top-level keys.
     fn inner_values(&self, layout: &OutputLayout, names: &[&str]) -> BTreeSet<usize> {
         let is_json = matches!(&self.spec.kind, JobKind::Map { schema, .. } if schema.format == TableFormat::Ndjson);
         if !(is_json && self.spec.cell_format() == RowFormat::Ndjson && self.spec.select.is_empty()) {
@@ -85,8 +87,8 @@ impl JobProgram {
         (0..names.len()).filter(is_inner).collect()
     }
 
-    /// Applies `drop` and `rename` to an output of rows. The formula `witness` is evaluated if the output has no other
-    /// formula left.
+    /// Applies `drop` and `rename` to the layout of a row output. If no computed column remains, the formula `witness`
+    /// is evaluated instead, to determine which rows are output.
     pub(super) fn edited(&self, layout: OutputLayout, witness: usize) -> Result<OutputLayout, CompileError> {
         if self.spec.reduces() || (self.spec.drop.is_empty() && self.spec.rename.is_empty()) {
             return Ok(layout);
@@ -103,7 +105,7 @@ impl JobProgram {
         let edited = layout.projected(&kept);
         let computed = Vec::from_iter(edited.formulas().zip(edited.names().iter().cloned()));
         Ok(match computed.first() {
-            // The plain format shows only the computed columns, also after `drop` and `rename`.
+            // The plain format shows only computed columns. Keep it that way after `drop` and `rename`.
             Some(_) if layout.keeps_inputs() && self.spec.cell_format() == RowFormat::Plain => {
                 OutputLayout::all(self.own_columns(), computed).with_names(&new_names)
             }

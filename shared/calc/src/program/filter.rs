@@ -1,8 +1,9 @@
-//! Applies a condition before anything else is read or computed, and leaves a block with only the rows that remain.
+//! Applies a job's condition before other columns are read or formulas are computed, and removes the rejected rows from
+//! the block.
 //!
-//! The leading conjuncts that cannot fail run one at a time, cheapest first, each over the rows that the earlier ones
-//! kept. Since they cannot fail, their order changes no result and no error. If other conjuncts follow, the whole
-//! condition then runs over the remaining rows.
+//! The leading conjuncts that cannot fail run one at a time, cheapest first, each over the rows that the previous
+//! conjuncts kept. Since they cannot fail, reordering them changes no result and no error. If the condition has further
+//! conjuncts, the whole condition then runs over the remaining rows.
 
 use super::RunControl;
 use super::run::Rows;
@@ -16,18 +17,19 @@ use quipu_spec::block::{Block, Column, RowState, Values, keep_rows};
 use quipu_spec::job::{ColumnType, OnError};
 use std::sync::Arc;
 
-/// The cost in nanoseconds per row of each column that a step reads.
+/// The estimated cost, in nanoseconds per row, of each column that a filter step reads.
 const COLUMN_NS: f64 = 1.0;
 /// The maximum number of conjuncts that run separately. A longer condition is evaluated as a whole.
 const CONJUNCTS_MAX: usize = 32;
 
-/// The steps of a condition.
+/// A condition that is split into steps, each of which removes rows.
 #[derive(Debug)]
 pub(super) struct Filter {
     /// Conjuncts that cannot fail.
     steps: Vec<FilterStep>,
     rest: Rest,
-    /// The text columns of the condition. If one has a string longer than `text_bytes_max`, a step might fail.
+    /// The string columns that `steps` read. The steps are guaranteed not to fail only if no string in these columns is
+    /// longer than `text_bytes_max`.
     texts: Vec<usize>,
     text_bytes_max: usize,
 }
@@ -36,7 +38,7 @@ pub(super) struct Filter {
 #[derive(Debug)]
 enum Rest {
     Nothing,
-    /// The whole condition, which reads only columns of the block.
+    /// The whole condition is evaluated as a final step. This is possible if it reads only columns of the block.
     Whole(FilterStep),
     /// The condition reads named formulas, so it is evaluated later, together with them.
     Later,
@@ -51,10 +53,10 @@ struct FilterStep {
 
 /// The inputs for building the steps of a filter.
 pub(super) struct FilterParts<'a> {
-    /// The columns of a block. A column that the condition does not read may have any name that the condition does not
-    /// mention.
+    /// The name and type of each column of a block. The name of a column that the condition does not read is arbitrary,
+    /// provided that the condition does not mention it.
     pub(super) columns: &'a [(String, ColumnType)],
-    /// The names that the condition reads from formulas.
+    /// The names of the formulas that the condition reads.
     pub(super) computed: &'a [&'a String],
     pub(super) parse: &'a dyn Fn(&str) -> Option<Formula>,
     pub(super) plan: &'a dyn Fn(&Formula) -> Plan,
@@ -74,7 +76,8 @@ impl FilterParts<'_> {
 }
 
 impl Filter {
-    /// `whole` is the plan of the condition, and `conjuncts` are its operands from left to right.
+    /// Splits a condition into filter steps. `whole` is the plan of the entire condition, and `conjuncts` are the
+    /// operands of its `&&`, from left to right.
     pub(super) fn new(whole: &Plan, conjuncts: &[Formula], parts: &FilterParts<'_>) -> Self {
         let text_bytes_max = if conjuncts.len() <= CONJUNCTS_MAX { whole.short_text_bytes() } else { None };
         let cannot_fail = |step: &FilterStep| {
@@ -162,15 +165,17 @@ impl<'a> FilterRun<'a> {
         })
     }
 
-    /// Removes rows for which the condition does not hold. Returns whether it is known to hold for all remaining rows;
-    /// if not, the caller must still evaluate it. Deferred columns of `rows` are loaded only if a step reads them.
+    /// Removes from `block` the rows that the condition rejects. Returns true if the condition is known to hold for all
+    /// remaining rows; otherwise the caller must still evaluate the condition. Deferred columns of `rows` are loaded
+    /// only if a step reads them.
     pub(super) fn apply(&mut self, rows: &mut dyn Rows, block: &mut Block) -> Result<bool, StepError> {
         self.selection.is_partial = false;
         for column in &self.filter.texts {
             rows.load(*column, None, block)?;
         }
         let is_long = |column: &usize| matches!(&block.columns[*column], Column::String(texts) if texts.longest() > self.filter.text_bytes_max);
-        // A row that could not be read fails whatever the condition says.
+        // Skip filtering if a long string could make a step fail, or if the block has an unreadable row. An unreadable
+        // row must fail even if the condition would reject it.
         if !block.bad_rows.is_empty() || self.filter.texts.iter().any(is_long) {
             return Ok(false);
         }
@@ -186,8 +191,8 @@ impl<'a> FilterRun<'a> {
         }
     }
 
-    /// Returns the positions in the source block of the rows that the last [`Self::apply`] kept, or `None` if it kept
-    /// all.
+    /// Returns the source-block positions of the rows that the last [`Self::apply`] kept, or `None` if it kept every
+    /// row.
     pub(super) fn offsets(&self) -> Option<&[u32]> {
         self.selection.offsets()
     }
@@ -198,7 +203,8 @@ impl Selection {
         self.is_partial.then_some(&self.offsets)
     }
 
-    /// Keeps the rows for which a step holds. Returns false, and removes none, if a row fails or has no truth value.
+    /// Keeps only the rows for which the step `run` is true. Returns false, without removing any row, if the step fails
+    /// in a row or its result is not a boolean.
     fn narrow(&mut self, run: &mut StepRun<'_>, rows: &mut dyn Rows, block: &mut Block) -> Result<bool, StepError> {
         if block.len == 0 {
             return Ok(true);
@@ -213,7 +219,7 @@ impl Selection {
         match column {
             _ if !errors.is_empty() => return Ok(false),
             Column::Boolean(holds) => {
-                // Branch-free, so that the loop is vectorised.
+                // Use `&` instead of `&&` to avoid a branch, so that the loop is vectorised.
                 let stays = |(holds, state): (&bool, &RowState)| (*state == RowState::Valid) & *holds;
                 self.flags.extend(holds.iter().zip(states).map(stays));
             }

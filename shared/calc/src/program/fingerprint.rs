@@ -1,4 +1,4 @@
-//! The fingerprint of a shard: a digest of everything that its output is a function of.
+//! The fingerprint of a shard: a digest of everything that determines the shard's output.
 //!
 //! The digest covers the program, its limits, the versions of Quipu and its numerics, the row numbers and the content
 //! of the input. It excludes the location of the input and the name of the job.
@@ -21,7 +21,7 @@ const READ_BYTES: u64 = 256 * 1024;
 #[derive(Debug, Default)]
 pub struct Fingerprints {
     program: OnceLock<Option<Hash>>,
-    /// The digests of whole columnar files, by their index in the table.
+    /// The cached digest of each whole columnar file, keyed by the file's index in the table.
     files: Mutex<HashMap<usize, Arc<OnceLock<Option<Hash>>>>>,
 }
 
@@ -37,7 +37,7 @@ impl Fingerprints {
     ) -> Option<Hash> {
         let program_hash = (*self.program.get_or_init(|| hash_program(program)))?;
         let is_columnar = matches!(&program.spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
-        // The rows of a columnar table are spread over the whole file.
+        // Hash a columnar file as a whole, because the rows of a shard are not one contiguous byte range in it.
         let hash_file = |index: usize, file: &PartBytes, text: Range<u64>| {
             if is_columnar { self.hash_whole_file(index, file, control) } else { hash_bytes(file, text, control) }
         };
@@ -69,7 +69,8 @@ fn hash_program(program: &JobProgram) -> Option<Hash> {
         *input = TableInput::Uploaded { digest: String::new() };
     }
     spec.lookups.values_mut().for_each(|lookup| lookup.table.path = None);
-    // In a further pass, shards start from the reducer state of the earlier passes.
+    // Hash the initial reducer state too: in an additional pass, shards start from the state that earlier passes
+    // produced.
     let start = program.reducers.as_ref().map(|reducers| reducers.to_bytes());
     let spec = serde_json::to_string(&spec).ok()?;
     digest(&(env!("CARGO_PKG_VERSION"), crate::NUMERICS_VERSION, spec, &program.limits, start))

@@ -10,7 +10,7 @@ use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
 pub struct FormulaContext<'a> {
     /// The declared column types. Any other column that the formula reads is a float.
     pub types: &'a [(String, ColumnType)],
-    /// Whether all columns in `types` are inputs, or only those that the formula reads.
+    /// If true, every column in `types` is an input. If false, only the columns that the formula reads are inputs.
     pub keeps_unread: bool,
     /// Variables with one value for all rows.
     pub bindings: &'a [(String, Scalar)],
@@ -21,8 +21,8 @@ pub struct FormulaContext<'a> {
 }
 
 impl FormulaContext<'_> {
-    /// Returns the formula's input columns: the declared ones if `keeps_unread` is set, then the rest in order of first
-    /// use.
+    /// Returns the formula's input columns. If `keeps_unread` is set, all declared columns come first. The other
+    /// columns that the formula reads follow in order of first use.
     fn columns(&self, formula: &Formula) -> Vec<(String, ColumnType)> {
         let mut columns = if self.keeps_unread { self.types.to_vec() } else { Vec::new() };
         for name in formula.variables() {

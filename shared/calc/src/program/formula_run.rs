@@ -1,7 +1,8 @@
 //! Evaluates a [`FormulaSet`] over the blocks of a shard.
 //!
-//! A joined program cannot report a failing row, so a block that has one is evaluated again formula by formula, with the
-//! errors that evalexpr gives. Both paths give bit-identical results.
+//! The formulas of a stage may be joined into one program, which is faster but cannot report which row failed. A block
+//! with a failing row is therefore evaluated again formula by formula, which gives the same errors as evalexpr. Both
+//! paths give bit-identical results.
 
 use super::formulas::{FormulaSet, FormulaStage, PlanReads};
 use super::sheet::ValueSource;
@@ -18,11 +19,12 @@ use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{OnError, Scalar};
 use std::sync::Arc;
 
-/// The number of blocks with a failing row after which a shard stops using the joined program.
+/// A shard stops using a stage's joined program after this many blocks have had a failing row.
 const MISSES_MAX: u32 = 8;
-/// The size in bytes of a value and its state.
+/// The size in bytes of one row's value and row state.
 const VALUE_BYTES: u64 = 9;
-/// The number of formulas whose values are not charged, since they are small next to the fixed memory of a run.
+/// The number of formulas whose value buffers are not charged to the memory budget, because they are small compared
+/// with a run's fixed memory.
 const FORMULAS_FREE: usize = 64;
 
 /// Describes which rows a block holds, and which of them to evaluate.
@@ -32,7 +34,8 @@ pub(super) struct BlockRows<'a> {
     pub(super) offsets: Option<&'a [u32]>,
     /// Whether the condition is known to hold for all rows of the block.
     pub(super) is_tested: bool,
-    /// Rows from this row number on are excluded. A block that contains such rows must not have been filtered.
+    /// If set, rows with this row number or a higher one are not evaluated. A block that contains such rows must not
+    /// have been filtered.
     pub(super) end_row: Option<u64>,
 }
 
@@ -42,17 +45,18 @@ pub(super) struct FormulaRun<'a> {
     supplies: SupplyRun,
     memory: &'a Arc<RunMemory>,
     control: &'a Arc<RunControl>,
-    /// One lazily created engine per formula. `joined` has one per stage, and `condition` one for the condition.
+    /// One engine per formula, created on first use. Likewise, `joined` has one engine per stage, and `condition` holds
+    /// the condition's engine.
     engines: Vec<Option<Engine>>,
     joined: Vec<Option<Engine>>,
     condition: Option<Engine>,
     /// For each stage, the number of blocks in which a row failed.
     misses: Vec<u32>,
-    /// The columns that a plan reads, while it is evaluated.
+    /// A temporary block that holds the input columns of the plan that is currently being evaluated.
     view: Block,
-    /// Values of the condition.
+    /// The result of the condition for each row of the current block.
     tested: Values,
-    /// Which rows are still selected. `None` if all are.
+    /// For each row of the block, whether it is still selected for evaluation. `None` means that all rows are selected.
     selected: Option<Vec<bool>>,
     /// Rows of the last block that failed, in row order.
     pub(super) errors: Vec<RowError>,
@@ -90,8 +94,8 @@ impl<'a> FormulaRun<'a> {
         Engine::main_tier_of(self.engines.iter().chain(&self.joined).flatten())
     }
 
-    /// Evaluates a block into one set of values per formula. Values that are read only within their stage may be
-    /// missing. The block is unchanged afterwards.
+    /// Evaluates all formulas over `block`, and stores each formula's result in `values`. The result of a formula that
+    /// is read only within its own stage may not be stored. `block` is unchanged afterwards.
     pub(super) fn evaluate(
         &mut self,
         block: &mut Block,
@@ -120,7 +124,8 @@ impl<'a> FormulaRun<'a> {
                 }
             }
         }
-        // Formulas that ran before a row was deselected still have a value for it.
+        // Mark deselected rows as holes in every result, because formulas that ran before a row was deselected still
+        // have a value for that row.
         if let Some(selected) = self.selected.as_ref()
             && (set.formulas.len() > 1 || tested_at > Some(0))
         {
@@ -146,7 +151,7 @@ impl<'a> FormulaRun<'a> {
         Ok(())
     }
 
-    /// Deselects the rows for which `is_first` is false. It is null only for rows that have failed.
+    /// Deselects the duplicate rows, for which `is_first` is false. `is_first` is null only for rows that have failed.
     fn remove_duplicates(&mut self, is_first: &Values) {
         let selected = self.selected.get_or_insert_with(|| vec![true; is_first.states.len()]);
         for (row, (selected, state)) in selected.iter_mut().zip(&is_first.states).enumerate() {
@@ -253,7 +258,8 @@ impl<'a> FormulaRun<'a> {
         Ok(())
     }
 
-    /// Adds rows that had failed before the formulas were evaluated.
+    /// Adds the errors of rows that failed before the formulas were evaluated. They take precedence over formula errors
+    /// in the same rows.
     pub(super) fn add_earlier_errors(&mut self, errors: Vec<RowError>) {
         if !errors.is_empty() {
             let later = std::mem::replace(&mut self.errors, errors);
@@ -261,7 +267,7 @@ impl<'a> FormulaRun<'a> {
         }
     }
 
-    /// Adds failed rows. Each row keeps its first error.
+    /// Merges `errors` into `self.errors`. If a row has several errors, only the first is kept.
     fn add_errors(&mut self, mut errors: Vec<RowError>) {
         if self.errors.is_empty() {
             self.errors = errors;
@@ -272,7 +278,8 @@ impl<'a> FormulaRun<'a> {
         self.errors.dedup_by_key(|error| error.row);
     }
 
-    /// Selects the rows for which the condition holds. Returns the block offsets of the rows in which it fails.
+    /// Selects the rows for which the condition is true. Returns the block offsets of the rows in which evaluating the
+    /// condition raised an error.
     fn select(&mut self, block: &mut Block, on_error: OnError, values: &mut [Values]) -> Result<Vec<usize>, StepError> {
         let Some(condition) = &self.set.condition else { return Ok(Vec::new()) };
         let engine = match &mut self.condition {
@@ -291,8 +298,8 @@ impl<'a> FormulaRun<'a> {
             let remaining = guard::remaining_rows(&mut guard, read, before.as_deref());
             guard.check_memory()?;
             if tested.errors.iter().any(|error| !remaining[(error.row - read.first_row) as usize]) {
-                // Use a fresh engine: an engine gives messages only to its first errors, and errors in dropped rows may
-                // have used up that quota.
+                // Evaluate again with a new engine. An engine attaches messages only to its first few errors, and
+                // errors in the dropped rows may have used up that quota.
                 *engine = Engine::new(&condition.plan).for_run(self.memory, self.control)?;
                 engine.evaluate(read, Some(&remaining), on_error, tested);
             }
@@ -330,7 +337,7 @@ impl<'a> FormulaRun<'a> {
     }
 }
 
-/// Moves the columns that a plan reads into a block of their own.
+/// Moves the columns that a plan reads out of `block` and `values`, and into the temporary block `view`.
 fn take_inputs(reads: &PlanReads, block: &mut Block, values: &mut [Values], view: &mut Block) {
     let PlanReads::Chosen(reads) = reads else { return };
     view.first_row = block.first_row;

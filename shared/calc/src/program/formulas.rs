@@ -17,20 +17,22 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The maximum number of operations in a joined program. It stays within the JIT's limit even if each needs a check.
+/// The maximum number of operations in a joined program. It is chosen so that the program stays within the JIT's size
+/// limit even if every operation needs an error check.
 const JOINED_OPERATIONS_MAX: usize = 400;
-/// The maximum number of formulas in a joined program. Each may keep its value in a register until the end.
+/// The maximum number of formulas in a joined program. Each formula may occupy a register until the program ends.
 const JOINED_FORMULAS_MAX: usize = 100;
 
-/// The formulas of a job, each after those that it reads.
+/// The formulas of a job in topological order: each formula comes after the formulas that it reads.
 #[derive(Debug)]
 pub(super) struct FormulaSet {
     pub(super) formulas: Vec<SetFormula>,
     pub(super) stages: Vec<FormulaStage>,
     pub(super) condition: Option<Condition>,
-    /// The formula that is false for the rows that `unique` removes, and the stage before which they are removed.
+    /// If the job has `unique`: the index of the formula that is false for duplicate rows, and the index of the stage
+    /// before which those rows are removed.
     pub(super) unique: Option<(usize, usize)>,
-    /// The [`guard`] of the condition.
+    /// The [`guard`] formula, which finds the rows that the condition drops before its last conjunct.
     pub(super) guard: Option<Arc<Plan>>,
 }
 
@@ -41,7 +43,8 @@ pub(super) struct Reduced {
     pub(super) columns: Vec<usize>,
     /// The sources of the group keys. Inputs are identified by their index in a block.
     pub(super) keys: Vec<ValueSource>,
-    /// The formula whose row states mark the excluded rows, as [`RowState::Hole`](quipu_spec::block::RowState::Hole).
+    /// The index of the formula whose row states tell which rows are excluded from the reductions. Excluded rows are
+    /// [`RowState::Hole`](quipu_spec::block::RowState::Hole).
     pub(super) witness: usize,
 }
 
@@ -83,10 +86,11 @@ pub(super) struct FormulaStage {
 pub(super) struct Joined {
     pub(super) plan: Arc<Plan>,
     pub(super) reads: PlanReads,
-    /// The formulas whose values are needed outside the stage, in the order of the program's results. Each comes with
-    /// the columns whose nulls make it null.
+    /// The formulas whose values are needed outside the stage, in the order of the program's results. Each entry holds
+    /// the formula's index, and the input columns in which a null makes the formula's result null.
     pub(super) values: Vec<(usize, Vec<usize>)>,
-    /// Whether a null input only makes the dependent results null, so that the program can run on blocks with nulls.
+    /// Whether the program can run on blocks that contain nulls. This is so if the only effect of a null input is that
+    /// the results that depend on it are null.
     pub(super) takes_nulls: bool,
 }
 
@@ -119,9 +123,9 @@ impl FormulaSet {
         }
     }
 
-    /// Creates a set from the `wanted` formulas of a sheet and their dependencies. `column` maps an input to its index
-    /// in a block. Rows are filtered by `condition`, and then by the formula `unique`. Also returns the index in the
-    /// set of each sheet formula that is evaluated.
+    /// Creates a set from the `wanted` formulas of a sheet and their dependencies. `column` maps an input's index to
+    /// its index in a block. Rows are filtered by `condition`, and then by the formula `unique`. Also returns, for each
+    /// formula of the sheet, its index in the new set, or `None` if it is not evaluated.
     pub(super) fn new(
         sheet: &Sheet,
         wanted: &[usize],
@@ -179,7 +183,7 @@ impl FormulaSet {
             stage_of[next..next + group.len()].fill(stage);
             next += group.len();
         }
-        // Values are kept for the output, for other stages and for the condition.
+        // Mark the formulas whose values must be stored, because the output, another stage or the condition reads them.
         let mut kept = vec![false; formulas.len()];
         wanted.iter().chain(&unique).filter_map(|index| set_indexes[*index]).for_each(|index| kept[index] = true);
         for (index, formula) in formulas.iter().enumerate() {
@@ -199,12 +203,12 @@ impl FormulaSet {
         (Self { formulas, stages, condition, unique, guard: None }, set_indexes)
     }
 
-    /// Returns the plan of the job's only formula, if it has no name.
+    /// If the job consists of a single unnamed formula, returns that formula's plan.
     pub(super) fn only(&self) -> Option<&Plan> {
         self.formulas.first().filter(|formula| formula.name.is_none()).map(|formula| &*formula.plan)
     }
 
-    /// Returns the condition, if nothing is evaluated before it.
+    /// Returns the condition's formula, if the condition runs before every other formula.
     pub(super) fn first_condition(&self) -> Option<&Formula> {
         self.condition.as_ref().filter(|condition| condition.stage == 0).map(|condition| condition.plan.formula())
     }
@@ -216,8 +220,8 @@ impl FormulaSet {
         guard::compile(condition.plan.formula(), variables, job, tier)
     }
 
-    /// Builds the filter that runs before the formulas. Returns `None` if there is no condition, or if a formula that
-    /// it reads can fail, since such a formula must see every row.
+    /// Builds the filter that runs before the formulas. Returns `None` if there is no condition, or if the condition
+    /// reads a formula that can fail. Such a formula must be evaluated for every row, so no row may be removed first.
     pub(super) fn filter(&self, job: &JobProgram, tier: TierChoice) -> Option<Filter> {
         let condition = self.condition.as_ref()?;
         let cannot_fail = |formula: &SetFormula| {
@@ -252,7 +256,7 @@ impl FormulaSet {
         Some(Filter::new(&condition.plan, &conjuncts.unwrap_or_default(), &parts))
     }
 
-    /// Returns what the formulas need from the index of each of the `count` lookups.
+    /// For each of the job's `count` lookups, returns the columns and key aliases that the formulas need in its index.
     pub(super) fn looked_up(&self, count: usize) -> Vec<IndexNeeds> {
         let mut needs = vec![IndexNeeds::default(); count];
         for (supplied, read) in self.formulas.iter().filter_map(|own| Some((own.supplied.as_ref()?, &own.variables))) {
@@ -313,9 +317,11 @@ impl FormulaSet {
     /// Returns warnings about the formulas and the condition of `job`.
     pub(super) fn notes(&self, job: &JobProgram) -> Vec<String> {
         let (columns, bindings) = (&job.columns, &job.spec.bindings);
-        // The name table, which formulas consult, has no axes or draws of a sample.
+        // Pass a sample's axes and draws explicitly, because they are missing from the name table that formulas
+        // consult.
         let generated = if job.source.is_some() { &job.variables[..] } else { &[] };
-        // Warnings omit the name of a job's only formula, even if it is compiled together with a condition or a total.
+        // A warning is normally prefixed with its formula's name. Omit the prefix if the job has only one formula, even
+        // when that formula is compiled together with a condition or a total.
         let is_only = |name: &str| match &job.spec.kind {
             JobKind::Map { name: own, .. } | JobKind::Sweep { name: own, .. } | JobKind::Sample { name: own, .. } => {
                 own == name && job.spec.set.is_empty() && job.spec.lets.is_empty()
@@ -353,11 +359,13 @@ impl PlanReads {
     }
 }
 
-/// Groups formulas in dependency order, so that as many as possible are joined.
+/// Divides the formulas marked in `members` into stages, in dependency order, so that as many formulas as possible
+/// share a joined program.
 fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
     let joinable = |index: usize| {
         let formula = &sheet.formulas[index];
-        // Do not join a constant boolean: it takes one byte per row alone, but eight in a joined program.
+        // Do not join a formula that is a constant boolean. Its values take one byte per row when it is evaluated
+        // alone, but eight bytes in a joined program.
         let typed = formula.plan.joinable().filter(|typed| typed.constant_boolean().is_none());
         if formula.supplied.is_some() { None } else { typed.map(|typed| typed.instructions().len()) }
     };
@@ -406,12 +414,13 @@ fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
     }
 }
 
-/// Joins the formulas of a stage.
+/// Combines the formulas of a stage into one program. Returns `None` if they cannot be combined.
 fn join(formulas: &[SetFormula], range: Range<usize>, kept: &[bool]) -> Option<Joined> {
     let mut join = Join::default();
     let (mut reads, mut columns) = (Vec::new(), HashMap::new());
     let (mut values, mut takes_nulls) = (Vec::new(), true);
-    // For each formula its register, and the columns whose nulls make it null.
+    // For each formula that has been added: its result register, and the input columns in which a null makes its result
+    // null.
     let mut done: Vec<(u32, Vec<usize>)> = Vec::with_capacity(range.len());
     for index in range.clone() {
         let formula = &formulas[index];

@@ -1,5 +1,5 @@
-//! Encodes sort keys as bytes that compare as the keys do, for rows and groups alike. Nulls come last in both directions,
-//! -0 equals 0, and NaN is the greatest number.
+//! Encodes the sort keys of rows and groups as bytes whose bytewise order is the sort order. Nulls come last in both
+//! ascending and descending order, -0 equals 0, and NaN is the greatest number.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
@@ -19,23 +19,23 @@ impl KeyEncoder {
     /// Creates an encoder from the type of each key and whether it is descending.
     ///
     /// # Errors
-    /// A type has no order.
+    /// A key's type cannot be sorted.
     pub fn new(keys: Vec<(DataType, bool)>) -> Result<Self, ArrowError> {
         let field = |(ty, descending)| SortField::new_with_options(ty, SortOptions { descending, nulls_first: false });
         RowConverter::new(keys.into_iter().map(field).collect()).map(Self)
     }
 
-    /// Returns the key of each row.
+    /// Returns the encoded sort key of each row.
     ///
     /// # Errors
-    /// The columns have other types.
+    /// The column types differ from the types that the encoder was created with.
     pub fn encode(&self, columns: &[ArrayRef]) -> Result<Rows, ArrowError> {
         self.0.convert_columns(&Vec::from_iter(columns.iter().map(canonical_floats)))
     }
 }
 
-/// Makes -0 equal to 0, and puts every NaN after all numbers. The row format orders floats by their bits, and the sign of
-/// a NaN depends on the processor.
+/// Normalises floats for sorting, so that -0 equals 0 and every NaN comes after all numbers. This is needed because
+/// Arrow's row format orders floats by their bits, and the sign bit of a NaN depends on the processor.
 pub fn canonical_floats(column: &ArrayRef) -> ArrayRef {
     if let Some(floats) = column.as_primitive_opt::<Float64Type>() {
         Arc::new(floats.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN.abs() } else { x + 0.0 }))
@@ -52,8 +52,8 @@ fn whole_and_fraction(exact: Decimal) -> (i128, i128) {
     (units.div_euclid(unit), units.rem_euclid(unit) * 10_i128.pow((DIGITS_MAX - exact.scale()).into()))
 }
 
-/// Returns a text that sorts as the number in `text` does: by its nearest float, then by its exact digits. Other values
-/// come after all numbers.
+/// Returns a string whose lexicographic order is the numeric order of `text`. Numbers are ordered by their nearest
+/// float, then by their exact digits. Text that is not a number comes after all numbers.
 fn numeric_key(text: &str) -> String {
     let Some(float) = text.trim_matches('"').parse::<f64>().ok().filter(|float| !float.is_nan()) else {
         return format!("~{text}");
@@ -64,7 +64,7 @@ fn numeric_key(text: &str) -> String {
     format!("{rank:016x}{:032x}{fraction:032x}", whole ^ i128::MIN)
 }
 
-/// Returns texts that sort as the numbers in `texts` do.
+/// Converts numbers that are written as text into strings whose lexicographic order is their numeric order.
 pub fn numeric_keys(texts: &StringArray) -> ArrayRef {
     Arc::new(texts.iter().map(|text| text.map(numeric_key)).collect::<StringArray>())
 }
@@ -91,7 +91,7 @@ pub(super) fn key_arrays(column: &Column, nulls: Option<&[bool]>) -> Vec<ArrayRe
             let array = |part: Vec<i128>| -> ArrayRef { Arc::new(Decimal128Array::new(part.into(), valid.clone())) };
             vec![array(wholes), array(fractions)]
         }
-        // Result columns are never mixed.
+        // This case does not occur, because a result column never has mixed types.
         Column::Mixed(_) => Vec::new(),
     }
 }

@@ -1,4 +1,4 @@
-//! Rows of text with their sort keys: see [`KeyedText`](quipu_spec::job::KeyedText).
+//! Writes output rows as text, each together with its typed sort keys. See [`KeyedText`](quipu_spec::job::KeyedText).
 
 use super::JobProgram;
 use super::columnar::COPIES_WRITTEN;
@@ -12,7 +12,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 impl JobProgram {
-    /// Returns the output columns that are written with their types: all columns, or only the keys of keyed text rows.
+    /// Returns the layout of the output columns that are written as typed values. These are all columns, unless the job
+    /// writes text rows with sort keys, in which case they are only the keys.
     pub(super) fn typed_layout(&self) -> Cow<'_, OutputLayout> {
         let Some(keyed) = &self.spec.keyed_text else { return Cow::Borrowed(&self.layout) };
         let names = self.output_names(&self.layout);
@@ -23,23 +24,24 @@ impl JobProgram {
     }
 }
 
-/// Writes the keyed rows of a shard.
+/// Writes a shard's rows as text, each together with its sort keys.
 pub(super) struct KeyedRows {
     writer: KeyedWriter,
-    /// The rows of the current block.
+    /// The rendered text of the current block's rows.
     text: ShardText,
     memory: Arc<RunMemory>,
 }
 
 impl KeyedRows {
-    /// Returns `None` unless the job writes keyed text.
+    /// Creates the writer, or returns `None` unless the job writes text rows with sort keys (`keyed_text`).
     pub(super) fn for_job(job: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
         let Some((keys, schema)) = job.output.clone().zip(job.keyed_schema.clone()) else { return Ok(None) };
         let writer = KeyedWriter::new(keys, schema).map_err(|error| RunError::Input(error.to_string()))?;
         Ok(Some(Self { writer, text: ShardText::new(memory, 0)?, memory: Arc::clone(memory) }))
     }
 
-    /// Appends the rows that `render` writes as text. See [`KeyedWriter::write`] for `inputs`.
+    /// Calls `render` to write a block's rows as text, and appends them to `out` with their sort keys. See
+    /// [`KeyedWriter::write`] for `inputs`.
     pub(super) fn write(
         &mut self,
         inputs: (&Block, Option<&RecordBatch>),

@@ -5,14 +5,16 @@ use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, RowFormat, TableSchema};
 use quipu_table::columnar::{drop_row_metadata, output_losses};
 
-/// Drops the metadata of the job's table that is not true for the rows of its output.
+/// Drops the table metadata that describes the input's rows, if the job may remove or reorder rows, or writes a
+/// dataset. That metadata would be wrong for the output.
 pub(super) fn fit_metadata_to_rows(schema: &mut TableSchema, spec: &JobSpec) {
     if !spec.keeps_all_rows() || spec.selects_rows() || spec.sink.is_some() {
         drop_row_metadata(schema);
     }
 }
 
-/// Returns warnings about the table's metadata that other programs use and that output in `format` loses.
+/// Returns a warning for each item of the input table's metadata that other programs rely on, and that is lost when the
+/// output is written in `format`.
 pub fn lost_metadata(spec: &JobSpec, format: RowFormat, limits: &FormulaLimits) -> Vec<String> {
     let JobKind::Map { schema, .. } = &spec.kind else { return Vec::new() };
     if spec.reduces() || !schema.format.is_columnar() {
@@ -20,7 +22,7 @@ pub fn lost_metadata(spec: &JobSpec, format: RowFormat, limits: &FormulaLimits) 
     }
     let mut schema = schema.clone();
     fit_metadata_to_rows(&mut schema, spec);
-    // Most tables have no such metadata, so skip compiling the job.
+    // Return early, without compiling the job, if no metadata can be lost. This is the case for most tables.
     if output_losses(&schema, &Vec::from_iter(0..schema.columns.len()), true, format).is_empty() {
         return Vec::new();
     }

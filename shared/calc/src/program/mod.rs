@@ -90,11 +90,12 @@ pub struct ProgramOutput {
     pub failed: u64,
     /// The errors of the first failed rows.
     pub errors: Vec<RowError>,
-    /// Rendered rows, or the bytes of a reducer set.
+    /// The rendered rows or, if the job has reductions, the serialised reducers.
     pub bytes: Bytes,
-    /// The charge for `bytes` against the run memory.
+    /// The memory charge for `bytes` against the run's memory budget.
     pub charge: Option<Charge>,
-    /// Rows at the end of the shard that are not part of the output, because it would have become too long.
+    /// The number of rows at the end of the shard that were not processed, because the output would have become too
+    /// large.
     pub rows_left: u64,
 }
 

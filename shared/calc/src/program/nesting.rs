@@ -1,5 +1,5 @@
-//! Refuses totals and window functions that are nested too deeply. Planning them takes a pass over all formulas for each
-//! level, so this check comes first, and only scans their text.
+//! Rejects totals and window functions that are nested too deeply. The planner visits all formulas once per nesting
+//! level, so this check runs before planning, and only scans the text of the formulas.
 
 use super::totals::candidate;
 use super::window_call::WindowFunction;
@@ -12,11 +12,12 @@ use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// The maximum combined nesting depth of totals and window functions, which equals their maximum number per job. Each
-/// level reads the whole input.
+/// The maximum combined nesting depth of totals and window functions. It equals the maximum number of such calls per
+/// job. Each nesting level costs one pass over the whole input.
 const LEVELS_MAX: usize = quipu_reduce::REDUCTIONS_MAX;
 
-/// The number of calls that enclose a part of a formula.
+/// The nesting depth at a position in a formula: the number of enclosing window calls, and the number of enclosing
+/// totals and window calls together.
 #[derive(Clone, Copy, Default)]
 struct Depth {
     windows: usize,
@@ -49,7 +50,8 @@ pub(super) fn windows_too_deep() -> CompileError {
     CompileError::Spec { code: Code::BadReduction, message }
 }
 
-/// Returns the totals and window functions in a formula, each with its depth. A call precedes those in its arguments.
+/// Returns the byte range and nesting depth of each total and window call in a formula. An outer call precedes the
+/// calls nested in its arguments.
 fn calls_in(text: &str, spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<(Range<usize>, Depth)>, CompileError> {
     let mut calls: Vec<(Range<usize>, Depth)> = Vec::new();
     let mut follows_over = false;
@@ -74,8 +76,8 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
     calls.iter().rfind(|(range, _)| range.contains(&offset)).map(|(_, depth)| *depth).unwrap_or_default()
 }
 
-/// Refuses a job whose totals or window functions are nested too deeply, within a formula or through named formulas. Its
-/// table needs no schema yet.
+/// Rejects a job whose totals or window functions are nested too deeply, within one formula or through named formulas.
+/// This check works before the schema of the job's table is known.
 ///
 /// # Errors
 /// The nesting exceeds a limit.
@@ -99,7 +101,8 @@ pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<()
     if count <= usize::from(WINDOW_LEVELS_MAX) {
         return Ok(());
     }
-    // Compute the longest paths in topological order. Formulas in a cycle are never reached, and are refused later.
+    // Propagate nesting depths through named formulas in topological order. Formulas in a cycle are never visited here,
+    // and are rejected later.
     let (mut readers, mut waiting) = (vec![Vec::new(); formulas.len()], vec![0_usize; formulas.len()]);
     let mut depths = Vec::new();
     for (reader, ((_, text), calls)) in formulas.iter().zip(&all_calls).enumerate() {

@@ -5,7 +5,7 @@ use quipu_formula::Formula;
 use quipu_spec::job::ColumnType;
 use std::collections::BTreeSet;
 
-/// The maximum number of warnings per job. A longer list would not be read.
+/// The maximum number of warnings per job. Users would not read a longer list.
 const NOTES_MAX: usize = 10;
 
 impl JobProgram {
@@ -29,7 +29,7 @@ impl JobProgram {
         notes.filter(|note| seen.insert(note.replace(char::is_numeric, ""))).take(NOTES_MAX).collect()
     }
 
-    /// Returns warnings about the columns that a typed output writes as text.
+    /// Returns warnings about the columns that Parquet or Arrow output has to write as text.
     fn stringified_notes(&self) -> Vec<String> {
         if !self.spec.cell_format().is_columnar() {
             return Vec::new();
@@ -75,7 +75,7 @@ impl JobProgram {
     }
 }
 
-/// Returns the warning for a computed column that a typed output has as text.
+/// Returns the warning for a computed column that a typed output format has to write as text.
 pub fn stringified_note(name: &str) -> String {
     format!(
         "{name:.80} is output as text, because its type or decimal places depend on the row; write round(dec(..), 2), \

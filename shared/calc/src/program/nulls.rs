@@ -1,4 +1,5 @@
-//! The nulls of a table: unreadable cells under `--on-error null`, and the values of `--null-as`.
+//! Handles the nulls of a table: reads unreadable cells as null under `--on-error null`, and replaces nulls with the
+//! values of `--null-as`.
 //!
 //! A binding that has the name of a column replaces that column's nulls, in formulas, keys and the output.
 
@@ -14,22 +15,25 @@ use quipu_table::arrow_schema;
 use quipu_table::render::{OutputColumns, ReplacedCells, arrow_type, holds, with_nulls_as};
 use std::sync::Arc;
 
-/// The errors that affect one cell. The others, such as a wrong number of fields, leave no cell of their row reliable.
+/// The codes of read errors that affect only one cell. Any other error, such as a wrong number of fields, makes the
+/// whole row unreliable.
 const CELL_ERRORS: [Code; 4] = [Code::CellType, Code::CellTooLong, Code::InvalidUtf8, Code::NewKey];
 
-/// Removes the errors of single cells from a block, so that formulas read those cells as null and the others as they are.
+/// Removes and returns the block's errors that affect only one cell. Formulas then read those cells as null, and read
+/// the rest of the row normally.
 pub(super) fn take_cell_errors(block: &mut Block) -> Vec<RowError> {
     let is_of_cell = |error: &mut RowError| error.code.parse().is_ok_and(|code: Code| CELL_ERRORS.contains(&code));
     block.bad_rows.extract_if(.., is_of_cell).collect()
 }
 
-/// A column whose nulls are written as a value.
+/// An input column whose nulls are replaced by a value in the output.
 #[derive(Clone, Debug)]
 pub(super) struct NullValue {
     /// The index of the column in the table.
     pub(super) column: usize,
     ty: ColumnType,
-    /// [`Scalar::Empty`] if only unreadable cells are replaced, by null.
+    /// The replacement value. [`Scalar::Empty`] means that only unreadable cells are replaced, and that they become
+    /// null.
     value: Scalar,
 }
 
@@ -38,7 +42,7 @@ impl JobProgram {
         self.spec.bindings.iter().find(|(name, _)| name == variable).map(|(_, value)| value)
     }
 
-    /// Returns the input columns of the output in which some cells may be replaced.
+    /// Returns the input columns whose null or unreadable cells are replaced when they are copied to the output.
     pub(super) fn replaced_columns(&self) -> Vec<NullValue> {
         let spec = &*self.spec;
         let JobKind::Map { schema, .. } = &spec.kind else { return Vec::new() };
@@ -53,7 +57,7 @@ impl JobProgram {
         if spec.reduces() { Vec::new() } else { self.layout.inputs().filter_map(replaced).collect() }
     }
 
-    /// Refuses a value for nulls that the stored type of its column cannot hold.
+    /// Rejects a replacement value for nulls if it does not fit the type in which the file stores the column.
     pub(super) fn check_null_values(&self, schema: &TableSchema) -> Result<(), CompileError> {
         let Ok(Some(stored)) = arrow_schema(schema) else { return Ok(()) };
         for NullValue { column, value, .. } in self.replaced_columns() {
@@ -79,7 +83,8 @@ impl JobProgram {
 
 /// Replaces the nulls in the columns of blocks.
 pub(super) struct BlockFill {
-    /// The index of each block column to fill, with a one-row column that holds the replacement.
+    /// For each block column whose nulls are replaced: its index, and a one-row column that holds the replacement
+    /// value.
     values: Vec<(usize, Column)>,
 }
 
@@ -135,7 +140,7 @@ impl NullValue {
     }
 }
 
-/// Replaces the nulls in a batch of a columnar table, which has the columns `decoded`.
+/// Replaces the nulls in a batch of a columnar table. `decoded` holds the table index of each column of the batch.
 pub(super) fn filled_batch(
     batch: &RecordBatch,
     values: &[NullValue],

@@ -1,4 +1,4 @@
-//! Refuses the uses of `order_by` in which a call that depends on the row order would not get that order.
+//! Rejects jobs with `order_by` in which an order-dependent call would not receive the rows in the requested order.
 
 use super::compile::refuse;
 use super::totals::candidate;
@@ -10,14 +10,14 @@ use quipu_formula::{FormulaLimits, call_sites, defined_name};
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobSpec, Reduction, SortKey};
 
-/// Returns whether a key is one of `names`, which are columns of the groups.
+/// Returns whether the sort key `key` refers to one of `names`, which are output columns of a grouped job.
 pub(crate) fn is_among(spec: &JobSpec, names: &[String], key: &SortKey) -> bool {
     let name = bare_key(&key.column);
     position_of(&Vec::from_iter(names.iter().map(String::as_str)), spec.old_name(&name)).is_some()
 }
 
-/// Returns the name and the text of each call in a job's formulas, except for user-defined functions and the aggregate
-/// of `over`.
+/// Returns the function name and the text of each call in a job's formulas. Omits calls of user-defined functions, and
+/// the aggregate that is the first argument of `over`.
 fn calls(spec: &JobSpec) -> Vec<(String, &str)> {
     let is_defined = |name: &str| spec.symbols.definitions.iter().any(|own| defined_name(own) == name);
     let mut calls = Vec::new();
@@ -32,10 +32,11 @@ fn calls(spec: &JobSpec) -> Vec<(String, &str)> {
     calls
 }
 
-/// Refuses `first` and `last` outside `over` in a job whose rows are ordered by `order`. They take the input order.
+/// Rejects the aggregates `first` and `last` outside `over` in a job whose rows are ordered by `order`. These
+/// aggregates read the rows in input order, and would ignore `order`.
 pub(crate) fn check_first_and_last(spec: &JobSpec, order: &[SortKey]) -> Result<(), CompileError> {
     let keys = key_names(spec);
-    // The rows of a group tie on its keys, and ties keep the input order.
+    // Ordering only by group keys is allowed: the rows of a group tie on those keys, and so stay in input order.
     if order.iter().all(|key| is_among(spec, &keys, key)) {
         return Ok(());
     }
@@ -58,8 +59,8 @@ pub(crate) fn check_first_and_last(spec: &JobSpec, order: &[SortKey]) -> Result<
     Ok(())
 }
 
-/// Refuses a key of `order_by` that is a result of the groups, if `unique` or a window function needs an order. Both run
-/// before the rows are grouped.
+/// Rejects a key of `order_by` that names an aggregate result, if `unique` or a window function needs a row order.
+/// `unique` and window functions run before the rows are grouped, when no aggregate result exists yet.
 pub(crate) fn check_results_as_order(spec: &JobSpec) -> Result<(), CompileError> {
     let (keys, results) = (key_names(spec), result_names(spec));
     let is_aggregate = |text: &str| text.split_once('(').is_some_and(|(name, _)| candidate(name, text).is_some());

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 /// The smallest step by which the capacity of an output grows.
 const CAPACITY_STEP_BYTES: u64 = 1024 * 1024;
-/// The smallest charge for an append, so that short lines are charged together.
+/// The minimum number of bytes by which an append grows the memory charge, so that short lines do not each need a
+/// charge.
 const APPEND_STEP_BYTES: u64 = 64 * 1024;
 /// The maximum capacity that is allocated up front for the expected size of an output.
 const CAPACITY_BYTES_MAX: u64 = 32 * 1024 * 1024;
@@ -15,7 +16,7 @@ const CAPACITY_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// Shards are sized for much less output, so this happens only if rows are much longer than expected.
 const SHARD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The rows of the output as text, or encoded in columns.
+/// The output buffer of a shard. It holds the rows as text or in a columnar format.
 pub(super) struct ShardText {
     text: RowText,
     charge: Charge,
@@ -30,7 +31,7 @@ impl ShardText {
         Ok(Self { text: RowText::with_limit(capacity as usize), charge, memory: Arc::clone(memory) })
     }
 
-    /// Writes rows by calling `render` with growing capacity until it returns true.
+    /// Calls `render` to write rows. While it returns false, grows the buffer and calls it again.
     pub(super) fn write(&mut self, mut render: impl FnMut(&mut RowText) -> bool) -> Result<(), OverBudget> {
         while !render(&mut self.text) {
             let more = (self.text.len() as u64).max(CAPACITY_STEP_BYTES);
@@ -42,8 +43,8 @@ impl ShardText {
         Ok(())
     }
 
-    /// Appends bytes and charges them afterwards. The caller must have charged their memory for the duration of the
-    /// call.
+    /// Calls `write` to append bytes, and charges them to the memory budget afterwards. The caller must hold a separate
+    /// charge that covers those bytes during the call.
     pub(super) fn append<E>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<(), E>
     where
         E: From<OverBudget>,
@@ -55,7 +56,8 @@ impl ShardText {
         }
     }
 
-    /// Removes all rows, and starts recording the end offset of each new row. The capacity stays charged.
+    /// Removes all rows, and starts recording the end offset of each new row. The buffer's capacity stays charged to
+    /// the memory budget.
     pub(super) fn restart_with_offsets(&mut self) {
         self.text.restart_with_offsets();
     }
@@ -64,12 +66,12 @@ impl ShardText {
         &self.text
     }
 
-    /// Whether the shard should end after the current block.
+    /// Whether the output is so large that the shard should end after the current block.
     pub(super) fn is_long(&self) -> bool {
         self.text.len() >= SHARD_BYTES_MAX
     }
 
-    /// Returns the bytes with their charge.
+    /// Returns the output bytes, and the memory charge that covers them.
     pub(super) fn into_bytes(self) -> (Vec<u8>, Charge) {
         let Self { text, mut charge, .. } = self;
         let mut bytes = text.into_bytes();

@@ -44,7 +44,7 @@ impl JobProgram {
     pub(super) fn column_bounds(&self) -> Option<Vec<ColumnBound>> {
         let JobKind::Map { schema, .. } = &self.spec.kind else { return None };
         let (condition, types) = (self.formulas.as_ref()?.first_condition()?, arrow_schema(schema).ok()??);
-        // A binding with the name of a column replaces that column's nulls.
+        // Separate the bindings that replace a column's nulls, which have that column's name, from ordinary constants.
         let (for_nulls, values): (Vec<_>, Vec<_>) =
             self.spec.bindings.iter().cloned().partition(|(name, _)| self.variables.iter().any(|(own, _)| own == name));
         let bound = |(name, comparison, mut value): (&str, _, Scalar)| {

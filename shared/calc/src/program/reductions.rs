@@ -1,4 +1,4 @@
-//! Resolves a job's aggregates and group keys to the formulas of its sheet, and builds their reducers.
+//! Resolves a job's aggregates and group keys to formulas of its [`Sheet`], and builds the reducers for them.
 
 use super::compile::refuse;
 use super::edits::check_column_name;
@@ -17,7 +17,7 @@ use quipu_table::is_identifier;
 use std::collections::HashSet;
 
 impl JobProgram {
-    /// Returns all reductions of the job as aggregates. `formulas` holds the names of its formulas.
+    /// Returns all reductions of the job as aggregates. `formulas` holds the names of the job's formulas.
     pub(super) fn aggregates(&self, formulas: &HashSet<&str>) -> Result<Vec<Aggregate>, CompileError> {
         let plain = self.spec.reductions.iter().cloned();
         let plain = plain.map(|reduction| Aggregate { reduction, of: None, with: None, name: None });
@@ -125,7 +125,7 @@ impl JobProgram {
     }
 }
 
-/// Returns the error for a group key that is a list of several, with or without parentheses.
+/// Returns an error if the group key `text` is a comma-separated list of keys, with or without parentheses.
 fn tuple_key(text: &str) -> Option<CompileError> {
     let inner = text.trim().strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
     let is_list = |list: &str| split_list(list).is_ok_and(|items| items.len() > 1);
@@ -136,7 +136,8 @@ fn tuple_key(text: &str) -> Option<CompileError> {
 /// The reductions of a job, with formulas identified by their index in the sheet.
 pub(super) struct SheetReduction {
     pub(super) columns: Vec<usize>,
-    /// The types of `columns`. A type may depend on the row only if there are no groups.
+    /// The type of each entry of `columns`. `None` means that the type depends on the row, which is allowed only in a
+    /// job without groups.
     types: Vec<Option<ColumnType>>,
     results: Vec<NamedResult>,
     pub(super) keys: Vec<(String, ValueSource, ColumnType)>,
@@ -149,7 +150,7 @@ impl SheetReduction {
         self.columns.iter().copied().chain(formulas_of(&keys)).collect()
     }
 
-    /// Returns the inputs that are group keys.
+    /// Returns the indexes of the input columns that are used directly as group keys.
     pub(super) fn inputs(&self) -> impl Iterator<Item = usize> + '_ {
         self.keys.iter().filter_map(|(_, source, _)| match source {
             ValueSource::Input(input) => Some(*input),

@@ -1,4 +1,5 @@
-//! Turns a job's aggregates into its results: computes the formulas over them, and filters, sorts and limits groups.
+//! Turns a job's aggregates into its results. It evaluates formulas over the aggregates, and filters, sorts and limits
+//! the groups.
 
 use super::compile::refuse;
 use super::sort_keys::{no_sort_column, too_many_sort_formulas};
@@ -17,7 +18,7 @@ use quipu_spec::job::{
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// The name of the condition on groups in messages.
+/// The name that messages use for the condition that filters groups.
 const HAVING: &str = "--having";
 
 /// A callback that receives each block of groups.
@@ -26,18 +27,19 @@ pub type GroupBlockSink<'a> = &'a mut dyn FnMut(Block) -> Result<(), ReduceError
 /// The plan that turns a job's aggregates into its results. By default the results are the aggregates themselves.
 #[derive(Debug, Default)]
 pub struct ResultShape {
-    /// The keys and the aggregates, then the formulas. A type is unknown if it depends on the rows, or is not one value.
+    /// The names and types of the group keys, the aggregates and the result formulas, in that order. A type is `None`
+    /// if it depends on the rows, or if the result is not a single value.
     columns: Vec<(String, Option<ColumnType>)>,
-    /// The result formulas. Each reads only the columns before its own.
+    /// The plans of the result formulas. Each formula reads only columns that precede its own column.
     formulas: Vec<Arc<Plan>>,
-    /// The indexes of the output's columns; empty if the output is the keys and aggregates as they are.
+    /// The indexes in `columns` of the output columns. Empty if the output is simply the group keys and aggregates.
     output: Vec<usize>,
     /// The names of the output columns.
     names: Vec<String>,
     having: Option<GroupFilter>,
-    /// The indexes of the sort keys that are not in the output.
+    /// The indexes in `columns` of the sort keys that are not in the output.
     hidden: Vec<usize>,
-    /// The sort keys, as indexes into `output` followed by `hidden`.
+    /// The sort keys. Each index refers to the concatenation of `output` and `hidden`.
     sort: Vec<SortColumn>,
     limit: Option<u64>,
     on_error: OnError,
@@ -50,11 +52,13 @@ pub struct ResultShape {
 #[derive(Debug)]
 struct GroupFilter {
     plan: Arc<Plan>,
-    /// For each result formula that is an input column of `plan`, whether the condition needs its values.
+    /// For each result formula that was defined before the condition, whether the condition reads it, directly or
+    /// transitively.
     needs: Vec<bool>,
 }
 
-/// Reads a value of a result document. JSON has strings for decimals, dates and floats that are not finite.
+/// Converts a value of a job's JSON result to a scalar of type `ty`. In JSON, decimals, dates and non-finite floats are
+/// written as strings.
 pub(crate) fn scalar_of_json(value: &Value, ty: Option<ColumnType>) -> Scalar {
     let mut scalar = match value {
         Value::Bool(truth) => Scalar::Boolean(*truth),
@@ -75,7 +79,7 @@ pub(crate) fn scalar_of_json(value: &Value, ty: Option<ColumnType>) -> Scalar {
 }
 
 impl JobProgram {
-    /// Plans the results of the job. The first `keys` entries of `columns` are its keys, and the rest are its
+    /// Plans the results of the job. The first `keys` entries of `columns` are the group keys, and the rest are the
     /// aggregates.
     pub(super) fn shape_of(
         &self,
@@ -136,7 +140,8 @@ impl JobProgram {
         if shape.hidden.len() > REDUCTIONS_MAX { Err(too_many_sort_formulas()) } else { Ok(shape) }
     }
 
-    /// Returns the index of the column that groups are sorted by. Adds one if the key is a formula.
+    /// Returns the index in `shape.columns` of the column that a sort key of groups refers to. If the key is a formula,
+    /// adds a column for it.
     fn sorted_column(&self, shape: &mut ResultShape, key: &SortKey) -> Result<usize, CompileError> {
         let name = bare_key(&key.column);
         let shown = Vec::from_iter(shape.names.iter().map(String::as_str));
@@ -149,7 +154,8 @@ impl JobProgram {
         }
     }
 
-    /// Compiles a formula over the columns so far. Returns its plan, and its type in an ungrouped job.
+    /// Compiles a formula that may read the columns that `shape` already has. Returns the formula's plan, and the type
+    /// that its result has if the job has no groups.
     fn plan_over(
         &self,
         shape: &mut ResultShape,
@@ -170,7 +176,7 @@ impl JobProgram {
         Ok((plan, formula.value_type(&symbols).one()))
     }
 
-    /// Adds the column of a formula over the columns so far, and returns its index.
+    /// Compiles a result formula, adds a column for it to `shape`, and returns that column's index.
     fn add_result(
         &self,
         shape: &mut ResultShape,
@@ -213,7 +219,8 @@ impl ResultShape {
         &self.columns[..self.columns.len() - self.formulas.len()]
     }
 
-    /// Returns the names of the output's decimal columns of varying scale, which a typed output writes as text.
+    /// Returns the names of the output's decimal columns whose scale varies. Typed output formats write these columns
+    /// as text.
     pub(super) fn stringified_columns(&self) -> impl Iterator<Item = &str> {
         let shown =
             self.columns.iter().enumerate().filter(|(index, _)| self.output.is_empty() || self.output.contains(index));
@@ -232,7 +239,8 @@ impl ResultShape {
             .collect()
     }
 
-    /// Returns the job's result: a JSON document, or the rows of its groups, which may take at most `bytes_max`.
+    /// Returns the job's result: a JSON document or, for a grouped job, one row per group. The rows may take at most
+    /// `bytes_max`.
     ///
     /// # Errors
     /// [`JobReducers::finish_within`] or a formula fails.
@@ -296,8 +304,8 @@ impl ResultShape {
         Ok(format!("{document}\n").into_bytes())
     }
 
-    /// Streams the rows of the groups to `out`, holding at most `bytes_max` of them in memory. Returns the aggregates
-    /// that are estimates.
+    /// Streams one row per group to `out`, holding at most `bytes_max` of rows in memory. Returns which aggregates are
+    /// estimates.
     ///
     /// # Errors
     /// [`GroupReducers::write_rows`] or a formula fails.
@@ -313,8 +321,8 @@ impl ResultShape {
         self.write_blocks(groups.plan().format, bytes_max, out, &mut |take| groups.for_each_block(bytes_max, take))
     }
 
-    /// Like [`Self::write_groups`] for a job that sorts or limits its groups, which need not be in memory at once: `source`
-    /// yields them in the order of their keys, as [`GroupReducers::for_each_block`] does.
+    /// Like [`Self::write_groups`], for a job that sorts or limits its groups, but without needing all groups in memory
+    /// at once. `source` must yield blocks of groups in key order, as [`GroupReducers::for_each_block`] does.
     ///
     /// # Errors
     /// `source`, `out` or a formula fails.
@@ -349,8 +357,8 @@ impl ResultShape {
         rows.finish().map(|()| estimates)
     }
 
-    /// Returns the groups of a block that pass `test`. In the groups that are dropped, only the formulas marked in
-    /// `needs` can cause an error.
+    /// Returns the groups of a block that pass `test`. Only the formulas marked in `needs` are evaluated before the
+    /// test, so no other formula can raise an error for a group that is dropped.
     fn filtered(
         &self,
         mut block: Block,
@@ -386,7 +394,7 @@ impl ResultShape {
         Ok(values)
     }
 
-    /// Appends the values of the next formula to a block of groups.
+    /// Evaluates the next result formula with `engine`, and appends its values to a block of groups as a new column.
     fn add_column(&self, engine: &mut Engine, block: &mut Block) -> Result<(), ReduceError> {
         let values = self.evaluate(&self.columns[block.columns.len()].0, engine, block)?;
         let is_valid = |row: usize| values.states[row] == RowState::Valid;
@@ -394,7 +402,7 @@ impl ResultShape {
         Ok(())
     }
 
-    /// Appends the next column to a block of groups, with this `value` for each row.
+    /// Appends a column to a block of groups. `value` returns the column's value for a row index.
     fn append(&self, block: &mut Block, value: &dyn Fn(usize) -> Scalar) {
         let ty = self.columns[block.columns.len()].1.unwrap_or(ColumnType::Float);
         let (column, nulls) = column_of_values(ty, &mut (0..block.len).map(value));

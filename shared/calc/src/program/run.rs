@@ -38,7 +38,8 @@ use std::sync::Arc;
 
 impl JobProgram {
     /// Runs the shard for the rows of `range`, which begins at a block boundary or where another shard's output ended.
-    /// Its memory is charged to `memory`. If other runs have taken the budget, the shard runs again after they end.
+    /// The shard's memory is charged to `memory`. If it runs out of memory because other runs hold the budget, it waits
+    /// for those runs to end and starts again.
     ///
     /// # Errors
     /// The run is interrupted, its input is unavailable, or it runs out of memory. Failed rows are not errors: they are
@@ -79,7 +80,8 @@ impl JobProgram {
                 let (_alone, has_all) = memory.enter_alone(|| control.check().is_err());
                 control.begin();
                 run_shard(&task, self).map_err(|error| match error {
-                    // `RunError::Input` has no error code, so the shard is retried.
+                    // Outputs that were not fetched yet still hold memory. Return `RunError::Input`, which has no error
+                    // code, so that the shard is retried.
                     StepError::Memory(over) if !has_all => {
                         RunError::Input(format!("unfetched outputs use up the memory: {over}")).into()
                     }
@@ -131,7 +133,7 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 Shard::new(task, prepared, 0)?.run(rows)
             };
             let result = run();
-            // Pages are read while rows are computed, so check only now that the file has not changed.
+            // Check that the file is unchanged only after the run, because pages are read throughout the run.
             prepared.file.check()?;
             result
         }
@@ -144,10 +146,12 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 _ => (table_bytes(input)?, task.memory.charge(0)?),
             };
             let reader = prepared.text_reader(schema, &bytes, task.range.start)?;
-            // If columns are selected, only those are written, so other input keys cannot clash with computed names.
+            // Check input keys for clashes with computed column names only if all inputs are written. If columns are
+            // selected, the other input keys are not written and cannot clash.
             let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };
             let reader = if !spec.reduces() { reader.for_output(spec.cell_format(), names) } else { reader };
-            // `drop`, `rename` and `unique` imply all input columns, so reject JSON keys that the schema lacks.
+            // Without `select`, the options `drop`, `rename` and `unique` without keys refer to all input columns. In
+            // that case, reject JSON keys that are not in the schema.
             let is_edited = !(prepared.layout.keeps_inputs() || (spec.drop.is_empty() && spec.rename.is_empty()));
             let means_all = spec.select.is_empty() && (is_edited || spec.unique.as_ref().is_some_and(Vec::is_empty));
             let reader = if means_all { reader.refusing_new_keys() } else { reader };
@@ -187,7 +191,7 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
             evaluator.end_with(task.control);
             evaluator.evaluate_once()
         });
-        // A call that was interrupted has no result.
+        // Check for cancellation before using `result`, which is meaningless if the evaluation was interrupted.
         task.control.check()?;
         if let Err(error) = &result {
             failed += 1;
@@ -195,7 +199,8 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
                 errors.push(RowError::new(row, error.code, &error.message));
             }
         }
-        // The limits on values also limit the size of a line.
+        // Appending before charging is safe here, because the limits on the size of values also bound the size of a
+        // line.
         out.append(|out| {
             write_eval_line(out, row, &result.map_err(|error| EvalFailure::from(&error)));
             Ok::<_, StepError>(())
@@ -213,7 +218,7 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
 }
 
 impl JobProgram {
-    /// Returns a reader of the columns that the job needs from records of CSV or JSON.
+    /// Returns a reader that parses the columns that the job needs from CSV or JSON records.
     pub(super) fn text_reader<'a>(
         &self,
         schema: &TableSchema,
@@ -233,8 +238,8 @@ impl JobProgram {
         Ok(formula)
     }
 
-    /// Evaluates formulas of an `eval` job on this thread, and returns the lines that the job would. It cannot be
-    /// interrupted.
+    /// Evaluates formulas of an `eval` job on the calling thread, and returns the same result lines as running the job
+    /// would. The evaluation cannot be interrupted.
     pub fn evaluate_formulas(&self, formulas: &[String]) -> Vec<u8> {
         let bindings = &self.spec.bindings;
         let symbols = Symbols::new(&[], bindings, &self.spec.symbols);
@@ -273,8 +278,8 @@ pub(super) trait Rows {
     fn load(&mut self, _column: usize, _offsets: Option<&[u32]>, _block: &mut Block) -> Result<(), StepError> {
         Ok(())
     }
-    /// Sets which rows of the last block passed the filter, before rendering. Returns whether `render` expects only
-    /// those rows.
+    /// Sets which rows of the last block passed the filter, before rendering. Returns true if `render` expects values
+    /// only for those rows, and false if it expects values at the block's original row positions.
     fn select(&mut self, _offsets: Option<&[u32]>) -> Result<bool, StepError> {
         Ok(false)
     }
@@ -291,16 +296,17 @@ struct GeneratedRows<'a> {
     renderer: RowRenderer,
     next_row: u64,
     end: u64,
-    /// The steps of draws that read other values, each with its column.
+    /// The steps that compute draws from other values, each with the index of the column that it replaces.
     draw_steps: Vec<(usize, StepRun)>,
     values: Values,
-    /// The number of rows that are generated together. Less than a block if rows are long.
+    /// The number of rows that are generated per batch. It is less than a whole block if each row takes much memory.
     rows_at_once: u64,
     /// The memory charge for the generated texts and numbers.
     _charge: Charge,
 }
 
-/// The number of columns whose numbers are not charged, since they are small next to the fixed memory of a run.
+/// The number of generated columns whose numeric values are not charged to the memory budget, because they are small
+/// compared with a run's fixed memory.
 const COLUMNS_FREE: usize = 64;
 
 impl<'a> GeneratedRows<'a> {
@@ -348,9 +354,9 @@ struct TableRows<'a> {
     bytes: &'a [u8],
     renderer: MapRenderer,
     null_values: Vec<NullValue>,
-    /// The variables that a block has.
+    /// For each column of a block, the index of its variable.
     wanted: &'a [usize],
-    /// The cells of the last block that the output replaces.
+    /// The null or unreadable cells of the last block that are replaced in the output.
     replaced: Vec<ReplacedCells>,
 }
 
@@ -369,7 +375,7 @@ impl Rows for TableRows<'_> {
     }
 }
 
-/// The results of a shard so far.
+/// A running shard, with the results that it has accumulated so far.
 struct Shard<'a> {
     task: &'a ShardRun<'a>,
     spec: &'a JobSpec,
@@ -421,8 +427,8 @@ impl<'a> Shard<'a> {
             self.filter.map(|filter| FilterRun::new(filter, self.task.memory, self.task.control)).transpose()?;
         let is_grouped = self.reducers.as_mut().is_some_and(|reducers| reducers.groups().is_some());
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
-        // A shortened shard still has its whole input text, so stop at its end row. Only Parquet reads on, to
-        // complete a row group.
+        // Stop at the shard's end row, because a shard whose range was shortened still has its whole input text. A
+        // shard with Parquet output reads past its end row to complete a row group.
         let end = if self.spec.format == RowFormat::Parquet { u64::MAX } else { self.task.range.end };
         while rows.next(&mut block)? && block.first_row < end {
             let len = block.len as u64;
@@ -446,11 +452,11 @@ impl<'a> Shard<'a> {
             self.fill.apply(&mut block);
             self.formulas.evaluate(&mut block, own, on_error, &mut values)?;
             self.formulas.add_earlier_errors(unreadable);
-            // The values are incomplete if the run was interrupted during evaluation.
+            // Check for interruption before using the values, which are incomplete if evaluation was interrupted.
             self.task.control.check()?;
             let takes_selection = is_grouped || rows.select(own.offsets)?;
-            // Restore the original row positions: float sums depend on them, and most renderers cannot handle a
-            // selection.
+            // Move the filtered rows back to their original positions in the block. The rounding of float sums depends
+            // on row positions, and most renderers cannot handle a selection vector.
             if let Some(offsets) = own.offsets
                 && !takes_selection
             {
@@ -467,7 +473,8 @@ impl<'a> Shard<'a> {
                 }
             }
             self.reduce(&block, own.offsets, &mut values)?;
-            // Rows beyond the shard are read only to complete a row group. Another shard counts them.
+            // Do not count rows beyond the shard's range. They are read only to complete a row group, and another shard
+            // counts them.
             let counted = len.min(self.task.range.end.saturating_sub(block.first_row));
             self.formulas.errors.retain(|error| error.row < self.task.range.end);
             self.rows += counted;
@@ -512,14 +519,14 @@ impl<'a> Shard<'a> {
     fn reduce(&mut self, block: &Block, offsets: Option<&[u32]>, values: &mut [Values]) -> Result<(), StepError> {
         let (Some(reducers), reduced) = (&mut self.reducers, self.reduced) else { return Ok(()) };
         let reducers = reducers.current();
-        // Each `top` may copy every row of the block.
+        // Charge one copy of the block for each `top` reduction, because each may copy every row of the block.
         let reductions = self.spec.reductions.iter().chain(self.spec.aggregates.iter().map(|one| &one.reduction));
         for _ in reductions.filter_map(ranked_rows) {
             self.task.memory.grow(&mut self.charge, block.columns.iter().map(column_bytes).sum())?;
         }
         if let JobReducers::Groups(groups) = reducers {
             if !self.formulas.errors.is_empty() {
-                // A failed row belongs to no group, so its keys must not create one.
+                // Exclude failed rows from the groups, so that a failed row's keys do not create a group.
                 let failed = values[reduced.witness].states.iter_mut().filter(|state| **state == RowState::Null);
                 failed.for_each(|state| *state = RowState::Hole);
             }
@@ -535,7 +542,7 @@ impl<'a> Shard<'a> {
                     column: &block.columns[column],
                     nulls: block.nulls.get(column).and_then(Option::as_deref),
                 },
-                // A formula's nulls are in its states, and are added below.
+                // A formula stores its nulls in its row states. The loop below adds them to the key column.
                 ValueSource::Formula(formula) => KeyColumn { column: &values[formula].column, nulls: None },
             };
             let nulls: Vec<Option<Vec<bool>>> = reduced.keys.iter().map(|source| nulls_of(source, values)).collect();
@@ -547,7 +554,8 @@ impl<'a> Shard<'a> {
             groups.push(block, &keys, &columns, &values[reduced.witness].states, offsets).map_err(RunError::Groups)?;
             return Ok(self.task.memory.resize(&mut self.charge, reducers.memory_bytes())?);
         }
-        // Returns false for a row outside the block.
+        // Marks the row of `error` as failed in `formulas` and records the error. Returns false if the row is outside
+        // the block.
         let mut fail_row = |error: RowError, formulas: &[usize], values: &mut [Values]| {
             for formula in formulas {
                 let Some(state) = values[*formula].states.get_mut((error.row - block.first_row) as usize) else {
@@ -585,7 +593,7 @@ impl<'a> Shard<'a> {
     }
 }
 
-/// Converts to floats the values of a formula that is an int in some rows and a float in others.
+/// Converts a column to floats. This is needed for a formula that gives an int in some rows and a float in others.
 fn make_floats(column: &mut Column) {
     let float = |value: &Scalar| match *value {
         Scalar::Int(int) => int as f64,
@@ -600,7 +608,7 @@ fn make_floats(column: &mut Column) {
     });
 }
 
-/// Converts to decimals the values of a formula that is an int in some rows and a decimal in others.
+/// Converts a column to decimals. This is needed for a formula that gives an int in some rows and a decimal in others.
 fn make_decimals(column: &mut Column) {
     let decimal = |value: &Scalar| match *value {
         Scalar::Int(int) => int.into(),

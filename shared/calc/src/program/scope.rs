@@ -1,7 +1,7 @@
-//! Warnings about totals and window functions that cover other rows than a user of SQL expects.
+//! Warns when a total or window function covers different rows than a user who knows SQL would expect.
 //!
-//! Totals and window functions ignore `--by` and `--sort`, and those that `--where` reads also ignore `--where`. Each
-//! check looks for a sign that the job assumes otherwise.
+//! Totals and window functions ignore `--by` and `--sort`. If `--where` reads them, they also ignore `--where`. Each
+//! check in this module looks for a sign that the job's author assumed otherwise.
 
 use super::windows::WindowCall;
 use super::{JobProgram, sort_column};
@@ -14,25 +14,26 @@ use quipu_reduce::split_list;
 use quipu_spec::job::{ColumnType, JobKind, Reduction, SortKey};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of conjuncts, aggregates or sort keys that a check examines. Each may read every formula of the
-/// job.
+/// The maximum number of conjuncts, aggregates or sort keys that a check examines. This bounds the work, because each
+/// of them may depend on every formula of the job.
 const PARTS_MAX: usize = 64;
-/// The functions that are a total with one argument, and combine several arguments within a row.
+/// The functions with two meanings: with one argument they are a total over all rows, and with several arguments they
+/// combine those arguments within a row.
 const COMBINING: [&str; 5] = ["sum", "mean", "median", "min", "max"];
 /// Words that suggest that an int column is a key rather than a quantity.
 const KEY_WORDS: &str = "account batch branch category class cluster code cohort customer day department dept group grp \
                          id key month product quarter region segment shop site store team type user week year zip zone";
 
-/// The inputs, totals and windows that some formulas read, directly or through named formulas.
+/// The input columns, totals and window calls that a set of formulas reads, directly or through named formulas.
 #[derive(Default)]
 struct Reads<'a> {
-    /// The variables that have a value in each row of the input.
+    /// The names of the per-row input variables.
     inputs: BTreeSet<String>,
     totals: BTreeSet<String>,
     windows: Vec<&'a WindowCall>,
 }
 
-/// The formulas of a job that has totals or window functions.
+/// The named formulas and window calls of a job, collected to check which rows its totals and window functions cover.
 struct Scopes<'a> {
     job: &'a JobProgram,
     /// The text and the variables of each named formula.
@@ -54,12 +55,14 @@ impl JobProgram {
         notes
     }
 
-    /// Returns a warning about the job's window functions for a client that sorts the rows by `keys` afterwards.
+    /// Returns a warning if a client will sort the output by `keys`, but the job's window functions read the rows in
+    /// input order.
     pub fn sort_note(&self, keys: &[SortKey]) -> Option<String> {
         Scopes::new(self)?.sort_after_window(keys)
     }
 
-    /// Warns about `sum(x, store)` written by analogy with `cumsum(x, store)`. Only names can distinguish a key from an
+    /// Warns about `sum(x, store)` written by analogy with `cumsum(x, store)`, where `store` is meant as a group key
+    /// but is added to `x`. The check is a heuristic, because only a column's name suggests whether it is a key or an
     /// operand.
     fn key_as_operand(&self, text: &str) -> Option<String> {
         if !text.contains(',') {
@@ -74,7 +77,8 @@ impl JobProgram {
             let (value, keys) =
                 arguments.split_first().filter(|(_, keys)| !keys.is_empty() && !is_defined(&site.name))?;
             let is_key = |key: &&str| {
-                // A sum of two values is usually written with `+`.
+                // `sum(a, b)` is suspicious whatever `b` is called, because a sum of two values is usually written with
+                // `+`.
                 let is_odd_sum = site.name == "sum" && keys.len() == 1;
                 self.is_int_input(key) && !are_alike(value, key) && (is_odd_sum || is_key_name(key))
             };
@@ -128,7 +132,8 @@ fn are_alike(first: &str, second: &str) -> bool {
 }
 
 impl<'a> Scopes<'a> {
-    /// Returns `None` if the job has neither totals nor window functions.
+    /// Collects the job's named formulas and window calls. Returns `None` if it has neither totals nor window
+    /// functions.
     fn new(job: &'a JobProgram) -> Option<Self> {
         let scans = job.window_passes().iter().flat_map(|pass| &pass.scans);
         let windows: Vec<&WindowCall> = scans.flat_map(|scan| &scan.calls).collect();
@@ -144,7 +149,8 @@ impl<'a> Scopes<'a> {
         Formula::parse_with(text, &self.job.limits, &self.job.definitions).ok()
     }
 
-    /// Returns the variables of a formula or header. A total or window function is a variable with the text of its call.
+    /// Returns the variables that a formula or column header reads. A total or window call counts as a variable whose
+    /// name is the call's text.
     fn variables(&self, text: &str) -> Vec<String> {
         self.parse(&self.job.argument(text)).map(|formula| formula.variables().to_vec()).unwrap_or_default()
     }
@@ -153,7 +159,8 @@ impl<'a> Scopes<'a> {
         self.reads(texts.iter().flat_map(|text| self.variables(text)), |_| true)
     }
 
-    /// Follows `variables` into the named formulas whose text `enters` accepts.
+    /// Returns the inputs, totals and window calls that `variables` refer to. A named formula is searched recursively
+    /// only if `enters` returns true for its text.
     fn reads(&self, variables: impl IntoIterator<Item = String>, enters: impl Fn(&str) -> bool) -> Reads<'a> {
         let (mut reads, mut seen, mut pending) = (Reads::default(), BTreeSet::new(), Vec::from_iter(variables));
         while let Some(name) = pending.pop() {
@@ -162,7 +169,8 @@ impl<'a> Scopes<'a> {
             }
             let input = viewed_column(&name).unwrap_or(&name);
             let is_input = self.job.variables.iter().any(|(own, _)| own == input);
-            // Use `spec()`: the field `spec` lacks the bindings of null totals, which include all placeholders.
+            // Use the method `spec()`, because the field `spec` lacks the bindings of totals that are null. All
+            // placeholders for uncomputed totals are null.
             let is_bound = self.job.spec().bindings.iter().any(|(own, _)| *own == name);
             if let Some((text, variables)) = self.named.get(name.as_str()) {
                 if enters(text) {
@@ -212,8 +220,9 @@ impl<'a> Scopes<'a> {
         let filters = all.iter().filter(|reads| reads.windows.is_empty() && reads.totals.is_empty());
         let filtered: BTreeSet<&String> =
             filters.flat_map(|reads| &reads.inputs).filter(|name| *name != ROW_NUMBER).collect();
-        // `over` needs no warning, since a condition such as `x > mean(x)` has the same meaning in SQL and pandas. The
-        // exception is a call in an output column, whose values change when --where reads it.
+        // A call of `over` in the condition needs no warning, since a condition such as `x > mean(x)` has the same
+        // meaning in SQL and pandas. The exception is a call that an output column also uses, because that column's
+        // values change when `--where` reads the call. `shown` holds the calls of the output columns.
         let shown = self.reads(self.job.spec.set.keys().cloned(), |_| true);
         let is_cut = |window: &&&WindowCall| {
             // Two kinds of conjunct need no warning: a predicate on the window's group keys, which drops whole groups,
@@ -239,7 +248,8 @@ impl<'a> Scopes<'a> {
     fn call_within_aggregate(&self) -> Option<String> {
         let spec = &*self.job.spec;
         let keys = Some(spec.by.join(",")).filter(|keys| !keys.is_empty())?;
-        // A named formula that is just one call is deliberate, and needs no warning.
+        // Do not warn about a named formula that consists of a single call: by naming it, the user shows that all rows
+        // are meant.
         let is_call = |text: &str| {
             let text = text.trim();
             self.job.spec().bindings.iter().any(|(name, _)| name == text)
@@ -254,7 +264,8 @@ impl<'a> Scopes<'a> {
         let unsummed = spec.aggregates.iter().filter(|aggregate| aggregate.reduction != Reduction::Sum);
         let unsummed = unsummed.flat_map(|aggregate| aggregate.formulas()).take(PARTS_MAX);
         let unsummed = self.reads(unsummed.flat_map(|text| self.variables(text)), |text| !is_call(text));
-        // `sum(x / sum(x))` is the share of each group in the whole.
+        // Do not warn about a total that is only used as a divisor in a sum: `sum(x / sum(x))` deliberately computes
+        // each group's share of the whole.
         let is_share = |total: &str| {
             let is_divisor = |text: &str| text.match_indices(total).all(|(at, _)| text[..at].trim_end().ends_with('/'));
             (total.starts_with("sum") || total.starts_with("count"))
@@ -301,7 +312,8 @@ impl<'a> Scopes<'a> {
             return None;
         }
         let window = self.windows.iter().filter(is_in_input_order).find(|window| {
-            // The sort is stable, so sorting by the group keys keeps the order within each group.
+            // Ignore sort keys that are the window's group keys. The sort is stable, so they do not change the order
+            // within a group.
             let grouped: BTreeSet<String> = window.keys.iter().map(|key| self.job.argument(key)).collect();
             let reorders = |reads: &Reads<'_>| !reads.windows.is_empty() || !reads.inputs.is_subset(&grouped);
             let first = sorted.iter().find(|(reads, name)| !grouped.contains(name) && reorders(reads));

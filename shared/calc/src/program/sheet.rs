@@ -1,4 +1,4 @@
-//! Parses, orders and checks named formulas that may read each other.
+//! A sheet is a set of named formulas that may read each other. This module parses, orders and checks them.
 
 use super::compile::refuse;
 use super::draws::ParameterScope;
@@ -17,9 +17,10 @@ use quipu_table::render::{OutputCell, OutputLayout};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// The maximum number of formulas in a cycle, or of columns, that an error lists.
+/// The maximum number of names that an error lists, for the formulas in a cycle or for the known columns.
 const NAMES_SHOWN_MAX: usize = 10;
-/// A formula that is evaluated when only inputs are selected. Its row states determine the rows of the output.
+/// The name and text of a constant formula that is evaluated if the output has no computed column. Its row states
+/// determine which rows are output.
 pub(super) const WITNESS: (&str, &str) = ("", "true");
 
 /// The source of a variable that a formula reads.
@@ -31,7 +32,7 @@ pub(super) enum ValueSource {
     Formula(usize),
 }
 
-/// A compiled formula over blocks of the columns that it reads.
+/// A compiled formula of a sheet. It is evaluated over blocks that hold only the columns that it reads.
 #[derive(Debug)]
 pub(super) struct SheetFormula {
     pub(super) name: String,
@@ -42,7 +43,7 @@ pub(super) struct SheetFormula {
     pub(super) variables: Vec<(String, ColumnType)>,
     /// The result type, or `None` if it depends on the row.
     pub(super) ty: Option<ColumnType>,
-    /// The supplier of the values, if the plan does not compute them.
+    /// Set if the values come from a lookup, a draw or another source, rather than from evaluating `plan`.
     pub(super) supplied: Option<Arc<Supplied>>,
 }
 
@@ -66,8 +67,9 @@ impl SheetContext<'_> {
     }
 }
 
-/// Returns the index of the formula that the name `read` refers to within the formula `reader`. In the formula of a
-/// draw, its own name is the drawn value. In a formula that replaces a column, its own name is that column.
+/// Returns the index of the formula that the name `read` refers to within the formula `reader`. If a formula reads its
+/// own name, there are two special cases: in a draw's transform the name means the raw drawn value, and in a formula
+/// that replaces a column it means the input column.
 fn resolve_formula(
     formulas: &HashMap<String, usize>,
     context: &SheetContext<'_>,
@@ -146,7 +148,8 @@ impl Sheet {
         self.by_name.get(name).copied()
     }
 
-    /// Checks an extra formula that may read the sheet's formulas, but that none of them reads.
+    /// Checks and compiles a formula that is not part of the sheet, such as the condition. It may read the sheet's
+    /// formulas, but they cannot read it.
     pub(super) fn check(&self, text: &str, context: &SheetContext<'_>) -> Result<SheetFormula, CompileError> {
         let formula = Formula::parse_with(text, context.limits, context.definitions)
             .map_err(|error| CompileError::Formula { text: text.to_owned(), error })?;
@@ -168,8 +171,8 @@ impl Sheet {
 }
 
 impl JobProgram {
-    /// Compiles the job's named formulas, including its main formula `one` unless that formula's text is empty. The
-    /// results depend neither on the order of the formulas nor on unused ones.
+    /// Compiles the job's named formulas. `one` is the name and text of the job's main formula, which is included
+    /// unless the text is empty. Neither the order of the formulas nor unused formulas affect the results.
     pub(super) fn take_sheet(
         &mut self,
         one: (&str, &str),
@@ -203,7 +206,8 @@ impl JobProgram {
         let supplies = Supplies::for_job(self, |name| taken.contains(name))?;
         formulas.extend(supplies.formulas.iter().map(|(name, text)| (&**name, &**text)));
         formulas.push(WITNESS);
-        // Arguments of aggregates and keys become formulas of their own, unless they just name another formula.
+        // Add each aggregate argument, group key and sort key to the sheet as a separate formula, unless it is just the
+        // name of an existing formula.
         let known: HashSet<&str> = formulas.iter().map(|(name, _)| *name).collect();
         let aggregates = self.aggregates(&known)?;
         let is_input = |text: &String| self.variables.iter().any(|(name, _)| name == text);
@@ -242,8 +246,8 @@ impl JobProgram {
         wanted.extend(&sorted);
         let unique = if supplies.values.contains_key(UNIQUE) { sheet.index_of(UNIQUE) } else { None };
         let tested = || condition.iter().flat_map(|condition| formulas_of(&condition.reads)).chain(unique);
-        // Formulas that totals, window functions or their keys read count as used, because earlier passes computed
-        // them.
+        // Do not report a formula as unused if a total, a window function or one of their keys reads it, because an
+        // earlier pass computed it.
         let totals = spec.bindings.iter().map(|(name, _)| name).chain(spec.null_types.keys()).map(String::as_str);
         let keys = spec.unique.iter().flatten().chain(spec.order_by.iter().map(|key| &key.column)).map(String::as_str);
         let earlier = totals.chain(bound_windows(&spec)).chain(keys).flat_map(quipu_table::words);
@@ -262,7 +266,7 @@ impl JobProgram {
         let mut read: BTreeSet<usize> = read.collect();
         read.extend(reduction.iter().flat_map(|reduction| reduction.inputs()));
         if reduction.is_some() && !spec.select.is_empty() {
-            // The selected columns are the inputs that are reported with the rows of `top` and `argmax`.
+            // Also read the selected input columns, because `top` and `argmax` report them for the rows that they pick.
             read.extend(layout.inputs());
         }
         self.layout = layout;
@@ -293,13 +297,14 @@ impl JobProgram {
         Ok(())
     }
 
-    /// Returns the formula for an argument of an aggregate or a lookup. Text that equals a header refers to that
-    /// column.
+    /// Returns the formula for an aggregate argument or a lookup key. If `text` equals a column header, the formula is
+    /// that column's variable.
     pub(super) fn argument(&self, text: &str) -> String {
         self.definitions.name_table().column_named(text).map_or(text.trim(), |column| &column.variable).to_owned()
     }
 
-    /// Like [`Self::argument`], for a group key. A 32-bit float key becomes the number that it prints as.
+    /// Like [`Self::argument`], for a group key. A 32-bit float column is wrapped in `float32(..)`, so that the key is
+    /// the number that the cell prints as.
     pub(super) fn key(&self, text: &str) -> String {
         let is_plain = self.spec.symbols.functions == FunctionSet::None || self.spec.set.contains_key(text.trim());
         match self.definitions.name_table().column_named(text).filter(|column| column.is_float32 && !is_plain) {
@@ -315,7 +320,7 @@ impl JobProgram {
         let (table, inputs) = (self.definitions.name_table(), &self.variables[..self.own_columns()]);
         let mut computed: Vec<(usize, String)> =
             set.iter().filter_map(|(name, _)| Some((sheet.index_of(name)?, (*name).to_owned()))).collect();
-        // Formulas of a sheet are in the order of their names.
+        // Sorting by sheet index sorts by name, because a sheet stores its formulas in name order.
         computed.sort_unstable();
         let mut select = self.spec.select.clone();
         if select.is_empty() {
@@ -336,7 +341,7 @@ impl JobProgram {
             let input = indexes.get(variable.as_str());
             let cell = match sheet.index_of(variable) {
                 Some(formula) if !name.is_empty() => {
-                    // A column that is replaced keeps its header.
+                    // A formula that replaces an input column is output under that column's original header.
                     names.push(match column {
                         Some(column) if input.is_some() => column.header.clone(),
                         _ => variable.clone(),
@@ -414,7 +419,8 @@ fn order_of(formulas: &[Parsed<'_>]) -> Result<Vec<usize>, CompileError> {
     }
 }
 
-/// Builds the error for a cycle. Every unsorted formula reads another unsorted one, so following them finds a cycle.
+/// Builds the error for a dependency cycle. Every formula that the topological sort left over reads another leftover
+/// formula, so following those dependencies from `first` leads to a cycle.
 fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileError {
     let mut seen = HashMap::new();
     let mut path = Vec::new();
@@ -486,7 +492,8 @@ fn check(
     }
     let mut symbols = Symbols::new(&variables, &bindings, &policy_for(&variables, &reads, context.policy));
     if !is_known {
-        // Offer all names as candidates for the spelling suggestion.
+        // The formula reads an unknown name. Declare every name of the job, so that the error can suggest a similar
+        // spelling.
         let every = context.inputs.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
         let bound = context.bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
         let mut names: Vec<&String> =
@@ -504,13 +511,14 @@ fn check(
     Ok(SheetFormula { name: name.to_owned(), plan: Arc::new(plan), reads, variables, ty, supplied })
 }
 
-/// Returns the policy for one formula. `vars_only` restricts only inputs, never other formulas.
+/// Returns the symbol policy for checking one formula. The other formulas that it reads are added to `vars_only`,
+/// because `vars_only` restricts only input variables.
 fn policy_for(variables: &[(String, ColumnType)], reads: &[ValueSource], policy: &SymbolPolicy) -> SymbolPolicy {
     let vars_only = policy.vars_only.as_ref().map(|allowed| {
         let formulas = variables.iter().zip(reads).filter(|(_, source)| matches!(source, ValueSource::Formula(_)));
         allowed.iter().cloned().chain(formulas.map(|((name, _), _)| (name.clone(), None))).collect()
     });
-    // The parser has already inlined the definitions.
+    // Omit the user-defined functions from the policy, because the parser has already inlined them.
     SymbolPolicy { vars_only, functions: policy.functions, ..SymbolPolicy::default() }
 }
 

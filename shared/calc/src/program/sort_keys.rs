@@ -1,5 +1,5 @@
-//! The sort keys of rows. A key that is not an output column becomes a hidden formula, whose values travel with the
-//! rows until they are sorted.
+//! Resolves the sort keys of a job that outputs rows. A key that is not an output column becomes a hidden formula,
+//! whose values are stored with the rows until they are sorted.
 
 use super::compile::refuse;
 use super::{CompileError, JobProgram};
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// A sort key that is not a column of the output.
 #[derive(Clone, Debug)]
 pub(super) struct HiddenKey {
-    /// The name of the key's column, by which a sorter finds it.
+    /// The name of the extra column that holds the key. The code that sorts the rows finds the column by this name.
     pub(super) name: String,
     /// The key's formula, or the name of a formula.
     pub(super) text: String,
@@ -20,10 +20,11 @@ pub(super) struct HiddenKey {
     pub(super) formula: usize,
 }
 
-/// Returns the index of the column that a sort key names: exactly, or else regardless of letter case and blanks.
+/// Returns the index in `names` of the column that a sort key refers to. If there is no exact match, letter case,
+/// spaces and underscores are ignored.
 ///
 /// # Errors
-/// There is no such column.
+/// No column matches the key.
 pub fn sort_column(key: &SortKey, names: &[&str]) -> Result<usize, CompileError> {
     position_of(names, &bare_key(&key.column)).ok_or_else(|| no_sort_column(key, names))
 }
@@ -38,10 +39,11 @@ pub(super) fn too_many_sort_formulas() -> CompileError {
 }
 
 impl JobProgram {
-    /// Returns the index in the output's `names` of the column that a sort key of rows refers to.
+    /// Returns the index of the output column that a row sort key refers to. `names` holds the output's column names.
     pub(super) fn shown_key(&self, key: &SortKey, names: &[&str]) -> Option<usize> {
         let name = bare_key(&key.column);
-        // An exact match with an omitted column takes precedence over an output column with a similar name.
+        // Reject an output column whose name is only similar to the key, if the key exactly names a column that the
+        // output omits.
         let is_same = |index: &usize| {
             let variable = |name: &str| row_variable(&self.spec, name);
             names[*index] == name || variable(&name).is_none_or(|own| Some(own) == variable(names[*index]))
@@ -61,7 +63,7 @@ impl JobProgram {
         refuse(Code::BadName)(&format!("{error}, and the input also has {omitted:.400}"))
     }
 
-    /// Returns the sort keys that the output lacks. Their formulas have no indexes yet.
+    /// Returns the sort keys that are not output columns. Their [`HiddenKey::formula`] indexes are not set yet.
     pub(super) fn find_hidden_keys(&self) -> Result<Vec<HiddenKey>, CompileError> {
         let (spec, mut hidden) = (&*self.spec, Vec::<HiddenKey>::new());
         if spec.row_sort_keys().is_empty() {

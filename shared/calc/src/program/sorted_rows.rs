@@ -21,7 +21,8 @@ pub(super) struct SortColumn {
     pub(super) descending: bool,
 }
 
-/// Accepts blocks of any size and writes whole blocks, so that the output does not depend on how the input was chunked.
+/// Sorts, limits and writes result rows. It accepts blocks of any size but writes whole blocks, so that the output does
+/// not depend on how the input was chunked.
 pub(super) struct SortedRows<'a> {
     sort: &'a [SortColumn],
     /// The number of rows that the limit still allows.
@@ -36,7 +37,8 @@ pub(super) struct SortedRows<'a> {
 }
 
 impl<'a> SortedRows<'a> {
-    /// Creates a writer for blocks of `columns`. The first `shown` are written, and the others only serve as sort keys.
+    /// Creates a writer for blocks of `columns`. The first `shown` columns are written, and the others only serve as
+    /// sort keys.
     pub(super) fn new(
         (columns, shown): (&[(String, ColumnType)], usize),
         format: RowFormat,
@@ -90,7 +92,7 @@ impl<'a> SortedRows<'a> {
         (self.out)(&bytes)
     }
 
-    /// Returns the pending rows that are within the limit, in order. The sort is stable.
+    /// Returns the indexes of the buffered rows in sort order, truncated to the limit. The sort is stable.
     fn order(&self) -> Result<Vec<usize>, ReduceError> {
         let (mut arrays, mut types) = (Vec::new(), Vec::new());
         for SortColumn { index, descending } in self.sort.iter().copied() {

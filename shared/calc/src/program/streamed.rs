@@ -1,4 +1,5 @@
-//! Reads a shard of text through a small buffer, so that a shard that is only reduced can have any length.
+//! Streams the text input of a shard through a small buffer. This lets a shard that only computes reductions have an
+//! input of any size.
 
 use super::output::ShardText;
 use super::run::Rows;
@@ -15,8 +16,8 @@ use std::ops::Range;
 /// The minimum size of a read, in bytes.
 const READ_BYTES_MIN: usize = 512 << 10;
 
-/// Fills a buffer with the next bytes, which start at the given offset. Returns their number, which is short only at
-/// the end of the input.
+/// A function that fills a buffer with the input bytes at the given offset. It returns the number of bytes read, which
+/// is less than the buffer's length only at the end of the input.
 type ReadText<'a> = Box<dyn FnMut(u64, &mut [u8]) -> Result<usize, StepError> + 'a>;
 
 pub(super) struct StreamedRows<'a> {
@@ -27,9 +28,9 @@ pub(super) struct StreamedRows<'a> {
     unparsed: Range<u64>,
     next_row: u64,
     buffer: Vec<u8>,
-    /// The part of the buffer that holds the first of the unparsed bytes.
+    /// The range of `buffer` that holds bytes that have been read but not parsed yet.
     buffered: Range<usize>,
-    /// The expected size of the next block.
+    /// The expected size in bytes of the next block's text.
     block_bytes: usize,
     records: Vec<Range<usize>>,
     memory: &'a RunMemory,
@@ -37,7 +38,8 @@ pub(super) struct StreamedRows<'a> {
 }
 
 impl<'a> StreamedRows<'a> {
-    /// Returns `None` for a shard that writes rows, or whose input is in memory already.
+    /// Opens the stream. Returns `None` if the shard outputs rows rather than reductions, or if its input is already in
+    /// memory.
     pub(super) fn open(
         prepared: &'a JobProgram,
         (input, schema): (&'a ProgramInput, &'a TableSchema),
@@ -78,7 +80,7 @@ impl<'a> StreamedRows<'a> {
         usize::try_from(self.unparsed.end - self.unparsed.start).unwrap_or(usize::MAX)
     }
 
-    /// Buffers the expected size of a block, or the rest of the shard.
+    /// Reads until the buffer holds `block_bytes` of unparsed input, or all of the shard's remaining input.
     fn fill(&mut self) -> Result<(), StepError> {
         let kept = self.buffered.len();
         if kept >= self.block_bytes.min(self.bytes_left()) {

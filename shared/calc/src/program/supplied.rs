@@ -1,8 +1,9 @@
-//! Values that have a name in a sheet and that no formula computes: columns of lookups, draws and row numbers.
+//! Supplied values: variables that formulas can read but that no formula computes, such as lookup columns, draws and
+//! row numbers.
 //!
-//! Each appears in the sheet as the formula `true`, which determines the rows that are filtered out or unreadable. The
-//! supplied values then replace those of that formula. They are therefore ordered and pruned like any formula, and a
-//! lookup key may be any formula.
+//! Each supplied value is added to the job's sheet of formulas as the placeholder formula `true`. Evaluating the
+//! placeholder marks the rows that are filtered out or unreadable, and its result is then replaced by the supplied
+//! values. Supplied values are therefore ordered and pruned like any formula, and a lookup key may be any formula.
 
 use super::compile::refuse;
 use super::draws::{DependentDraw, DrawRun, ParameterParser, ParameterScope, ParsedDraw};
@@ -38,8 +39,8 @@ pub(super) struct Supplied {
 
 #[derive(Debug)]
 enum Supplier {
-    /// The number of the matching row of a lookup. `compared` holds indexes into [`Supplied::reads`], and `wanted` the
-    /// types of the columns that they are compared with.
+    /// Supplies the number of the matching row in a lookup's table. `compared` holds the key values as indexes into
+    /// [`Supplied::reads`], and `wanted` holds the types of the table's key columns.
     Row {
         lookup: usize,
         compared: Vec<usize>,
@@ -52,7 +53,8 @@ enum Supplier {
         column: usize,
     },
     Draw(Box<SampleSource>),
-    /// A draw whose parameters are formulas. [`Supplied::check`] compiles it, once the types of what it reads are known.
+    /// A draw whose parameters are formulas. [`Supplied::check`] compiles it once the types of the variables that the
+    /// parameters read are known.
     Dependent {
         index: usize,
         variates: Box<SampleSource>,
@@ -67,18 +69,19 @@ enum Supplier {
 /// The formulas and supplied values that lookups and draws add to a sheet.
 #[derive(Debug, Default)]
 pub(super) struct Supplies {
-    /// The formula text, by name, of each supplied value and of each formula that a supplied value depends on.
+    /// Maps names to formula text. It has a placeholder for each supplied value, and the formulas that come with
+    /// supplied values, such as lookup keys.
     pub(super) formulas: BTreeMap<String, String>,
     pub(super) values: HashMap<String, Arc<Supplied>>,
 }
 
-/// Returns the internal name of the raw draw for a variable that applies a formula to it.
+/// Returns the internal name of the raw drawn value, for a draw `name` that applies a transform formula to that value.
 pub(super) fn drawn_name(name: &str) -> String {
     format!("draw {name}")
 }
 
 impl Supplies {
-    /// Collects the supplied values of a job. `is_known` returns true for the names of its inputs and formulas.
+    /// Collects the supplied values of a job. `is_known` returns true for the names of the job's inputs and formulas.
     pub(super) fn for_job(job: &JobProgram, is_known: impl Fn(&str) -> bool) -> Result<Self, CompileError> {
         let spec = &job.spec;
         if spec.lookups.len() > LOOKUPS_MAX {
@@ -117,7 +120,7 @@ impl Supplies {
     fn add_draws(&mut self, job: &JobProgram) -> Result<(), CompileError> {
         let Some(drawn) = &job.spec.draws else { return Ok(()) };
         let source = |draws| SampleSource::new(draws, ROWS_MAX, drawn.seed).map_err(|e| refuse(Code::BadDraw)(&e));
-        // Validate the number and the names of the draws.
+        // Build a source of all draws only to validate their number and their names.
         source(&drawn.variables[..])?;
         let mut parser = ParameterParser::new(job);
         for (index, draw) in drawn.variables.iter().enumerate() {
@@ -195,8 +198,8 @@ impl Supplied {
             || self.aliased(read).is_some_and(|(_, aliased)| aliased.iter().any(Option::is_some))
     }
 
-    /// For a lookup's matching row, returns the lookup's index and its
-    /// [`IndexNeeds::aliased`](crate::lookup::IndexNeeds::aliased).
+    /// If this value is the matching row of a lookup, returns the lookup's index and the key types that need aliases
+    /// ([`IndexNeeds::aliased`](crate::lookup::IndexNeeds::aliased)).
     pub(super) fn aliased(&self, read: &[(String, ColumnType)]) -> Option<(usize, Vec<Option<ColumnType>>)> {
         let Supplier::Row { lookup, compared, wanted, join } = &self.source else { return None };
         let keys = compared.iter().zip(wanted).take(join.keys.len());
@@ -209,7 +212,8 @@ impl Supplied {
         ))
     }
 
-    /// Returns whether the value's errors already name their formula or draw, as those of window functions do.
+    /// Returns whether this value's error messages already name the window call or draw that failed, and so need no
+    /// prefix.
     pub(super) fn names_errors(&self) -> bool {
         matches!(&self.source, Supplier::Row { join, .. } if has_window_values(join)) || self.dependent().is_some()
     }
@@ -275,7 +279,7 @@ impl SupplyRun {
     }
 
     /// Fills the valid rows of `out` with the supplied values. `read` has the columns of [`Supplied::reads`]. If
-    /// `offsets` is set, it has only those rows of the source block.
+    /// `offsets` is set, `read` holds only the rows at those positions of the source block.
     pub(super) fn fill(
         &mut self,
         supplied: &Supplied,
@@ -337,7 +341,8 @@ impl SupplyRun {
     }
 }
 
-/// Generates the only column of `source` for the rows of `read`. Those rows are at `offsets` in the table's block.
+/// Generates a draw for each row of `read` from `source`, which has a single column. If `offsets` is set, it holds the
+/// positions of those rows in the unfiltered block.
 fn draws_of(source: &SampleSource, read: &Block, offsets: Option<&[u32]>) -> Column {
     let len = offsets.and_then(<[u32]>::last).map_or(read.len, |last| *last as usize + 1);
     let mut block = Block::default();
@@ -347,7 +352,8 @@ fn draws_of(source: &SampleSource, read: &Block, offsets: Option<&[u32]>) -> Col
     column
 }
 
-/// Fails the valid rows of a block that are among `failures`.
+/// Adds to `out` the errors in `failures` that belong to the block starting at `first_row`. Rows that are already
+/// invalid are skipped.
 fn repeat_failures(
     failures: &[RowError],
     first_row: u64,

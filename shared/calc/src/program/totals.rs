@@ -1,10 +1,11 @@
 //! Totals: aggregates of a whole column within a row formula, as in `qty / sum(qty)`.
 //!
-//! A job cannot compute its own totals. Its client runs a [`TotalsPass`] first, which binds each total as a variable whose
-//! name is the text of the call. Rows are filtered by the condition, and then by `unique`. A total covers the rows that reach the
-//! first filter that reads it, or else those that pass both.
-//! [Window functions](crate::windows) are found and ordered in the same way, but are stages of their job. A formula that reads
-//! a lookup also reads its keys, which may have either if [`JobSpec::totals_in_lookup_keys`] is set.
+//! A job cannot compute its own totals. Its client runs a [`TotalsPass`] first, which binds each total as a variable
+//! whose name is the text of the call. Rows are filtered by the condition, and then by `unique`. A total that a filter
+//! reads covers the rows that reach the first such filter. Any other total covers the rows that pass both filters.
+//! [Window functions](crate::windows) are found and ordered in the same way, but run as stages of the job itself. A
+//! formula that reads a lookup also depends on the lookup's keys, which may contain totals and window functions if
+//! [`JobSpec::totals_in_lookup_keys`] is set.
 
 use super::call_finder::{EarlierPass, Finder};
 pub(crate) use super::call_finder::{PassCall, calls_of};
@@ -22,8 +23,8 @@ use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{Aggregate, ColumnType, JobSpec, QuantileMethod, Reduction, Scalar};
 use quipu_spec::stage::WINDOW_LEVELS_MAX;
 
-/// Adds a lookup for the values of each window function, up to the first total that is not bound. Returns the passes of
-/// those window functions, and the pass that computes that total.
+/// Binds window functions in dependency order, by adding lookups for their values to `spec`. Stops when an unbound
+/// total must be computed first. Returns the passes of the bound window functions, and the pass for that total, if any.
 pub(super) fn bind_windows(
     spec: &mut JobSpec,
     limits: &FormulaLimits,
@@ -45,7 +46,8 @@ pub(super) fn bind_windows(
     }
 }
 
-/// Whether [`JobSpec::totals_in_lookup_keys`] may change the meaning of a job, judging only by the text of its keys.
+/// Whether a lookup key appears to call a total or window function, judging only by its text. If not,
+/// [`JobSpec::totals_in_lookup_keys`] has no effect on the job.
 pub(crate) fn may_call_in_lookup_key(spec: &JobSpec) -> bool {
     let keys = spec.lookups.values().flat_map(|lookup| lookup.join.compared());
     keys.filter(|key| key.on.contains('(')).any(|key| {
@@ -68,14 +70,15 @@ impl TotalsPass {
     /// Returns the next pass that `spec` needs, or `None` once all of its totals are bound.
     ///
     /// # Errors
-    /// A total depends on itself, or there are too many.
+    /// A total depends on itself, or the job has too many totals.
     pub fn next(spec: &JobSpec, limits: &FormulaLimits) -> Result<Option<Self>, CompileError> {
         let complete = with_complete_groups(spec);
         if Finder::new(&complete, limits).is_none() {
             return Ok(None);
         }
         let (_, pass) = bind_windows(&mut complete.into_owned(), limits, TierChoice::Auto)?;
-        // Drop the lookups of window values: the pass's job computes its own.
+        // Remove the internal lookups of window values from the pass's job, because that job computes its window
+        // functions itself.
         Ok(pass.map(|mut pass| {
             pass.job.lookups.retain(|name, _| spec.lookups.contains_key(name));
             pass
@@ -108,20 +111,21 @@ impl TotalsPass {
     }
 }
 
-/// Returns the type of a total whose reduction has this `result` type. An empty column counts as strings, and its sum is 0.
+/// Returns the type of a total, given the `result` type of its reduction. The two differ only for the sum of a string
+/// column: a column without values is inferred as strings, and its sum is the int 0.
 pub(super) fn total_type(reduction: &Reduction, result: ColumnType) -> ColumnType {
     if matches!((reduction, result), (Reduction::Sum, ColumnType::String)) { ColumnType::Int } else { result }
 }
 
-/// Binds the total whose text is `name`. `null_type` is its type if its value is null.
+/// Binds `value` to the total whose call text is `name`. If the value is null, `null_type` gives the total's type.
 pub(crate) fn bind_total(spec: &mut JobSpec, name: &str, value: Scalar, null_type: Option<ColumnType>) {
     spec.bindings.push((name.to_owned(), value));
     spec.null_types.extend(null_type.map(|ty| (name.to_owned(), ty)));
     spec.symbols.vars_only.iter_mut().for_each(|allowed| allowed.push((name.to_owned(), None)));
 }
 
-/// Returns `spec` with each unbound total as a null of its type, and the passes that would compute them. Such a job can be
-/// checked and explained without reading a row.
+/// Returns a copy of `spec` in which each unbound total is bound to a null of the right type, and the passes that would
+/// compute those totals. The copy can be checked and explained without reading a row.
 ///
 /// # Errors
 /// [`TotalsPass::next`] fails, or a pass does not compile.
@@ -134,31 +138,33 @@ pub fn with_placeholders(spec: &JobSpec, limits: &FormulaLimits) -> Result<(JobS
     Ok((spec, passes))
 }
 
-/// Returns the text of a total in `spec` that is not bound.
+/// Returns the call text of one of the unbound totals in `spec`, if there is any.
 pub fn unbound_total(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
     if has_window_call(spec) {
-        // Whether a call is a total may depend on the type of a window function.
+        // Plan the passes in full, because whether a call is a total may depend on the result type of a window
+        // function.
         TotalsPass::next(spec, limits).ok()??.job.aggregates.pop()?.name
     } else {
         unbound_call(spec, limits)
     }
 }
 
-/// Returns the text of a window function in `spec`, or of a total that is not bound.
+/// Returns the call text of a window function or an unbound total in `spec`, if there is any.
 pub fn unbound_call(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
     let spec = with_complete_groups(spec);
     Finder::new(&spec, limits)?.first_call()
 }
 
-/// Returns the text of a total that is bound in `spec`.
+/// Returns the call text of one of the totals that are already bound in `spec`, if there is any.
 pub fn bound_total(spec: &JobSpec) -> Option<&str> {
     spec.bindings.iter().map(|(name, _)| name.as_str()).find(|name| name.ends_with(')') && aggregate_of(name).is_some())
 }
 
-/// Returns the aggregate for a call of `name` in a row formula, judging only by its text.
+/// If `call`, a call of the function `name` in a row formula, could be a total, returns its aggregate. Only the text of
+/// the call is examined.
 pub(super) fn candidate(name: &str, call: &str) -> Option<Aggregate> {
     let arguments = split_list(call.split_once('(')?.1.strip_suffix(')')?).ok()?;
-    // A built-in function with several arguments combines them within the row.
+    // A built-in function with several arguments, such as `max(a, b)`, is not a total: it combines them within the row.
     if arguments.len() == 1 || function_named(name).is_err() { exact_aggregate(call) } else { None }
 }
 
@@ -166,7 +172,7 @@ pub(super) fn candidate(name: &str, call: &str) -> Option<Aggregate> {
 pub(super) fn exact_aggregate(call: &str) -> Option<Aggregate> {
     let is_one_value = |reduction: &Reduction| result_type(reduction, ColumnType::Int) != ColumnType::String;
     let mut aggregate = aggregate_of(call).filter(|own| own.of.is_some() && is_one_value(&own.reduction))?;
-    // A formula cannot indicate that a value is an estimate, so its quantiles are exact.
+    // Always compute the quantiles of a total exactly, because a formula cannot indicate that its value is an estimate.
     aggregate.reduction = match aggregate.reduction {
         Reduction::Median => Reduction::QuantileBy { p: 0.5, method: QuantileMethod::Linear, exact: true },
         Reduction::Quantile(p) => Reduction::QuantileBy { p, method: QuantileMethod::Linear, exact: true },

@@ -25,7 +25,7 @@ pub enum WindowFunction {
     Rank,
     DenseRank,
     Over,
-    /// Whether a row is the first of its group. Formulas cannot call it.
+    /// The internal function behind `unique`: true for the first row of each group. Formulas cannot call it.
     Unique,
 }
 
@@ -47,7 +47,8 @@ impl WindowFunction {
         })
     }
 
-    /// Returns the function that `call`, a call of `name`, computes in a scan. [`ROW_NUMBER`] needs no scan.
+    /// Returns the window function for `call`, which is the text of a call of `name`. Returns `None` if `name` is not a
+    /// window function, and for [`ROW_NUMBER`] without keys, which needs no scan.
     pub(super) fn from_call(name: &str, call: &str) -> Option<Self> {
         if call.starts_with(ROW_NUMBER) { None } else { Self::named(name) }
     }
@@ -63,7 +64,8 @@ pub(crate) fn has_window_call(spec: &JobSpec) -> bool {
     let has_call = |text: &str| {
         quipu_table::words(text).any(|word| {
             let call = &text[word.as_ptr().addr() - text.as_ptr().addr()..];
-            // A comment may precede the parenthesis.
+            // Accept `/` as well as `(` after the name, because a comment may come between the name and the
+            // parenthesis.
             WindowFunction::from_call(word, call).is_some() && call[word.len()..].trim_start().starts_with(['(', '/'])
         })
     };
@@ -78,11 +80,13 @@ pub struct WindowCall {
     pub text: String,
     /// The called function.
     pub function: WindowFunction,
-    /// The offset of `lag` and `lead`, or else the length of the window, which ends at the current row.
+    /// For `lag` and `lead`, the offset in rows. For other functions, the number of rows in the window, which ends at
+    /// the current row.
     pub rows: usize,
-    /// The aggregate of `over`.
+    /// For a call of `over`, the aggregate to compute.
     pub reduction: Option<Reduction>,
-    /// The formulas whose values the call combines: none if it counts rows, and two for some aggregates.
+    /// The argument formulas whose values the call reads. There are none if the call only counts rows, and two for an
+    /// aggregate of two arguments.
     pub values: Vec<String>,
     /// The formulas of the call's group keys.
     pub keys: Vec<String>,
@@ -106,7 +110,8 @@ impl WindowCall {
         Self::new(UNIQUE, WindowFunction::Unique).with_keys(keys)
     }
 
-    /// Parses the `text` of a call. Its number of rows may be one of the `bindings`.
+    /// Parses the `text` of a call. The offset or window length may be an int literal or the name of one of the
+    /// `bindings`.
     pub(super) fn parse(
         text: &str,
         function: WindowFunction,
@@ -161,7 +166,8 @@ impl WindowCall {
     }
 
     fn with_keys(self, keys: Vec<String>) -> Result<Self, CompileError> {
-        // Reject constant keys. In SQL, the third argument of `lag` is its default value.
+        // Reject constant group keys. They may be a mistake by a user of SQL, where the third argument of `lag` is a
+        // default value.
         if let Some(key) = keys.iter().find(|key| quipu_formula::parse_literal(key).is_ok()) {
             let problem = format!(
                 "the group key {key:.20} is a constant; name a column without quotes, or use coalesce(..) for a default"
@@ -198,8 +204,8 @@ impl WindowCall {
         Ok(Self { order: order.to_vec(), ..self })
     }
 
-    /// Returns the call's result type. `values` and `order` hold the types of the formulas in the fields of those
-    /// names.
+    /// Returns the call's result type. `values` holds the types of the formulas in `self.values`, and `order` holds the
+    /// types of those in `self.order`.
     pub(super) fn value_type(&self, values: &[FormulaType], order: &[FormulaType]) -> Result<DataType, CompileError> {
         use ColumnType::{Boolean, Date, Decimal, Float, Int, String, Timestamp};
         use WindowFunction::{Mean, Sum, Unique};

@@ -1,7 +1,8 @@
 //! Window functions: calls such as `lag(x)` and `over(sum(x), region)`, which read other rows.
 //!
-//! A [`WindowPass`] computes their arguments, and each of its [`WindowScan`]s turns those into values. A shard of the job
-//! gets the values of its rows as a lookup by row number, whose headers are the texts of the calls.
+//! A [`WindowPass`] computes the arguments of the calls, and each of its [`WindowScan`]s computes window values from
+//! those arguments. A shard of the job receives the values for its rows as a lookup that is keyed by row number. The
+//! column headers of that lookup are the texts of the calls.
 
 use super::JobProgram;
 use super::compile::refuse;
@@ -24,49 +25,55 @@ pub use super::window_call::{WindowCall, WindowFunction};
 use crate::row_number::ROW_COLUMN;
 pub use crate::row_number::{ROW_NUMBER, reads_row_number};
 
-/// The number of partitions of a scan with group keys, which bounds the number of slots that work on it.
+/// The number of partitions into which a scan with group keys is divided. At most this many slots can work on the scan
+/// in parallel.
 const PARTITIONS: u64 = 32;
 const TEXT_BYTES_GUESS: usize = 256;
 const ARGUMENT: &str = "window argument ";
 
-/// A set of window calls that are computed together. Their arguments read only window functions of earlier passes.
+/// A set of window calls that are computed together. Their arguments may read other window functions only if an earlier
+/// pass computes those.
 #[derive(Debug)]
 pub struct WindowPass {
     /// The program that computes the arguments. Its Arrow output has the row number, then a column for each distinct
     /// formula of the calls.
     pub arguments: JobProgram,
-    /// The scans, in the order of their partitions.
+    /// The pass's scans, ordered by their ranges of partition numbers.
     pub scans: Vec<WindowScan>,
 }
 
-/// The calls of a pass that have the same group keys, and read the rows in the same way.
+/// The window calls of a pass that share their group keys and row order, and so are computed in one scan over the rows.
 #[derive(Debug)]
 pub struct WindowScan {
     /// The name of the lookup that holds the scan's values.
     pub name: String,
-    /// The lookup that joins the values to the job. Its table has a schema, but no bytes.
+    /// The lookup that joins the scan's values to the job's rows. Its table has a schema, but no bytes.
     pub lookup: JobLookup,
-    /// The argument columns that the scan reads: the row number, the values of each call, the keys, then the order.
+    /// The indexes of the columns that the scan reads from the pass's arguments: the row number, the values of each
+    /// call, the group keys, and then the order keys.
     pub columns: Vec<usize>,
-    /// For each call, the indexes of its values in `columns`.
+    /// For each call, the range of `columns` that holds the call's argument values.
     pub values: Vec<Range<usize>>,
     /// The indexes of the group keys in `columns`.
     pub keys: Range<usize>,
-    /// The indexes in `columns` of the keys that order the scan's rows, and whether each descends. Empty for the input order.
+    /// The indexes in `columns` of the keys that order the scan's rows, and whether each descends. Empty for the input
+    /// order.
     pub order: Vec<(usize, bool)>,
-    /// The indexes in `columns` of decimals that are stored as text, because their places depend on the row.
+    /// The indexes in `columns` of the decimals that are stored as text, because their scale depends on the row.
     pub decimal_texts: Vec<usize>,
     /// The calls that the scan computes.
     pub calls: Vec<WindowCall>,
-    /// The types of the row number, and of the value of each call.
+    /// The schema of the scan's output: the row number, then one column for each call.
     pub types: SchemaRef,
-    /// Whether the scan reads the last row first, which turns `lead` into `lag`.
+    /// Whether the scan reads the rows in reverse order, so that `lead` can be computed like `lag`.
     pub is_reversed: bool,
-    /// The scan's partitions, which are the units of the scan stage. All rows of a group are in the same partition.
+    /// The range of partition numbers that belong to this scan. A partition is the unit of work of the scan stage, and
+    /// all rows of a group are in the same partition.
     pub partitions: Range<u64>,
 }
 
-/// The keys and order that all calls of a scan share, as column indexes in the arguments' output.
+/// The group keys and row order that all calls of a scan share. Columns are identified by their index in the output of
+/// [`WindowPass::arguments`].
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ScanShape {
     keys: Vec<usize>,
@@ -76,7 +83,7 @@ struct ScanShape {
 }
 
 impl WindowPass {
-    /// Compiles the arguments of `calls`. The `job` has the named formulas that they read.
+    /// Compiles the arguments of `calls` and plans their scans. `job` holds the named formulas that the calls read.
     pub(super) fn new(
         mut job: JobSpec,
         calls: Vec<WindowCall>,
@@ -126,7 +133,7 @@ impl WindowPass {
         Ok(pass)
     }
 
-    /// Plans a scan of `calls`, each of which comes with the columns of its values.
+    /// Plans one scan. Each entry of `calls` holds a call and the indexes of its argument columns.
     fn next_scan(
         &self,
         name: String,
@@ -174,25 +181,27 @@ impl WindowPass {
         self.arguments.output_types().cloned().unwrap_or_else(|| Arc::new(Schema::empty()))
     }
 
-    /// Returns the expected size in bytes of one row's values.
+    /// Returns the expected size in bytes of the window values for one row.
     pub fn row_bytes(&self) -> u64 {
         let fields = self.scans.iter().flat_map(|scan| scan.types.fields());
         fields.map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES_GUESS) as u64).sum()
     }
 
-    /// Returns the number of partitions, which are the units of the scan stage.
+    /// Returns the total number of partitions of all scans. A partition is the unit of work of the scan stage.
     pub fn partitions(&self) -> u64 {
         self.scans.last().map_or(0, |scan| scan.partitions.end)
     }
 
-    /// Rewrites an error of [`Self::arguments`] so that it names its call.
+    /// Rewrites a row error from [`Self::arguments`] so that it names the window call instead of an internal argument
+    /// column.
     pub fn name_call(&self, error: &mut RowError) {
         name_call(&mut error.message, &self.arguments.spec, self.scans.iter().flat_map(|scan| &scan.calls));
     }
 }
 
-/// Returns the variables of the input columns that may hold what a formula cannot read, such as nested values or very long
-/// texts. `unique` copies them, as an output does, and only compares them.
+/// Returns the variables of the input columns that a formula may be unable to read, such as nested values or very long
+/// strings. `unique` only needs to compare these columns, so it copies them like output columns instead of evaluating
+/// them.
 fn opaque_columns(job: &JobSpec) -> HashSet<String> {
     let JobKind::Map { schema, .. } = &job.kind else { return HashSet::new() };
     let stored = quipu_table::arrow_schema(schema).ok().flatten();
@@ -204,7 +213,8 @@ fn opaque_columns(job: &JobSpec) -> HashSet<String> {
     schema.columns.iter().enumerate().filter(is_opaque).map(|(_, column)| column.variable.clone()).collect()
 }
 
-/// Replaces the internal name of an argument of `job` with the text of its call.
+/// In `message`, replaces the internal name of a window argument of `job` with the text of the call that has that
+/// argument.
 fn name_call<'a>(message: &mut String, job: &JobSpec, mut calls: impl Iterator<Item = &'a WindowCall>) {
     if let Some((before, rest)) = message.split_once(ARGUMENT)
         && let Some((number, reason)) = rest.split_once(": ")
@@ -218,7 +228,8 @@ fn name_call<'a>(message: &mut String, job: &JobSpec, mut calls: impl Iterator<I
 fn lookup_of(types: &Schema, on_error: OnError) -> Result<JobLookup, CompileError> {
     let schema = infer_types(TableFormat::Arrow, types, 0).map_err(|error| refuse(Code::BadReduction)(&error))?.schema;
     let keys = vec![LookupKey { column: ROW_COLUMN.into(), on: ROW_NUMBER.into() }];
-    // The join fails each row whose arguments failed. With `OnError::Fail`, such a row has already failed the job.
+    // A row whose window arguments failed must fail in the join too. With `OnError::Fail` that is unnecessary, because
+    // such a row has already failed the job.
     let missing = if on_error == OnError::Fail { OnMissing::Null } else { OnMissing::Error };
     let table = LookupTable { schema, digest: String::new(), bytes: 0, path: None };
     Ok(JobLookup { table, join: LookupJoin { keys, missing, ..LookupJoin::default() } })

@@ -1,4 +1,4 @@
-//! Derives the spec that a program keeps, and that workers receive, from the submitted one.
+//! Derives the reduced spec that a program stores and that workers receive from the submitted spec.
 
 use super::metadata::fit_metadata_to_rows;
 use crate::names;
@@ -6,8 +6,8 @@ use quipu_formula::{become_type, declare};
 use quipu_spec::job::{JobKind, JobSpec, QueueOptions, Scalar, TableInput};
 use std::sync::Arc;
 
-/// Removes the bindings of typed nulls. A null constant has no type, so formulas read these as
-/// [supplied](super::supplied) columns instead.
+/// Removes the bindings that are null and have an entry in `null_types`. A null constant would lose its type, so
+/// formulas read these variables as [supplied](super::supplied) columns instead.
 pub(super) fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
     let mut spec = Arc::clone(spec);
     if !spec.null_types.is_empty() {
@@ -17,15 +17,15 @@ pub(super) fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
     spec
 }
 
-/// Returns a copy of `spec` without the formulas of an `eval` and without queue options other than the namespace and
-/// the cache. Bindings are converted to their declared types.
+/// Returns a copy of `spec` without the formulas of an `eval`. Of the queue options, only the namespace and the cache
+/// setting are kept. Bindings are converted to their declared types.
 pub(super) fn lean(spec: &JobSpec) -> JobSpec {
     let mut kind = match &spec.kind {
         JobKind::Eval { .. } => JobKind::Eval { formulas: Vec::new() },
         kind => kind.clone(),
     };
     if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &mut kind {
-        // Each shard carries its own parts.
+        // Omit the list of the dataset's files, because each shard is sent with the files that it reads.
         dataset.parts = Vec::new();
     }
     if let JobKind::Map { schema, .. } = &mut kind {
@@ -40,8 +40,8 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
                 if let Scalar::Float(float) = value
                     && names::is_float32(schema, &column.variable)
                 {
-                    // The value replaces a null in a 32-bit float column. Round it like the other cells, so that it
-                    // equals the literal that it prints as.
+                    // This binding replaces nulls in a 32-bit float column. Round it to 32 bits like the column's other
+                    // cells, so that comparing it with its printed literal is true.
                     *float = f64::from(*float as f32);
                 }
             }

@@ -1,4 +1,5 @@
-//! The results of `eval`: one JSON object per formula, and the other formats that are derived from it.
+//! Formats the results of `eval`: as one JSON object per formula, and as the other formats that are derived from that
+//! JSON.
 
 use quipu_formula::FormulaError;
 use quipu_kernel::calendar::{parse_date, parse_timestamp};
@@ -33,7 +34,7 @@ impl From<&FormulaError> for EvalFailure {
 }
 
 impl EvalFailure {
-    /// Whether the formula does not parse or is refused, and so is not evaluated at all.
+    /// Whether the formula was rejected before evaluation, for example because it does not parse.
     pub fn is_refusal(&self) -> bool {
         self.code.parse::<Code>().map_or(true, |code| code.kind() != ErrorKind::Evaluation)
     }
@@ -104,7 +105,7 @@ impl EvalOutcome {
             Ok(value) => {
                 let mut json = Vec::new();
                 write_json(&mut json, &value);
-                // `write_json` always writes valid JSON.
+                // The default is never used, because `write_json` always writes valid JSON.
                 EvalResult::Value {
                     ty: ValueType::from_scalar(&value),
                     value: serde_json::from_slice(&json).unwrap_or_default(),
@@ -115,8 +116,8 @@ impl EvalOutcome {
         Self { index, result }
     }
 
-    /// Returns the value or the failure, or `None` if the value does not match its type. Within a tuple, the text `NaN`
-    /// or `inf` is read as a float, because both are written the same way.
+    /// Returns the value or the failure, or `None` if the value does not match its type. Within a tuple, the strings
+    /// `"NaN"` and `"inf"` are read as floats, because JSON output does not distinguish them from those floats.
     pub fn into_result(self) -> Option<Result<Scalar, EvalFailure>> {
         match self.result {
             EvalResult::Value { ty, value } => scalar_of(ty, &value).map(Ok),
@@ -174,7 +175,7 @@ pub fn write_eval_object(out: &mut Vec<u8>, index: u64, result: &Result<Scalar, 
     out.push(b'}');
 }
 
-/// Writes the members of a value, as in `"type":"int","value":16`.
+/// Writes the JSON members for a value's type and content, as in `"type":"int","value":16`, without braces.
 pub fn write_typed_value(out: &mut Vec<u8>, value: &Scalar) {
     out.extend_from_slice(b"\"type\":\"");
     out.extend_from_slice(quipu_table::render::type_name(value).as_bytes());
@@ -182,7 +183,7 @@ pub fn write_typed_value(out: &mut Vec<u8>, value: &Scalar) {
     write_json(out, value);
 }
 
-/// Converts the JSON value of a line. Returns `None` if it does not match `ty`.
+/// Converts the JSON `value` of a result line to a scalar. Returns `None` if the value does not match `ty`.
 fn scalar_of(ty: ValueType, value: &Value) -> Option<Scalar> {
     match ty {
         ValueType::Int => value.as_i64().map(Scalar::Int),

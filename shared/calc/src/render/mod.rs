@@ -1,7 +1,7 @@
-//! Values as text: the renderers of `quipu-table`, and the results of `eval`.
+//! Renders values as text. This module re-exports the renderers of `quipu-table`, and formats the results of `eval`.
 //!
-//! Results of `eval` travel as JSON lines ([`write_eval_line`]). Every other format is made from such a line, so that it
-//! is the same wherever the formula ran.
+//! Results of `eval` are sent as JSON lines ([`write_eval_line`]). Every other format is derived from such a line, so
+//! that the output is the same wherever the formula ran.
 
 mod eval;
 

@@ -1,6 +1,8 @@
-//! Totals and window functions within formulas, and the keys that order or compare rows.
+//! Adds totals and window functions to a workbook's cell graph, and resolves the keys of `sort`, `order_by` and
+//! `unique`.
 //!
-//! The planner of jobs finds the calls. Each becomes a node that formulas read as a variable, as they do in a job.
+//! The job planner finds the calls. Each call becomes a graph node that formulas read as a variable, as they do in a
+//! job.
 
 use super::cells::{CellGraph, ORDER, UNIQUE, edits_name};
 use super::{BookCellKind, BookSpan, BookText, ROWS};
@@ -14,7 +16,8 @@ use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use std::collections::HashSet;
 
 impl CellGraph<'_> {
-    /// Adds a node for each call. Returns false if an error prevents further analysis.
+    /// Adds a graph node for each call of a total or window function. Returns false if an error prevents further
+    /// analysis.
     pub(super) fn add_calls(&mut self) -> bool {
         let job = self.job_of_all_formulas();
         if let Err(error) = check_nesting(&job, self.limits) {
@@ -48,7 +51,8 @@ impl CellGraph<'_> {
         (node.call, node.caller) = (Some(call), Some(caller));
     }
 
-    /// Returns a job with every name and row formula of the workbook. It is only examined, and never compiled.
+    /// Returns a job spec with every name and row formula of the workbook. The spec is only searched for calls and
+    /// names, and is never compiled.
     fn job_of_all_formulas(&self) -> JobSpec {
         let (book, schema) = (self.book, self.schemas.input.clone().unwrap_or_else(no_schema));
         let (formula, name) = (String::new(), String::new());
@@ -75,7 +79,7 @@ impl CellGraph<'_> {
     }
 
     /// Turns each row sort key that names a cell into a dependency on that cell. Only keys that are formulas stay in
-    /// `texts`. An unknown name is reported later, by its pass.
+    /// the node's `texts`. An unknown name is reported later, when the pass that sorts by it is compiled.
     fn resolve_sort_keys(&mut self, job: &JobSpec) {
         for name in [ORDER.to_owned(), edits_name(ROWS)] {
             let Some(id) = self.by_name.get(&name).copied() else { continue };
@@ -89,7 +93,8 @@ impl CellGraph<'_> {
         }
     }
 
-    /// Expands a `unique` without keys to all columns of the rows, so that every pass drops the same rows.
+    /// If `unique` has no keys, sets its keys to all output columns of the rows, so that every pass drops the same
+    /// rows.
     fn complete_unique(&mut self, job: &JobSpec) {
         let book = self.book;
         let Some(id) = self.by_name.get(UNIQUE).copied() else { return };
@@ -108,7 +113,8 @@ impl CellGraph<'_> {
         node.texts = names.into_iter().map(|name| BookText { text: formula_of(name), at: node.at.clone() }).collect();
     }
 
-    /// Makes order-dependent window functions depend on `order_by`, except those that `order_by` itself reads.
+    /// Adds a dependency on `order_by` to each window call that needs a row order, unless a key of `order_by` depends
+    /// on that call.
     pub(super) fn order_windows(&mut self) {
         let Some(order) = self.by_name.get(ORDER).copied() else { return };
         let (mut is_read, mut open) = (vec![false; self.nodes.len()], vec![order]);

@@ -1,4 +1,5 @@
-//! The cells of a workbook as a graph: what each reads, its type, and how many passes must come before it.
+//! The dependency graph of a workbook's cells. It records each cell's dependencies, its type, and how many passes must
+//! run before it has a value.
 
 use super::values::BookValue;
 use super::{BookError, BookSchemas, BookSpan, BookText, ERRORS_MAX, REDUCE, Workbook};
@@ -15,12 +16,13 @@ use serde::Serialize;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// The maximum number of errors reported per formula. `CANDIDATES_MAX` bounds the search for a similar name.
+/// The maximum number of errors reported per formula. `CANDIDATES_MAX` is the maximum number of cell names that are
+/// searched for a spelling suggestion.
 pub(super) const UNKNOWN_MAX: usize = 4;
 const CANDIDATES_MAX: usize = 1_000;
 /// The maximum number of cells that the error for a cycle lists.
 const CYCLE_SHOWN_MAX: usize = 10;
-/// The name of the condition's cell. Formulas cannot refer to this name.
+/// The name of the cell that holds the `where` condition. Formulas cannot refer to this name.
 pub(super) const WHERE: &str = "(where)";
 /// The names of the cells that hold the keys of `unique` and of `order_by`.
 pub(super) const UNIQUE: &str = "(unique)";
@@ -87,24 +89,26 @@ pub(super) struct CellNode<'b> {
     pub(super) at: BookSpan,
     /// The lookup or group that the cell belongs to.
     pub(super) owner: &'b str,
-    /// Set for a value of a group, unless it is invalid.
+    /// The cell's aggregate or formula over aggregates, if the cell is a valid value of a group.
     pub(super) value: Option<BookValue<'b>>,
-    /// Set for a total or a window function.
+    /// The call, if the cell is a total or a window function.
     pub(super) call: Option<PassCall>,
-    /// For a call within a formula, the first cell that contains it. Such a node is not among the cells of the plan.
+    /// If this node is a call within a formula, the index of the first cell that contains the call. Such nodes are
+    /// omitted from the plan's list of cells.
     pub(super) caller: Option<usize>,
     /// The formulas that are evaluated for each row.
     pub(super) texts: Vec<BookText>,
     formulas: Vec<Formula>,
-    /// The cell's contribution to the limit on the formula nodes of all passes.
+    /// The number of formula nodes that the cell counts for in the size limit of all passes.
     pub(super) size: usize,
     /// The type of each formula.
     pub(super) types: Vec<Option<ColumnType>>,
     /// The cells that this cell reads in each row.
     pub(super) reads: Vec<usize>,
-    /// The values of the same group that a formula over aggregates reads. One pass computes them all.
+    /// If the cell is a formula over aggregates, the other values of the same group that it reads. The same pass
+    /// computes the cell and these values.
     pub(super) siblings: Vec<usize>,
-    /// The length of the cell's longest chain of siblings.
+    /// The length of the longest dependency chain that starts at this cell and follows `siblings`.
     pub(super) level: usize,
     /// The length of the longest chain of reductions that must finish before the cell has a value.
     pub(super) depth: usize,
@@ -112,7 +116,7 @@ pub(super) struct CellNode<'b> {
     pub(super) is_untyped: bool,
 }
 
-/// Returns the number of formula nodes that a variable's value counts as.
+/// Returns how many formula nodes a variable's value counts for in the size limit of a job.
 fn nodes_of(value: &Scalar) -> usize {
     match value {
         Scalar::String(text) => text.len() / size_of::<Scalar>(),
@@ -127,10 +131,10 @@ pub(super) struct CellGraph<'b> {
     pub(super) limits: &'b FormulaLimits,
     pub(super) nodes: Vec<CellNode<'b>>,
     pub(super) by_name: HashMap<String, usize>,
-    /// The cells in topological order, each after those that it reads.
+    /// The cell indexes in topological order: each cell comes after the cells that it reads.
     pub(super) order: Vec<usize>,
     pub(super) errors: Vec<BookError>,
-    /// The context of formulas over aggregates.
+    /// The functions and names that are used to parse formulas over aggregates.
     pub(super) result_definitions: Arc<Definitions>,
     /// The total number of nodes in the formulas parsed so far.
     pub(super) size: usize,
@@ -257,7 +261,8 @@ impl<'b> CellGraph<'b> {
         }
     }
 
-    /// Splits a key `NAME = FORMULA`, unless that is a header of the table.
+    /// Splits a group key `NAME = FORMULA` into its name and formula, unless the whole key is a column header of the
+    /// table.
     pub(super) fn group_key(&self, key: &BookText) -> QueryFormula {
         let text = key.text.trim();
         let (name, formula) = crate::column_list::parse_key(text);
@@ -268,7 +273,7 @@ impl<'b> CellGraph<'b> {
         QueryFormula { name: name.map(|name| name.trim().to_owned()), formula: formula.trim().to_owned() }
     }
 
-    /// Adds the cells of `unique`, of `order_by`, and of the `sort` of the rows.
+    /// Adds the cells that hold the keys of `unique`, of `order_by`, and of the `sort` option of the `rows` result.
     fn add_keys_of_rows(&mut self) {
         let book = self.book;
         let sort = book.edits.get(super::ROWS).map_or(&[][..], |edits| &edits.sort);
@@ -338,7 +343,8 @@ impl<'b> CellGraph<'b> {
                 match Formula::parse_with(source, self.limits, &definitions) {
                     Ok(formula) => {
                         let bound = formula.variables().iter().filter_map(|name| book.variables.get(name));
-                        // Each formula keeps a copy of the variables that it reads.
+                        // Count the size of the variables' values too, because each formula keeps a copy of the
+                        // variables that it reads.
                         let own = formula.nodes() + bound.map(|(_, value)| nodes_of(value)).sum::<usize>();
                         self.size += own;
                         self.nodes[id].size += own;
@@ -364,7 +370,7 @@ impl<'b> CellGraph<'b> {
         true
     }
 
-    /// Returns whether `size` nodes are within the limit on a whole program, and records an error if not.
+    /// Returns whether `size` formula nodes are within the limit `job_nodes_max`, and records an error if not.
     pub(super) fn fits(&mut self, size: usize, at: &BookSpan) -> bool {
         let max = self.limits.effective().job_nodes_max;
         if size > max {
@@ -380,7 +386,8 @@ impl<'b> CellGraph<'b> {
         let mut is_seen = vec![false; self.nodes.len()];
         let mut on_path: Vec<Option<usize>> = vec![None; self.nodes.len()];
         for root in 0..self.nodes.len() {
-            // The current path: each cell with the number of its dependencies that have been visited.
+            // The stack of the depth-first search. Each entry holds a cell and how many of its dependencies have been
+            // visited.
             let mut path = Vec::from_iter((!is_seen[root]).then_some((root, 0)));
             while let Some((id, followed)) = path.pop() {
                 (is_seen[id], on_path[id]) = (true, Some(path.len()));
@@ -435,7 +442,8 @@ impl<'b> CellGraph<'b> {
         }
     }
 
-    /// Returns the names of the cells that a node reads, directly or through its calls.
+    /// Returns the names of the cells that a node reads, directly or through the totals and window functions that it
+    /// calls.
     fn names_read_by(&self, node: &CellNode<'b>) -> Vec<String> {
         let (mut names, mut seen) = (Vec::new(), HashSet::new());
         for read in node.reads.iter().chain(&node.siblings).map(|read| &self.nodes[*read]) {
@@ -513,7 +521,7 @@ impl<'b> CellGraph<'b> {
             None if is_by_group => plan.aggregated_type(),
             None => facts.result_type,
         };
-        // A bare name, like most keys, costs nothing to compute.
+        // Add no cost for a formula that is just the name of a cell, as most keys are.
         if !self.by_name.contains_key(text.text.trim()) {
             self.nodes[id].cell.cost_ns += facts.cost_ns;
         }

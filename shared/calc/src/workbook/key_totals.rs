@@ -1,8 +1,8 @@
-//! Keeps the keys of a group identical in the pass that makes it and in those that look it up.
+//! Keeps a group's keys identical between the pass that computes the group and the passes that look up its values.
 //!
-//! A total in such a key could differ between passes: `exact` applies only to passes that reduce, and
-//! `on_error = "skip"` drops a row from all totals that are computed together. The first pass that is read therefore
-//! computes the total for all later ones.
+//! A total in a group key could differ between passes: `exact` applies only to passes that reduce, and
+//! `on_error = "skip"` drops a row from all totals that are computed together. The total is therefore computed once, by
+//! the first pass whose output is looked up, and all later passes reuse that value.
 
 use super::BookPass;
 use super::cells::{CellGraph, keys_name};
@@ -12,19 +12,21 @@ use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, JobSpec, OnError, Scalar};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The totals in group keys that one run of a workbook has computed. A null total is stored with its type.
+/// The values of the totals in group keys that have been computed during one run of a workbook. A null total is stored
+/// with its type.
 #[derive(Debug, Default)]
 pub struct KeyTotals(BTreeMap<String, (Scalar, Option<ColumnType>)>);
 
 impl KeyTotals {
-    /// Binds the known totals of `pass` in its job.
+    /// Binds in `spec`, the job of `pass`, each total in the pass's group keys whose value is already known.
     pub fn bind(&self, pass: &BookPass, spec: &mut JobSpec) {
         for (name, (value, ty)) in pass.key_totals.iter().filter_map(|name| self.0.get_key_value(name)) {
             bind_total(spec, name, value.clone(), *ty);
         }
     }
 
-    /// Records the totals of `pass` from its job, in which they are all bound.
+    /// Records the values of the totals in the group keys of `pass`. `spec` is the pass's job, with all its totals
+    /// bound.
     pub fn remember(&mut self, pass: &BookPass, spec: &JobSpec) {
         for (name, value) in spec.bindings.iter().filter(|(name, _)| pass.key_totals.contains(name)) {
             self.0.insert(name.clone(), (value.clone(), spec.null_types.get(name).copied()));
@@ -33,8 +35,9 @@ impl KeyTotals {
 }
 
 impl CellGraph<'_> {
-    /// Returns the totals that are read by the keys of groups that any of `drafts` looks up. Records an error and
-    /// returns `None` if such a key has a window function whose values could differ between passes.
+    /// Finds the groups that any of `drafts` looks up, and returns the totals that the keys of those groups read.
+    /// Records an error and returns `None` if such a key has a window function whose values could differ between
+    /// passes.
     pub(super) fn totals_in_keys<'d>(
         &mut self,
         drafts: impl Iterator<Item = &'d PassDraft>,

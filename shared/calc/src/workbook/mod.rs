@@ -1,8 +1,8 @@
 //! Workbooks: TOML files of formulas, lookups and reductions that refer to each other.
 //!
 //! Start with [`Workbook::read`], which parses the text and records the span of each item. [`Workbook::plan`] orders
-//! and types the cells, and then plans the passes over the table. Each [`BookPass`] is a query, whose aggregates later
-//! passes read as a lookup. Nothing here opens a file or runs a job.
+//! the cells, infers their types, and then plans the passes over the table. Each [`BookPass`] is a query, and later
+//! passes read its aggregates through a lookup. Nothing here opens a file or runs a job.
 
 mod calls;
 mod cells;
@@ -30,23 +30,23 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The name of the result that has a row for each row of the table.
+/// The name of the result that has one output row for each input row.
 pub const ROWS: &str = "rows";
 /// The name of the result that has the values of `[reduce]`.
 pub const REDUCE: &str = "reduce";
-/// The maximum number of errors that are reported together. A longer list would not be read.
+/// The maximum number of errors that are reported together. Users would not read a longer list.
 const ERRORS_MAX: usize = 100;
 
 /// A parsed workbook, merged with the files that it includes. All paths are relative to its directory.
 #[derive(Clone, Debug, Default)]
 pub struct Workbook {
-    /// `[input]`.
+    /// The input table, from the section `[input]`.
     pub input: BookTable,
-    /// `[lookup.NAME]`.
+    /// The lookups by name, from the sections `[lookup.NAME]`.
     pub lookups: BTreeMap<String, BookLookup>,
-    /// `[output]`: the file of each result that has one.
+    /// The output file of each result that has one, from the section `[output]`.
     pub outputs: BTreeMap<String, BookText>,
-    /// `[test.NAME]`.
+    /// The test cases by name, from the sections `[test.NAME]`.
     pub tests: BTreeMap<String, BookTest>,
     /// The names that formulas may use, including the functions of `define`.
     symbols: SymbolPolicy,
@@ -56,18 +56,19 @@ pub struct Workbook {
     condition: Option<BookText>,
     unique: Option<(BookSpan, Vec<BookText>)>,
     order_by: Vec<BookSortKey>,
-    /// The edits of each result, by its name.
+    /// The `having`, `sort`, `limit`, `drop` and `rename` options of each result, keyed by the result's name.
     edits: BTreeMap<String, BookEdits>,
-    /// `[group.NAME]`, and `[reduce]` as a group without keys.
+    /// The groups by name, from the sections `[group.NAME]`. The section `[reduce]` is stored as a group without keys.
     groups: BTreeMap<String, BookGroup>,
     select: Vec<BookText>,
     on_error: OnError,
     exact: bool,
     defined_at: BookSpan,
-    /// Name and text of each file, the workbook's own first.
+    /// The name and text of each source file. The main workbook file comes first, followed by its includes.
     files: Vec<(String, String)>,
     errors: Vec<BookError>,
-    /// Whether a file is missing or is not valid TOML, or a group was refused. Unknown names are then not reported.
+    /// Whether some definitions are missing, because a file could not be read or parsed, or a group was rejected.
+    /// Unknown names are then not reported as errors.
     is_partial: bool,
 }
 
@@ -78,7 +79,7 @@ pub struct BookSpan {
     bytes: Range<usize>,
 }
 
-/// A string of a workbook.
+/// A string value in a workbook, with its location in the source.
 #[derive(Clone, Debug, Default)]
 pub struct BookText {
     /// The string's value.
@@ -128,7 +129,8 @@ impl BookSortKey {
     }
 }
 
-/// The filter, order, limit and column changes of a result's output. Formulas read the values of a group without these changes.
+/// The filter, sort order, limit and column changes that apply to a result's output. They do not affect formulas that
+/// read the values of a group.
 #[derive(Clone, Debug, Default)]
 struct BookEdits {
     having: Option<BookText>,
@@ -148,7 +150,7 @@ pub struct BookTest {
     pub lookups: BTreeMap<String, String>,
     /// The values that replace the defaults of variables.
     pub variables: Vec<(String, Scalar)>,
-    /// The expected table for each result, with some or all of its columns.
+    /// The expected table for each result. It may omit some of the result's columns.
     pub expected: BTreeMap<String, BookText>,
     /// The relative tolerance for comparing a float with its expected value.
     pub tolerance: f64,
@@ -196,7 +198,7 @@ pub enum BookVariableError {
     /// The value does not convert to the type of the default.
     #[error("the variable {name} must be {wanted}, as its default is")]
     WrongType {
-        /// The variable.
+        /// The name of the variable.
         name: String,
         /// The name of the default's type.
         wanted: &'static str,
@@ -204,7 +206,7 @@ pub enum BookVariableError {
 }
 
 impl BookSchemas {
-    /// Adds the schema of a lookup, or that of the input.
+    /// Adds the schema of the lookup named `lookup`, or the schema of the input table if `lookup` is `None`.
     pub fn insert(&mut self, lookup: Option<&str>, schema: TableSchema) {
         match lookup {
             Some(name) => drop(self.lookups.insert(name.to_owned(), schema)),
@@ -256,8 +258,8 @@ impl Workbook {
         self.assign(name, value).map_err(|error| error.to_string())
     }
 
-    /// Calls `complete` with the symbol policy and the formulas, so that it can add the functions that they call and
-    /// restrict the policy.
+    /// Calls `complete` with the workbook's symbol policy and formulas. The callback can add the user-defined functions
+    /// that the formulas call, and restrict the policy.
     pub fn complete(&mut self, complete: impl FnOnce(&mut SymbolPolicy, std::vec::IntoIter<&str>)) {
         let mut symbols = std::mem::take(&mut self.symbols);
         complete(&mut symbols, self.formulas().collect::<Vec<_>>().into_iter());
@@ -276,7 +278,7 @@ impl Workbook {
         all.map(|formula| formula.text.as_str()).chain(sorted.map(|own| own.key.column.as_str()))
     }
 
-    /// Returns the text of each key of the groups and of `unique`, and of each equality key of the lookups.
+    /// Returns the text of every group key, every key of `unique`, and every equality key of a lookup.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         let matched = self.lookups.values().flat_map(|lookup| &lookup.join.keys).map(|key| key.on.as_str());
         let grouped = self.groups.values().flat_map(|group| &group.by);
@@ -302,7 +304,8 @@ impl Workbook {
         keys
     }
 
-    /// Replaces the headers in `select` by their variables. A name that the workbook defines shadows a header.
+    /// Replaces each column header in `select` with that column's variable name. A name that the workbook defines takes
+    /// precedence over a header.
     fn with_selected_variables(&self, schemas: &BookSchemas) -> Cow<'_, Self> {
         let columns = schemas.input.as_ref().map_or(&[][..], |schema| &schema.columns[..]);
         let mut book = Cow::Borrowed(self);
@@ -329,7 +332,8 @@ impl Workbook {
         names
     }
 
-    /// Returns the results to compute if none is requested: those of `[output]`, or else the main one.
+    /// Returns the results to compute if the caller requests none: the results listed in `[output]`, or else the main
+    /// result.
     pub fn default_results(&self) -> Vec<String> {
         if self.outputs.is_empty() {
             self.results().into_iter().take(1).collect()
@@ -338,8 +342,8 @@ impl Workbook {
         }
     }
 
-    /// Records an error that the caller found, such as a table that can't be opened. The plan reports it with its own
-    /// errors.
+    /// Records an error that the caller found, such as a table that can't be opened. [`Self::plan`] reports it together
+    /// with the errors from planning.
     pub fn refuse(&mut self, at: &BookSpan, code: Code, message: impl Into<String>) {
         self.refuse_as(at, code, code.into(), message);
     }
@@ -362,14 +366,16 @@ impl Workbook {
         BookError { file: file.to_owned(), line, column, code, query_code, message: message.into(), bytes }
     }
 
-    /// Returns the span of `part` within `string`, or that of the whole string if escapes prevent a match.
+    /// Returns the source span of the substring `part` of `string`. Falls back to the span of the whole string if TOML
+    /// escapes prevent finding `part` in the source.
     fn span_within(&self, string: &BookText, part: &str) -> BookSpan {
         let BookSpan { file, bytes } = string.at.clone();
         let found = self.files[file].1.get(bytes.clone()).and_then(|written| written.find(part));
         BookSpan { file, bytes: found.map(|at| bytes.start + at).map_or(bytes, |start| start..start + part.len()) }
     }
 
-    /// Returns the span of a formula's error in the file, or that of the whole string if escapes prevent a match.
+    /// Returns the source span of an error in `formula`. Falls back to the span of the whole formula if TOML escapes
+    /// prevent finding its text in the source.
     fn span_of(&self, formula: &BookText, error: &FormulaError) -> BookSpan {
         let BookSpan { file, bytes } = formula.at.clone();
         let written = self.files[file].1.get(bytes.clone()).unwrap_or_default();

@@ -14,8 +14,8 @@ use quipu_spec::lookup::LookupTable;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum total size of the jobs of all passes, as a multiple of the limit on a workbook's size. Each job repeats
-/// its functions and schemas.
+/// The maximum total size of the job specs of all passes, as a multiple of the limit on a workbook's size. The specs
+/// are larger than the workbook because each repeats the functions and schemas.
 const JOBS_FACTOR: usize = 32;
 
 /// The plan of a workbook.
@@ -57,10 +57,10 @@ pub struct BookPass {
     /// The size in bytes of the pass's job as JSON.
     #[serde(skip)]
     pub spec_bytes: usize,
-    /// The texts of this pass's totals that occur in group keys. Only groups that some pass looks up count.
+    /// The call texts of this pass's totals that occur in the keys of a group that some pass looks up.
     #[serde(skip)]
     pub(super) key_totals: Vec<String>,
-    /// The pass's job, without the bytes of tables.
+    /// The pass's job spec. It has the schemas of its tables, but not their content or location.
     #[serde(skip)]
     pub(super) spec: JobSpec,
 }
@@ -71,8 +71,8 @@ impl BookPass {
         format!("{PASS_PREFIX}{}", self.number)
     }
 
-    /// Returns the job of the pass. Its rows are JSON lines unless [`Self::render_rows`] chose another format. `tables`
-    /// has the workbook's lookups and the outputs of earlier passes, by name.
+    /// Returns the job of the pass. The job outputs JSON lines unless [`Self::render_rows`] chose another format.
+    /// `tables` has the workbook's lookups and the outputs of earlier passes, by name.
     pub fn job(&self, table: &TableInput, tables: &BTreeMap<String, LookupTable>) -> JobSpec {
         let mut spec = self.spec.clone();
         if let JobKind::Map { input, .. } = &mut spec.kind {
@@ -86,7 +86,7 @@ impl BookPass {
         spec
     }
 
-    /// Sets the output format, if this pass produces the rows.
+    /// Sets the output format if this pass produces the result `rows`. Does nothing for other passes.
     pub fn render_rows(&mut self, format: RowFormat) {
         if self.result == ROWS {
             self.spec.format = format;
@@ -201,8 +201,8 @@ impl CellGraph<'_> {
         Some(passes.into_values().collect())
     }
 
-    /// Reports an error from compiling the job of a pass. It points at the formula if that can be found, or else at the
-    /// result.
+    /// Reports an error from compiling the job of a pass. The error's location is the offending formula if that can be
+    /// found, or else the definition of `result`.
     fn refuse_pass(&mut self, result: &str, error: &CompileError) {
         let (book, edits) = (self.book, self.book.edits.get(result));
         let formula_span = match error {

@@ -1,4 +1,5 @@
-//! The job of a pass: a [`Query`], lowered like any other, with the schemas of the tables that are already open.
+//! Builds the job of a workbook's pass. The pass is written as a [`Query`] and lowered like any other query, and the
+//! job then gets the schemas of the tables that are already open.
 
 use super::cells::{CellGraph, ORDER, UNIQUE, keys_name};
 use super::steps::PassDraft;
@@ -15,12 +16,12 @@ use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable};
 use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
 use std::collections::BTreeMap;
 
-/// The prefix of the names under which passes read the outputs of earlier ones.
+/// The name prefix of the lookups through which a pass reads the outputs of earlier passes.
 pub(super) const PASS_PREFIX: &str = "_pass";
 /// The length in bytes to which a job's name is truncated.
 const NAME_BYTES_MAX: usize = 100;
 
-/// Returns the name of a value that a job reads from an earlier pass over the same table.
+/// If the job reads values from an earlier pass of a workbook, returns the name of one of those values.
 pub fn value_of_earlier_pass(spec: &JobSpec) -> Option<&str> {
     let is_pass = |lookup: &str| lookup.starts_with(PASS_PREFIX) && spec.lookups.contains_key(lookup);
     let found = spec.lets.iter().find(|(_, text)| text.split_once('.').is_some_and(|(lookup, _)| is_pass(lookup)));
@@ -31,20 +32,20 @@ fn sort_keys(keys: &[BookSortKey]) -> Vec<SortKey> {
     keys.iter().map(|own| own.key.clone()).collect()
 }
 
-/// Returns a lookup whose bytes are not known yet.
+/// Returns a lookup with the given schema and join, for a table whose content is not known yet.
 fn lookup(schema: &TableSchema, join: LookupJoin) -> JobLookup {
     JobLookup { table: LookupTable { schema: schema.clone(), digest: String::new(), bytes: 0, path: None }, join }
 }
 
-/// Returns the lookup for a query, with its name in place of a path.
+/// Converts a join to a query's lookup. The lookup's `name` serves as a placeholder for its table's path.
 fn query_lookup(name: &str, join: &LookupJoin) -> QueryLookup {
     let LookupJoin { keys, as_of, to, missing, .. } = join.clone();
     QueryLookup { table: TableSource::new(name), keys, as_of, to, missing }
 }
 
 impl CellGraph<'_> {
-    /// Returns the job of a pass, without its row limit. `earlier` lists the earlier passes with the values that it
-    /// reads from each.
+    /// Returns the job of a pass, without its row limit. `earlier` lists the earlier passes, each with the values that
+    /// this pass reads from it.
     pub(super) fn job(
         &self,
         input: &TableSchema,
@@ -75,7 +76,8 @@ impl CellGraph<'_> {
             schema.clone_from(input);
         }
         check_first_and_last(&spec, &sort_keys(&book.order_by))?;
-        // In a query, `order_by` may sort the groups instead. In a workbook it orders the rows of every pass.
+        // Set `order_by` after lowering, because lowering a query may turn it into a sort of the groups. In a workbook,
+        // `order_by` orders the input rows of every pass.
         if draft.result != ROWS && self.by_name.get(ORDER).is_some_and(|order| draft.needs.contains(order)) {
             spec.order_by = sort_keys(&book.order_by);
         }
@@ -135,12 +137,13 @@ impl CellGraph<'_> {
         query
     }
 
-    /// Returns the name of a value within its result.
+    /// Returns the column name that the value in cell `id` has in its group's output.
     fn column_of(&self, id: usize) -> String {
         self.nodes[id].value.as_ref().map(|value| value.name.to_owned()).unwrap_or_default()
     }
 
-    /// Returns the values that a pass computes, ordered by name except that each follows those that it reads.
+    /// Returns the values that a pass computes. Each value comes after the values that it reads, and they are otherwise
+    /// ordered by name.
     fn made_by(&self, draft: &PassDraft) -> Vec<usize> {
         let mut ids = Vec::from_iter(draft.makes.iter().copied());
         ids.sort_by_key(|id| self.nodes[*id].level);

@@ -31,10 +31,11 @@ fn option_text(entry: &TomlEntry<'_>) -> Option<String> {
 
 /// The maximum number of files in a workbook, which bounds the recursion of `include`.
 const FILES_MAX: usize = 64;
-/// The maximum number of keys in one `sort` or `order_by`. Each is compared with the name of every cell.
+/// The maximum number of keys in one `sort` or `order_by`. This bounds the work, because each key is compared with the
+/// name of every cell.
 const SORT_KEYS_MAX: usize = 100;
 
-/// Returns the text of a file, given its path relative to the workbook's directory.
+/// A callback that returns the text of a file, given its path relative to the workbook's directory.
 type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
 impl Workbook {
@@ -52,7 +53,7 @@ impl Workbook {
 
 struct BookReader<'a> {
     book: Workbook,
-    /// The stack of files that are being read. Each is included by the one before it.
+    /// The stack of files that are being read. Each file is included by the file before it.
     open: Vec<usize>,
     /// For each key that may appear only once, the file that defined it.
     given: HashMap<String, usize>,
@@ -62,7 +63,7 @@ struct BookReader<'a> {
     allows_absolute: bool,
 }
 
-/// A key of TOML with its value.
+/// A TOML key with its value and source span.
 struct TomlEntry<'d> {
     key: &'d str,
     at: BookSpan,
@@ -200,7 +201,8 @@ impl<'a> BookReader<'a> {
         self.book.input = table;
     }
 
-    /// Reads one option of a table. `others` lists the section's remaining keys, for the error on an unknown key.
+    /// Reads one option of an input or lookup table. `others` lists the other keys that the section allows, which the
+    /// error for an unknown key shows.
     fn table_option(&mut self, entry: &TomlEntry<'_>, table: &mut BookTable, others: &str) {
         if entry.key == "types" {
             for column in self.entries(entry) {
@@ -351,7 +353,7 @@ impl<'a> BookReader<'a> {
         } else if entry.key != "having" && is_edit(entry) {
             self.edit(ROWS, entry);
         } else if let Some(text) = self.text(entry).and_then(|file| self.path(&file)) {
-            // Refuse hidden files, which often hold the settings of other programs.
+            // Refuse to write hidden files, because they often hold the settings of other programs.
             if text.split('/').any(|part| part.starts_with('.')) {
                 return self.refuse(&entry.at, format!("{text} is hidden, and a workbook writes no hidden files"));
             }
@@ -392,7 +394,8 @@ impl<'a> BookReader<'a> {
         }
     }
 
-    /// Resolves a path relative to the workbook's directory, and rejects one that leaves it.
+    /// Converts a path as written in a workbook file to a path relative to the workbook's directory. Rejects a path
+    /// that leads outside that directory.
     fn path(&mut self, written: &BookText) -> Option<String> {
         let mut parts: Vec<&str> = self.book.files[written.at.file].0.split('/').collect();
         parts.pop();
@@ -489,8 +492,9 @@ impl<'a> BookReader<'a> {
     }
 }
 
-/// Returns whether an entry of a group or of `[output]` edits a result. Values and groups may have the same names as
-/// edits, so an entry that could be an aggregate or a file is not an edit.
+/// Returns whether an entry of a group or of `[output]` is one of the options `having`, `sort`, `limit`, `drop` and
+/// `rename`. A user may also give these names to a value or a group, so an entry whose value could be an aggregate or a
+/// file path is not treated as an option.
 fn is_edit(entry: &TomlEntry<'_>) -> bool {
     match entry.key {
         "having" => !entry.item.as_str().is_some_and(is_one_aggregate),

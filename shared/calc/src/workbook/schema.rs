@@ -1,4 +1,4 @@
-//! The JSON schema of workbooks, with which editors complete and check their TOML.
+//! The JSON schema of workbooks. Editors use it for completion and validation of a workbook's TOML.
 
 use serde_json::{Value, json};
 
@@ -34,7 +34,8 @@ fn texts(description: &str) -> Value {
     json!({ "type": ["string", "array"], "items": { "type": "string" }, "description": description })
 }
 
-/// Returns the schema of a TOML table with these `keys`. Any other key must match `others`.
+/// Returns the JSON schema of a TOML table with the properties `keys`. The value of any other key must match the schema
+/// `others`.
 fn section(keys: Value, others: Value) -> Value {
     json!({ "type": "object", "properties": keys, "additionalProperties": others })
 }
@@ -51,8 +52,8 @@ fn table(mut keys: Value) -> Value {
     section(keys, false.into())
 }
 
-/// Adds `drop` and `rename` to `keys`. These keys and those of [`with_row_edits`] also accept a string, which then
-/// defines a value or an output file that happens to have the key's name.
+/// Adds the schemas of `drop` and `rename` to `keys`. Like the options in [`with_row_edits`], they also accept a
+/// string, because a user may give the same name to a value or to a result with an output file.
 fn with_column_edits(mut keys: Value) -> Value {
     keys["drop"] = texts("A list of columns that are not written.");
     keys["rename"] = json!({
@@ -63,7 +64,7 @@ fn with_column_edits(mut keys: Value) -> Value {
     keys
 }
 
-/// Adds `sort` and `limit`, as well as `drop` and `rename`.
+/// Adds the schemas of `sort`, `limit`, `drop` and `rename` to `keys`.
 fn with_row_edits(mut keys: Value) -> Value {
     keys["sort"] = texts("A list of columns or formulas to sort by: KEY or KEY:desc.");
     keys["limit"] = json!({ "type": ["integer", "string"], "minimum": 1, "description": "The most rows to write." });

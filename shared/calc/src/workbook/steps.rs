@@ -1,8 +1,10 @@
-//! Orders the steps of a workbook by the dependencies between its cells. A step is one query, which users know as a pass.
+//! Orders the steps of a workbook by the dependencies between its cells. A step is one query; the documentation calls
+//! it a pass.
 //!
-//! A step has one result: the rows, or values of one group, where `[reduce]` is the group without keys. Ordering works
-//! backwards from the wanted results. A value that a step reads is assigned to an existing, early enough step of its
-//! group, and gets a new step only if there is none. Totals and window functions are left to the job planner.
+//! A step computes one result: either the rows, or values of one group. `[reduce]` counts as a group without keys.
+//! Steps are planned backwards from the wanted results. If a step reads a value of a group, the value is assigned to an
+//! existing step of that group that runs early enough, and a new step is created only if none does. Totals and window
+//! functions are left to the job planner.
 
 use super::cells::{CellGraph, ORDER, UNIQUE, WHERE, edits_name, keys_name, value_name};
 use super::{BookCellKind, BookSpan, ROWS};
@@ -11,16 +13,17 @@ use quipu_spec::job::TableSchema;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of passes per workbook. The last pass may have a lookup for each of the others.
+/// The maximum number of passes per workbook. It equals the limit on lookups, because the last pass may need a lookup
+/// for each earlier pass.
 const PASSES_MAX: usize = crate::lookup::LOOKUPS_MAX;
 
-/// Identifies a pass. Passes run in this order.
+/// The identifier of a pass. Passes run in the sort order of their keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PassKey {
-    /// The depth of the pass's deepest value.
+    /// The length of the longest chain of reductions that any value of the pass needs.
     depth: usize,
     pub(super) result: String,
-    /// Whether the pass filters, sorts or renames its groups, so that other passes cannot look values up in them.
+    /// Whether the pass filters, sorts or renames its groups. If so, other passes cannot look up values in its output.
     is_edited: bool,
 }
 
@@ -31,7 +34,7 @@ pub(super) struct PassDraft {
     pub(super) makes: BTreeSet<usize>,
     /// The cells that the pass needs for each row.
     pub(super) needs: BTreeSet<usize>,
-    /// The reduced values that the pass reads, by the pass that computes them.
+    /// The aggregated values that this pass reads, keyed by the earlier pass that computes them.
     pub(super) reads: BTreeMap<PassKey, Vec<usize>>,
 }
 
@@ -62,7 +65,7 @@ impl CellGraph<'_> {
                 }
             }
             size += draft.needs.union(&draft.makes).map(|id| self.nodes[*id].size).sum::<usize>();
-            // Each pass has a copy of the schema.
+            // Count the input columns towards the size limit, because each pass has its own copy of the schema.
             size += input.columns.len();
             done.insert(key, draft);
             if done.len() + open.len() > PASSES_MAX {
@@ -81,7 +84,7 @@ impl CellGraph<'_> {
         self.nodes[id].cell.kind == BookCellKind::Reduce
     }
 
-    /// Returns the pass that computes a whole result.
+    /// Returns the key and the draft of a pass that computes all columns of `result`.
     fn whole(&self, result: &str) -> (PassKey, PassDraft) {
         let names: Vec<String> = match self.book.groups.get(result) {
             Some(group) => group.values.keys().map(|value| value_name(result, value)).collect(),
@@ -97,8 +100,8 @@ impl CellGraph<'_> {
         (key, PassDraft { is_wanted: true, makes, ..PassDraft::default() })
     }
 
-    /// Returns the cells that a pass needs for each row. For a reduced value, these are the keys by which it is looked
-    /// up.
+    /// Returns the cells that a pass needs for each row. An aggregated value is read through a lookup, so the pass
+    /// needs the keys of that value's group rather than the value's arguments.
     fn needs(&self, draft: &PassDraft) -> BTreeSet<usize> {
         let row_cells = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
         let mut open: Vec<usize> = match draft.result.as_str() {
@@ -111,7 +114,7 @@ impl CellGraph<'_> {
         self.reachable_from(open)
     }
 
-    /// Returns these cells, and all that they read in each row.
+    /// Returns the cells in `open`, and all cells that they read in each row, directly or transitively.
     pub(super) fn reachable_from(&self, mut open: Vec<usize>) -> BTreeSet<usize> {
         let mut needs = BTreeSet::new();
         while let Some(id) = open.pop() {

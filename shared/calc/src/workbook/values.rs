@@ -13,14 +13,14 @@ use quipu_spec::job::{Aggregate, ColumnType, Reduction, SymbolPolicy};
 
 const USAGE: &str = "write one aggregate such as sum(price * qty), or a formula over aggregates";
 
-/// A value of a group.
+/// A named value of a group: an aggregate, or a formula over aggregates.
 #[derive(Clone)]
 pub(super) struct BookValue<'b> {
     /// The name of the value's column in the result.
     pub(super) name: &'b str,
-    /// The value's own aggregate, or the aggregates that its formula reads.
+    /// If the value is an aggregate, that aggregate. If it is a formula, the aggregates that the formula reads.
     aggregates: Vec<Aggregate>,
-    /// Set if the value is a formula over aggregates.
+    /// The formula's text, if the value is a formula over aggregates.
     formula: Option<&'b BookText>,
 }
 
@@ -28,12 +28,13 @@ pub(super) struct BookValue<'b> {
 pub(super) fn is_one_aggregate(text: &str) -> bool {
     let Ok(aggregates) = parse_aggregates(text) else { return false };
     let [one] = &aggregates[..] else { return false };
-    // A name with a parenthesis was not given by the user: `avg(x)` is named after its text.
+    // A name that contains a parenthesis was generated, not given by the user: for example, `avg(x)` is named after its
+    // own text.
     one.name.as_ref().is_none_or(|name| name.contains('(')) && (one.of.is_some() || one.reduction == Reduction::Count)
 }
 
-/// Returns a value with the variables that it reads outside of its aggregates, or the code and the message of its
-/// error.
+/// Parses a value of a group. Returns the value and the variables that it reads outside its aggregates, or an error
+/// code and message.
 fn parse_value<'b>(
     name: &'b str,
     text: &'b BookText,
@@ -59,7 +60,7 @@ fn parse_value<'b>(
     Err((error.code(), message))
 }
 
-/// Returns the row formulas within the aggregates of a text.
+/// Returns the argument formulas of `aggregates`, each with the source span of `text`.
 fn arguments(aggregates: &[Aggregate], text: &BookText) -> Vec<BookText> {
     let argument = |formula: &String| BookText { text: formula.clone(), at: text.at.clone() };
     aggregates.iter().flat_map(Aggregate::formulas).map(argument).collect()
@@ -69,7 +70,7 @@ fn arguments(aggregates: &[Aggregate], text: &BookText) -> Vec<BookText> {
 fn reduced_type(aggregate: &Aggregate, input: Option<ColumnType>) -> Option<ColumnType> {
     let (reduction, input) =
         (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { input? });
-    // Compound results are JSON, so their type is string even for int inputs.
+    // Detect a compound result by its type for int input: it is JSON text, so its type is string even then.
     (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, input))
 }
 
@@ -99,7 +100,8 @@ impl<'b> CellGraph<'b> {
         variables.filter_map(|name| self.by_name.get(name).copied()).collect()
     }
 
-    /// Adds a cell for the dependencies of each group's `having` and `sort`. The formulas themselves are checked with their pass.
+    /// Adds a cell for the dependencies of each group's `having` and `sort`. Their formulas are checked later, when the
+    /// group's pass is compiled.
     pub(super) fn add_edits_of_groups(&mut self) {
         let book = self.book;
         for (result, edits) in book.edits.iter().filter(|(result, _)| book.groups.contains_key(*result)) {
@@ -118,7 +120,8 @@ impl<'b> CellGraph<'b> {
         }
     }
 
-    /// Returns the names of the aggregates within formulas, which the formulas read as variables.
+    /// Returns a name table of the aggregates that occur in formulas over aggregates. Those formulas read each
+    /// aggregate as a variable.
     pub(super) fn aggregate_names(&self) -> NameTable {
         let mut table = NameTable::default();
         let formulas = self.nodes.iter().flat_map(|node| &node.value).filter(|value| value.formula.is_some());
@@ -126,7 +129,8 @@ impl<'b> CellGraph<'b> {
         table
     }
 
-    /// Infers the type of a value, after the types of its row formulas and its siblings are known.
+    /// Infers the type of a group's value. The types of its aggregate arguments, and of the other values that it reads,
+    /// must already be known.
     pub(super) fn check_value(&mut self, id: usize) {
         let Some(value) = self.nodes[id].value.clone() else { return };
         let types = self.nodes[id].types.clone();
@@ -145,7 +149,8 @@ impl<'b> CellGraph<'b> {
         (self.nodes[id].cell.ty, self.nodes[id].is_untyped) = (ty, ty.is_none() && is_sound);
     }
 
-    /// Checks a formula over its `aggregates`, its siblings and the keys of its group, and returns its type.
+    /// Checks a formula over aggregates and returns its type. The formula may read its `aggregates`, other values of
+    /// its group, and the group's keys.
     fn check_result(
         &mut self,
         id: usize,
@@ -160,7 +165,8 @@ impl<'b> CellGraph<'b> {
         }
         let (book, node, mut columns) = (self.book, &self.nodes[id], aggregates);
         for sibling in node.siblings.iter().map(|sibling| &self.nodes[*sibling]) {
-            // An invalid sibling has its own error.
+            // Stop without a new error if a value that this formula reads is invalid, because that value's error is
+            // already reported.
             columns.push((sibling.value.as_ref()?.name.to_owned(), sibling.cell.ty));
         }
         let key_types = self.by_name.get(&keys_name(node.owner)).map_or(&[][..], |keys| &self.nodes[*keys].types);
