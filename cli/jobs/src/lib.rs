@@ -1,4 +1,5 @@
-//! The commands that run and follow jobs. They parse flags into a query and options, which `quipu-run` runs.
+//! The commands that run and follow jobs. Each command parses its flags into a query and options, and passes both to
+//! `quipu-run`.
 //!
 //! Commands that start or manage nodes belong in `quipu-cli`, so that this crate builds without the HTTP server and Raft.
 

@@ -1,4 +1,4 @@
-//! The options of every command, and the configuration that they override.
+//! The options that every command takes, and the loading of the configuration that they override.
 
 use crate::failure::{Exit, Failure};
 use crate::output::progress::ProgressMode;
@@ -48,7 +48,7 @@ pub struct ClientOptions {
 }
 
 impl ClientOptions {
-    /// Loads the configuration; these options and those of the command have the highest priority.
+    /// Loads the configuration. These options and `command_overrides` take precedence over every other source.
     pub fn load(
         &self,
         contexts: ContextUse,
@@ -76,7 +76,7 @@ impl ClientOptions {
     }
 }
 
-/// The sources of a configuration, from which it can be loaded again.
+/// The sources from which a configuration was loaded, kept so that it can be reloaded.
 #[derive(Clone, Debug)]
 pub struct Sources {
     pub config_sources: ConfigSources,

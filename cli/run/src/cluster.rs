@@ -1,4 +1,4 @@
-//! Opens the cluster of a command.
+//! Connects a command to a remote cluster, or starts an embedded cluster for it.
 
 use crate::failure::{Exit, Failure};
 use crate::{Terminal, secret_file};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Maximum length of a token. A longer file is probably the wrong one.
+/// Maximum length of a token. A token file with longer contents is probably the wrong file.
 const TOKEN_BYTES_MAX: usize = 4096;
 
 pub async fn open(settings: &Config, ui: Terminal, trace: TraceParent) -> Result<Cluster, Failure> {
@@ -73,7 +73,8 @@ pub fn with_secret(settings: &Config, urls: &str, secret_file: &Path) -> Result<
     Ok(HttpClient::new(config)?)
 }
 
-/// Reads the token and the CA from their files. If either has no file, it is derived from the cluster secret.
+/// Sets the token and the CA certificate of `config` from the configured files. Whichever has no file is derived from
+/// the cluster secret.
 fn trust(settings: &Config, config: &mut ClientConfig) -> Result<(), Failure> {
     if let Some(path) = &secret_file(settings) {
         let secret = ClusterSecret::read(path).map_err(|error| secret_file::failure(&error))?;

@@ -11,7 +11,7 @@ pub fn plain(program: &FormulaProgram) -> String {
     let ty = ir.result_type.map_or("depends on the row", ColumnType::name);
     let mut out = String::new();
     let mut line = |name: &str, value: &str| {
-        // Writing to a string can't fail.
+        // The result is ignored, because writing to a `String` can't fail.
         let _ = writeln!(out, "{name:<8} {value}");
     };
     line("type", ty);

@@ -18,7 +18,8 @@ pub enum Exit {
     Evaluation = 1,
     /// The command line is wrong.
     Usage = 2,
-    /// The command's single formula does not parse or is rejected, or the data does not have the declared format.
+    /// The command's only formula has a syntax error or is rejected, or the input data does not have the declared
+    /// format.
     Data = 65,
     /// An input is missing or unreadable.
     NoInput = 66,
@@ -58,7 +59,8 @@ pub struct Failure {
     pub exit: Exit,
     /// The message for the user. Empty if nothing remains to be printed (failed rows, a broken pipe).
     pub message: String,
-    /// The error code, which is the same in every front end. Client-only errors may lack one.
+    /// The error code, which is the same in every front end. It may be `None` for an error that only a client can
+    /// raise.
     pub code: Option<CodeText>,
     /// Whether `code` comes from a client's own check of arguments or tables, and not from the compiler or the cluster.
     pub is_from_client: bool,
@@ -116,7 +118,7 @@ impl From<ServiceError> for Failure {
             (ErrorKind::Unreachable, None) => {
                 Some("check --cluster and that a master runs there; without --cluster the command needs none".into())
             }
-            // The error's message already says what to do.
+            // This error's message already says what to do, so it needs no hint.
             (ErrorKind::Unauthenticated, None) if error.code == "other_cluster_id" => None,
             (ErrorKind::Unauthenticated, None) => Some("give --token-file or --secret-file of that cluster".into()),
             _ => None,
@@ -164,11 +166,11 @@ impl From<DatasetError> for Failure {
     }
 }
 
-/// Width of the excerpt of a formula around its error; the rest is replaced by an ellipsis.
+/// Maximum width of the formula excerpt that is shown around an error. The rest of the line is replaced by an ellipsis.
 const EXCERPT_WIDTH_MAX: usize = 72;
 
-/// Prints `error: ...` with the formula, a caret and the hint. A write error is ignored, because it can't be reported
-/// anywhere.
+/// Prints `error: ...`, the formula with a caret under the error, and the hint. An error in writing to `out` is
+/// ignored, because there is nowhere to report it.
 pub fn print(failure: &Failure, out: &mut dyn Write, colour: bool) {
     if failure.message.is_empty() {
         return;

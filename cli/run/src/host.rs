@@ -17,31 +17,32 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use tokio::sync::watch;
 
-/// The options that only a host program has.
+/// The options that apply only when a host program, such as Python, runs the command.
 #[derive(Default)]
 pub struct HostOptions {
     /// Whether the job may run on a remote cluster. If false, it runs in this process regardless of the configuration.
     pub is_remote: bool,
     pub token: Option<String>,
-    /// Whether the host program has the input in memory. If so, it gets a [`RowLayout`] instead of copies of the input
-    /// columns.
+    /// Whether the host program has the input table in memory. If so, the result omits the input columns, and a
+    /// [`RowLayout`] tells the host program how to add them.
     pub keeps_input: bool,
     /// Whether the input is one partition of a table.
     pub is_partition: bool,
-    /// Warnings about the arguments, to which `--strict` and `--quiet` apply.
+    /// The host program's warnings about its arguments. `--strict` and `--quiet` apply to them as to any other warning.
     pub warnings: Vec<String>,
     pub caveats: Vec<ColumnCaveat>,
 }
 
-/// Describes how the host program assembles the output from its input table and the job's result, whose first columns
-/// are the computed columns.
+/// Describes how the host program assembles the output from its input table and the job's result. The result starts
+/// with the computed columns.
 #[derive(Clone, Debug)]
 pub struct RowLayout {
-    /// For each column of the output, its index in the input, or `None` for the next computed column.
+    /// For each output column, its index in the input table, or `None` if it is the next computed column of the result.
     pub columns: Vec<Option<usize>>,
-    /// The new names of the input columns that are renamed, by their indexes in the input.
+    /// The new name of each renamed input column, keyed by the column's index in the input table.
     pub new_names: BTreeMap<usize, String>,
-    /// Whether the result's last column holds row numbers, counted from 1. If not, the result has all rows in order.
+    /// Whether the result's last column holds input row numbers, counted from 1. If false, the result has one row for
+    /// every input row, in input order.
     pub has_row_numbers: bool,
 }
 
@@ -52,7 +53,7 @@ pub struct CommandHost {
     pub(crate) signals: Signals,
     pub(crate) progress: watch::Sender<ReportedProgress>,
     pub(crate) layout: OnceLock<RowLayout>,
-    /// The job that the command has submitted or asked about.
+    /// The job that the command submitted, showed, waited for or cancelled.
     pub(crate) job: OnceLock<JobView>,
     clusters: Mutex<Vec<Cluster>>,
     messages: Mutex<Vec<String>>,
@@ -86,7 +87,8 @@ impl CommandHost {
         self.clusters.lock().push(cluster.clone());
     }
 
-    /// Stops the command's embedded clusters and their threads. The command line leaves that to process exit.
+    /// Stops the command's embedded clusters and their threads. Only a host program needs this: on the command line,
+    /// they end when the process exits.
     pub(crate) async fn stop_clusters(&self) {
         let clusters = std::mem::take(&mut *self.clusters.lock());
         for cluster in clusters {
@@ -109,7 +111,8 @@ impl CommandHost {
     }
 }
 
-/// Selects only the computed columns, the sort keys, the renamed columns and the row numbers.
+/// Narrows the columns that `spec` outputs to the computed columns, the sort keys, the renamed columns and the row
+/// numbers. Returns the layout with which the host program restores the full output.
 fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<Option<RowLayout>, CompileError> {
     let JobKind::Map { schema, condition, .. } = &spec.kind else { return Ok(None) };
     let program = JobProgram::compile(&JobSpec { sort: Vec::new(), ..spec.clone() }, limits, TierChoice::Auto)?;

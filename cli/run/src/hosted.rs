@@ -1,4 +1,5 @@
-//! Runs a command within another program, and returns its output as values. It prints nothing and handles no signal.
+//! Runs a command inside a host program such as Python, and returns the output as values. The command prints nothing
+//! and installs no signal handler.
 
 use crate::failure::{Exit, Failure};
 use crate::host::{CommandHost, RowLayout};
@@ -41,7 +42,7 @@ pub enum HostedOutput {
     /// The output in the format that the command's options select, or the partial result of one partition.
     Bytes(Vec<u8>),
     Rows(SchemaRef, Vec<RecordBatch>, Option<RowLayout>),
-    /// The aggregates as a JSON document, and the column type of each aggregate that has such a type.
+    /// The aggregates as a JSON document, and the name and type of each aggregate whose value has a column type.
     Aggregates(Vec<u8>, Vec<TableColumn>),
     Job(Box<JobView>),
 }
@@ -57,8 +58,10 @@ impl HostedOutput {
     }
 }
 
-/// Runs a command on this thread. No thread outlives it for long, so the host may fork afterwards.
-// `#[inline]` defers code generation to the caller, so the binary, which never calls this, does not compile it.
+/// Runs a command on this thread. The threads that the command starts end soon after this returns, so the host program
+/// may fork afterwards.
+// `#[inline]` defers code generation to the calling crate, so the `quipu` binary, which never calls this function, does
+// not compile it.
 #[inline]
 pub fn run(command: HostedCommand, options: &ClientOptions, host: &Arc<CommandHost>) -> Result<HostedOutput, Failure> {
     let mut context = context_of(options, host)?;

@@ -1,7 +1,7 @@
 //! Runs queries and workbooks for a user: connects to a cluster, follows jobs, and writes their results and warnings.
 //!
-//! The command line and the Python extension fill its plain options. Argument parsing belongs in those, and planning in
-//! `quipu-plan`.
+//! The command line and the Python extension fill in this crate's option structs. Argument parsing belongs in those two
+//! front ends, and planning in `quipu-plan`.
 
 mod client_options;
 pub mod cluster;

@@ -1,5 +1,5 @@
-//! `--limit`, and `--sort` of rows. The client applies both to the job's results. Groups are limited and sorted by the
-//! job.
+//! Applies `--limit` and `--sort` on the client, to the rows that a job returns. Groups are instead limited and sorted
+//! by the job.
 
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
@@ -26,13 +26,15 @@ pub(crate) async fn run(
     out: &mut Destination,
 ) -> Result<JobView, Failure> {
     warnings::review_sort(session, &spec, &window.sort);
-    // Check the sortable spec for warnings, because only that spec contains the formulas of the sort keys.
+    // Look for warnings in the spec that `sortable_by` returns, because only that spec contains the formulas of the
+    // sort keys.
     let mut reviewed = if window.sort.is_empty() { spec.clone() } else { spec.sortable_by(&window.sort) };
     warnings::review(session, &mut reviewed)?;
     spec.warnings = reviewed.warnings;
     let first = Attempt::run(session, &spec, window, args.key(1), args).await;
     let mut attempt = first.map_err(|failure| attribute_sort_key(session, &spec, failure))?;
-    // The first failed row may lie beyond the row limit. To find out, rerun the job on the rows before that row.
+    // A failed row beyond the row limit must not fail the command. To find out whether the first failed row is beyond
+    // the limit, rerun the job on the rows before it.
     let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
     let may_be_past_limit = has_stopped && window.sort.is_empty();
     if may_be_past_limit && let Some(error) = attempt.job.row_errors.first() {
@@ -57,8 +59,8 @@ pub(crate) async fn run(
 }
 
 /// Marks the error for an unknown sort key as a client error, because the client sorts the rows. `spec` is the job
-/// without its sort order. If a host program keeps the input table, the sort keys are among the job's columns, so their
-/// errors remain compiler errors.
+/// without its sort order. The exception is a host program that keeps the input table: the sort keys are then output
+/// columns of the job, so an unknown key remains a compiler error.
 fn attribute_sort_key(session: &Session, spec: &JobSpec, failure: Failure) -> Failure {
     let is_sort_key_error = failure.code.as_deref() == Some("bad_name")
         && session.ui.host.as_ref().is_none_or(|host| host.layout.get().is_none())
@@ -122,8 +124,9 @@ async fn submit(session: &Session, spec: JobSpec, key: String, args: &JobOptions
     if stored.keyed_text == spec.keyed_text && stored.sort_columns == spec.sort_columns {
         return Ok(id);
     }
-    // The idempotency key belongs to a job that an older client submitted, whose result rows lack the sort keys and the
-    // keyed text. That job writes no files, so it is safe to run it again under a new key.
+    // The idempotency key matched a job from an older client, whose spec lacks `sort_columns` and `keyed_text`, so its
+    // result rows can't be sorted here. That job writes no files, so it is safe to submit it again under another
+    // idempotency key.
     Ok(retry.submit(request(spec, format!("{key}-keyed"))).await?.id)
 }
 
@@ -169,8 +172,8 @@ struct Spooled {
     full: LimitReached,
     spool: Spool,
     is_full: bool,
-    /// An error of this encoder. It is kept here because the runner would misreport it as an error of the results or
-    /// the output.
+    /// An error that this encoder raised itself. It is stored here because the runner would misreport it as an error in
+    /// reading the results or writing the output.
     failure: Option<Failure>,
 }
 

@@ -16,7 +16,7 @@ impl EndCommand {
         self.on_end.is_some()
     }
 
-    /// Runs the command, if there is one and the job has ended.
+    /// Runs the `--on-end` shell command, if one is set and `job` has ended.
     pub async fn run(&self, session: &Session, job: &JobView) {
         if !job.state.is_final() {
             return;

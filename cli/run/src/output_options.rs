@@ -21,13 +21,13 @@ pub struct OutputOptions {
     pub format: Option<Format>,
     /// Compress the output.
     pub compression: Option<String>,
-    /// Prefix CSV and TSV cells that a spreadsheet would run as formulas with '.
+    /// Prefix an apostrophe to each CSV or TSV cell that a spreadsheet would run as a formula.
     pub escape_formulas: bool,
     /// A buffer that receives the output instead of standard output.
     pub capture: Option<Capture>,
 }
 
-/// The results that an encoder receives.
+/// Describes the job results that an encoder receives.
 #[derive(Clone, Copy)]
 pub(crate) struct Results<'a> {
     /// Whether the results are rows in the format that [`Format::rows`] names, rather than a document of reductions.
@@ -38,7 +38,7 @@ pub(crate) struct Results<'a> {
     pub(crate) spec: Option<&'a JobSpec>,
 }
 
-/// Returns the codec that the extension of a text file names.
+/// Returns the codec for the extension `.gz` or `.zst`. Returns `None` for other extensions and for columnar files.
 fn codec_of_file(path: &Path) -> Option<Codec> {
     match path.extension()?.to_str()? {
         _ if Format::from_extension(&path.with_extension("")).is_ok_and(|format| format.rows().is_columnar()) => None,
@@ -57,7 +57,7 @@ impl OutputOptions {
         }
     }
 
-    /// Returns the codec of `--compression`, or else of the file's extension.
+    /// Returns the codec that `--compression` names, or else the codec that the output file's extension implies.
     pub(crate) fn codec(&self) -> Option<Codec> {
         let given = Codec::NAMES.into_iter().find(|(name, _)| Some(*name) == self.compression.as_deref());
         given.map(|(_, codec)| codec).or_else(|| codec_of_file(self.file()?))
@@ -91,7 +91,7 @@ impl OutputOptions {
         is_wanted.then_some(if has_rows { Format::Arrow } else { Format::Json })
     }
 
-    /// Returns the encoder that makes the output from a job's results.
+    /// Returns the encoder that converts a job's results to the output `format`.
     pub(crate) fn encoder(
         &self,
         session: &Session,
@@ -118,7 +118,7 @@ impl OutputOptions {
         compressed(encoder, format, self.codec())
     }
 
-    /// Opens the output.
+    /// Opens the output file, standard output or the capture buffer. Refuses to write a binary `format` to a terminal.
     pub(crate) fn open(&self, format: Format) -> Result<Destination, Failure> {
         if self.file().is_none()
             && let Some(capture) = self.capture.clone()
@@ -169,7 +169,7 @@ impl OutputOptions {
         }
     }
 
-    /// Returns a function that prints the warnings of an encoder with the name of the output.
+    /// Returns a callback that prints an encoder's warnings, each prefixed with the name of the output.
     pub(crate) fn warn(&self, ui: &Terminal) -> Warn {
         let ui = ui.clone();
         let name = self.file().map_or_else(|| "standard output".into(), |path| path.display().to_string());
@@ -187,7 +187,8 @@ pub(crate) fn refuse_binary(format: Format) -> Result<(), Failure> {
     Err(Failure::usage(format!("{file} can't be written to a terminal")).hint("name a file with --output"))
 }
 
-/// Returns whether `path` is a regular file or does not exist. The extension of a device or a pipe names no format.
+/// Returns whether `path` is a regular file or does not exist. The output format is inferred from the extension only
+/// for these paths, and not for a device or a pipe.
 fn is_ordinary(path: &Path) -> bool {
     std::fs::metadata(path).map_or(true, |there| there.is_file())
 }

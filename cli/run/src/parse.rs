@@ -1,5 +1,5 @@
-//! Parses values of options. Syntax that other parts use too (literals, axes, draws, reductions) is parsed in
-//! `quipu-calc`; this file has the rest of the syntax of flags and Python keywords.
+//! Parses the values of command-line flags and Python keyword arguments. Syntax that other crates also need (literals,
+//! axes, draws, reductions) is parsed in `quipu-calc`.
 
 use crate::failure::Failure;
 use quipu_calc::formula::{self, ErrorCode, define_module, module_file, split_definitions};
@@ -22,7 +22,7 @@ const LOOKUP_USAGE: &str = "write it as NAME=FILE:KEY, such as rate=rates.csv:cu
 /// Why the value of an option is invalid. The caller adds the name of the option.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// The value does not have the expected syntax, which the text describes.
+    /// The value does not have the expected syntax. Holds a description of the expected syntax.
     #[error("{0}")]
     Syntax(&'static str),
     /// The value is not one of these names.
@@ -37,7 +37,7 @@ pub enum ValueError {
     /// A parser or a file operation rejected the value. Holds its error message.
     #[error("{0}")]
     Refused(String),
-    /// An error in a file that the value names.
+    /// An error inside a file whose path is the option's value. `location` identifies the file, line or entry.
     #[error("{location}: {cause}")]
     Located { location: String, cause: Box<ValueError> },
 }
@@ -64,13 +64,14 @@ pub type Definitions = Arc<[String]>;
 /// The parsed value of `--vars-only`: variable names, each with an optional type.
 pub type VarsOnly = Arc<[(String, Option<ColumnType>)]>;
 
-/// The value of one `--reduce`.
+/// The parsed value of one `--reduce` option: each reduction as a formula and as a result entry.
 pub type Reductions = Arc<[(QueryFormula, ResultEntry)]>;
 
 /// A list of formulas or names, such as the value of one `--by`.
 pub type Formulas = Arc<[String]>;
 
-/// Returns the error code with which a master rejects an invalid value for `option`, a name in snake case.
+/// Returns the error code with which a master rejects an invalid value for `option`. `option` is the option's name in
+/// snake case.
 pub fn option_code(option: &str) -> Code {
     match option {
         "over" => Code::BadAxis,
@@ -94,7 +95,8 @@ pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, Val
         .ok_or_else(|| ValueError::UnknownChoice(names()))
 }
 
-/// The old and new names in one `--rename` option, which clap treats as a single value.
+/// The `(old, new)` name pairs of one `--rename` option. This is not a `Vec`, so that clap treats the list as a single
+/// value.
 pub type Renames = Arc<[(String, String)]>;
 
 /// Parses `name=literal`.
@@ -105,7 +107,7 @@ pub fn binding(text: &str) -> Result<(String, Scalar), ValueError> {
     Ok((name, value))
 }
 
-/// Parses `column=value`. The column may be given by its header.
+/// Parses `column=value`. The column may be named by its header text instead of its variable name.
 pub fn null_value(text: &str) -> Result<(String, Scalar), ValueError> {
     let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as price=0")?;
     null_literal(name, value)
@@ -235,7 +237,8 @@ pub fn unique_renames(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, S
     Ok(renames)
 }
 
-/// Returns [`Query::unique`](quipu_spec::query::Query::unique) for these keys, among which `*` stands for the whole row.
+/// Converts the keys of `--unique` to a value for [`Query::unique`](quipu_spec::query::Query::unique). The key `*`
+/// stands for the whole row.
 pub fn unique_keys(keys: Vec<String>) -> Result<Option<Vec<String>>, Failure> {
     match keys.iter().filter(|key| *key == "*").count() {
         0 => Ok((!keys.is_empty()).then_some(keys)),
@@ -244,8 +247,8 @@ pub fn unique_keys(keys: Vec<String>) -> Result<Option<Vec<String>>, Failure> {
     }
 }
 
-/// Reads the function definitions in a file. Paths of modules are relative to the file's directory. Each definition is
-/// checked on its own, and may call functions that are defined elsewhere.
+/// Reads the function definitions in a file. Paths of WebAssembly modules are relative to the file's directory. Each
+/// definition is checked separately, and may call functions that are defined elsewhere.
 pub fn definitions(path: &str) -> Result<Definitions, ValueError> {
     let text = std::fs::read_to_string(path).map_err(ValueError::refused)?;
     let dir = Path::new(path).parent().unwrap_or(Path::new(""));
@@ -267,7 +270,7 @@ pub fn definition(text: &str) -> Result<String, ValueError> {
     with_module(text.to_owned(), Path::new(""))
 }
 
-/// Embeds the WebAssembly module in a definition that names a module file. The path is relative to `dir`.
+/// If `definition` names a WebAssembly file, reads that file relative to `dir` and embeds the module in the definition.
 pub fn with_module(definition: String, dir: &Path) -> Result<String, ValueError> {
     let Some(file) = module_file(&definition) else { return Ok(definition) };
     let path = dir.join(file);
@@ -429,7 +432,7 @@ pub fn count(text: &str) -> Result<u64, ValueError> {
             return None;
         }
         let number: f64 = digits.parse().ok()?;
-        // Up to 1e15, a whole float is exactly the number that was written.
+        // Accept at most 1e15, because up to that bound an `f64` represents every written integer exactly.
         (number.fract() == 0.0 && number <= 1e15).then_some(number as u64)
     };
     let count = digits.parse().ok().or_else(scientific).filter(|count| *count > 0);

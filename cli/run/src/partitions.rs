@@ -1,6 +1,8 @@
-//! Runs `map` on the partitions of another engine's table. Aggregates merge exactly, so the partitioning has no effect.
+//! Runs `map` on the partitions of a table that another engine holds. Aggregates merge exactly, so the result does not
+//! depend on how the table is partitioned.
 //!
-//! A partial is the job's spec as a line of JSON, followed by the bytes of its reducers.
+//! A partition's partial result is serialised as the job's spec on one line of JSON, followed by the bytes of the
+//! reducers.
 
 use crate::failure::{Exit, Failure};
 use crate::host::{check_partitionable, needs_whole_table};
@@ -20,13 +22,14 @@ fn reduce_failure(error: ReduceError) -> Failure {
     ServiceError::new(error.code(), error.to_string()).into()
 }
 
-/// Aggregates one partition on this thread.
+/// Aggregates one partition on this thread, and returns the serialised partial result.
 pub(crate) async fn partial(query: Query, context: &Context) -> Result<Vec<u8>, Failure> {
     let session = Session::open(context).await?;
     let query = Query { format: RowFormat::Arrow, ..query };
     let PreparedJob { mut spec, tables, .. } = session.prepare(&query, &PlanOptions::default(), false).await?;
     check_partitionable(&spec, query.limit.is_some())?;
-    // Without `exact`, a sum depends on the positions of rows in their blocks. Sums of groups are always exact.
+    // Force exact sums, because an inexact sum depends on the positions of rows in their blocks, and so on the
+    // partitioning. With `--by`, sums are already exact.
     spec.exact |= spec.by.is_empty();
     warnings::review(&session, &mut spec)?;
     let program = JobProgram::compile(&spec, &session.formula_limits, TierChoice::Auto).map_err(ServiceError::from)?;

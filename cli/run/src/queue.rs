@@ -1,4 +1,4 @@
-//! The options for when a detached job runs: after a time, after other jobs, or repeatedly.
+//! The options that say when a submitted job runs: at a later time, after other jobs, or on a schedule.
 
 use crate::Session;
 use crate::failure::{Exit, Failure};
@@ -42,7 +42,8 @@ pub struct QueueRequest {
     pub retention: Option<Duration>,
     /// The fraction of the shards to recompute on another worker, in thousandths. The job fails if a result differs.
     pub verify: u32,
-    /// Keep only the first N rows or groups; or with license=5, run at most 5 such jobs concurrently.
+    /// The values of `--limit`. A number keeps only the first N rows or groups. `NAME=JOBS`, such as `license=5`, lets
+    /// at most that many jobs with the same limit name run concurrently.
     pub limit: Vec<SubmitLimit>,
     /// Webhook URL that the master calls when the job ends; an operator must allow its host.
     pub notify: Option<String>,
@@ -57,8 +58,9 @@ impl QueueRequest {
         self.not_before(now_ms()).map(drop)
     }
 
-    /// Rejects a schedule whose runs would all use today's copy of `file`, unless `--frozen` is given. `remedy` begins
-    /// the hint, and says how runs can reread the file, if they can.
+    /// Rejects a `--cron` schedule without `--frozen` that reads `file`, because every run would use the copy taken at
+    /// submission. `remedy` is the start of the error's hint: it says how runs can reread the file, or is empty if they
+    /// can't.
     pub fn check_file(&self, file: Option<&Path>, remedy: &str) -> Result<(), Failure> {
         if self.cron.is_none() || self.frozen {
             return Ok(());
@@ -68,7 +70,7 @@ impl QueueRequest {
         Err(Failure::usage(message).hint(format!("{remedy}to use that copy, add --frozen")))
     }
 
-    /// Returns the number of rows or groups that the job keeps.
+    /// Returns the N of `--limit N`: the maximum number of rows or groups that the job keeps.
     pub fn row_limit(&self) -> Result<Option<u64>, Failure> {
         let mut rows =
             self.limit.iter().filter_map(|own| if let SubmitLimit::Rows(rows) = own { Some(*rows) } else { None });
@@ -78,7 +80,7 @@ impl QueueRequest {
         }
     }
 
-    /// Returns when the job's shared tables are resolved.
+    /// Returns the moment at which the paths of the job's shared tables are resolved to files.
     pub(crate) fn resolution(&self) -> Resolution {
         match &self.cron {
             Some(_) if self.frozen => Resolution::Frozen,
@@ -109,7 +111,7 @@ impl QueueRequest {
         parse_time(text, now_ms, &self.zone()?).map(Some).map_err(|error| Failure::usage(format!("--at: {error}")))
     }
 
-    /// Fills in the start time and the dependencies.
+    /// Copies these options into `queue`, resolving the start time and the IDs of the dependencies.
     pub async fn complete(&self, session: &Session, queue: &mut QueueOptions) -> Result<(), Failure> {
         for (selections, on) in [(&self.after_job, DependencyEnd::Success), (&self.after_job_any, DependencyEnd::Any)] {
             if !selections.is_empty() {
@@ -135,7 +137,7 @@ impl QueueRequest {
         Ok(())
     }
 
-    /// Returns the schedule for `job`. Without a cron pattern, returns the job as the inner `Err`.
+    /// Wraps `job` in a schedule. If there is no cron pattern, returns `job` unchanged as the inner `Err`.
     pub fn schedule(&self, job: JobSpec) -> Result<Result<ScheduleSpec, Box<JobSpec>>, Failure> {
         let Some(cron) = self.cron.clone() else { return Ok(Err(Box::new(job))) };
         let missed = if self.missed_within.is_some() { MissedRuns::Run } else { self.missed };

@@ -1,4 +1,5 @@
-//! `--rejects` and `--strict-exit`, and the file, line and hints that are added to the error of a job over a table.
+//! Implements `--rejects` and `--strict-exit`, and adds the file name, line number and hints to the error of a job over
+//! a table.
 
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
@@ -21,7 +22,8 @@ pub struct RejectOptions {
 }
 
 impl RejectOptions {
-    /// Returns whether the job is rerun over the local table, to find its failed rows.
+    /// Returns whether the client must rerun the job locally over the table, which `--rejects` does to find the failed
+    /// rows.
     pub(crate) fn reads_table(&self) -> bool {
         self.rejects.is_some()
     }
@@ -46,7 +48,8 @@ impl RejectOptions {
         let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
         session.signals.leftover(out.as_ref().and_then(Destination::temporary));
         let ended = plan.run_to_end(session, spec.clone(), args).await;
-        // Finish reading the input, because a corrupt file explains a failure better than the job's own error.
+        // If the job failed on its data while the input was still being copied, finish the copy: an error about a
+        // corrupt file explains the failure better than the job's own error.
         let has_read = ended
             .as_ref()
             .err()
@@ -65,8 +68,8 @@ impl RejectOptions {
         if let Some(mut out) = out {
             let (table, limits) = (table.local(&session.planner.config), session.formula_limits.clone());
             let lookups = session.planner.opener.load_lookups(&spec, tables)?;
-            // Keep the columns of the sort keys, which can also fail a row, but do not sort: rejected rows are written
-            // in input order.
+            // Keep computing the sort keys, because an error in a sort key also fails a row. Do not sort, because
+            // rejected rows are written in input order.
             let spec = JobSpec { sort: Vec::new(), ..spec.shard_spec().into_owned() };
             let write = move || {
                 let first_failed = job.row_errors.first().map(|error| error.row);
@@ -79,7 +82,8 @@ impl RejectOptions {
     }
 }
 
-/// Adds details that only the client knows to a failure: the name of the table's file, and why a column has its type.
+/// Adds to `failure` the details that only the client knows: the name of the table's file, and how a column's type was
+/// inferred.
 async fn explained(session: &Session, mut failure: Failure, spec: &JobSpec, table: &OpenTable) -> Failure {
     if failure.position.is_some() {
         failure.hint = failure.hint.or_else(|| table.advice.clone());

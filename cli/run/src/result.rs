@@ -83,8 +83,8 @@ impl OutputOptions {
     }
 }
 
-/// Returns an encoder that sorts and limits the rows of a stored job as the submitting client would, and the spec that
-/// describes the encoder's output.
+/// Returns an encoder that applies a stored job's sort order and row limit to its rows, as the submitting client would.
+/// Also returns the spec that describes the encoder's output.
 fn client_selection(stored: JobSpec) -> (Box<dyn Encoder>, JobSpec) {
     let limit = stored.client_limit.unwrap_or(u64::MAX);
     let window = SortLimit { limit, sort: stored.row_sort_keys().to_vec() };

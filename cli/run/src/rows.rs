@@ -1,4 +1,4 @@
-//! Shared by `map`, `sweep` and `sample`: writes rows or their reductions to the output.
+//! Runs the job of `map`, `sweep` or `sample`, and writes its rows or reductions to the output.
 
 use crate::failure::Failure;
 use crate::limit;
@@ -21,10 +21,10 @@ use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use quipu_spec::query::Query;
 use std::path::Path;
 
-/// A `map`, `sweep` or `sample` that this process follows to its end.
+/// A `map`, `sweep` or `sample` command that submits its job, waits for it and writes the results.
 #[derive(Debug, Default)]
 pub struct QueryRun {
-    /// The query. Its `format` and `output` are ignored in favour of the options below.
+    /// The query. Its `format` and `output` fields are ignored, because this struct's output options determine them.
     pub query: Query,
     pub job: JobOptions,
     pub output: OutputOptions,
@@ -69,8 +69,8 @@ impl QueryRun {
         } else if session.remote && !rejects.reads_table() {
             JobStart::AfterColumns
         } else if !session.remote && limit.is_none() && !session.ui.is_strict() {
-            // With `--limit` or `--strict`, the whole input file must be read before any output is written, so the job
-            // cannot start this early.
+            // Start the job while the input is still being copied. `--limit` and `--strict` rule this out, because they
+            // need the whole input file to be read before any output is written.
             JobStart::DuringCopy
         } else {
             JobStart::AfterInput
@@ -94,7 +94,7 @@ impl QueryRun {
 pub(crate) struct RowsPlan {
     format: Format,
     output: OutputOptions,
-    /// Whether the output consists of rows rather than a single document.
+    /// Whether the output consists of rows or groups, rather than a single document of reductions.
     has_rows: bool,
     staged: Option<StagedOutput>,
     limit: Option<u64>,
@@ -138,7 +138,8 @@ impl RowsPlan {
         Self { limit, ..self }
     }
 
-    /// Records the tables that the job reads.
+    /// Tells the staged output, if there is one, which table versions the job reads, so that its commit can detect a
+    /// concurrent change.
     pub(crate) fn reading(mut self, tables: &JobTables) -> Self {
         self.staged.iter_mut().for_each(|staged| staged.note_read(tables));
         self
@@ -154,8 +155,8 @@ impl RowsPlan {
     }
 
     fn encoder(&self, session: &Session, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
-        // Results for a spreadsheet or a host program are transferred as Arrow, but the Arrow metadata is then
-        // discarded.
+        // Results for xlsx or a host program are transferred as Arrow but then lose their Arrow metadata, so give the
+        // same warnings as for CSV.
         let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
         warnings::warn_of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
         if self.staged.is_none() {
@@ -165,7 +166,8 @@ impl RowsPlan {
         self.output.encoder(session, self.format, results)
     }
 
-    /// Opens an output that is not staged, for a caller that commits it later.
+    /// Opens a local file or standard output, and returns it with its encoder. The caller commits the destination
+    /// later.
     pub(crate) fn open(&self, session: &Session, spec: &JobSpec) -> Result<(Box<dyn Encoder>, Destination), Failure> {
         warnings::warn_of_columns(session, spec, self.keeps_types())?;
         let (encoder, out) = (self.encoder(session, spec)?, self.output.open(self.format)?);
@@ -177,7 +179,7 @@ impl RowsPlan {
         runner::verdict(session, &self.run_to_end(session, spec, job).await?)
     }
 
-    /// Runs the job. An output file appears complete or not at all.
+    /// Runs the job, and writes and commits its output. An output file appears complete or not at all.
     pub(crate) async fn run_to_end(
         self,
         session: &Session,
@@ -203,7 +205,7 @@ impl RowsPlan {
                 return Err(Failure::usage("--escape-formulas does not apply to a directory").hint("name a file"));
             }
             encoder = Box::new(Verbatim);
-            // The dataset records idempotency keys per namespace.
+            // Set the namespace in the spec, because the dataset records idempotency keys per namespace.
             spec.queue.namespace = namespace;
         }
         let key = job.key(1);

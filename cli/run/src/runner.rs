@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// Timeout for cancelling a job whose results will not be read.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an interrupted command waits for an unreachable master in order to cancel its job.
+/// How long an interrupted command waits for the master to answer its request to cancel the job.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How a command submits its jobs.
@@ -62,7 +62,7 @@ impl Submission {
 /// this size.
 const DIRECT_HINT_BYTES_MIN: u64 = 200_000_000;
 
-/// Submits a job, writes its results through `encoder` and returns its final view.
+/// Submits a job, writes its results through `encoder`, and returns the job's final status.
 pub async fn run(
     session: &Session,
     mut submission: Submission,
@@ -76,8 +76,8 @@ pub async fn run(
     let request = submission.request(session);
     let repeat = (worker_commits && !session.signals.has_arrived()).then(|| request.clone());
     let job = match (retry.submit(request).await, repeat) {
-        // The master may have accepted the job, which would then commit. Resubmitting with the same key returns its ID,
-        // so that it can be cancelled.
+        // The submission was interrupted, but the master may have accepted the job, whose workers would then commit its
+        // output. Resubmit with the same idempotency key to get the job's ID, so that the job can be cancelled.
         (Err(failure), Some(request)) if failure.exit == Exit::Interrupted => {
             let repeated = tokio::time::timeout(CANCEL_TIMEOUT, session.service.submit(request)).await;
             repeated.ok().and_then(Result::ok).ok_or(failure)?.id
@@ -103,8 +103,8 @@ pub async fn run(
     session.ui.check_strict().map(|()| view)
 }
 
-/// Returns the view of an interrupted job if the job had already committed its rows, and fails otherwise. The exit code
-/// thus shows whether the rows were written.
+/// Returns the status of an interrupted job if it had already committed its rows, and fails otherwise. The command's
+/// exit code therefore shows whether the rows were written.
 async fn unless_committed(session: &Session, job: JobId, interrupted: Failure) -> Result<JobView, Failure> {
     let Ok(Ok(view)) = tokio::time::timeout(CANCEL_TIMEOUT, session.service.job(job)).await else {
         return Err(interrupted);
@@ -139,7 +139,7 @@ pub(crate) async fn collect(
 struct Copying<'a> {
     copy: Option<&'a mut Vec<u8>>,
     encoder: Option<&'a mut dyn Encoder>,
-    /// The size of the results so far.
+    /// The number of result bytes received so far.
     bytes: u64,
 }
 
@@ -158,13 +158,13 @@ impl Encoder for Copying<'_> {
 /// What happens to a job after an interrupt, or when the output pipe is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnInterrupt {
-    /// This command has started the job: cancel it.
+    /// Cancel the job, because this command started it.
     Cancel,
-    /// Another command has started the job: let it continue.
+    /// Let the job continue, because another command started it.
     Leave,
 }
 
-/// Writes the results of a submitted job and returns its final view.
+/// Writes the results of a submitted job as they arrive, and returns the job's final status.
 pub(crate) async fn follow(
     session: &Session,
     job: JobId,
@@ -204,7 +204,7 @@ pub(crate) async fn follow(
 }
 
 enum FollowError {
-    /// The job failed, or the service did.
+    /// The job failed, or a request to the cluster failed.
     Job(Failure),
     Write(io::Error),
 }
@@ -238,7 +238,7 @@ async fn copy(
             chunk = results.next() => chunk,
         };
         match chunk {
-            // The job may have succeeded at the same moment, but the user asked to cancel it.
+            // The user asked to cancel, so report an interrupt even if the job succeeded at the same moment.
             None | Some(Err(_)) if cancelled => return Err(FollowError::Job(interrupted())),
             Some(Ok(_)) if cancelled => {}
             Some(Ok(bytes)) => {
@@ -260,7 +260,7 @@ async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> 
         return Err(FollowError::Job(interrupted()));
     }
     session.note(format_args!("cancelling job {job}; press Ctrl-C again to exit immediately"));
-    // An embedded cluster must remove the job's files before the process ends.
+    // Use no timeout for an embedded cluster, which must finish removing the job's files before the process exits.
     let timeout = if session.remote { INTERRUPT_TIMEOUT } else { Duration::MAX };
     match tokio::time::timeout(timeout, session.service.cancel(job)).await {
         Ok(Ok(())) => Ok(()),
@@ -278,7 +278,7 @@ pub fn interrupted() -> Failure {
     Failure::new(Exit::Interrupted, "interrupted")
 }
 
-/// Shows progress in a separate task, so that a slow reader of the output does not freeze it.
+/// Shows progress from a separate task, so that the display keeps updating while a slow reader blocks the output.
 struct ShownProgress(Option<tokio::task::JoinHandle<()>>);
 
 impl ShownProgress {
@@ -288,7 +288,7 @@ impl ShownProgress {
         }
         let service = Arc::clone(service);
         Self(Some(tasks::spawn(async move {
-            /// Removes the bar even if the task is aborted.
+            /// A guard that clears the progress bar when dropped, even if the task is aborted.
             struct Cleared(ProgressDisplay);
             impl Drop for Cleared {
                 fn drop(&mut self) {
@@ -296,7 +296,7 @@ impl ShownProgress {
                 }
             }
             let mut shown = Cleared(progress);
-            // If the watch fails, the job still runs, only without a progress display.
+            // Ignore an error from `watch`: the job still runs, only without a progress display.
             if let Ok(mut views) = service.watch(job).await {
                 while let Some(view) = views.next().await {
                     shown.0.update(&view);

@@ -1,4 +1,5 @@
-//! Finds the secret that this user's nodes have generated, and reports why a secret cannot be read.
+//! Finds the cluster secret file that this user's nodes generated, and converts errors in reading a secret into
+//! failures.
 
 use crate::failure::{Exit, Failure};
 use quipu_net::trust::SecretError;
@@ -14,7 +15,7 @@ pub fn local_secret(config: &ClusterConfig) -> Option<PathBuf> {
     Some(state_dir(config).ok()?.join(SECRET)).filter(|path| !config.strict && path.is_file())
 }
 
-/// Returns the directory for files that a node creates itself.
+/// Returns the directory for the files that a node generates, such as the cluster secret.
 pub fn state_dir(config: &ClusterConfig) -> Result<PathBuf, Failure> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     config

@@ -15,7 +15,7 @@ const PAGE: usize = 1_000;
 /// A list of job selectors, which clap treats as a single value.
 pub type Selectors = Arc<[JobChoice]>;
 
-/// A selector as written on the command line, which may be a name.
+/// A job selector from the command line: either a numeric selector or a job name.
 #[derive(Clone, Debug)]
 pub enum JobChoice {
     Numbered(Selector),
@@ -23,7 +23,7 @@ pub enum JobChoice {
     Named(String),
 }
 
-/// Returns the schedule with this id, or the only one with this name.
+/// Resolves `text`, a schedule's ID or name, to the ID. Fails unless a name matches exactly one schedule.
 pub async fn schedule(session: &Session, text: &str) -> Result<ScheduleId, Failure> {
     if let Ok(number) = text.parse() {
         return Ok(ScheduleId(number));
@@ -73,7 +73,7 @@ pub async fn numbered(
     Ok(selectors)
 }
 
-/// Filters that narrow a selection.
+/// Conditions on state, labels, name and schedule that selected jobs must meet.
 #[derive(Clone, Debug, Default)]
 pub struct JobFilter {
     /// Only jobs in these states.
@@ -98,7 +98,7 @@ impl JobFilter {
         })
     }
 
-    /// Returns the selection of those `jobs` that match this filter.
+    /// Combines the selectors `jobs` with this filter into a [`JobSelection`] for a request.
     pub fn selection(&self, jobs: &[Selector]) -> Result<JobSelection, Failure> {
         let JobQuery { states, labels, name, namespace, schedule, .. } = self.query(0)?;
         Ok(JobSelection { jobs: jobs.to_vec(), states, labels, name, namespace, schedule })
@@ -117,8 +117,8 @@ impl JobFilter {
     }
 }
 
-/// Returns the selected jobs without duplicates, in the order of the selectors. Without a filter, a job given by its ID
-/// is not looked up: the next request reports whether it exists.
+/// Returns the IDs of the selected jobs without duplicates, in the order of the selectors. If `filter` is empty, a job
+/// given by its ID is not checked for existence: the caller's next request reports a missing job.
 pub async fn resolve(session: &Session, selections: &[Selectors], filter: &JobFilter) -> Result<Vec<JobId>, Failure> {
     let plain = filter.is_plain();
     let mut found = Vec::new();
@@ -149,7 +149,7 @@ pub async fn resolve(session: &Session, selections: &[Selectors], filter: &JobFi
     if found.is_empty() { none_found(&selectors, filter).map(|()| found) } else { Ok(found) }
 }
 
-/// Returns the error for a selection that matches no job. It is not an error if `all` matches no job.
+/// Returns the outcome for a selection that matched no job: an error, unless the selectors include `all`.
 pub fn none_found(selectors: &[Selector], filter: &JobFilter) -> Result<(), Failure> {
     if selectors.contains(&Selector::All) {
         return Ok(());
@@ -173,7 +173,7 @@ pub async fn resolve_one(session: &Session, selectors: &Selectors) -> Result<Job
     }
 }
 
-/// Fetches the jobs of a query page by page, up to the first for which `is_wanted` is false.
+/// Fetches the jobs that match `query` page by page, and stops at the first job for which `is_wanted` is false.
 pub async fn list(
     session: &Session,
     mut query: JobQuery,

@@ -22,7 +22,7 @@ pub struct Context {
     pub loaded: Loaded,
     pub sources: Sources,
     pub ui: Terminal,
-    /// The file of `--config`; nodes that a command starts read it too.
+    /// The path given with `--config`. Nodes that the command starts read the same file.
     pub config_file: Option<PathBuf>,
     /// The trace of the command's requests and jobs.
     pub trace: TraceParent,
@@ -46,8 +46,8 @@ impl Context {
         &self.loaded.config
     }
 
-    /// Raises the default memory limit of lookups for an embedded cluster, which may use more of the machine than a
-    /// shared node.
+    /// Raises the default memory limit of lookup tables if the command uses an embedded cluster, which may take more of
+    /// the machine's memory than a node of a shared cluster.
     pub fn fit_limits_to_machine(&mut self) {
         let is_set = self.loaded.source("limits.formula.lookup_bytes_max") != "default";
         if self.config().client.cluster.is_none() && !is_set {
@@ -55,13 +55,14 @@ impl Context {
         }
     }
 
-    /// Returns an opener of tables that prints their warnings.
+    /// Returns a [`TableOpener`] that prints the warnings about the tables that it opens.
     pub fn table_opener(&self) -> TableOpener {
         let report = Arc::new(PlanReport { ui: self.ui.clone(), is_verbose: false });
         TableOpener::for_user(&self.config().limits, self.signals.cancel.clone(), report)
     }
 
-    /// Fails unless a remote cluster is configured. An embedded cluster would have nothing to show.
+    /// Fails unless a remote cluster is configured. Commands that manage jobs need this, because an embedded cluster
+    /// keeps no jobs between commands.
     pub fn require_cluster(&self) -> Result<(), Failure> {
         match self.config().client.cluster {
             Some(_) => Ok(()),
@@ -95,7 +96,8 @@ impl Session {
         Ok(functions.into_iter().map(|function| function.definition).collect())
     }
 
-    /// Returns a quiet session over `service`, and the sender that interrupts it.
+    /// Returns a session on `service` that prints no notes or progress, and a sender that simulates Ctrl-C for the
+    /// session.
     pub fn detached(service: Arc<dyn JobService>) -> (watch::Sender<bool>, Self) {
         let (interrupt, signals) = Signals::silent();
         let options = ClientOptions { quiet: true, progress: ProgressMode::Never, ..ClientOptions::default() };
@@ -119,7 +121,7 @@ impl Session {
 
     pub async fn open(context: &Context) -> Result<Self, Failure> {
         let signals = match context.ui.host {
-            // Install no signal handlers inside a host program, which has its own.
+            // Install no signal handlers inside a host program, because it has its own handlers.
             Some(_) => context.signals.clone(),
             None => context.signals.listen()?,
         };
@@ -144,7 +146,8 @@ impl Session {
         })
     }
 
-    /// Plans a query, unless the user interrupts. With `is_verbose`, the columns of its table are always listed.
+    /// Plans a query, or fails if the user interrupts. With `is_verbose`, the table's columns are listed even if
+    /// standard error is not a terminal.
     pub(crate) async fn prepare(
         &self,
         query: &Query,

@@ -1,4 +1,5 @@
-//! Ctrl-C: the first one asks the command to cancel its job and clean up, the second one ends the process at once.
+//! Handles Ctrl-C. The first signal asks the command to cancel its job and clean up; the second ends the process at
+//! once.
 
 use crate::failure::{Exit, Failure};
 use quipu_dataset::Cancel;
@@ -58,7 +59,8 @@ impl StopRequests {
     }
 }
 
-/// The interrupts of a command. Until [`Self::listen`] is called, a signal has its default effect.
+/// Tracks whether a command has been interrupted by a signal. Until [`Self::listen`] is called, a signal has its
+/// default effect.
 #[derive(Clone, Default)]
 pub struct Signals {
     interrupted: watch::Sender<bool>,
@@ -93,7 +95,7 @@ impl Signals {
         self.interrupted.send_replace(true);
     }
 
-    /// Returns `Signals` for tests, and the sender that triggers them. Real signals do not trigger them.
+    /// Returns `Signals` for tests, which ignore real signals, and a sender that simulates a signal.
     pub(crate) fn silent() -> (watch::Sender<bool>, Self) {
         let signals = Self::default();
         (signals.interrupted.clone(), signals)
@@ -117,30 +119,31 @@ impl Signals {
 
     /// Waits for the first signal. The caller must then end the command.
     pub async fn first(&self) {
-        // The channel wakes its receivers one by one, so `supervise` may poll this future before its wakeup. Therefore
-        // check the flag directly on each poll.
+        // The watch channel wakes its receivers one by one, so `supervise` may poll this future before the channel has
+        // woken it. Check `has_arrived` on each poll, so that the signal is not missed.
         let mut arrival = pin!(self.arrival());
         poll_fn(|context| if self.has_arrived() { Poll::Ready(()) } else { arrival.as_mut().poll(context) }).await;
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
-    /// Lets the command run to its end after a first signal. From now on its output may be committed, and the exit code
-    /// must show whether that happened. [`Self::first`] still returns on a signal.
+    /// Makes `supervise` let the command finish after a first signal. Call it once the output may get committed,
+    /// because the exit code must show whether the commit happened. [`Self::first`] still returns on a signal.
     pub(crate) fn await_outcome(&self) {
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether a signal has arrived, for code that does not await.
+    /// Returns whether a signal has arrived, without waiting. Synchronous code uses this instead of [`Self::first`].
     pub(crate) fn has_arrived(&self) -> bool {
         *self.interrupted.borrow()
     }
 
     async fn arrival(&self) {
-        // Waiting fails only if the channel has no sender, and `self` holds a sender.
+        // `wait_for` fails only if the channel has no sender. `self` holds a sender, so the result can be ignored.
         let _ = self.interrupted.subscribe().wait_for(|came| *came).await;
     }
 
-    /// Awaits work on files that may block indefinitely, such as reading a pipe, unless the user interrupts.
+    /// Awaits `work`, a file operation that may block indefinitely, such as reading a pipe. Fails as soon as the user
+    /// interrupts.
     pub(crate) async fn interruptible<T, E: Into<Failure>>(
         &self,
         work: impl Future<Output = Result<T, E>>,
@@ -148,7 +151,8 @@ impl Signals {
         tokio::select! {
             biased;
             () = self.first() => {
-                // Remove the temporary files here: the process would exit before the working thread could.
+                // Remove the temporary files here, because the process would exit before the blocked thread could
+                // remove them.
                 self.cancel.cancel();
                 Err(super::runner::interrupted())
             }
@@ -165,7 +169,8 @@ impl Signals {
     }
 }
 
-/// Runs work that may block indefinitely, such as reading a pipe, unless the user interrupts.
+/// Runs `work`, which may block indefinitely, such as on a pipe, on a blocking thread. Fails as soon as the user
+/// interrupts.
 pub async fn blocking<T: Send + 'static>(
     signals: &Signals,
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,

@@ -1,5 +1,5 @@
-//! Output to an object store or a directory. Results go through a pipe to a thread that stages them, and are committed only
-//! if the job succeeds.
+//! Writes output to an object store or a directory. Results go through a pipe to a thread that stages them, and are
+//! committed only if the job succeeds.
 
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-/// How long an interrupted command waits for the check that its output is writable to finish.
+/// How long an interrupted command waits for a running write check, which tests that the output location is writable.
 const CHECK_END_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How rows are written to a directory.
@@ -52,7 +52,7 @@ impl DatasetOptions {
     }
 }
 
-/// The output of a job that no client follows.
+/// The output options of a job from `quipu submit`, whose files the workers write because no client waits for the job.
 #[derive(Debug, Default)]
 pub struct DirectOutput {
     /// The directory in which workers write and commit the rows.
@@ -63,7 +63,7 @@ pub struct DirectOutput {
 }
 
 impl DirectOutput {
-    /// Checks the options, and returns the dataset that they name.
+    /// Checks the options, and returns the output dataset that they describe, or `None` if there is no `-o DIR/`.
     pub(crate) fn output(&self, format: RowFormat, limits: &LimitsConfig) -> Result<Option<QueryOutput>, Failure> {
         if self.compression.is_some() && format != RowFormat::Parquet {
             return Err(
@@ -99,17 +99,19 @@ impl DirectOutput {
     }
 }
 
-/// With `--strict`, makes failed rows and estimates prevent the commit of a job whose workers write its files.
+/// With `--strict`, sets `commit.strict` in `spec`, so that workers do not commit the output if a row failed or a
+/// result is an estimate.
 pub(crate) fn apply_strict(session: &Session, spec: &mut JobSpec) {
-    // Set the field only where it can matter, because older masters reject it.
+    // Set `commit.strict` only if the job can continue after failed rows or can estimate, because older masters reject
+    // the field.
     let is_strict = session.ui.is_strict() && (spec.on_error != OnError::Fail || may_estimate(spec));
     spec.commit.iter_mut().for_each(|commit| commit.strict = is_strict);
 }
 
-/// An output other than a single local file.
+/// An output that is staged and then committed: a dataset directory, or an object in an object store.
 pub(crate) struct StagedOutput(OutputTarget);
 
-/// The thread that writes an output.
+/// A handle to the thread that stages an output's files.
 pub(crate) struct Staging(JoinHandle<Result<PendingCommit, DatasetError>>);
 
 async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
@@ -118,7 +120,8 @@ async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Fail
 }
 
 impl StagedOutput {
-    /// Returns `None` for a local file or standard output. `rows` is the output format, if the output has rows.
+    /// Returns the staged output for the path `output`, or `None` for a local file or standard output. `rows` is the
+    /// output format, or `None` if the result is a single document of reductions.
     pub(crate) fn for_output(
         output: Option<&Path>,
         args: DatasetOptions,
@@ -156,7 +159,8 @@ impl StagedOutput {
         self.0.note_read(&Vec::from_iter(tables.versions().cloned()));
     }
 
-    /// Returns whether this output takes results as the service renders them, rather than encoded as one file.
+    /// Returns whether this output is a directory. A directory takes the results as the service renders them, without
+    /// encoding them as one file.
     pub(crate) fn takes_results(&self) -> bool {
         is_dir(self.0.location().as_ref())
     }
@@ -166,7 +170,8 @@ impl StagedOutput {
         self.0.is_direct()
     }
 
-    /// Checks that the output may be written, and starts its thread. Sets `spec.sink` if workers write the files.
+    /// Checks that the output may be written, and starts the thread that stages it. Sets `spec.sink` if workers write
+    /// the files.
     pub(crate) async fn start(
         self,
         session: &Session,
@@ -180,8 +185,8 @@ impl StagedOutput {
         if !self.takes_results() {
             return Ok((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results)))));
         }
-        // An embedded job dies with this process. The process therefore holds a lock, so that other writers can detect
-        // its death.
+        // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
+        // which other writers can tell whether the run has died.
         let claims = self.is_direct() && !session.remote;
         let (job, target) = (spec.clone(), self.0.with_key(key));
         let begin = move || {
@@ -196,7 +201,8 @@ impl StagedOutput {
             biased;
             writer = &mut begun => writer?,
             () = session.signals.first() => {
-                // Let the write check of an object store finish, so that it removes its probe object.
+                // Wait for the object store's write check to finish, so that the check removes the probe object that it
+                // created.
                 if let Ok(writer) = timeout(CHECK_END_TIMEOUT, begun).await {
                     let _ = spawn_blocking(move || drop(writer)).await;
                 }
@@ -214,7 +220,8 @@ impl StagedOutput {
 }
 
 impl Staging {
-    /// Commits the output if the job has succeeded. The caller must have closed its [`Destination`].
+    /// Waits for the staging thread, and commits the output if `ran`, the job's outcome, is `Ok`. The caller must have
+    /// closed its [`Destination`].
     pub(crate) async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
         let staged = ended(self.0).await;
         match ran {

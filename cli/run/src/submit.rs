@@ -11,10 +11,10 @@ use quipu_spec::job::JobSpec;
 use quipu_spec::query::Query;
 use std::path::PathBuf;
 
-/// A `map`, `sweep` or `sample` that a cluster runs without this process.
+/// A `map`, `sweep` or `sample` that is submitted to a cluster, and keeps running after this process exits.
 #[derive(Debug, Default)]
 pub struct QuerySubmit {
-    /// The query. The options below replace its `output` and `limit`.
+    /// The query. Its `output` and `limit` fields are overwritten from this struct's `output` and `queue` options.
     pub query: Query,
     pub job: JobOptions,
     pub output: DirectOutput,
@@ -24,7 +24,8 @@ pub struct QuerySubmit {
 }
 
 impl QuerySubmit {
-    /// Plans the query and uploads its tables. Returns the job, for [`QueueRequest::submit`] or a schedule.
+    /// Plans the query and uploads its tables. Returns the session and the job's spec, which the caller passes to
+    /// [`QueueRequest::submit`] or puts in a schedule.
     pub async fn prepare(self, context: &Context) -> Result<(Session, JobSpec), Failure> {
         let Self { query, job, output, queue, is_verbose } = self;
         queue.check()?;

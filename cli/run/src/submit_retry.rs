@@ -12,7 +12,7 @@ const PAUSE_S: u64 = 1;
 /// Minimum retry delay, even if the cluster asks for 0.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// Waits for a busy cluster, and prints each reason once.
+/// Retries requests while the cluster is busy, and prints each distinct reason for the wait once.
 pub struct SubmitRetry<'a> {
     session: &'a Session,
     no_wait: bool,
@@ -63,10 +63,11 @@ impl<'a> SubmitRetry<'a> {
     /// Submits a job. The request must have an idempotency key.
     pub async fn submit(&mut self, request: SubmitRequest) -> Result<JobView, Failure> {
         if let Some(upload) = self.session.upload.get() {
-            // The outer `Result` holds retryable errors. The upload can't be retried, so its error goes in the inner
-            // `Result`.
+            // Try to submit while the upload is still running. `call` retries on errors in the outer `Result`; the
+            // upload can't be retried, so its error goes in the inner `Result`.
             let early = self.call(async |service| match service.submit(request.clone()).await {
-                // This cluster accepts the job only once its upload has finished.
+                // This cluster accepts a job only after its table is fully uploaded, so wait for the upload and submit
+                // again below.
                 Err(error) if error.known_code() == Some(Code::UnknownUpload) => Ok(upload.clone().await.map(|_| None)),
                 answer => answer.map(|job| Ok(Some(job))),
             });
@@ -77,8 +78,8 @@ impl<'a> SubmitRetry<'a> {
         self.call(async |service| service.submit(request.clone()).await).await
     }
 
-    /// Submits many jobs, and resubmits those that the cluster refuses as busy until it accepts them. The requests must
-    /// have idempotency keys. The answers are in request order.
+    /// Submits many jobs. Jobs that the cluster refuses because it is busy are resubmitted until they are accepted. The
+    /// requests must have idempotency keys. The answers are in request order.
     pub async fn submit_batch(
         &mut self,
         requests: Vec<SubmitRequest>,

@@ -21,7 +21,8 @@ pub struct Terminal {
     pub colour: bool,
     pub quiet: bool,
     pub warnings: Arc<warnings::Warnings>,
-    /// The host program, which replaces the terminal for a command that runs within it.
+    /// The host program, such as Python, if the command runs inside one. It receives the messages and progress instead
+    /// of the terminal.
     pub host: Option<Arc<CommandHost>>,
     pub progress: ProgressMode,
 }

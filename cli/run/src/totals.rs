@@ -15,7 +15,7 @@ pub(crate) async fn bind(session: &Session, spec: &mut JobSpec, no_wait: bool) -
 
 /// Runs a job that computes totals, and returns its id and its output.
 pub(crate) async fn run(session: &Session, spec: JobSpec, no_wait: bool) -> Result<(JobId, Vec<u8>), Failure> {
-    // Check this job for warnings too, because no other job contains the formulas inside the totals.
+    // Check this job for warnings too, because the arguments of the totals appear in no other job's formulas.
     warnings::review(session, &mut spec.clone())?;
     let (submission, mut output) = (Submission { spec, key: uuid::Uuid::new_v4().to_string(), no_wait }, Vec::new());
     let job = runner::collect(session, submission, &mut output).await?;

@@ -1,4 +1,4 @@
-//! Warns when a followed job is waiting because no worker is connected.
+//! Warns the user when the job that a command waits for can't run because no worker is connected.
 
 use crate::Session;
 use quipu_api::service::NO_WORKER;
@@ -11,24 +11,24 @@ use std::time::Duration;
 const FIRST_CHECK: Duration = Duration::from_secs(1);
 /// Delay before a second check confirms that no worker is connected. Workers need a moment to connect to a new leader.
 const SECOND_CHECK: Duration = Duration::from_secs(2);
-/// Maximum interval between checks while there are workers.
+/// Maximum interval between checks for connected workers, while the checks keep finding a worker.
 const CHECK_EVERY_MAX: Duration = Duration::from_secs(60);
-/// Initial interval between warnings. It doubles after each one.
+/// Initial interval between warnings that no worker is connected. It doubles after each warning.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 /// Maximum interval between warnings.
 const WARN_EVERY_MAX: Duration = Duration::from_secs(600);
 
-/// Polls the job's explanation, and warns while it has no worker. Never completes: the caller drops the future when the
-/// job ends.
+/// Polls `explain` for the job, and prints warnings while no worker is connected. The future never completes: the
+/// caller drops it when the job ends.
 pub async fn warn_without_workers(session: &Session, job: JobId) -> Infallible {
     if !session.remote {
-        // An embedded cluster always has its worker.
+        // An embedded cluster always has a worker, so there is nothing to check.
         std::future::pending::<()>().await;
     }
     let mut checks = CheckSchedule::default();
     loop {
         tokio::time::sleep(checks.pause).await;
-        // Ignore errors: the code that follows the job reports an unreachable master.
+        // Ignore errors here, because the caller, which waits for the job, reports an unreachable master itself.
         let Ok(lines) = session.service.explain(job).await else { continue };
         if checks.take(lines.iter().any(|line| line == NO_WORKER)) {
             session.ui.alert(&format!(
@@ -55,7 +55,8 @@ impl Default for CheckSchedule {
 }
 
 impl CheckSchedule {
-    /// Records the result of a check, and returns whether to warn.
+    /// Records whether a check found no connected worker, sets the pause before the next check, and returns whether to
+    /// warn.
     fn take(&mut self, is_without_workers: bool) -> bool {
         let misses = std::mem::take(&mut self.misses);
         if is_without_workers {

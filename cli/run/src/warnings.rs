@@ -27,7 +27,7 @@ impl Warnings {
     }
 }
 
-/// Prints what the planner reports.
+/// Prints the planner's warnings and notes, and the columns of each table that it opens.
 pub(crate) struct PlanReport {
     pub ui: Terminal,
     /// Whether to list a table's columns even if standard error is not a terminal.
@@ -81,7 +81,8 @@ impl Terminal {
     }
 }
 
-/// Warns about the formulas of a job, and records all warnings so far in its spec.
+/// Prints the warnings about a job's formulas, and stores all of the command's warnings so far in `spec`. Fails under
+/// `--strict` if there are any.
 pub fn review(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
     warn_of_formulas(session, spec)?;
     record(session, spec)
@@ -111,7 +112,7 @@ fn record(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
     session.ui.check_strict()
 }
 
-/// Prints the warnings about input columns that apply to a job. `keeps_types` means that the output format preserves
+/// Prints the warnings about the input columns that the job uses. `keeps_types` is true if the output format preserves
 /// Arrow types.
 pub(crate) fn warn_of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
     let known = session.ui.host.as_ref().map_or(&[][..], |host| &host.options.caveats);
@@ -127,7 +128,7 @@ pub(crate) fn warn_of_output_file(session: &Session, file: Option<&Path>) {
     }
 }
 
-/// Warns about the window functions of a job whose rows this client sorts by `keys`.
+/// Prints the warning, if any, about how a job's window functions relate to sorting its rows by `keys` on the client.
 pub(crate) fn review_sort(session: &Session, spec: &JobSpec, keys: &[SortKey]) {
     if !keys.is_empty()
         && let Ok(program) = JobProgram::compile(spec, &session.formula_limits, TierChoice::Auto)

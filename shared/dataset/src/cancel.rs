@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Cancels [`open`](crate::open) and removes temporary files. Clones share their state.
 ///
-/// A thread that is blocked on a pipe may not return before the process exits, so the cancelling thread removes the files.
+/// The thread that cancels also removes the temporary files, because the working thread may be blocked on a pipe until
+/// the process exits.
 #[derive(Clone, Debug, Default)]
 pub struct Cancel(Arc<State>);
 
@@ -22,8 +23,8 @@ struct State {
 impl RefUnwindSafe for State {}
 
 impl Cancel {
-    /// Asks the work to stop, and removes the registered files. These include the temporary copies of every dataset that was
-    /// opened with this handle.
+    /// Asks the blocking work to stop, and removes the registered temporary files. These include the temporary copies
+    /// of every dataset that was opened with this handle.
     pub fn cancel(&self) {
         self.0.is_cancelled.store(true, Ordering::SeqCst);
         for path in self.0.temporary_files.lock().drain(..) {
@@ -36,7 +37,8 @@ impl Cancel {
         self.0.is_cancelled.load(Ordering::SeqCst)
     }
 
-    /// Registers a temporary file for removal. Its name must be random, because it stays registered after the file is gone.
+    /// Registers a temporary file that [`cancel`](Self::cancel) removes. The file's name must be random, because the
+    /// path stays registered after the file is gone.
     pub fn remove_on_cancel(&self, path: PathBuf) {
         self.0.temporary_files.lock().push(path);
     }

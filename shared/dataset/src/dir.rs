@@ -1,7 +1,8 @@
-//! A dataset's directory, local or in an object store. Everything here blocks.
+//! Access to a dataset's directory, on disk or in an object store. All functions in this module block.
 //!
-//! A run stages its files under names that no reader selects. A compare-and-swap of the manifest commits it. The removal of
-//! replaced files and the publication of new ones follow, and any process can complete them.
+//! A run (one write to the dataset) stages its files under names that readers ignore, and commits by a compare-and-swap
+//! of the manifest. After the commit, replaced files are removed and staged files get their final names; any process
+//! can complete these two steps.
 
 mod abort;
 mod committed;
@@ -32,18 +33,20 @@ use uuid::Uuid;
 
 /// The maximum size of a manifest, which is enough for a million files.
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
-/// The maximum size of a manifest on a worker, which reads its tenants' manifests and has less memory for them.
+/// The maximum size of a manifest that a worker reads. The limit is lower than a client's, because a worker reads its
+/// tenants' manifests and has less memory for them.
 const WORKER_MANIFEST_BYTES_MAX: u64 = 16 << 20;
-/// The maximum number of attempts to replace the manifest while concurrent runs also commit. With their pauses, the
-/// attempts take about 45 s.
+/// The maximum number of attempts to replace the manifest while concurrent runs also commit. Including the backoff
+/// between them, all attempts take about 45 s.
 pub(crate) const COMMIT_TRIES_MAX: u32 = 100;
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The maximum number of attempts to read a manifest that another machine may replace meanwhile, which NFS reports as a
-/// stale handle.
+/// The maximum number of attempts to read a manifest. On NFS, a read fails with a stale file handle if another machine
+/// replaces the manifest meanwhile.
 const READ_TRIES_MAX: usize = 5;
 
-/// A manifest as it was read, or the default manifest if none exists.
+/// A snapshot of the manifest, against which a later compare-and-swap is checked. Holds the default manifest if none
+/// exists.
 #[derive(Default)]
 pub(crate) struct SeenManifest {
     pub(crate) manifest: Manifest,
@@ -66,19 +69,21 @@ pub(crate) fn back_off(failed: u32) {
 /// A local directory or object store prefix that holds a dataset. Its methods block.
 #[derive(Clone)]
 pub struct DatasetDir {
-    /// A path or URL with a trailing slash, or empty.
+    /// The directory's path or URL with a trailing slash, or the empty string for the current directory.
     pub root: String,
     pub(crate) stores: Arc<ObjectStores>,
     /// The directories to which local paths are confined.
     pub(crate) dirs: SharedDirs,
-    /// Whether the manifest in an object store is written without a condition.
+    /// Whether a manifest in an object store is replaced with a plain write instead of a conditional write
+    /// (`--unsafe-commit`).
     pub(crate) is_unconditional: bool,
-    /// Whether the dataset is an input, whose path may have symbolic links that stay within the shared directories.
+    /// Whether the dataset is read as a job's input. An input's path may contain symbolic links, provided that they
+    /// stay within the shared directories.
     pub(crate) is_input: bool,
 }
 
 impl DatasetDir {
-    /// Refers to the dataset at a path or URL.
+    /// Creates a handle to the dataset at `location`, a path or URL.
     ///
     /// # Errors
     /// If `location` is empty.
@@ -100,12 +105,13 @@ impl DatasetDir {
         }
     }
 
-    /// Refers to a dataset that is read within `storage`.
+    /// Creates a handle for reading the dataset at `root`, confined to the locations that `storage` allows.
     pub(crate) fn for_reader(root: &str, storage: &SharedStorage) -> Self {
         Self { dirs: storage.folders.clone(), is_input: true, ..Self::for_user(root, &storage.stores) }
     }
 
-    /// Refers to the dataset of a job, if this worker may write to its URL. Local paths are checked at each access.
+    /// Creates a worker's handle to a job's output dataset. Fails if the worker may not write to the dataset's URL; a
+    /// local path is instead checked at each access.
     pub(crate) fn for_worker(sink: &DatasetSink, storage: &SharedStorage) -> Result<Self, DatasetError> {
         if is_url(&sink.folder) {
             let allowed = storage.stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
@@ -114,12 +120,13 @@ impl DatasetDir {
         Ok(Self { dirs: storage.output_folders.clone(), ..Self::for_user(&sink.folder, &storage.stores) })
     }
 
-    /// Returns whether a run was ever committed here.
+    /// Returns whether the directory has a manifest with at least one committed run.
     pub fn has_manifest(&self) -> Result<bool, DatasetError> {
         Ok(self.manifest()?.manifest.has_dataset())
     }
 
-    /// Returns whether this process is a node that acts for a tenant.
+    /// Returns whether local paths are confined to the shared directories, as they are on a node that acts for a
+    /// tenant.
     pub(crate) fn is_confined(&self) -> bool {
         self.dirs != SharedDirs::Any
     }
@@ -132,7 +139,8 @@ impl DatasetDir {
         std::path::absolute(Path::new(".").join(self.at(path)))
     }
 
-    /// Runs an operation on the absolute path of a local file.
+    /// Calls `operation` with the allowed directories and the absolute form of `path`, which is relative to the
+    /// dataset.
     fn on_disk<T>(
         &self,
         path: &str,
@@ -141,13 +149,13 @@ impl DatasetDir {
         Ok(operation(&self.dirs, &self.local_path(path)?)?)
     }
 
-    /// Creates the local `_quipu/`, and returns its device.
+    /// Creates the local `_quipu/` directory, and returns the ID of the device that holds it.
     fn prepare_private_directory(&self) -> Result<u64, DatasetError> {
         let device = self.on_disk(MANIFEST, |dirs, path| dirs.prepare_directory_of(path));
         device.map_err(|error| DatasetError::write(&self.at(PRIVATE_DIR), error))
     }
 
-    /// Writes a file of a run, which appears complete or not at all.
+    /// Writes `bytes` to `path` atomically, on behalf of `run`.
     pub(crate) fn put(&self, path: &str, bytes: &[u8], run: &str) -> Result<(), DatasetError> {
         let whole = self.at(path);
         let written = if is_url(&whole) {
@@ -181,8 +189,8 @@ impl DatasetDir {
         }
     }
 
-    /// Removes a file by its path relative to `root`. Ignores a missing file, and paths that no run would write, because a
-    /// manifest is untrusted.
+    /// Removes the file at `path`, relative to `root`. A missing file is not an error. A path that no run could have
+    /// written is ignored, because paths come from the manifest, which is untrusted.
     pub fn remove(&self, path: &str) -> Result<(), DatasetError> {
         let whole = self.at(path);
         if !is_run_path(path) {
@@ -233,8 +241,8 @@ impl DatasetDir {
         }
     }
 
-    /// Opens a file of a run by its path relative to `root`. Returns `None` if it cannot be read, and for paths that no
-    /// run would write, because a manifest is untrusted.
+    /// Opens the file at `path`, relative to `root`. Returns `None` if the file cannot be read. Also returns `None` for
+    /// a path that no run could have written, because paths come from the manifest, which is untrusted.
     pub(crate) fn open_run_file(&self, path: &str) -> Option<Box<dyn Read>> {
         if !is_run_path(path) {
             return None;
@@ -247,8 +255,8 @@ impl DatasetDir {
         Some(Box::new(file))
     }
 
-    /// Locks a local manifest. Returns `None` if a worker has to try again: it never blocks, because a tenant could hold the
-    /// lock for ever.
+    /// Takes the file lock that guards a local manifest. A client blocks until it gets the lock. A worker gets `None`
+    /// if the lock is held and must retry, because a tenant could hold the lock for ever.
     fn lock(&self) -> Result<Option<File>, DatasetError> {
         let failure = |error| DatasetError::write(&self.at(LOCK), error);
         let lock = self.on_disk(LOCK, |dirs, path| dirs.open_lock(path)).map_err(failure)?;
@@ -281,7 +289,8 @@ impl DatasetDir {
         Ok(SeenManifest { manifest: serde_json::from_slice(&bytes).map_err(damaged)?, version })
     }
 
-    /// Replaces the manifest for a run, if it still equals `seen`. Returns whether it did.
+    /// Replaces the manifest with `new` on behalf of `run`, if the stored manifest still equals `seen`. Returns whether
+    /// the manifest was replaced.
     pub(crate) fn replace_manifest(
         &self,
         seen: &SeenManifest,
@@ -318,7 +327,8 @@ impl DatasetDir {
         }
     }
 
-    /// Refuses a store without working conditional writes, in which two runs could both appear to commit.
+    /// Checks that the object store honours conditional writes, and fails if not. Without them, two concurrent runs
+    /// could both appear to commit.
     pub(crate) fn probe(&self, run: &str) -> Result<(), DatasetError> {
         let keeps = || self.stores.keeps_conditions(&self.at(&private_path(run, &format!("probe-{}", Uuid::new_v4()))));
         let needs_conditions = is_url(&self.root) && !self.is_unconditional;
@@ -331,8 +341,8 @@ impl DatasetDir {
         })
     }
 
-    /// Returns the directories above this one in which this process may look for a dataset, innermost first, each with the
-    /// path from there to here.
+    /// Returns the ancestor directories in which this process may look for a dataset, innermost first. Each ancestor is
+    /// paired with this directory's path relative to it.
     pub(crate) fn ancestors(&self) -> Vec<(Self, String)> {
         let mut root = absolute(&self.root);
         if !is_url(&root) && !self.is_confined() {

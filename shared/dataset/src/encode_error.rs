@@ -1,43 +1,44 @@
-//! Why results cannot be written in a format.
+//! The errors for results that cannot be written in the requested output format.
 
 use std::io;
 
 /// Results do not fit the output format. Encoders return it inside an [`io::Error`] of kind `InvalidInput`.
 #[derive(Debug, thiserror::Error)]
 pub enum EncodeError {
-    /// There are more rows than a sheet has.
+    /// The result has more rows than an xlsx sheet can hold.
     #[error("an xlsx sheet holds at most 1,048,576 rows, including the header")]
     SheetRows,
-    /// There are more columns than a sheet has.
+    /// The result has more columns than an xlsx sheet can hold.
     #[error("an xlsx sheet holds at most 16,384 columns, and the result has {0}")]
     SheetColumns(usize),
-    /// A text is longer than a cell may be.
+    /// A string is longer than an xlsx cell can hold.
     #[error("row {row}, column {column:?}: an xlsx cell holds at most 32,767 characters")]
     CellLength {
-        /// The row from 1, or 0 for the header.
+        /// The row number, counted from 1; 0 is the header.
         row: u32,
         /// The name of the column.
         column: String,
     },
-    /// The job's spec does not compile here, so the types of its stored text are unknown.
+    /// The job's spec does not compile in this process, so the column types of its stored text results are unknown.
     #[error("find the column types of the job: {0}")]
     UnknownTypes(String),
-    /// The plain format has no quotes, so its text cannot be split into rows and columns.
+    /// The named column is text and is stored in the plain format, which has no quoting, so the results cannot be split
+    /// into rows and columns.
     #[error("column {0:?} is text, and the plain format does not mark where a text ends")]
     PlainText(String),
-    /// The results list the files that workers wrote.
+    /// The job's result is a list of the files that workers wrote, so it has no rows to convert.
     #[error("the job wrote its rows to a directory, and its result is the list of those files")]
     FileList,
-    /// A page that was copied from the input cannot be decompressed.
+    /// A Parquet page that was copied from the input cannot be decompressed.
     #[error("{0}")]
     DamagedInput(String),
-    /// A stored row or column does not fit the output.
+    /// A stored row or column cannot be converted to the output format.
     #[error("convert the stored rows: {0}")]
     Conversion(String),
 }
 
 impl EncodeError {
-    /// Returns the error that `error` carries, if it is of this type.
+    /// Returns the `EncodeError` that the I/O `error` wraps, if any.
     pub fn within(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }

@@ -10,49 +10,49 @@ pub enum DatasetError {
     /// The options are invalid, or do not apply to these files.
     #[error("{message}")]
     InvalidOptions {
-        /// What is wrong.
+        /// The error message.
         message: String,
-        /// What to do about it.
+        /// Advice to the user on how to fix the options.
         hint: Option<&'static str>,
     },
     /// A file is damaged, exceeds a limit, or conflicts with the other files of its dataset.
     #[error("{message}")]
     InvalidData {
-        /// What is wrong.
+        /// The error message.
         message: String,
-        /// What to do about it.
+        /// Advice to the user on how to fix the error.
         hint: Option<&'static str>,
     },
     /// A directory or pattern yields no file, or a file that a manifest lists is missing.
     #[error("{message}")]
     NotFound {
-        /// What is missing.
+        /// The error message, which names the missing file or pattern.
         message: String,
-        /// What to do about it.
+        /// Advice to the user on how to fix the error.
         hint: Option<&'static str>,
     },
     /// A file could not be read.
     #[error("read {path}: {error}")]
     Read {
-        /// The file.
+        /// The path of the file that could not be read.
         path: String,
-        /// The cause.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// A file could not be written.
     #[error("write {path}: {error}")]
     Write {
-        /// The file.
+        /// The path of the file that could not be written.
         path: String,
-        /// The cause.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// A request to an object store or web server failed.
     #[error("{url}: {error}")]
     Object {
-        /// The object or prefix.
+        /// The URL of the requested object or prefix.
         url: String,
-        /// The cause.
+        /// The error of the request.
         error: ObjectError,
     },
     /// The schema or the rows of a table are invalid.
@@ -61,9 +61,9 @@ pub enum DatasetError {
     /// The temporary copy of an input could not be created.
     #[error("make a temporary file for {name}: {error}")]
     TemporaryFile {
-        /// The input.
+        /// The name of the input that was to be copied.
         name: String,
-        /// The cause.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// The workers returned an invalid list of the files that they wrote.
@@ -72,13 +72,13 @@ pub enum DatasetError {
     /// The failed rows of a job could not be reproduced or written.
     #[error("find the rows that failed: {0}")]
     Rejects(String),
-    /// Every attempt to commit lost to a concurrent run.
+    /// Every attempt to commit failed because a concurrent run changed the manifest first.
     #[error("other runs keep changing the dataset in {root}")]
     Contended {
         /// The directory of the dataset.
         root: String,
     },
-    /// The run is committed, but one of its files could not be published, or a replaced one could not be removed.
+    /// The run is committed, but publishing one of its files or removing a replaced file failed.
     #[error(transparent)]
     Cleanup(Box<DatasetError>),
     /// [`Cancel::cancel`](crate::Cancel::cancel) was called.
@@ -125,7 +125,7 @@ impl DatasetError {
         Self::object_or(path, error, |error| Self::Write { path: path.to_owned(), error })
     }
 
-    /// An error while a file is decompressed, decoded or converted.
+    /// Wraps an error that occurred while the file `name` was decompressed, decoded or converted.
     pub(crate) fn convert(name: &str, error: io::Error) -> Self {
         Self::object_or(name, error, |error| match error.kind() {
             io::ErrorKind::UnexpectedEof => Self::data(format!("{name}: {error}; is the file truncated?")),

@@ -3,8 +3,8 @@
 //! [`open`] turns paths, patterns and URLs into one table that workers can read. [`OutputTarget`] writes results as an object
 //! or as a directory with a manifest, and [`OutputFile`] with an [`encode::Encoder`] writes them as one local file.
 //!
-//! Everything here blocks, and needs no async runtime of the caller. Parsing and rendering rows belongs in `quipu-table`;
-//! argument parsing, printing and uploads to a cluster belong in the callers.
+//! All functions in this crate block, and the caller needs no async runtime. Parsing and rendering rows belong in
+//! `quipu-table`; argument parsing, printing and uploads to a cluster belong in the callers.
 
 #![warn(missing_docs, unnameable_types)]
 

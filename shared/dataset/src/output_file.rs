@@ -14,10 +14,10 @@ use tempfile::NamedTempFile;
 
 /// Output is written in chunks of this size.
 const BUFFER_BYTES: usize = 128 * 1024;
-/// After this many bytes a file is synced in the background, so that little is left to do in the end.
+/// A background sync is requested each time this many bytes have been written, so that the final sync is short.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
-/// Synced bytes beyond this file offset are dropped from the page cache. Reusing their pages is cheaper than allocating
-/// new pages, and keeps the input from being evicted.
+/// Synced pages beyond this file offset are dropped from the page cache. The kernel can then reuse those pages, which
+/// is cheaper than allocating new pages and keeps the input file cached.
 #[cfg(target_os = "linux")]
 const CACHED_BYTES_MAX: nix::libc::off_t = 1 << 30;
 
@@ -43,7 +43,7 @@ impl OutputFile {
         Self::open_file(path).map_err(|error| DatasetError::write(&path.to_string_lossy(), error))
     }
 
-    /// Writes to a pipe, which errors call `name`.
+    /// Creates an output that writes to `pipe`. `name` identifies the output in error messages.
     pub fn from_pipe(pipe: PipeWriter, name: PathBuf) -> Self {
         Self { path: name, target: Target::Stream(BufWriter::new(OwnedFd::from(pipe).into())) }
     }
@@ -67,7 +67,7 @@ impl OutputFile {
     }
 
     fn open_file(path: &Path) -> io::Result<Self> {
-        // The file that a symbolic link names is replaced, not the link.
+        // Resolve symbolic links, so that the commit replaces the link's target and not the link itself.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
         let mut permissions = Permissions::from_mode(0o666);
         match fs::metadata(&path) {
@@ -76,7 +76,8 @@ impl OutputFile {
                 let file = fs::OpenOptions::new().write(true).open(&path)?;
                 return Ok(Self { path, target: Target::Stream(BufWriter::with_capacity(BUFFER_BYTES, file)) });
             }
-            // A read-only file is not replaced, because its owner has protected it.
+            // Open the existing file for writing as a check, so that a file that its owner made read-only is not
+            // replaced.
             Ok(there) => {
                 fs::OpenOptions::new().append(true).open(&path)?;
                 permissions = there.permissions();
@@ -94,7 +95,7 @@ impl OutputFile {
         Ok(Self { path, target: Target::File { temporary, syncing: Syncing::default() } })
     }
 
-    /// Completes the output; a file is synced and gets its final name in one step.
+    /// Completes the output. A regular file is synced and atomically renamed to its final path.
     pub fn commit(mut self) -> Result<(), DatasetError> {
         self.flush().map_err(|error| DatasetError::write(&self.path.to_string_lossy(), error))?;
         let Self { path, target: Target::File { temporary, mut syncing } } = self else { return Ok(()) };
@@ -103,7 +104,7 @@ impl OutputFile {
             let temporary = temporary.into_inner().map_err(io::IntoInnerError::into_error)?;
             temporary.as_file().sync_all()?;
             temporary.persist(&path).map_err(|error| error.error)?;
-            // The rename is durable once the directory is synced.
+            // Sync the directory to make the rename durable.
             File::open(dir(&path))?.sync_all()
         };
         replace().map_err(|error| DatasetError::write(&path.to_string_lossy(), error))
@@ -115,8 +116,8 @@ impl OutputFile {
 struct Syncing {
     /// Bytes written since the last sync was requested.
     written: usize,
-    /// Syncs once for each message, and ends at the first error. Its result must be read, because the system reports a
-    /// write error only once.
+    /// The request channel and handle of the sync thread, which syncs once per message and stops at the first error.
+    /// The thread's result must be checked, because the kernel reports a write error only once.
     thread: Option<(SyncSender<()>, JoinHandle<io::Result<()>>)>,
 }
 
@@ -132,12 +133,12 @@ impl Syncing {
             let (file, (sender, requests)) = (file.try_clone()?, sync_channel(1));
             let sync = move |()| {
                 file.sync_data()?;
-                // The advice is optional, so its error is ignored.
+                // `posix_fadvise` is only an optimisation, so its error is ignored.
                 #[cfg(target_os = "linux")]
                 let _ = posix_fadvise(&file, CACHED_BYTES_MAX, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
                 Ok(())
             };
-            // If no thread can be started, everything is synced in the end.
+            // If the thread can't be started, carry on: `commit` then syncs the whole file.
             let thread = thread::Builder::new().name("sync".into()).spawn(move || requests.iter().try_for_each(sync));
             self.thread = thread.ok().map(|thread| (sender, thread));
         }

@@ -14,11 +14,11 @@ use std::sync::Arc;
 /// The directories and object stores from which this process may read tables.
 #[derive(Clone, Debug)]
 pub struct SharedStorage {
-    /// The allowed directories.
+    /// The directories from which tables may be read.
     pub folders: SharedDirs,
     /// The directories in which datasets may be written.
     pub output_folders: SharedDirs,
-    /// The clients of object stores, with the allowed prefixes.
+    /// The object store clients, with the URL prefixes that they may access.
     pub stores: Arc<ObjectStores>,
 }
 
@@ -38,7 +38,7 @@ impl SharedStorage {
         Self::for_user(limits)
     }
 
-    /// Returns whether this process reads for a tenant, and so only in its directories.
+    /// Returns whether reads are confined to the allowed directories, as they are on a node that acts for a tenant.
     pub fn is_confined(&self) -> bool {
         self.folders != SharedDirs::Any
     }
@@ -46,7 +46,7 @@ impl SharedStorage {
     /// Refuses a path or URL that may not be read, without accessing it.
     ///
     /// # Errors
-    /// If it is outside the allowed directories and prefixes.
+    /// If `location` is outside the allowed directories and URL prefixes.
     pub fn check_input(&self, location: &str) -> Result<(), DatasetError> {
         if is_url(location) {
             let allowed = self.stores.inputs.check(location, "cluster.shared_urls");

@@ -1,4 +1,4 @@
-//! Makes a table of record batches that jobs can name by a path.
+//! Writes record batches to a temporary Arrow file, so that a job can read them by path.
 
 use crate::error::DatasetError;
 use arrow_array::RecordBatch;
@@ -8,13 +8,14 @@ use quipu_calc::table::render::compacted;
 use std::io;
 use tempfile::NamedTempFile;
 
-/// A worker decodes a whole record batch at a time, so longer ones are cut.
+/// The maximum number of rows per record batch in the file. Longer batches are split, because a worker decodes a whole
+/// batch at a time.
 const BATCH_ROWS_MAX: usize = 16 * 1024;
 
 /// Writes batches to a temporary Arrow file.
 ///
 /// # Errors
-/// The temporary directory is missing or full.
+/// If the temporary directory is missing or full.
 pub fn temporary_table(types: &Schema, batches: &[RecordBatch]) -> Result<NamedTempFile, DatasetError> {
     let write = || -> Result<NamedTempFile, ArrowError> {
         let file = tempfile::Builder::new().prefix("quipu-").suffix(".arrow").tempfile()?;

@@ -125,7 +125,7 @@ impl FormulaArgs {
         symbols
     }
 
-    /// Returns the symbol policy of these options, without the configured functions.
+    /// Returns the symbol policy from the command line alone, without the functions that the configuration defines.
     fn own_symbols(&self) -> SymbolPolicy {
         let is_given = |name: &str| self.definitions.iter().any(|definition| defined_name(definition) == name);
         let from_files = self.functions_from.iter().flat_map(|definitions| definitions.iter());
@@ -166,7 +166,8 @@ impl JobArgs {
         })
     }
 
-    /// Returns whether the formula can be evaluated without a job, because none of these options requires a job.
+    /// Returns whether formulas can be evaluated without submitting a job, which is so if no deadline, name, label,
+    /// priority or idempotency key is given.
     pub(crate) fn needs_no_job(&self) -> bool {
         let Self { deadline, name, labels, priority, idempotency_key, cache: _, no_wait: _ } = self;
         (deadline.is_none() && name.is_none() && labels.is_empty() && *priority == 0) && idempotency_key.is_none()
@@ -182,7 +183,7 @@ impl JobArgs {
     }
 }
 
-/// The options that `map`, `sweep` and `sample` share, which are all but the source of their rows.
+/// The options that `map`, `sweep` and `sample` share: every job option except those that define the input rows.
 #[derive(Debug, Args)]
 pub(crate) struct RowJobArgs {
     #[command(flatten)]
@@ -245,7 +246,7 @@ pub(crate) trait QueryArgs {
         false
     }
 
-    /// Returns the command that runs the job, and writes its results.
+    /// Builds the [`QueryRun`] that runs this job and writes its results.
     fn command(&self, limit: LimitArgs, output: OutputArgs, dataset: DatasetArgs) -> Result<QueryRun, Failure> {
         Ok(QueryRun {
             query: Query { limit: limit.limit, ..self.query()? },
@@ -307,7 +308,7 @@ impl ColumnArgs {
         parse::named_formulas(self.set.clone(), self.lets.clone(), &self.file, unnamed)
     }
 
-    /// Returns whether these options make the FORMULA argument optional. `has_none` means that none of the positional
+    /// Returns whether these options make the FORMULA argument optional. `has_none` is true if none of the positional
     /// arguments could be a formula.
     pub(crate) fn may_stand_alone(&self, has_none: bool) -> bool {
         !self.file.is_empty() || (has_none && !self.select.is_empty())
@@ -352,10 +353,10 @@ pub(crate) struct RowArgs {
     #[arg(long, value_name = "CONDITION", value_parser = argv::formula, requires = "by")]
     having: Option<String>,
 
-    /// Keep only the first row for each value of these columns or formulas; without keys or with '*', of the whole row
+    /// Remove duplicate rows, comparing these columns or formulas; with no keys or '*', compare the whole row
     ///
-    /// It applies after --where, and the first row is that in the order of --order-by. Totals, window functions and
-    /// reductions see the rows that remain.
+    /// It applies after --where, and keeps the first of the duplicates, as ordered by --order-by. Totals, window
+    /// functions and reductions see the rows that remain.
     #[arg(long, value_name = "KEY,..", num_args = 0..=1, default_missing_value = "*", value_parser = parse::formulas)]
     unique: Vec<Formulas>,
 

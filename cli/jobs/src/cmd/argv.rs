@@ -1,8 +1,8 @@
-//! Formulas that begin with a minus sign.
+//! Lets a formula that begins with a minus sign be a command-line argument.
 //!
 //! `quipu eval '-2^2' -O json` should work as typed. clap can accept values with a leading hyphen, but then treats
-//! `-Ojson` as a value too. So arguments that can't be options are marked before clap sees them, and the value parsers
-//! remove the mark.
+//! `-Ojson` as a value too. So an argument that can't be an option gets a prefix character before clap sees it, and the
+//! value parsers strip the prefix.
 
 use quipu_run::parse::ValueError;
 use std::ffi::OsString;
@@ -15,7 +15,8 @@ const COMMANDS: [&str; 6] = ["eval", "map", "sweep", "sample", "explain", "fmt"]
 pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap::Command) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let Some(at) = arguments.iter().position(|a| COMMANDS.iter().any(|c| a == c)) else { return arguments };
-    // In `job list --name eval`, `eval` is a value and not the command.
+    // A command name can also be an option's value, as in `job list --name eval`, so check which subcommand precedes
+    // it.
     let outer = arguments[..at].iter().skip(1).find_map(|a| root.find_subcommand(a));
     let parent = match outer {
         None => root,
@@ -23,7 +24,7 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
         Some(_) => return arguments,
     };
     let Some(command) = parent.find_subcommand(&arguments[at]) else { return arguments };
-    // `explain sample` has the options of `sample`.
+    // Descend into a nested subcommand: for `explain sample`, the options to recognise are those of `sample`.
     let command = arguments.get(at + 1).and_then(|next| command.find_subcommand(next)).unwrap_or(command);
     let options = || command.get_arguments().chain(root.get_arguments());
     let is_short = |c: char| c == 'h' || c == 'V' || options().any(|option| option.get_short() == Some(c));
@@ -34,8 +35,8 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
             None | Some("") => true,
             Some(rest) => match rest.strip_prefix('-') {
                 Some(long) => long.starts_with(|c: char| c.is_ascii_lowercase()),
-                // Some `submit` commands have no option `-o`. Treat it as an option anyway: it is unlikely to be a
-                // formula.
+                // Some `submit` commands have no option `-o`. Treat the argument `-o` as an option anyway, because it
+                // is unlikely to be a formula.
                 None => (rest.starts_with(is_short) && !is_call(rest)) || (rest == "o" && outer.is_some()),
             },
         };
@@ -52,7 +53,7 @@ fn is_call(text: &str) -> bool {
     name.len() < text.len() && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | ':'))
 }
 
-/// Returns whether `error` rejects `-o` for a `submit` command that has no output file.
+/// Returns whether `error` is clap's rejection of `-o` or `--output` in a `submit` command that lacks this option.
 pub fn refuses_submit_output(arguments: &[OsString], error: &clap::Error) -> bool {
     let unknown = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
     matches!(unknown.as_deref(), Some("-o" | "--output")) && arguments.iter().any(|argument| argument == "submit")

@@ -1,4 +1,5 @@
-//! Parses `quipu eval` and `quipu map` without building the other commands, which takes milliseconds.
+//! A fast path that parses `quipu eval` and `quipu map` alone, because building clap's definitions of all commands
+//! takes milliseconds.
 
 use super::eval::EvalArgs;
 use super::map::MapArgs;
@@ -10,7 +11,8 @@ pub enum CommonCommand {
     Map(Box<MapArgs>),
 }
 
-/// Parses the arguments of this process. Returns `None` for other commands, for help and for errors.
+/// Parses the arguments of this process as `eval` or `map`. Returns `None` for any other command, for a request for
+/// help, and for invalid arguments.
 pub fn parse() -> Option<(Globals, CommonCommand)> {
     let command = match std::env::args_os().nth(1)?.to_str()? {
         "eval" => EvalArgs::augment_args(Command::new("eval")),

@@ -67,7 +67,7 @@ pub struct DescribeArgs {
 #[derive(Serialize)]
 struct Description {
     format: TableFormat,
-    /// Whether the files are spreadsheets, which are read as CSV.
+    /// Whether the input files are spreadsheets. Spreadsheets are read as CSV, so `format` does not show this.
     spreadsheet: bool,
     delimiter: Option<char>,
     files: usize,
@@ -75,7 +75,7 @@ struct Description {
     rows_failed: u64,
     columns: Vec<DescribedColumn>,
     notes: Vec<String>,
-    /// Suggested options, to add to those already given.
+    /// Command-line options that would parse the table better, to be added to the options already given.
     options: Vec<String>,
 }
 
@@ -155,7 +155,7 @@ fn describe(table: &LocalTable, mut notes: Vec<String>, files: usize) -> Result<
     })
 }
 
-/// Returns the options that would parse text columns as the types that their values resemble.
+/// Returns the `--null` and `--types` options that would parse text columns as the types that their values resemble.
 fn better_options(schema: &TableSchema, summary: &TableSummary) -> Vec<String> {
     if schema.format.is_columnar() {
         return Vec::new();
@@ -217,7 +217,7 @@ impl DescribedColumn {
     }
 }
 
-/// Rounds to [`SHOWN_DIGITS`], but keeps the integer part and one decimal place.
+/// Rounds to [`SHOWN_DIGITS`] significant digits. A large number keeps its whole integer part and one decimal place.
 fn rounded(number: f64) -> f64 {
     let is_large = number.abs() >= 10_u32.pow(SHOWN_DIGITS as u32 - 1).into();
     let text = if is_large { format!("{number:.1}") } else { format!("{number:.*e}", SHOWN_DIGITS - 1) };

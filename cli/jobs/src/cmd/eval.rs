@@ -72,8 +72,8 @@ pub(crate) struct EvalJob {
 const DIRECT_FORMULAS_MAX: usize = 16;
 
 impl EvalArgs {
-    /// Evaluates a few formulas on this thread, which takes less time than starting an embedded cluster. Returns
-    /// `None`, having printed nothing, if the command needs a job or would be refused: [`Self::run`] then handles it.
+    /// Evaluates a few formulas on this thread, which takes less time than starting an embedded cluster. If the command
+    /// needs a job or is invalid, prints nothing and returns `None`, and the caller falls back to [`Self::run`].
     pub fn run_directly(&self, context: &Context) -> Option<Result<(), Failure>> {
         let (config, formulas) = (context.config(), &self.job.formulas);
         let is_plain = config.client.cluster.is_none()
@@ -86,7 +86,8 @@ impl EvalArgs {
         }
         let format = self.format(context).ok()?;
         let mut spec = self.job.spec(context, formulas.clone()).ok()?;
-        // A user-defined function may run for a long time, and this path can't be interrupted.
+        // A user-defined function may run for a long time and evaluation on this thread can't be interrupted, so leave
+        // such formulas to a job.
         if !spec.symbols.definitions.is_empty() {
             return None;
         }
@@ -220,7 +221,7 @@ impl EvalRunner for EvalOutput<'_> {
 
     fn accept(&mut self, spec: &JobSpec, outcomes: Vec<Outcome>) -> Result<(), Failure> {
         warnings::review(self.session, &mut spec.clone())?;
-        // Render the outcomes like a job's results, which is what the encoder expects.
+        // The encoder expects the result lines of an `eval` job, so render the outcomes in that format.
         let mut lines = Vec::new();
         for (index, outcome) in (0..).zip(&outcomes) {
             write_eval_line(&mut lines, index, outcome);
@@ -271,13 +272,13 @@ impl Batch {
         Ok(Self::File { reader: Some(FormulaReader::new(lines)), name })
     }
 
-    /// Returns the formulas of the next job, or none at the end of the input.
+    /// Returns the formulas for the next job. The list is empty at the end of the input.
     pub(crate) async fn next(&mut self) -> Result<Vec<Item>, Failure> {
         match self {
             Self::Arguments(items) => Ok(std::mem::take(items)),
             Self::File { reader, name } => {
                 let Some(mut lines) = reader.take() else { return Ok(Vec::new()) };
-                // Reading standard input may block indefinitely.
+                // Read on a blocking thread, because reading standard input may block indefinitely.
                 let read = tasks::spawn_blocking(move || (lines.next_job(), lines)).await;
                 let (items, lines) =
                     read.map_err(|error| Failure::new(Exit::Internal, format!("read {name}: {error}")))?;

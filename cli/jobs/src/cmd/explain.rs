@@ -126,7 +126,8 @@ impl ExplainArgs {
         let calls_unknown =
             |refused: &RefusedFormula| refused.errors.iter().any(|error| error.code == Code::UnknownFunction);
         if context.config().client.cluster.is_some() && program.as_ref().is_err_and(calls_unknown) {
-            // The unknown function may be stored on the cluster.
+            // The formula calls an unknown function, which may be stored on the cluster. Fetch the cluster's functions
+            // and compile again.
             let session = Session::open(context).await?;
             let library = session.cluster_functions(context).await?;
             add_needed(&mut symbols.definitions, &[&library], formula());

@@ -13,7 +13,7 @@ fn state(text: &str) -> Result<JobState, String> {
     })
 }
 
-/// Filters that narrow a selection.
+/// Flags that select jobs by state, label, name or schedule.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Selection")]
 struct FilterFlags {

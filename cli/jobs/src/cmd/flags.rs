@@ -1,8 +1,9 @@
-//! Connects flags to the plain options of `quipu-run`, which does not depend on clap.
+//! Adapts clap flags to the option structs of `quipu-run`, a crate that does not depend on clap.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
-/// Declares `$args`, which clap parses as `$flags` and which dereferences to `$options`.
+/// Declares `$args`, a newtype around the option struct `$options`. clap parses the flags of `$flags`, and the listed
+/// fields are moved into `$options`.
 macro_rules! options_from_flags {
     ($args:ident($options:ident) from $flags:ident { $($field:ident),+ $(,)? }) => {
         #[derive(Clone, Debug, Default)]
@@ -47,7 +48,7 @@ macro_rules! options_from_flags {
 
 pub(crate) use options_from_flags;
 
-/// Returns a parser that accepts one of `choices`, each a name, a value and a help text.
+/// Returns a clap value parser that accepts the name of one of `choices`. Each choice is `(name, value, help text)`.
 pub fn choice<T: Copy + Send + Sync>(
     choices: &'static [(&'static str, T, &'static str)],
 ) -> impl TypedValueParser<Value = T> {

@@ -10,8 +10,8 @@ use std::io::{self, BufRead};
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of formulas per job.
 const JOB_FORMULAS_MAX: usize = 250_000;
-/// Total size of formulas at which a job is full. Encoded as JSON, the formulas stay below the default
-/// `limits.request_bytes_max` of 16 MiB, even if every other character is a quote.
+/// Total formula bytes after which no more formulas are added to a job. Encoded as JSON, the formulas then stay below
+/// the default `limits.request_bytes_max` of 16 MiB, even if every other character is a quote.
 const JOB_BYTES_MAX: usize = 6 << 20;
 
 pub(crate) struct FormulaReader<R> {
@@ -24,7 +24,7 @@ impl<R: BufRead> FormulaReader<R> {
         Self { lines, at_start: true }
     }
 
-    /// Returns the formulas of the next job, or none at the end of the file.
+    /// Returns the formulas for the next job. The list is empty at the end of the file.
     pub(crate) fn next_job(&mut self) -> io::Result<Vec<Item>> {
         let (mut items, mut bytes) = (Vec::new(), 0);
         while items.len() < JOB_FORMULAS_MAX && bytes < JOB_BYTES_MAX {

@@ -93,7 +93,8 @@ impl MapArgs {
 }
 
 impl MapJob {
-    /// Treats the first argument as an input if the job needs no FORMULA.
+    /// Moves the first positional argument, which clap parsed as FORMULA, to the input paths if the job needs no
+    /// formula.
     pub(crate) fn settle_arguments(&mut self) -> Result<(), Failure> {
         let (has_columns, reduced) = (self.common.columns.names().next().is_some(), self.common.rows.aggregates());
         let words = || self.input.paths.iter().filter_map(|path| path.to_str());
@@ -104,7 +105,8 @@ impl MapJob {
         }
         let is_table = |word: &str| names_files(word) && word.split('.').skip(1).any(is_table_extension);
         let starts_with_table = self.formula.as_deref().is_some_and(is_table);
-        // A formula after the table would otherwise be mistaken for a glob pattern if it contains `*`.
+        // Detect a formula that is misplaced after the table. If it contains `*`, it would otherwise be mistaken for a
+        // glob pattern.
         let is_formula = |word: &&str| !names_files(word) && (word.contains(' ') || !word.contains(['.', '/']));
         match words().find(is_formula) {
             Some(word) if has_columns && word.contains(' ') => {
@@ -118,7 +120,8 @@ impl MapJob {
         }
         let is_only = self.input.paths.is_empty();
         let say_what = reduced.iter().all(|one| one.of.is_some() || one.reduction == Reduction::Count);
-        // A shared table that is resolved when the job starts need not exist yet.
+        // A `--shared` table may be resolved only when the job starts and need not exist yet, so recognise it by its
+        // name alone.
         let is_future_table = |word: &str| word.ends_with('/') || word.split('.').skip(1).any(is_table_extension);
         let needs_none = has_columns
             || (is_only && self.input.shared && self.formula.as_deref().is_some_and(is_future_table))

@@ -84,7 +84,8 @@ struct QueueFlags {
     #[arg(long, value_name = "SHARE", default_value = "0", value_parser = parse::permille)]
     verify: u32,
 
-    /// Keep only the first N rows or groups; or with license=5, run at most 5 such jobs concurrently; repeatable
+    /// With N, keep only the first N rows or groups; with NAME=JOBS, run at most JOBS jobs with that NAME at once;
+    /// repeatable
     #[arg(long, value_name = "N|NAME=JOBS", value_parser = parse::limit)]
     limit: Vec<SubmitLimit>,
 

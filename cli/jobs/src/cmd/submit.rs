@@ -147,7 +147,8 @@ impl AnswerArgs {
         Ok(())
     }
 
-    /// Prints an accepted job, unless `wait` will print its final view instead.
+    /// Prints a job that the master has accepted. With `--wait -O json` it prints nothing, because `wait` prints the
+    /// job's final status.
     fn accepted(&self, job: &JobView) -> Result<(), Failure> {
         let is_printed_later = self.wait && self.format == AnswerFormat::Json;
         if is_printed_later { Ok(()) } else { print(self.format, &job.id.to_string(), job) }
@@ -243,8 +244,8 @@ impl EvalSubmit {
     }
 }
 
-/// Returns the formulas of the next job. An unreadable line is an error, because it would not appear in the job's
-/// results.
+/// Returns the formulas of the next job. Fails on an unreadable input line, because the job's results would have no
+/// entry to report it.
 async fn next_formulas(session: &Session, batch: &mut Batch) -> Result<Vec<String>, Failure> {
     let items = tokio::select! {
         biased;

@@ -25,11 +25,11 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of jobs per batch. The client sends a full batch as two requests.
 const BATCH_JOBS_MAX: usize = 10_000;
-/// Input size at which a batch takes no more lines.
+/// Number of input bytes after which no more lines are added to a batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Maximum length of a line. No valid job is longer.
 const LINE_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of refusals printed to standard error. `-O json` lists all of them.
+/// Maximum number of refused jobs that are reported on standard error. `-O json` lists every refused job.
 const REFUSALS_REPORTED_MAX: u64 = 10;
 /// Interval between progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ impl BatchArgs {
         let mut many = BatchSubmitter::new(&session, self.no_wait, self.format);
         let mut number = 0;
         loop {
-            // Reading standard input may block indefinitely.
+            // Read on a blocking thread, because reading standard input may block indefinitely.
             let first = number;
             let read = tasks::spawn_blocking(move || (read_lines(&mut lines, first), lines));
             let read = tokio::select! {
@@ -142,21 +142,22 @@ fn read_lines(lines: &mut dyn BufRead, mut number: u64) -> io::Result<Lines> {
     Ok(Lines { jobs, next: number })
 }
 
-/// Converts the error of an unreadable formula into the refusal of its job.
+/// Converts the error for an unreadable formula into the error with which its job is reported as refused.
 fn unreadable(error: EvalFailure) -> ServiceError {
     let EvalFailure { code, message, .. } = error;
     ServiceError { kind: ErrorKind::Invalid, code, message, place: None, retry_after_s: None }
 }
 
-/// Formats a JSON error with its position in the file. The parser sees one line at a time, so its line number is
-/// replaced.
+/// Formats a JSON error with its position in the file. The parser sees one line at a time, so the parser's line number
+/// is replaced by `number`.
 fn locate(number: u64, error: &serde_json::Error) -> String {
     let (text, column) = (error.to_string(), error.column());
     let problem = text.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&text);
     format!("line {number}, column {column}: {problem}")
 }
 
-/// Submits each formula as a copy of `base`, with the functions from `library` that the formula calls.
+/// Submits one job for each formula of `batch`. Each job is a copy of `base` with that formula and the `library`
+/// functions that it calls.
 pub(crate) async fn each(
     session: &Session,
     batch: &mut Batch,
@@ -201,7 +202,8 @@ pub(crate) async fn each(
     many.finish()
 }
 
-/// Submits a long list of jobs in batches, prints each outcome, and keeps the worst failure.
+/// Submits a long list of jobs in batches, prints each job's outcome, and records the failure with the highest exit
+/// code.
 struct BatchSubmitter<'a> {
     session: &'a Session,
     retry: SubmitRetry<'a>,

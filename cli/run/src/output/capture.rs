@@ -1,4 +1,4 @@
-//! Keeps the output of a command in memory, for the program that runs it.
+//! Keeps the output of a command in memory, for the host program that runs the command.
 
 use parking_lot::Mutex;
 use quipu_spec::job::JobSpec;

@@ -1,4 +1,4 @@
-//! Draws a job's result once it is complete.
+//! Draws a job's result as a chart, once the whole result has arrived.
 
 use crate::output::Format;
 use crate::output::encoder::Encoder;

@@ -18,7 +18,7 @@ pub enum Destination {
     Stdout(BufWriter<EscapingWriter<Stdout>>),
     File(OutputFile),
     Captured(Vec<u8>, Capture),
-    /// Passes what is written through an encoder.
+    /// Encodes the written bytes, and forwards the encoder's output to the inner destination.
     Encoded(Box<dyn Encoder>, Box<Destination>),
 }
 
@@ -80,8 +80,8 @@ impl Destination {
         }
     }
 
-    /// Finishes encoding, and commits the output if `check` then succeeds. The check comes last because an encoder may
-    /// warn while it finishes.
+    /// Finishes encoding, then calls `check`, and commits the output if it succeeds. `check` runs after encoding
+    /// because an encoder may print a warning while it finishes.
     pub fn commit_if(self, check: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
         let out = self.finish_encoding()?;
         check()?;

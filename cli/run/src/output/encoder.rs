@@ -10,8 +10,8 @@ use quipu_calc::table::columnar::Codec;
 use quipu_dataset::encode::{self, ReductionFormat};
 use quipu_spec::job::ResultFormat;
 
-/// Returns the encoder for rows in `format`, which the service renders as [`Format::rows`]. TSV and xlsx need a further
-/// encoder, which the output options choose.
+/// Returns the encoder that converts rows from [`Format::rows`], as the service renders them, to `format`. For TSV and
+/// xlsx, `OutputOptions` supplies the encoder that does the conversion.
 pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
     match format {
         Format::Plain | Format::Csv | Format::Tsv | Format::Xlsx | Format::Ndjson => Box::new(Verbatim),
@@ -35,7 +35,8 @@ pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
     })
 }
 
-/// Returns an encoder that compresses `format` with `codec`, wrapping or replacing `plain`.
+/// Returns an encoder that writes `format` compressed with `codec`. `plain` is the encoder without compression, which
+/// is wrapped for text and replaced for Parquet and Arrow.
 pub(crate) fn compressed(
     plain: Box<dyn Encoder>,
     format: Format,

@@ -26,7 +26,7 @@ impl EvalWriter {
             // The destination converts CSV to TSV or xlsx.
             Format::Csv | Format::Tsv | Format::Xlsx => OutcomeFormat::Csv,
             Format::Table => OutcomeFormat::Table,
-            // All of these except `Plain` are rejected before the first formula is evaluated.
+            // Only `Plain` reaches this arm: the other formats are rejected before the first formula is evaluated.
             Format::Plain | Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => OutcomeFormat::Plain,
         };
         let report = move |FailedFormula { index, formula, error }: &FailedFormula| {

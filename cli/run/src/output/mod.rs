@@ -1,4 +1,4 @@
-//! Output: formats and targets.
+//! The output formats, and the encoders and destinations that write them.
 
 pub(crate) mod capture;
 pub(crate) mod chart;

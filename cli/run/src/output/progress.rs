@@ -1,4 +1,5 @@
-//! Progress on standard error: a bar on a terminal, else a line every few seconds (`--progress always`).
+//! Shows a job's progress on standard error: as a bar on a terminal, and otherwise, with `--progress always`, as a line
+//! every few seconds.
 
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 use quipu_api::service::JobView;
@@ -29,8 +30,8 @@ const QUIET: Duration = Duration::from_millis(400);
 /// Interval between progress lines.
 const LINE_EVERY: Duration = Duration::from_secs(2);
 
-/// The work done, the total work if known, and the current stage. Work is counted in rows, or in thousandths if there
-/// is a stage.
+/// A job's progress as `(work done, total work if known, current stage)`. Work is counted in rows, or in thousandths of
+/// the job if a stage is given.
 pub type ReportedProgress = (u64, Option<u64>, Option<String>);
 
 fn reported(job: &JobView) -> ReportedProgress {
@@ -40,7 +41,7 @@ fn reported(job: &JobView) -> ReportedProgress {
 
 pub enum ProgressDisplay {
     Bar {
-        /// The bar, which stays hidden until the first update after [`QUIET`].
+        /// The progress bar. It stays hidden until the first update after the delay [`QUIET`].
         bar: ProgressBar,
         started: Instant,
     },
@@ -71,7 +72,7 @@ impl ProgressDisplay {
         }
     }
 
-    /// Returns whether progress is shown. If not, the job need not be watched.
+    /// Returns whether progress is shown. If it is not, the caller need not watch the job's status.
     pub(crate) fn is_on(&self) -> bool {
         !matches!(self, Self::Off)
     }

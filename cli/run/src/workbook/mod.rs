@@ -105,7 +105,8 @@ impl OpenBook {
         Ok(())
     }
 
-    /// Plans the `wanted` results, or else the default ones. File names in errors include the workbook's directory.
+    /// Plans the passes for the `wanted` results, or for the workbook's default results if `wanted` is `None`. File
+    /// names in errors are prefixed with the workbook's directory.
     pub fn plan(&self, session: &Session, wanted: Option<Vec<String>>) -> BookPlan {
         let wanted = wanted.unwrap_or_else(|| self.book.default_results());
         let mut plan = self.book.plan(&self.schemas, &wanted, &session.formula_limits);

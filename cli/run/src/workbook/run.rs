@@ -20,7 +20,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// A run of a workbook.
+/// The options of `quipu run`, which runs a workbook.
 #[derive(Debug, Default)]
 pub struct WorkbookCommand {
     pub book: PathBuf,
@@ -28,16 +28,16 @@ pub struct WorkbookCommand {
     pub inputs: Vec<PathBuf>,
     /// Values that override variables of the workbook.
     pub vars: Vec<(String, Scalar)>,
-    /// The only result to compute.
+    /// The name of the only result to compute, from `--show`.
     pub show: Option<String>,
-    /// Whether the workbook's tests are run instead.
+    /// Whether to run the workbook's tests instead of computing its results.
     pub test: bool,
     /// Whether the nodes open the input by its path, so that it is not uploaded.
     pub shared: bool,
     pub output: OutputOptions,
     pub dataset: DatasetOptions,
     pub job: JobOptions,
-    /// The name of each job.
+    /// The name given to every job that the workbook submits.
     pub name: Option<String>,
     /// The time that all jobs together may take.
     pub deadline_ms: Option<u64>,
@@ -128,7 +128,7 @@ impl ResultWriter<'_> {
 }
 
 impl PassRunner for ResultWriter<'_> {
-    /// An output that is not yet committed.
+    /// The written but uncommitted output of a pass, or `None` for the last pass, which commits its own output.
     type Output = Option<Destination>;
     type Collected = (JobSpec, Vec<u8>);
     type Error = Failure;
@@ -167,7 +167,8 @@ impl PassRunner for ResultWriter<'_> {
     ) -> Result<Self::Output, Failure> {
         let output = self.take_output(pass)?;
         if pass.result != REDUCE && output.rows() != RowFormat::Ndjson {
-            // A job converts the stored groups to the requested format, without reading the input again.
+            // The groups are stored as NDJSON. Run a job that converts them to the requested format, which avoids
+            // reading the input again.
             return self.write(pass, pass.copy_job(table), &output).await.map(Some);
         }
         let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
@@ -200,7 +201,8 @@ impl BookJobs<'_> {
         ran.map(|job| (job, collected.bytes))
     }
 
-    /// Applies the command's options to a job, with the time left until the command's deadline.
+    /// Returns `spec` with the command's job name and queue options, and with the time left until the command's
+    /// deadline.
     fn with_options(&self, spec: JobSpec) -> JobSpec {
         let deadline_ms = self.args.deadline_ms.map(|ms| ms.saturating_sub(self.begun.elapsed().as_millis() as u64));
         let name = self.args.name.clone().or_else(|| spec.name.clone());

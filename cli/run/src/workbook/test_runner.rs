@@ -1,4 +1,5 @@
-//! `quipu run --test`: runs a workbook on the rows of its tests, and compares the results with the expected ones.
+//! `quipu run --test`: runs a workbook on the input rows of each of its tests, and compares the results with the
+//! expected results.
 
 use super::run::BookJobs;
 use super::{OpenBook, print, require_valid};
@@ -70,7 +71,7 @@ async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> R
     Ok(results.into_iter().flat_map(|(_, problems)| problems).collect())
 }
 
-/// Compares the results of a workbook with those that a test expects.
+/// Compares a workbook's results with the expected results of one test.
 struct ResultChecker<'a, 'session> {
     jobs: &'a mut BookJobs<'session>,
     book: &'a Workbook,
@@ -78,7 +79,8 @@ struct ResultChecker<'a, 'session> {
 }
 
 impl ResultChecker<'_, '_> {
-    /// Returns one message for each difference, with the position of the expected result in the workbook.
+    /// Compares a pass's `output` with the test's expected result. Returns one message for each difference, with the
+    /// position of the expected result in the workbook.
     fn check(&self, pass: &BookPass, output: Vec<u8>) -> Vec<String> {
         let Some(expected) = self.test.expected.get(&pass.result) else { return Vec::new() };
         let rows = pass.rows_of(output).map_err(anyhow::Error::from);
@@ -114,7 +116,8 @@ impl PassRunner for ResultChecker<'_, '_> {
     }
 }
 
-/// Compares the columns of a CSV text with those of JSON lines.
+/// Compares the `expected` CSV with the `found` NDJSON rows, in the columns that the CSV has. Returns a message for
+/// each cell that differs.
 fn differences(expected: &str, found: &[u8], tolerance: f64) -> anyhow::Result<Vec<String>> {
     let found: Vec<Value> = serde_json::Deserializer::from_slice(found).into_iter().collect::<Result<_, _>>()?;
     let mut reader = csv::ReaderBuilder::new().trim(csv::Trim::All).from_reader(expected.trim().as_bytes());

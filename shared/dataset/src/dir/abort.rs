@@ -1,9 +1,10 @@
 //! Aborts runs, and reclaims the files of runs whose processes have failed or died.
 //!
-//! An abort first fences its run, and only then removes files. The fence is an empty marker, which fits on a full disk.
-//! On a file system, a commit looks for the marker under the manifest's lock. In an object store, a commit writes a
-//! marker of its own before it looks; an abort that finds the commit's marker changes the manifest, so that the
-//! commit's conditional write fails.
+//! An abort first fences the run, so that it can't commit, and only then removes the run's files. The fence is an empty
+//! abort marker file, which can be created even on a full disk. On a file system, a commit checks for the abort marker
+//! while it holds the manifest's lock. In an object store, a commit writes a commit marker before it checks for the
+//! abort marker. An abort that finds a commit marker changes the manifest, so that the commit's conditional write
+//! fails.
 
 use super::layout::{MANIFEST, abort_marker, commit_marker, private_path};
 use super::publish::{FileFailures, Leftovers};
@@ -16,17 +17,17 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-/// A writer aborts a run that has written nothing for this long. It exceeds the usual pause of a job.
+/// A writer aborts another run that has written no file for this long. This is longer than a job is usually paused.
 const IDLE_RUN_AGE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// Identifies the running kernel.
+/// The file with the kernel's boot ID, which differs between machines and between boots.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Returns the runs whose abort markers are among these files.
+/// Returns the IDs of the runs that have an abort marker among the `private` files.
 pub(crate) fn marked_runs(private: &[StoredFile]) -> Vec<String> {
     private.iter().filter_map(|file| file.run().filter(|run| file.path == abort_marker(run))).map(Into::into).collect()
 }
 
-/// Groups files by their run, for the runs that the manifest does not record.
+/// Groups `files` by the run that wrote them, leaving out the runs that the manifest records as ended.
 fn open_runs<'f>(files: &'f [StoredFile], leftovers: &Leftovers<'_>) -> BTreeMap<&'f str, Vec<&'f StoredFile>> {
     let mut runs = BTreeMap::<_, Vec<_>>::new();
     for file in files {
@@ -44,7 +45,7 @@ fn first_error(failures: FileFailures) -> Result<(), DatasetError> {
 /// The files that [`DatasetDir::clean`] removes.
 #[derive(Default)]
 struct AbandonedFiles {
-    /// Relative paths.
+    /// The paths of the abandoned files, relative to the dataset.
     paths: Vec<String>,
     /// Runs with files in `_quipu/`. A commit of such a run may still be in progress.
     staged_runs: Vec<String>,
@@ -53,8 +54,8 @@ struct AbandonedFiles {
 }
 
 impl DatasetDir {
-    /// Returns the files that no manifest lists: those of runs that have ended, and of runs that have written nothing for
-    /// `older_than`. Each begins with `root`.
+    /// Returns the abandoned files: files that no manifest lists, and whose run has ended or has written nothing for
+    /// `older_than`. Each returned path begins with `root`.
     pub fn abandoned_files(
         &self,
         older_than: Duration,
@@ -62,8 +63,8 @@ impl DatasetDir {
         Ok(self.find_abandoned(older_than)?.paths.into_iter().map(|path| Ok(self.at(&path))))
     }
 
-    /// Completes interrupted commits, and removes the [`abandoned_files`](Self::abandoned_files), which it returns. Their runs
-    /// can no longer be committed.
+    /// Completes interrupted commits, removes the [`abandoned_files`](Self::abandoned_files), and returns their paths.
+    /// The runs that wrote those files can no longer be committed.
     pub fn clean(&self, older_than: Duration) -> Result<Vec<String>, DatasetError> {
         let AbandonedFiles { paths, mut staged_runs, other_runs } = self.find_abandoned(older_than)?;
         let manifest = self.fence(&staged_runs)?;
@@ -80,7 +81,8 @@ impl DatasetDir {
         let mut files = self.list(Selection::Private)?;
         let private_files = files.len();
         files.extend(self.list(Selection::Published)?);
-        // Manifests are read after the listing, so they include every run that was committed by then.
+        // Read the manifests after listing the files, so that they include every run that was committed before the
+        // listing.
         let manifest = self.manifest()?.manifest;
         let mut others = CommittedFiles::new(&self.stores);
         let mut found = AbandonedFiles::default();
@@ -92,7 +94,7 @@ impl DatasetDir {
             if files[..private_files].iter().any(|file| file.run() == Some(run)) {
                 found.staged_runs.push(run.to_owned());
             } else if !others.has_any(own.iter().map(|file| self.at(&file.path)))? {
-                // The run belongs to no dataset above or below this one.
+                // No manifest of an enclosing or nested dataset lists this run's files either, so they are abandoned.
                 found.other_runs.push(run.to_owned());
             }
         }
@@ -103,8 +105,8 @@ impl DatasetDir {
         Ok(found)
     }
 
-    /// Ensures that these runs are never committed, unless they already are. Returns a manifest that shows which of
-    /// them are.
+    /// Prevents each of `runs` from committing, unless it has already committed. Returns a manifest that shows which of
+    /// them have committed.
     pub(crate) fn fence(&self, runs: &[String]) -> Result<Manifest, DatasetError> {
         let manifest = self.manifest()?.manifest;
         let ended = manifest.ended_runs();
@@ -132,11 +134,12 @@ impl DatasetDir {
         Err(DatasetError::Contended { root: self.root.clone() })
     }
 
-    /// Removes the private files of runs that have ended or died, which would take the space of a new run.
+    /// Removes the files in `_quipu/` of runs that have ended or died, to free their space for a new run.
     pub(crate) fn reclaim(&self) -> Result<(), DatasetError> {
         let manifest = self.manifest()?.manifest;
         let (private, leftovers) = (self.list(Selection::Private)?, Leftovers::new(&manifest, &[]));
-        // The storage's clock may differ from this machine's.
+        // Use the newest file's modification time as the current time, because the storage's clock may differ from this
+        // machine's clock.
         let now = private.iter().map(|file| file.modified).max();
         let is_idle = |file: &&StoredFile| {
             now.and_then(|now| now.duration_since(file.modified).ok()).is_some_and(|age| age >= IDLE_RUN_AGE)
@@ -160,7 +163,8 @@ impl DatasetDir {
         if files.iter().any(|file| file.path == abort_marker(run)) {
             return true;
         }
-        // A run's process takes its lock before it writes a second file, so with fewer files the lock proves nothing.
+        // A run's process takes the owner lock before it writes a second file. With fewer than two files, a free lock
+        // therefore does not prove that the process has exited.
         if files.len() < 2 {
             return false;
         }
@@ -168,8 +172,8 @@ impl DatasetDir {
         self.on_disk(&path, |dirs, path| dirs.open_output(path)).is_ok_and(|file| file.try_lock_shared().is_ok())
     }
 
-    /// Takes a lock that shows other processes on this machine that a run is alive. Returns `None` if locking is
-    /// impossible.
+    /// Takes the run's owner lock, which shows other processes on this machine that the run is alive. Returns `None` if
+    /// the storage does not support locking.
     pub(crate) fn claim(&self, run: &str) -> Result<Option<File>, DatasetError> {
         if is_url(&self.root) {
             return Ok(None);
@@ -181,8 +185,8 @@ impl DatasetDir {
         Ok(file.lock().is_ok().then_some(file))
     }
 
-    /// Returns the path of a run's owner lock. It differs between machines and mounts, because a network file system
-    /// may not share its locks among them.
+    /// Returns the path of a run's owner lock file. The path differs between machines and mounts, because a network
+    /// file system may not share locks among them.
     pub(crate) fn owner_path(&self, run: &str) -> Option<String> {
         if is_url(&self.root) {
             return None;

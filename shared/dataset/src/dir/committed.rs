@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The state in which a reader has found a dataset.
+/// The version of a dataset that a reader saw, identified by the dataset's last committed run.
 #[derive(Clone, Debug)]
 pub struct DatasetVersion {
     root: String,
@@ -23,7 +23,8 @@ pub struct DatasetVersion {
 }
 
 impl DatasetVersion {
-    /// Returns whether this is the dataset at a path or URL, however that is spelled.
+    /// Returns whether this version belongs to the dataset at `root`, even if the two paths or URLs are spelled
+    /// differently.
     pub(crate) fn is_of(&self, root: &str, dirs: &SharedDirs) -> bool {
         if is_url(root) {
             return ObjectUrl::parse(root).is_ok_and(|url| ObjectUrl::parse(&self.root).is_ok_and(|own| own == url));
@@ -33,8 +34,8 @@ impl DatasetVersion {
         identity(root).is_some_and(|other| identity(&self.root) == Some(other))
     }
 
-    /// Returns the oldest version of the dataset at `root` among `versions`, as the `output_read` of a job that
-    /// overwrites that dataset.
+    /// Finds the earliest-read entry of `versions` that belongs to the dataset at `root`. Returns it as the
+    /// `output_read` value for a job that overwrites that dataset.
     pub fn oldest_read<'v>(
         versions: impl Iterator<Item = &'v Self>,
         root: &str,
@@ -49,14 +50,14 @@ impl DatasetVersion {
     }
 }
 
-/// The types with which runs wrote their columns.
+/// The column types that each run of a dataset recorded in the manifest.
 #[derive(Default)]
 pub(crate) struct WrittenTypes {
     by_run: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl WrittenTypes {
-    /// Returns the type of a column of a file, if the file's run has recorded it.
+    /// Returns the type of `column` in the file at `path`, if the run that wrote the file recorded the type.
     pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
         ColumnType::named(self.by_run.get(run_of(path)?)?.get(column)?)
     }
@@ -73,7 +74,7 @@ struct KnownDataset {
 pub(crate) struct CommittedFiles {
     storage: SharedStorage,
     by_dir: HashMap<String, Option<KnownDataset>>,
-    /// The datasets in which files were found.
+    /// The roots of the datasets whose manifests list a file that was passed to [`Self::has`].
     used: HashSet<String>,
 }
 

@@ -1,12 +1,14 @@
-//! The names of the files in a dataset's directory.
+//! The naming scheme of the files in a dataset's directory.
 //!
-//! A run writes only `_quipu/quipu-RUN-..`, without the extension of a table. Its files get their final names after its commit.
+//! Before its commit, a run writes only files named `_quipu/quipu-RUN-..`, which have no table extension. The files get
+//! their final names after the commit.
 
 use percent_encoding::percent_decode_str;
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::{NO_VALUE, directory_of, run_of};
 
-/// The subdirectory of a dataset that holds its manifest and the uncommitted files of runs. Readers skip it by its name.
+/// The subdirectory of a dataset that holds the manifest and the uncommitted files of runs. Readers skip it because its
+/// name starts with an underscore.
 pub const PRIVATE_DIR: &str = "_quipu/";
 pub(crate) const MANIFEST: &str = "_quipu/manifest.json";
 pub(super) const LOCK: &str = "_quipu/lock";
@@ -16,19 +18,21 @@ pub fn private_path(run: &str, name: &str) -> String {
     format!("{PRIVATE_DIR}quipu-{run}-{name}")
 }
 
-/// Returns the path at which a file is staged until its run is committed. Both paths are relative to the dataset.
+/// Returns the path at which the file with the final `path` is staged until its run is committed. Both paths are
+/// relative to the dataset.
 pub fn staged_path(path: &str) -> String {
-    // The files of a run have different names, whatever their partitions.
+    // The partition directory can be dropped, because a run's file names are unique across all partitions.
     let name = &path[directory_of(path).len()..];
     format!("{PRIVATE_DIR}{}.staged", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
 
-/// Returns the path of the empty file that forbids a run's commit until the manifest records the abort.
+/// Returns the path of a run's abort marker: an empty file that blocks the run's commit until the manifest records the
+/// abort.
 pub(crate) fn abort_marker(run: &str) -> String {
     private_path(run, "aborted")
 }
 
-/// Returns the path of the empty object that signals that a run may be writing the manifest.
+/// Returns the path of a run's commit marker: an empty object which signals that the run may be writing the manifest.
 pub(crate) fn commit_marker(run: &str) -> String {
     private_path(run, "committing")
 }
@@ -39,7 +43,8 @@ pub(crate) fn dataset_dirs(path: &str) -> Vec<&str> {
     run_of(path).map_or_else(Vec::new, |_| enclosing_dirs(directory_of(path)))
 }
 
-/// Returns `dir` and each ancestor that may be a dataset with `dir` as a partition, innermost first.
+/// Returns `dir`, followed by each ancestor that could be the root of a dataset in which `dir` is a partition,
+/// innermost first.
 pub(crate) fn enclosing_dirs(dir: &str) -> Vec<&str> {
     fn outer(inner: &str) -> Option<&str> {
         let (outer, name) = inner.split_at(directory_of(inner).len());
@@ -48,7 +53,8 @@ pub(crate) fn enclosing_dirs(dir: &str) -> Vec<&str> {
     std::iter::successors(Some(dir), |inner| outer(inner)).collect()
 }
 
-/// Returns whether a run could have written a path, which is relative to its dataset. Manifests and workers are untrusted.
+/// Returns whether a run could have written `path`, which is relative to the dataset. Paths from manifests and workers
+/// are untrusted, and must pass this check.
 pub(crate) fn is_run_path(path: &str) -> bool {
     dataset_dirs(path).contains(&"")
 }
@@ -63,7 +69,8 @@ pub(crate) fn is_hidden(name: &str) -> bool {
     name.starts_with('.') || (name.starts_with('_') && !name.contains('='))
 }
 
-/// Returns a value that is equal for the directories of one partition. Releases differ in the characters that they escape.
+/// Returns a key that is equal for all spellings of one partition's directory. Spellings differ because Quipu releases
+/// percent-encode different characters.
 pub(crate) fn partition_key(directory: &str) -> Vec<(Vec<u8>, bool)> {
     let decoded = |name: &str| {
         let is_null = name.split_once('=').is_some_and(|(_, value)| value == NO_VALUE);
@@ -72,7 +79,7 @@ pub(crate) fn partition_key(directory: &str) -> Vec<(Vec<u8>, bool)> {
     directory.split_terminator('/').map(decoded).collect()
 }
 
-/// Returns a URL unchanged, and a path as an absolute one.
+/// Converts a local path to an absolute path. A URL is returned unchanged.
 pub(crate) fn absolute(path: &str) -> String {
     if is_url(path) {
         return path.to_owned();

@@ -10,10 +10,10 @@ use std::io::{self, ErrorKind};
 use std::time::{Duration, SystemTime};
 use walkdir::{DirEntry, WalkDir};
 
-/// The maximum number of files that are listed to find tables of other programs. The directory may be the root of a
-/// large tree.
+/// The maximum number of files that are listed when looking for tables that other programs wrote. The limit is needed
+/// because the directory may be the root of a large tree.
 const VISIBLE_FILES_MAX: usize = 200_000;
-/// The maximum number of a dataset's directory entries that a node lists for a tenant.
+/// The maximum number of directory entries that a node lists in a tenant's input dataset.
 const INPUT_ENTRIES_MAX: usize = 400_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,8 @@ pub(crate) enum Selection {
     Private,
     /// The files of runs under their final names.
     Published,
-    /// All files that a reader finds, and the manifests of datasets in subdirectories. Unreadable ones are left out.
+    /// All files that a reader would find, and the manifests of datasets in subdirectories. Entries that cannot be read
+    /// are left out.
     Visible,
 }
 
@@ -64,13 +65,13 @@ impl StoredFile {
 }
 
 impl DatasetDir {
-    /// Lists files in any order. A missing directory has none.
+    /// Lists the selected files, in no particular order. A missing directory gives an empty list.
     pub(crate) fn list(&self, selection: Selection) -> Result<Vec<StoredFile>, DatasetError> {
         self.list_within(selection, &ListScope::default())
     }
 
-    /// Like [`Self::list`], for a dataset with the partition columns `partition_by`. If there are none, an object store is
-    /// asked for one directory at a time, so that it does not send the staged files too.
+    /// Like [`Self::list`], for a dataset with the partition columns `partition_by`. For an unpartitioned dataset, an
+    /// object store is listed one directory at a time, so that the response omits the staged files.
     pub(crate) fn list_data(
         &self,
         selection: Selection,
@@ -105,7 +106,8 @@ impl DatasetDir {
         Ok(files.filter(|file| selection.takes(&file.path)).collect())
     }
 
-    /// Lists the private or published files of a tenant's input, without leaving its directories.
+    /// Lists the private or published files of a tenant's input dataset, without leaving the allowed shared
+    /// directories.
     fn walk_input(&self, selection: Selection) -> io::Result<Vec<StoredFile>> {
         let start = if selection == Selection::Private { PRIVATE_DIR } else { "" };
         let (mut files, mut pending, mut entries_left) = (Vec::new(), vec![start.to_owned()], INPUT_ENTRIES_MAX);
@@ -152,7 +154,7 @@ impl DatasetDir {
             let metadata = entry.metadata()?;
             Ok(Some(StoredFile { path, bytes: metadata.len(), modified: metadata.modified()?, object: None }))
         };
-        // Other processes rename and remove files meanwhile.
+        // A file may vanish during the walk, because other processes rename and remove files concurrently.
         let is_gone =
             |error: &io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle);
         let is_ignored = |error: &io::Error| selection == Selection::Visible || is_gone(error);

@@ -1,4 +1,4 @@
-//! The manifest of a dataset, as data.
+//! The data model of a dataset's manifest. This module does no I/O.
 
 use super::layout::partition_key;
 use quipu_calc::run_ids::identity_of;
@@ -7,7 +7,8 @@ use quipu_spec::job::RowFormat;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 
-/// The maximum number of overwritten runs, and of aborted runs, that a manifest remembers after their files are gone.
+/// The maximum number of run IDs that a manifest keeps in each of `replaced` and `aborted`, once the runs' files are
+/// gone.
 const ENDED_RUNS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -16,10 +17,11 @@ pub(crate) struct Manifest {
     pub(crate) partition_by: Vec<String>,
     /// The runs in commit order. Empty if the manifest was written only to abort a run.
     pub(crate) runs: Vec<DatasetRun>,
-    /// The ids of the latest runs that were overwritten, so that a repeated commit cannot add one again.
+    /// The IDs of the most recently overwritten runs, kept so that a repeated commit cannot add an overwritten run
+    /// again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaced: Vec<String>,
-    /// The ids of the latest runs that were aborted, so that a late attempt cannot commit one.
+    /// The IDs of the most recently aborted runs, kept so that a late attempt cannot commit an aborted run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) aborted: Vec<String>,
 }
@@ -33,10 +35,12 @@ pub(crate) struct DatasetRun {
     /// The Arrow type of each column, for Parquet files.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) types: BTreeMap<String, String>,
-    /// The type that formulas see in each output column, partitions included. Paths and text do not keep it.
+    /// The formula type of each output column, including partition columns. It is recorded because directory names and
+    /// text files do not preserve types.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) columns: BTreeMap<String, String>,
-    /// Digests of the run's job and input, which distinguish a repeat from another job with the same idempotency key.
+    /// Digests of the run's job and input. They distinguish a repeat of the same job from a different job with the same
+    /// idempotency key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) fingerprint: BTreeMap<String, String>,
     /// The run's files that have not been replaced.
@@ -62,12 +66,13 @@ impl Manifest {
         self.runs.iter().map(|run| &run.id).chain(&self.replaced).any(|known| known == id)
     }
 
-    /// Returns the identities of the committed runs. No other run with one of these identities can be committed.
+    /// Returns the identities (see `identity_of`) of all committed runs, including overwritten runs. A new run with the
+    /// same identity cannot be committed.
     pub(crate) fn identities(&self) -> HashSet<&str> {
         self.runs.iter().map(|run| &run.id).chain(&self.replaced).map(|id| identity_of(id)).collect()
     }
 
-    /// Returns the current run that has the identity of this id.
+    /// Returns the committed, not overwritten run that has the same identity as the run `id`.
     pub(crate) fn run_like(&self, id: &str) -> Option<&DatasetRun> {
         self.runs.iter().find(|run| identity_of(&run.id) == identity_of(id))
     }
@@ -76,8 +81,8 @@ impl Manifest {
         self.aborted.iter().any(|known| known == id)
     }
 
-    /// Returns the runs that can add no more files. If the manifest does not list one of their files now, it never
-    /// will.
+    /// Returns the IDs of the committed, overwritten and aborted runs. If the manifest does not list a file of one of
+    /// these runs now, it never will.
     pub(crate) fn ended_runs(&self) -> HashSet<&str> {
         self.runs.iter().map(|run| &run.id).chain(&self.replaced).chain(&self.aborted).map(String::as_str).collect()
     }
@@ -95,7 +100,8 @@ impl Manifest {
         self.replaced.extend(self.runs.drain(..).map(|run| run.id));
     }
 
-    /// Removes files, and the runs that lose their last one.
+    /// Removes the files that `is_removed` selects. A run that loses its last file is removed too, and recorded as
+    /// replaced.
     pub(crate) fn remove_files(&mut self, is_removed: impl Fn(&DatasetFile) -> bool) {
         let loses_all = |run: &mut DatasetRun| {
             let had_files = !run.files.is_empty();
@@ -105,7 +111,7 @@ impl Manifest {
         self.replaced.extend(self.runs.extract_if(.., loses_all).map(|run| run.id));
     }
 
-    /// Records as aborted those of the runs that have not ended.
+    /// Records each of `runs` as aborted, unless it has already ended.
     pub(crate) fn abort(&mut self, runs: &[String]) {
         let ended = self.ended_runs();
         let new: Vec<String> = runs.iter().filter(|id| !ended.contains(id.as_str())).cloned().collect();
@@ -113,12 +119,14 @@ impl Manifest {
         self.aborted.extend(new);
     }
 
-    /// Returns the number of overwritten runs that the manifest may forget once their files are gone.
+    /// Returns by how many entries the list of overwritten runs exceeds its limit. That many may be forgotten once
+    /// their files are gone.
     pub(crate) fn excess_replaced(&self) -> usize {
         self.replaced.len().saturating_sub(ENDED_RUNS_MAX)
     }
 
-    /// Forgets the oldest overwritten runs, except those that still have files to remove.
+    /// Trims the list of overwritten runs to its limit, oldest first, but keeps the runs whose files still have to be
+    /// removed.
     pub(crate) fn forget_replaced(&mut self, has_files: impl Fn(&str) -> bool) {
         let excess = self.excess_replaced();
         self.replaced.extract_if(..excess, |id| !has_files(id)).for_each(drop);

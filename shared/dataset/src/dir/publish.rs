@@ -1,7 +1,7 @@
 //! Makes the files of a directory agree with its manifest: removes replaced files, and publishes committed ones.
 //!
-//! Any process may do so at any time, also with an outdated manifest, because two facts never revert: a run has ended, and a
-//! file of an ended run is not listed.
+//! Any process may do this at any time, even with an outdated manifest. That is safe because a run that has ended stays
+//! ended, and the manifest never again lists a file of an ended run that it omits.
 
 use super::layout::{abort_marker, is_final_path, is_run_path, staged_path};
 use super::{DatasetDir, Manifest, Selection, StoredFile};
@@ -15,21 +15,21 @@ use std::io;
 
 /// The number of concurrent copies in an object store.
 const REQUESTS_AT_ONCE: usize = 32;
-/// The number of concurrent copies that hold their file in memory.
+/// The maximum number of concurrent copies that download an object into memory and upload it again.
 const UPLOADS_AT_ONCE: usize = 4;
 
 /// The files that could not be published or removed, by their relative paths.
 pub(crate) type FileFailures = Vec<(String, DatasetError)>;
 
-/// Decides which files are left over.
+/// Decides which files are leftovers: files of ended or aborted runs that the manifest does not list.
 pub(super) struct Leftovers<'m> {
-    /// The runs that the manifest knows.
+    /// The IDs of the runs that the manifest records as committed, overwritten or aborted.
     recorded: HashSet<&'m str>,
     /// The identities of the committed runs. Another run with one of these identities counts as recorded too.
     identities: HashSet<&'m str>,
-    /// Aborted runs that the manifest does not know yet.
+    /// Runs that have been aborted, but that the manifest does not record yet.
     fenced: &'m [String],
-    /// The listed files under their final and their staged paths.
+    /// The final path and the staged path of every file that the manifest lists.
     kept: HashSet<String>,
 }
 
@@ -57,8 +57,9 @@ impl<'m> Leftovers<'m> {
 }
 
 impl DatasetDir {
-    /// Completes all commits and aborts so far. `fenced` are further runs that can never be committed. `replaced` are paths that
-    /// an earlier manifest had; they may be behind a symbolic link, which listings do not follow.
+    /// Removes leftover files and publishes committed files, which completes all commits and aborts so far. `fenced`
+    /// lists aborted runs that the manifest may not record. `replaced` lists paths from an earlier manifest, which are
+    /// removed explicitly because listings do not follow symbolic links.
     pub(crate) fn reconcile(&self, fenced: &[String], replaced: &[&str]) -> Result<FileFailures, DatasetError> {
         let manifest = self.manifest()?.manifest;
         let leftovers = Leftovers::new(&manifest, fenced);
@@ -67,7 +68,8 @@ impl DatasetDir {
         let private = self.list(Selection::Private)?;
         let mut failures = self.remove_all(&leftovers.among(&private));
         let published = self.list_data(Selection::Published, &manifest.partition_by)?;
-        // Old rows disappear before new ones appear, so other readers never see both.
+        // Remove replaced files before publishing new files, so that a reader that ignores the manifest never sees both
+        // old and new rows.
         let mut old = BTreeSet::from_iter(leftovers.among(&published));
         old.extend(replaced.iter().copied().filter(|path| !leftovers.kept.contains(*path)));
         failures.extend(self.remove_all(&Vec::from_iter(old)));
@@ -77,14 +79,15 @@ impl DatasetDir {
         let is_staged = |file: &&DatasetFile| staged.contains(staged_path(&file.path).as_str());
         let waiting = manifest.files().filter(is_staged).filter(|file| is_final_path(&file.path));
         let (done, pending): (Vec<_>, Vec<_>) = waiting.partition(|file| sizes.get(&*file.path) == Some(&file.bytes));
-        // A late attempt has staged files that are already published. Replacing the published files would fail the jobs
-        // that read them.
+        // A late attempt can stage a file again after it was published. Delete the staged duplicate, because replacing
+        // the published file would fail the jobs that are reading it.
         let copies: Vec<String> = done.iter().map(|file| staged_path(&file.path)).collect();
         failures.extend(self.remove_all(&Vec::from_iter(copies.iter().map(String::as_str))));
         failures.extend(self.publish_all(&pending)?);
 
-        // An overwrite may have missed these files: a copy can end after its source is removed, and a late
-        // attempt can stage a file again.
+        // A concurrent overwrite may have missed the files that were just published: a copy can finish after its source
+        // is removed, and a late attempt can stage a file again. So reread the manifest, and remove the files that it
+        // no longer lists.
         if !pending.is_empty() {
             let latest = self.manifest()?.manifest;
             let listed: HashSet<&str> = latest.paths().collect();
@@ -94,7 +97,8 @@ impl DatasetDir {
         Ok(failures)
     }
 
-    /// Creates the directories of files, so that nothing predictable can prevent their publication after the commit.
+    /// Creates the final directories of `files` before the commit, and checks that they are on the same device as the
+    /// staged files. A foreseeable error then cannot prevent publication after the commit.
     pub(crate) fn prepare_publication(&self, files: &[&DatasetFile]) -> Result<(), DatasetError> {
         if is_url(&self.root) || files.is_empty() {
             return Ok(());
@@ -114,7 +118,8 @@ impl DatasetDir {
         if !is_url(&self.root) {
             return paths.iter().filter_map(|path| Some(((*path).to_owned(), self.remove(path).err()?))).collect();
         }
-        // A manifest is untrusted.
+        // Delete only paths that a run could have written, because the paths may come from the manifest, which is
+        // untrusted.
         let paths = Vec::from_iter(paths.iter().copied().filter(|path| is_run_path(path)));
         let urls = Vec::from_iter(paths.iter().map(|path| self.at(path)));
         let failed = self.stores.delete_all(&urls).into_iter();

@@ -19,43 +19,44 @@ use quipu_spec::block::{RowState, Values};
 use quipu_spec::job::{RowFormat, TableFormat, TableSchema};
 use std::io::{self, Write};
 
-/// Rendered text is written in chunks of this size, unless a row is longer.
+/// Rendered text is written in chunks of this many bytes. The chunk size grows if a single row is longer.
 const TEXT_BYTES: usize = 1 << 20;
-/// A row group ends early if it takes this much memory.
+/// A Parquet row group is closed early once its buffered data reaches this many bytes.
 const ROW_GROUP_BYTES_MAX: u64 = 128 << 20;
-/// The last bytes of an Arrow IPC stream. Results do not have them.
+/// The end-of-stream marker of an Arrow IPC stream. A job's results omit it, so it is appended for decoding.
 const END_OF_STREAM: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
-/// Receives the columns of a result once, and then its rows.
+/// Receives the schema of a job's result once, and then the result's record batches.
 pub(super) trait BatchSink: Send {
     fn begin(&mut self, types: &SchemaRef, out: &mut dyn Write) -> io::Result<()>;
     fn batch(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()>;
     fn end(&mut self, out: &mut dyn Write) -> io::Result<()>;
-    /// Returns whether the sink needs no more rows, so that the input may end anywhere.
+    /// Returns whether the sink needs no more rows. If so, input that is cut off is not an error.
     fn is_full(&self) -> bool {
         false
     }
 }
 
-/// Returns an encoder that passes results in Arrow to `sink`.
+/// Returns an encoder that decodes Arrow results and passes the batches to `sink`.
 pub(super) fn from_arrow(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
     Box::new(ArrowMessages { decoder: StreamDecoder::new(), has_begun: false, sink })
 }
 
-/// Returns an encoder that passes results in Parquet to `sink`.
+/// Returns an encoder that decodes Parquet results and passes the batches to `sink`.
 pub(super) fn from_parquet(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
     Box::new(ParquetParts { partial: Vec::new(), has_begun: false, sink })
 }
 
-/// Returns the columns of results in Arrow, given their first message.
+/// Returns the schema of Arrow results, decoded from `header`, their first IPC message.
 pub(super) fn types_of_arrow(header: &[u8]) -> Option<SchemaRef> {
     decode_arrow(header.to_vec()).ok().map(|(types, _)| types)
 }
 
-/// Decodes complete results in Arrow. The batches refer to the bytes where their alignment allows.
+/// Decodes a job's complete Arrow results. The batches reuse the memory of `results` without copying, where alignment
+/// allows.
 ///
 /// # Errors
-/// The bytes are not complete results in Arrow.
+/// If `results` is not a complete Arrow result.
 pub fn decode_arrow(results: Vec<u8>) -> Result<(SchemaRef, Vec<RecordBatch>), ArrowError> {
     let mut decoder = StreamDecoder::new();
     let mut batches = Vec::new();
@@ -111,7 +112,7 @@ impl Encoder for ArrowMessages {
     }
 }
 
-/// Each part is a Parquet file that is preceded by its length.
+/// Decodes Parquet results, which are a sequence of Parquet files, each preceded by its length.
 struct ParquetParts {
     partial: Vec<u8>,
     has_begun: bool,
@@ -154,7 +155,8 @@ pub(super) fn all_rows(count: usize) -> [Values; 1] {
     [Values { states: vec![RowState::Valid; count], ..Values::default() }]
 }
 
-/// Calls `render` until it has rendered all of its rows, and passes them to `write` in runs of complete rows.
+/// Calls `render` repeatedly until it returns true, which means that all rows are rendered. The text is passed to
+/// `write` in chunks of complete rows.
 pub(super) fn render_text(
     render: &mut dyn FnMut(&mut RowText) -> bool,
     write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
@@ -173,13 +175,13 @@ pub(super) fn render_text(
     write(&text)
 }
 
-/// Returns the schema of a table with these columns.
+/// Converts an Arrow schema to a [`TableSchema`], by inferring it from an empty Arrow file.
 fn table_of(types: &SchemaRef) -> io::Result<TableSchema> {
     let file = FileWriter::try_new(Vec::new(), types).and_then(FileWriter::into_inner).map_err(unconvertible)?;
     Ok(infer_columnar(TableFormat::Arrow, Source::bytes(file.into())).map_err(unconvertible)?.schema)
 }
 
-/// Returns a renderer of batches as text, and the header of that text.
+/// Returns a renderer that writes record batches in the text `format`, and the header bytes that precede the rows.
 pub(super) fn text_renderer(types: &SchemaRef, format: RowFormat) -> io::Result<(ColumnsRenderer, Vec<u8>)> {
     let schema = table_of(types)?;
     check_text_output(&schema, RowFormat::Csv, |_| true).map_err(unconvertible)?;
@@ -188,7 +190,7 @@ pub(super) fn text_renderer(types: &SchemaRef, format: RowFormat) -> io::Result<
     Ok((ColumnsRenderer::new(&schema, &layout, &decoded, format), header))
 }
 
-/// Returns a writer of the table's rows in a columnar format, and writes the header of its output.
+/// Writes the header of an output in the columnar `format` to `out`, and returns the writer for the rows.
 pub(super) fn columnar_writer(
     schema: &TableSchema,
     format: RowFormat,
@@ -200,7 +202,8 @@ pub(super) fn columnar_writer(
     ColumnarWriter::new(format, columns).map_err(unconvertible)?.ok_or_else(|| unconvertible("the format is text"))
 }
 
-/// Writes `encoded`, followed by the open row group if it is the last or is too large.
+/// Writes `encoded` to `out`. Also closes and writes the current row group, if `is_last` is set or the group has grown
+/// too large.
 pub(super) fn write_encoded(
     writer: &mut ColumnarWriter,
     mut encoded: Vec<u8>,
@@ -213,8 +216,8 @@ pub(super) fn write_encoded(
     out.write_all(&encoded)
 }
 
-/// Returns a sink that writes the batches of a job that is [sortable](quipu_spec::job::JobSpec::sortable_by) in `format`,
-/// the job's own.
+/// Returns a sink that writes the batches of a [sortable](quipu_spec::job::JobSpec::sortable_by) job in `format`, the
+/// row format that the job originally asked for.
 pub(super) fn sortable_sink(format: RowFormat) -> Box<dyn BatchSink> {
     if format.is_columnar() { Box::new(Rendered::new(format)) } else { Box::new(RowTexts) }
 }
@@ -229,7 +232,7 @@ pub(super) fn written_columns(types: &SchemaRef, format: RowFormat) -> Vec<usize
     }
 }
 
-/// Writes the text of keyed rows.
+/// A sink for batches whose last column holds each row already rendered as text. It writes only that text.
 struct RowTexts;
 
 impl BatchSink for RowTexts {
@@ -246,7 +249,7 @@ impl BatchSink for RowTexts {
     }
 }
 
-/// Renders batches as a job renders its rows in `format`.
+/// A sink that renders record batches in `format`, exactly as a job would render the same rows.
 pub(super) struct Rendered {
     format: RowFormat,
     writer: Option<BatchWriter>,

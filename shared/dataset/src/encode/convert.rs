@@ -22,10 +22,11 @@ use std::ops::Range;
 /// The number of bytes of stored text that are buffered before parsing.
 const READ_BYTES: usize = 1 << 20;
 
-/// Returns an encoder that turns the results of a job with rows, groups or outcomes into results in the format `to`.
-/// Converted CSV is separated by commas.
+/// Returns an encoder that converts a job's stored rows, groups or `eval` outcomes to the row format `to`. CSV output
+/// is comma-separated.
 ///
-/// Parquet and Arrow carry their types. The types of text are those of the job's columns and formulas.
+/// Stored Parquet and Arrow carry their own column types. For stored text, the types are derived from the job's input
+/// columns and formulas.
 ///
 /// # Errors
 /// If the results cannot be split into columns, or the spec does not compile under `limits`.
@@ -108,7 +109,7 @@ fn from_outcomes(to: RowFormat) -> Box<dyn Encoder> {
     }
 }
 
-/// Writes a header, and then each line rewritten.
+/// Writes `header`, and then each input line as converted by `rewrite`.
 struct EachLine {
     /// The header. Empty once it is written.
     header: Vec<u8>,
@@ -126,7 +127,8 @@ impl LineEncoder for EachLine {
     }
 }
 
-/// Turns the arrays and objects in text columns into strings of JSON, which is how a columnar output holds tuples.
+/// Rewrites NDJSON lines so that arrays and objects in string columns become JSON-encoded strings, because a columnar
+/// output stores tuples as such strings.
 struct NestedAsText {
     keys: HashSet<String>,
     line: Vec<u8>,
@@ -162,17 +164,18 @@ impl LineEncoder for NestedAsText {
     }
 }
 
-/// Reads CSV or NDJSON in whole blocks, so that the output does not depend on the chunks in which it arrives.
+/// Converts CSV or NDJSON to another row format. It parses whole blocks of rows, so that the output does not depend on
+/// how the input is split into chunks.
 struct TextRows {
     schema: TableSchema,
     to: RowFormat,
     records: RecordBuffer,
     expects_header: bool,
-    /// Complete records, of which the first is row number `rows`.
+    /// Complete records that have not been converted yet. The first of them has the row number `self.rows`.
     unread: Vec<u8>,
     read_at_bytes: usize,
     rows: u64,
-    /// Created when the header of the output is written.
+    /// The output writer, or `None` until the output's header has been written.
     writer: Option<BlockWriter>,
 }
 
@@ -221,7 +224,8 @@ impl TextRows {
             Some(writer) => writer,
             none => none.insert(BlockWriter::begin(&self.schema, self.to, out)?),
         };
-        // Text is rendered from the records themselves, so that a cell need not fit its type.
+        // Parse the columns only for columnar output. Text output is rendered from the raw records, so a cell need not
+        // parse as its column's type.
         let wanted = Vec::from_iter(0..if self.to.is_columnar() { self.schema.columns.len() } else { 0 });
         let reader = TableReader::new(&self.schema, &wanted, &self.unread, self.rows).map_err(unconvertible)?;
         let mut reader = reader.copying(&wanted).for_output(self.to, &[]);

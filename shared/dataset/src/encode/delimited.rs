@@ -4,8 +4,8 @@ use super::{Encoder, Warn, excerpt};
 use quipu_calc::render::delimited::{CsvRewriter, FormulaCells};
 use std::io::{self, Write};
 
-/// Returns an encoder that reads CSV with the delimiter `from`, and writes it with `to`. With [`FormulaCells::Find`] it
-/// warns once if a spreadsheet would run a cell.
+/// Returns an encoder that rewrites CSV from the delimiter `from` to the delimiter `to`. With [`FormulaCells::Find`],
+/// it warns once if a spreadsheet would run a cell as a formula.
 pub fn delimited(from: u8, to: u8, formulas: FormulaCells, warn: Warn) -> Box<dyn Encoder> {
     Box::new(Delimited { rewriter: CsvRewriter::new(from, to, formulas), warn })
 }

@@ -1,8 +1,8 @@
 //! A stable external merge sort of records, each a key and a value in bytes.
 //!
-//! Records are collected in memory. When they exceed a budget, they are sorted and appended to a temporary file as one
-//! run, and all runs are merged in one pass at the end. Keys are compared bytewise, and none may be a proper prefix of
-//! another.
+//! Records are collected in memory. When they exceed the memory budget, they are sorted and appended to a temporary
+//! file as one run, and all runs are merged in one pass at the end. Keys are compared bytewise, and no key may be a
+//! proper prefix of another key.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,23 +12,23 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-/// A record starts with the lengths of its key and its value.
+/// The size of a record's header, which holds the lengths of the key and the value as two `u32`s.
 const HEADER_BYTES: usize = 8;
-/// The bytes of a key that are stored in its index entry.
+/// The number of leading key bytes that are copied into a record's index entry.
 const PREFIX_BYTES: usize = 16;
-/// The number of records beyond twice the limit that are collected before the excess is dropped.
+/// With a row limit, the sort collects `2 * limit` records plus this many before it drops the records beyond the limit.
 const SLACK_RECORDS: usize = 4_096;
 /// The buffer size for writing the temporary file, and for reading each run.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The memory and the disk space of a sort.
+/// Provides the memory budget and the spill file for an external sort.
 pub trait SortSpace: Send {
     /// Returns the memory budget in bytes. Records beyond it are spilled to a file.
     fn memory_bytes(&self) -> usize {
         128 << 20
     }
 
-    /// Creates an unnamed file.
+    /// Creates the unnamed temporary file to which the sort spills.
     fn create_file(&mut self) -> io::Result<File>;
 
     /// Reserves disk space before more bytes are written to the spill file. An error ends the sort.
@@ -37,7 +37,7 @@ pub trait SortSpace: Send {
     }
 }
 
-/// Spills a sort to the temporary directory.
+/// A [`SortSpace`] that spills to the system's temporary directory.
 #[derive(Clone, Copy, Debug)]
 pub struct TemporarySpace;
 
@@ -54,13 +54,15 @@ pub(super) struct ExternalSort {
     records: Vec<u8>,
     index: Vec<IndexEntry>,
     has_long_keys: bool,
-    /// The key of the last record within the limit, once `limit` records have been collected.
+    /// The largest key among the `limit` records that are kept, or `None` until records have been dropped. A new record
+    /// needs a smaller key.
     cutoff: Option<Vec<u8>>,
     file: Option<BufWriter<File>>,
     runs: Vec<Range<u64>>,
 }
 
-/// Offsets ascend in the order of arrival among equal keys, which makes the sort stable.
+/// A record's key prefix and its offset in the buffer. Records with equal keys have ascending offsets in arrival order,
+/// which makes the sort stable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct IndexEntry {
     prefix: (u64, u64),
@@ -68,7 +70,8 @@ struct IndexEntry {
 }
 
 impl ExternalSort {
-    /// Keeps the first `limit` records in key order, and holds about `memory_bytes` of records in memory.
+    /// Creates a sort that keeps the first `limit` records in key order, and holds about `memory_bytes` of records in
+    /// memory.
     pub(super) fn new(limit: usize, memory_bytes: usize) -> Self {
         let (records, index, runs) = Default::default();
         let space = Box::new(TemporarySpace);
@@ -81,7 +84,7 @@ impl ExternalSort {
         Self { space, ..Self::new(limit, memory_bytes) }
     }
 
-    /// Whether a further record with this key can be within the limit.
+    /// Returns whether a new record with this key could still be among the first `limit` records.
     pub(super) fn accepts(&self, key: &[u8]) -> bool {
         self.cutoff.as_deref().is_none_or(|cutoff| key < cutoff)
     }
@@ -121,7 +124,7 @@ impl ExternalSort {
         merge(&file.into_inner()?, &self.runs, self.limit, emit)
     }
 
-    /// Sorts the index, and cuts it to the limit.
+    /// Sorts the index by key, and truncates it to `limit` entries.
     fn sort(&mut self) {
         let key = |entry: &IndexEntry| Record::at(&self.records, entry.offset).key();
         if self.has_long_keys {
@@ -137,7 +140,7 @@ impl ExternalSort {
         }
     }
 
-    /// Drops the records past the limit.
+    /// Sorts the records in memory, and frees all but the first `limit` of them.
     fn compact(&mut self) {
         self.sort();
         let all = std::mem::take(&mut self.records);
@@ -147,7 +150,7 @@ impl ExternalSort {
         }
     }
 
-    /// Moves the records in memory to a new run.
+    /// Sorts the records in memory, and appends them to the spill file as a new run.
     fn spill(&mut self) -> io::Result<()> {
         self.sort();
         let bytes: usize = self.index.iter().map(|entry| Record::at(&self.records, entry.offset).0.len()).sum();
@@ -189,7 +192,7 @@ fn lengths(header: &[u8]) -> (usize, usize) {
     (u32::from_le_bytes(words[0]) as usize, u32::from_le_bytes(words[1]) as usize)
 }
 
-/// Reads a range of a file.
+/// Reads one sorted run: a byte range of the spill file.
 struct RunReader<'a> {
     file: &'a File,
     range: Range<u64>,
@@ -204,7 +207,7 @@ impl Read for RunReader<'_> {
     }
 }
 
-/// The next record of a run. Among equal keys, the earlier run comes first.
+/// The next record of a sorted run during the merge. If two keys are equal, the record of the earlier run sorts first.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct RunHead {
     key: Vec<u8>,

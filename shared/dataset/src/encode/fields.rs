@@ -1,5 +1,5 @@
-//! JSON objects whose members keep their order and whose values keep their text, so that numbers are printed as
-//! the cluster rendered them.
+//! Parses JSON objects while preserving the order of their members and the text of their values, so that numbers are
+//! printed exactly as the cluster rendered them.
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;

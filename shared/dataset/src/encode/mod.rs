@@ -1,10 +1,10 @@
 //! Streaming encoders, which turn the results of a job into one output: a file, or text for a terminal.
 //!
-//! A job renders its rows in a row format. [`convert()`] changes the row format of stored results, the other encoders each
-//! make a file from one row format, and [`chain()`] combines them.
+//! A job renders its rows in a row format, such as CSV or Arrow. [`convert()`] changes the row format of stored
+//! results. Each of the other encoders writes a file from one row format, and [`chain()`] connects two encoders.
 //!
-//! All work per row or per byte is behind trait objects and functions that are not generic, so its speed does not depend
-//! on how the caller is compiled.
+//! All per-row and per-byte work is behind trait objects and non-generic functions, so it is compiled in this crate and
+//! its speed does not depend on the caller's optimisation level.
 
 mod batches;
 mod chain;
@@ -51,7 +51,7 @@ pub use xlsx::{CellType, OUTCOME_CELLS, xlsx, xlsx_of_csv};
 /// Receives the warnings of an encoder when it finishes.
 pub type Warn = Box<dyn FnMut(&str) + Send>;
 
-/// Shortens a text for a message.
+/// Truncates `text` to 40 characters for use in a message.
 fn excerpt(text: &str) -> String {
     const CHARACTERS_MAX: usize = 40;
     match text.char_indices().nth(CHARACTERS_MAX) {

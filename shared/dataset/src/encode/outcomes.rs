@@ -11,7 +11,7 @@ const FAILURES_REPORTED_MAX: u64 = 10;
 /// One line of the input of `eval`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EvalItem {
-    /// A formula, for which the job has an outcome.
+    /// A formula, which the job evaluates.
     Formula(String),
     /// A line that cannot be read as a formula. It fails without affecting the other lines.
     Unreadable(EvalFailure),
@@ -32,14 +32,14 @@ pub enum OutcomeFormat {
     Table,
 }
 
-/// A formula without a value.
+/// A formula whose evaluation failed, with its error.
 #[derive(Clone, Debug)]
 pub struct FailedFormula {
-    /// The formula's index, counted over all jobs.
+    /// The formula's index among all formulas of the command, which may span several jobs.
     pub index: u64,
     /// The formula's text.
     pub formula: String,
-    /// The cause.
+    /// The error with which the formula failed.
     pub error: EvalFailure,
 }
 
@@ -58,13 +58,13 @@ pub struct OutcomeEncoder {
 
 impl OutcomeEncoder {
     /// Creates an encoder. `alone` is true if there is only one formula. With several formulas, the plain format cannot
-    /// show failures, so `report` is called for the first few.
+    /// show errors, so `report` is called for the first few failed formulas.
     pub fn new(format: OutcomeFormat, alone: bool, report: Box<dyn FnMut(&FailedFormula) + Send>) -> Self {
         let table = (format == OutcomeFormat::Table).then(|| TextTable::new(["index", "formula", "type", "value"]));
         Self { format, alone, waiting: VecDeque::new(), written: 0, failed: 0, first: None, table, report }
     }
 
-    /// Queues the items that the next outcomes belong to.
+    /// Queues the input lines of the next job, so that the job's outcomes can be matched to them in order.
     pub fn expect(&mut self, items: Vec<EvalItem>) {
         self.waiting.extend(items);
     }
@@ -90,7 +90,8 @@ impl OutcomeEncoder {
         self.first.as_ref()
     }
 
-    /// Writes the outcomes of unreadable items, which are not part of the job.
+    /// Writes a failed outcome for each unreadable line at the front of the queue. These lines are never sent to the
+    /// job, so it returns no outcome for them.
     fn unreadable(&mut self, out: &mut dyn Write) -> io::Result<()> {
         while let Some(EvalItem::Unreadable(_)) = self.waiting.front() {
             if let Some(EvalItem::Unreadable(error)) = self.waiting.pop_front() {
@@ -110,7 +111,8 @@ impl OutcomeEncoder {
             EvalResult::Failed { error } => Some(error),
         };
         match self.format {
-            // A failed formula has an empty line, so that the n-th line belongs to the n-th formula.
+            // With several formulas, write an empty line for a failed formula, so that the n-th line belongs to the
+            // n-th formula.
             OutcomeFormat::Plain if error.is_none() || !self.alone => writeln!(out, "{}", plain_of(outcome))?,
             OutcomeFormat::Plain => {}
             OutcomeFormat::Ndjson => {
@@ -141,7 +143,7 @@ impl OutcomeEncoder {
         self.failed += 1;
         let failure = FailedFormula { index, formula, error: error.clone() };
         if self.format == OutcomeFormat::Plain && !self.alone && self.failed <= FAILURES_REPORTED_MAX {
-            // The earlier output has to appear above the message.
+            // Flush first, so that the earlier output appears above the error message.
             out.flush()?;
             (self.report)(&failure);
         }
@@ -160,7 +162,7 @@ impl LineEncoder for OutcomeEncoder {
         if outcome.index == self.written {
             return self.write(&outcome, line, formula, out);
         }
-        // Indexes count over all jobs of the command.
+        // Each job numbers its outcomes from 0, so renumber them to count across all jobs of the command.
         outcome.index = self.written;
         self.write(&outcome, &serde_json::to_vec(&outcome)?, formula, out)
     }

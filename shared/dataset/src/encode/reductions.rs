@@ -14,7 +14,7 @@ use std::io::{self, Write};
 /// How reductions are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReductionFormat {
-    /// The document itself, on one line.
+    /// The job's JSON document unchanged, on one line.
     Json,
     /// One line per reduction.
     Plain,
@@ -38,7 +38,8 @@ pub fn reductions_as_xlsx(spec: &JobSpec, limits: &FormulaLimits, warn: Warn) ->
 }
 
 struct Sheet {
-    /// The types of values that JSON has as strings: dates, timestamps and decimals.
+    /// The names and types of the reductions, needed to recognise the dates, timestamps and decimals that JSON holds as
+    /// strings.
     columns: Vec<TableColumn>,
     document: Vec<u8>,
     warn: Warn,
@@ -95,7 +96,7 @@ impl Encoder for EndOfLine {
     }
 }
 
-/// Collects the document, which is small, until it is complete.
+/// Buffers the whole JSON document of reductions, which is small, and writes it in `format` at the end.
 struct Whole {
     format: ReductionFormat,
     document: Vec<u8>,

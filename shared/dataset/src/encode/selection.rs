@@ -7,14 +7,15 @@ use quipu_calc::program::JobProgram;
 use quipu_spec::job::{JobSpec, RowFormat};
 use std::io::{self, Write};
 
-/// Turns the outputs of a job's shards into its results, if [`JobSpec::selects_rows`] holds.
+/// Sorts and limits the outputs of a job's shards to produce the job's results. Used for jobs for which
+/// [`JobSpec::selects_rows`] is true.
 #[derive(Clone, Debug)]
 pub struct RowSelector {
     window: SortLimit,
     format: RowFormat,
-    /// The bytes that precede the outputs.
+    /// The job's Arrow header, which precedes the shard outputs.
     header: Vec<u8>,
-    /// See [`JobProgram::stringified_columns`].
+    /// The text columns whose numbers sort by value; see [`JobProgram::stringified_columns`].
     stringified: Vec<String>,
 }
 
@@ -26,11 +27,11 @@ impl RowSelector {
         Self { window, format: spec.format, header, stringified }
     }
 
-    /// Returns an encoder of the outputs in row order, which writes the results to `out`. It sets `full` once it needs no
-    /// more outputs.
+    /// Returns an encoder that takes the shard outputs in row order and writes the selected rows to `out`. The encoder
+    /// sets `full` once it needs no more input.
     ///
     /// # Errors
-    /// The rows lack a key, or `out` fails.
+    /// If a sort key is not a column of the rows, or writing to `out` fails.
     pub fn begin(
         &self,
         space: Box<dyn SortSpace>,
@@ -42,7 +43,7 @@ impl RowSelector {
     }
 }
 
-/// Counts the rows in the output of a shard in Arrow, without decoding them. It stops at a damaged message.
+/// Counts the rows in a shard's Arrow output without decoding them. Counting stops at the first corrupt IPC message.
 pub fn count_arrow_rows(mut output: &[u8]) -> u64 {
     let mut rows = 0_u64;
     while let Some((more, rest)) = split_message(output) {
@@ -51,7 +52,7 @@ pub fn count_arrow_rows(mut output: &[u8]) -> u64 {
     rows
 }
 
-/// Returns the rows of the first IPC message, and the bytes after it.
+/// Returns the row count of the first IPC message, and the bytes after that message.
 fn split_message(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (length, rest) = bytes.strip_prefix(&[0xff_u8; 4])?.split_first_chunk::<4>()?;
     let (metadata, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;

@@ -13,15 +13,16 @@ const COLUMNS_MAX: usize = 1 << 14;
 const DIGITS_MAX: usize = 15;
 /// The most decimal places that a number format can have.
 const PLACES_MAX: usize = 30;
-/// 1900-03-01 to 9999-12-31, in days since the Unix epoch. Programs disagree about earlier days, because Excel takes 1900
-/// for a leap year.
+/// The dates that are written as date cells: 1900-03-01 to 9999-12-31, in days since the Unix epoch. Spreadsheet
+/// programs disagree about earlier dates, because Excel treats 1900 as a leap year.
 const DAYS: RangeInclusive<i64> = -25_508..=2_932_896;
-/// The serial number of 1970-01-01.
+/// The spreadsheet serial number (day count) of 1970-01-01.
 const EPOCH_SERIAL: i64 = 25_569;
 const MILLISECONDS_A_DAY: i64 = 86_400_000;
-/// The widths of columns, in characters.
+/// The minimum and maximum width of a column, in characters.
 const WIDTHS: RangeInclusive<usize> = 9..=60;
-/// Bounds on the XML of a cell: its tags, and the growth of a byte of its text.
+/// Upper bounds for estimating a cell's XML size: the bytes of its tags, and the bytes to which escaping can expand one
+/// byte of text.
 const TAG_BYTES_MAX: u64 = 120;
 const ESCAPE_BYTES_MAX: u64 = 7;
 
@@ -31,7 +32,7 @@ enum Cell<'a> {
     Text(&'a str),
     Boolean(bool),
     Number(f64),
-    /// A number with its decimal places.
+    /// A number, and how many decimal places to display.
     Decimal(f64, usize),
     /// A date as a spreadsheet serial number. `Seconds` and `Milliseconds` are serial numbers too.
     Date(f64),
@@ -40,7 +41,8 @@ enum Cell<'a> {
 }
 
 impl<'a> Cell<'a> {
-    /// Parses a value as CSV output spells it. Returns `None` if a cell of that type cannot hold it exactly.
+    /// Parses `text`, a value of type `ty` in its CSV spelling. Returns `None` if a spreadsheet cell of that type
+    /// cannot hold the value exactly.
     fn typed(ty: ColumnType, text: &'a str) -> Option<Self> {
         match ty {
             ColumnType::String => Some(Self::Text(text)),
@@ -54,7 +56,8 @@ impl<'a> Cell<'a> {
                 if !fits {
                     return None;
                 }
-                // The general format shows an exponent from 12 digits on.
+                // Excel's General format shows numbers of 12 or more digits with an exponent, so those need an explicit
+                // number format.
                 let is_general = fraction.is_empty() && whole.len() < 12;
                 let value = text.parse().ok()?;
                 Some(if is_general { Self::Number(value) } else { Self::Decimal(value, fraction.len()) })
@@ -102,7 +105,7 @@ impl Formats {
     }
 }
 
-/// Keeps one row in memory, and the others in a temporary file.
+/// Writes an xlsx sheet row by row. Only the current row is in memory; earlier rows are in a temporary file.
 pub(super) struct SheetWriter {
     book: Workbook,
     formats: Formats,
@@ -112,7 +115,8 @@ pub(super) struct SheetWriter {
     row: u32,
     /// An upper bound on the size of the sheet's XML.
     xml_bytes: u64,
-    /// How many values are written as text, and a description of the first.
+    /// The number of values written as text because a typed cell can't hold them exactly, and a description of the
+    /// first such value.
     as_text: (u64, String),
     empty_texts: u64,
     blank_rows: u64,
@@ -125,7 +129,7 @@ impl SheetWriter {
             return Err(EncodeError::SheetColumns(names.len()).into());
         }
         let (mut book, formats) = (Workbook::new(), Formats::new());
-        // A fixed date keeps the file reproducible.
+        // Use a fixed creation date, so that the same rows always give the same file.
         let created = ExcelDateTime::from_ymd(1980, 1, 1).map_err(failed)?;
         book.set_properties(&DocProperties::new().set_creation_datetime(&created));
         let sheet = book.add_worksheet_with_constant_memory().map_err(failed)?;
@@ -167,7 +171,8 @@ impl SheetWriter {
                 self.as_text.1 = format!("{} in row {}, column {name:?}", excerpt(text), self.row);
             }
             self.as_text.0 += 1;
-            // Drop the zone, because the other timestamps in the column have none either.
+            // Strip the `Z` suffix from a timestamp that is written as text, because the column's other timestamp cells
+            // show no time zone.
             Cell::Text(if ty == ColumnType::Timestamp { text.trim_end_matches('Z') } else { text })
         });
         self.widths[column] = self.widths[column].max(text.len());
@@ -188,17 +193,18 @@ impl SheetWriter {
         written.map(drop).map_err(|error| failed_cell(error, row, name))
     }
 
-    /// Writes the file, and warns about values that it does not keep with their type.
+    /// Writes the xlsx file to `out`. Warns about values written as text, empty strings and blank rows.
     pub(super) fn finish(mut self, warn: &mut Warn, out: &mut dyn Write) -> io::Result<()> {
         let sheet = self.book.worksheet_from_index(0).map_err(failed)?;
-        // A date or number that is wider than its column is shown as ####.
+        // Fit each column's width to its contents, because a date or number that is wider than its column is shown as
+        // ####.
         for (column, width) in self.widths.iter().enumerate() {
             let width = (width + 1).clamp(*WIDTHS.start(), *WIDTHS.end());
             sheet.set_column_width(column as u16, width as f64).map_err(failed)?;
         }
-        // Not every program reads ZIP64.
+        // Enable ZIP64 only for a sheet that may need it, because some programs cannot read ZIP64.
         self.book.use_zip_large_file(self.xml_bytes >= u64::from(u32::MAX / 2));
-        // The library needs a writer that is `Send`.
+        // Save to a temporary file first, because `save_to_writer` needs a writer that is `Send`, and `out` is not.
         let mut file = BufWriter::new(tempfile::tempfile()?);
         self.book.save_to_writer(&mut file).map_err(failed)?;
         let mut file = file.into_inner()?;

@@ -12,7 +12,7 @@ use quipu_spec::job::SortKey;
 use std::io;
 use std::sync::Arc;
 
-/// A sorted batch ends early at this size.
+/// A batch of sorted rows is emitted early once its rows reach this many bytes.
 const BATCH_BYTES: usize = 16 << 20;
 
 pub(super) struct BatchSorter {
@@ -24,7 +24,7 @@ pub(super) struct BatchSorter {
 pub(super) struct RowCodec {
     key_columns: Vec<usize>,
     keys: KeyEncoder,
-    /// The columns of the keys that hold numbers as text.
+    /// The indexes of the text columns whose numbers sort by value rather than as text.
     stringified: Vec<usize>,
     written: Vec<usize>,
     cells: RowConverter,
@@ -34,8 +34,8 @@ pub(super) struct RowCodec {
 type RowSink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 impl RowCodec {
-    /// Creates a codec for batches of `types`, whose `written` columns are sorted by `keys`. Numbers in the
-    /// `stringified` text columns sort by value.
+    /// Creates a codec for batches with the schema `types`. Rows are sorted by `keys`, and only the `written` columns
+    /// are output. Numbers in the `stringified` text columns sort by value.
     pub(super) fn new(types: &Schema, keys: &[SortKey], written: &[usize], stringified: &[String]) -> io::Result<Self> {
         let stringified = stringified.iter().filter_map(|name| types.index_of(name).ok()).collect();
         let names: Vec<&str> = types.fields().iter().map(|field| field.name().as_str()).collect();
@@ -46,7 +46,8 @@ impl RowCodec {
         let keys = KeyEncoder::new(orders.collect()).map_err(io::Error::other)?;
         let cells = written.iter().map(|index| SortField::new(type_of(index))).collect();
         let cells = RowConverter::new(cells).map_err(io::Error::other)?;
-        // The row format replaces a dictionary by its values.
+        // Arrow's row format decodes a dictionary column to its value type, so take the output types from decoding an
+        // empty set of rows.
         let decoded = cells.convert_rows([]).map_err(io::Error::other)?;
         let fields = written.iter().zip(decoded);
         let fields = fields.map(|(at, column)| types.field(*at).clone().with_data_type(column.data_type().clone()));

@@ -1,4 +1,5 @@
-//! Sorts rows on workers: a shard turns its rows into a sorted run, and a key range merges its part of all runs.
+//! Sorts rows on workers. Each shard turns its rows into a sorted run; then, for each key range, the matching parts of
+//! all runs are merged.
 
 use super::batches::{decode_arrow, sortable_sink, written_columns};
 use super::external_sort::ExternalSort;
@@ -17,14 +18,15 @@ use std::io;
 /// The memory overhead of sorting, in bytes per row.
 const SORT_BYTES: usize = 56;
 
-/// The marker byte before the text of a row in a run. Runs of worker protocol 17 have typed cells instead, which never
-/// begin with this byte.
+/// The marker byte that precedes a row's rendered text in a sorted run. Runs written under worker protocol 17 hold
+/// typed cells instead, which never begin with this byte.
 const TEXT_MARK: &[u8] = &[0xfe];
 
-/// A callback that receives a step's current memory need in bytes, including its input. An error ends the step.
+/// A callback that reserves memory. It receives the total bytes that the calling method now needs, including its input.
+/// If it returns an error, the method fails.
 type Reserve<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;
 
-/// Sorts the rows of a job for which [`JobSpec::selects_rows`] holds.
+/// Sorts rows on workers, for a job for which [`JobSpec::selects_rows`] is true.
 pub struct RunSorter<'a> {
     spec: &'a JobSpec,
     header: &'a [u8],
@@ -35,7 +37,7 @@ impl<'a> RunSorter<'a> {
     /// Creates the sorter for `spec`. `program` must be compiled from [`JobSpec::shard_spec`].
     ///
     /// # Errors
-    /// The output lacks a key, or has a type that can't be sorted.
+    /// If a sort key is not an output column, or a column has a type that can't be sorted.
     pub fn new(spec: &'a JobSpec, program: &'a JobProgram) -> io::Result<Self> {
         let (types, _) = decode_arrow(program.header().to_vec()).map_err(io::Error::other)?;
         let written = written_columns(&types, spec.format);
@@ -47,14 +49,15 @@ impl<'a> RunSorter<'a> {
         if self.spec.format.is_columnar() { &[] } else { TEXT_MARK }
     }
 
-    /// Estimates, generously, the memory that [`Self::sort`] needs for an output of at most `rows` rows.
+    /// Returns a high estimate of the memory that [`Self::sort`] needs for a shard output of `output_bytes` with at
+    /// most `rows` rows.
     pub fn estimated_bytes(output_bytes: u64, rows: u64) -> u64 {
-        // Sort keys duplicate the values, each entry is in memory twice, and each entry also stores a position and
-        // lengths.
+        // The factors allow for the copy of the values in the sort keys, for two copies of each entry in memory, and
+        // for each entry's position and lengths.
         6 * output_bytes + rows.min(output_bytes) * 2 * SORT_BYTES as u64
     }
 
-    /// Calls `each` with the key of every row of a batch. Without an order, all keys are empty.
+    /// Calls `each` with the sort key of every row of `batch`. If the job has no sort order, all keys are empty.
     fn for_each_key(&self, batch: &RecordBatch, each: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         if self.spec.sort.is_empty() {
             return (0..batch.num_rows()).try_for_each(|_| each(&[]));
@@ -62,8 +65,8 @@ impl<'a> RunSorter<'a> {
         self.codec.keys(batch)?.iter().try_for_each(|key| each(key.data()))
     }
 
-    /// Drops the rows of a shard's output that cannot be within the job's limit. The others keep their order. Returns
-    /// `None` if there are none to drop.
+    /// Keeps only the rows of a shard's output that sort within the job's row limit, in their original order. Returns
+    /// `None` if no row needs to be dropped.
     ///
     /// # Errors
     /// The output is not Arrow, or `reserve` fails.
@@ -85,7 +88,7 @@ impl<'a> RunSorter<'a> {
             Ok(())
         })?;
         let mut writer = StreamWriter::try_new(Vec::new(), &types).map_err(io::Error::other)?;
-        // The schema is in the job's header.
+        // Discard the schema message that the writer emitted, because the job's header already has the schema.
         writer.get_mut().clear();
         let mut first = 0;
         for batch in &batches {
@@ -99,8 +102,8 @@ impl<'a> RunSorter<'a> {
         Ok(Some(std::mem::take(writer.get_mut())))
     }
 
-    /// Turns the output of the shard that begins at `first_row` into the contents of a file. Returns `None` if it has no
-    /// rows.
+    /// Sorts the output of the shard that begins at `first_row`, and returns the contents of its run file with a
+    /// summary. Returns `None` if the output has no rows.
     ///
     /// # Errors
     /// The output is not Arrow, or `reserve` fails.
@@ -132,11 +135,11 @@ impl<'a> RunSorter<'a> {
         row_file(entries, first_row).map_err(io::Error::other)
     }
 
-    /// Merges parts of the files that [`Self::sort`] made. Returns their rows, up to the job's limit, in the job's
-    /// format.
+    /// Merges parts of the run files that [`Self::sort`] produced. Returns the merged rows in the job's format,
+    /// truncated to the job's row limit.
     ///
     /// # Errors
-    /// The rows can't be written in that format, or `reserve` fails.
+    /// If the rows can't be written in the job's format, or `reserve` fails.
     pub fn merge(&self, runs: &[Bytes], reserve: Reserve<'_>) -> io::Result<Vec<u8>> {
         let input_bytes: usize = runs.iter().map(Bytes::len).sum();
         reserve(input_bytes + runs.iter().map(|run| count_entries(run)).sum::<usize>() * SORT_BYTES)?;

@@ -6,8 +6,8 @@ use super::{ByLine, Encoder, LineEncoder};
 use std::io::{self, Write};
 use unicode_width::UnicodeWidthStr;
 
-/// The first rows determine the widths; later rows are written as they come, so that a table of any length needs little
-/// memory.
+/// The number of initial rows that determine the column widths. Later rows are written immediately, so that a table of
+/// any length needs little memory.
 const MEASURED_ROWS: usize = 1_000;
 const GAP: usize = 2;
 
@@ -15,7 +15,7 @@ const GAP: usize = 2;
 pub struct TextTable {
     header: Vec<String>,
     waiting: Vec<Vec<String>>,
-    /// Width of each column, and whether it has numbers, once measured.
+    /// For each column, its width and whether it is numeric. `None` until the first rows have been measured.
     columns: Option<Vec<(usize, bool)>>,
 }
 
@@ -88,7 +88,7 @@ pub fn text_table() -> Box<dyn Encoder> {
     Box::new(ByLine::new(RowTable { table: None, columns: Vec::new() }))
 }
 
-/// Makes a table of objects, one on each line; its columns are those of the first object.
+/// Lays out NDJSON lines as a text table. The keys of the first object are the table's columns.
 struct RowTable {
     table: Option<TextTable>,
     columns: Vec<String>,

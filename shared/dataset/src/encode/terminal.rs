@@ -1,14 +1,16 @@
-//! Makes untrusted text safe for terminals, which obey control characters (C0 and C1) and bidirectional overrides.
+//! Makes untrusted text safe for terminals, which interpret control characters (C0 and C1) and bidirectional overrides
+//! instead of showing them.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-/// Returns whether a terminal obeys this character instead of showing it. Line feeds and tabs are allowed.
+/// Returns whether `c` is a control character or bidirectional override that a terminal would interpret. Returns false
+/// for line feeds and tabs.
 pub fn is_harmful(c: char) -> bool {
     (c.is_control() && c != '\n' && c != '\t') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Replaces harmful characters with `\u{XX}`.
+/// Replaces each character for which [`is_harmful`] is true with its `\u{XX}` escape.
 pub fn sanitise(text: &str) -> Cow<'_, str> {
     if !text.contains(is_harmful) {
         return Cow::Borrowed(text);
@@ -20,21 +22,22 @@ pub fn sanitise(text: &str) -> Cow<'_, str> {
     Cow::Owned(safe)
 }
 
-/// Writes harmful characters as `\uXXXX`, which is the same text within JSON.
+/// A writer that escapes characters that a terminal would interpret as `\uXXXX`. Inside a JSON string, the escape
+/// leaves the value unchanged.
 pub struct EscapingWriter<W> {
     out: W,
-    /// An incomplete character at the end of the last write; at most two bytes.
+    /// The first bytes, at most two, of a UTF-8 character that the last write left incomplete.
     partial: Vec<u8>,
     is_on: bool,
 }
 
 impl<W: Write> EscapingWriter<W> {
-    /// Wraps `out`.
+    /// Creates a writer that escapes what it writes to `out`.
     pub fn new(out: W) -> Self {
         Self { out, partial: Vec::new(), is_on: true }
     }
 
-    /// Wraps `out`, and passes all bytes unchanged unless it is a terminal.
+    /// Creates a writer that escapes only if `is_terminal` is true, and otherwise passes all bytes to `out` unchanged.
     pub fn only_if(is_terminal: bool, out: W) -> Self {
         Self { is_on: is_terminal, ..Self::new(out) }
     }
@@ -54,7 +57,8 @@ impl<W: Write> Write for EscapingWriter<W> {
     }
 }
 
-/// Not generic, so that the loop over bytes is compiled with the optimisation level of this crate.
+/// Writes `bytes` to `out` with harmful characters escaped. This function is not generic, so that its loop is compiled
+/// with this crate's optimisation level.
 fn write_escaped(partial: &mut Vec<u8>, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
     let text = match std::mem::take(partial) {
         start if start.is_empty() => Cow::Borrowed(bytes),

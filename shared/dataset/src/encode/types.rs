@@ -1,4 +1,4 @@
-//! Finds the types of results that are stored as text, by compiling their job for Arrow output.
+//! Finds the column types of a job whose results are stored as text, by compiling the job for Arrow output.
 
 use super::EncodeError;
 use super::batches::types_of_arrow;
@@ -24,7 +24,8 @@ pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<V
         None => program.header().to_vec(),
     };
     let types = types_of_arrow(&header).ok_or_else(|| unknown(&"its result has no columns"))?;
-    // Cells of a text table are stored as the table spells them.
+    // Cells copied from a text input table keep their original spelling in the results, so they must be parsed like the
+    // input's columns.
     let copied = match &spec.kind {
         JobKind::Map { schema, .. } if !schema.format.is_columnar() && !spec.reduces() => &schema.columns[..],
         _ => &[],
@@ -48,7 +49,7 @@ pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<V
     Ok(columns.collect())
 }
 
-/// Returns whether the column `name` of a job's rows holds the values of a formula.
+/// Returns whether the output column `column` is computed by a formula, rather than copied from the input.
 pub(super) fn is_computed(spec: &JobSpec, column: &str) -> bool {
     let column = spec.old_name(column);
     match &spec.kind {
@@ -61,7 +62,7 @@ pub(super) fn is_computed(spec: &JobSpec, column: &str) -> bool {
     }
 }
 
-/// Returns the type that reads the text of every value of an Arrow type without loss.
+/// Returns a column type as which the text of any value of the Arrow type `ty` can be parsed without loss.
 fn type_of_text(ty: &DataType) -> ColumnType {
     match ty {
         DataType::UInt64 => ColumnType::Decimal(Some(0)),
@@ -73,7 +74,8 @@ fn type_of_text(ty: &DataType) -> ColumnType {
 
 /// Returns the names and types of a job's reductions and of its table's columns, as far as they are known.
 pub fn reduction_columns(spec: &JobSpec, limits: &FormulaLimits) -> Vec<TableColumn> {
-    // A reduction has the same type as it has in a single group. Some reductions cannot be grouped.
+    // Find the reductions' types by compiling the job with a constant group key, which gives one typed column per
+    // reduction. Some reductions cannot be grouped, so if that fails, compile each reduction separately.
     let group_columns = |spec: JobSpec| result_columns(&JobSpec { by: vec!["0".into()], ..spec }, limits).ok();
     let mut columns = group_columns(spec.clone()).unwrap_or_else(|| {
         let without = JobSpec { reductions: Vec::new(), aggregates: Vec::new(), select: Vec::new(), ..spec.clone() };

@@ -1,4 +1,4 @@
-//! Keeps the first rows of a job's results, in their own order or in that of some columns.
+//! Limits a job's results to their first rows, optionally after sorting them by some columns.
 
 use super::batches::{BatchSink, from_arrow, sortable_sink, written_columns};
 use super::external_sort::{SortSpace, TemporarySpace};
@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{self, AtomicBool};
 
-/// The first `limit` rows of a job, in the order of `sort` or else in their own.
+/// Selects the first `limit` rows of a job after sorting by `sort`. If `sort` is empty, the rows keep their order.
 #[derive(Clone, Debug)]
 pub struct SortLimit {
     /// How many rows are kept; `u64::MAX` for all.
@@ -45,8 +45,8 @@ impl SortLimit {
         (self.limit != u64::MAX).then_some(self.limit)
     }
 
-    /// Returns an encoder that writes the first `limit` rows as results in the format of `spec`. Changes `spec` to
-    /// produce the format that the encoder reads.
+    /// Returns an encoder that sorts the rows and writes the first `limit` of them in the original format of `spec`.
+    /// May change `spec`, so that the job produces the format that the encoder reads.
     pub fn encoder(&self, spec: &mut JobSpec, full: &LimitReached) -> Box<dyn Encoder> {
         let format = spec.format;
         if self.sort.is_empty() && matches!(format, RowFormat::Csv | RowFormat::Ndjson) {
@@ -56,7 +56,7 @@ impl SortLimit {
             return Box::new(FirstRecords { records: RecordBuffer::new(delimiter), delimiter, records_left, full });
         }
         *spec = spec.sortable_by(&self.sort);
-        // The cluster reports why a job does not compile.
+        // Ignore a compile error here, because the cluster reports it when the job is submitted.
         let program = JobProgram::compile(spec, &FormulaLimits::CEILING, TierChoice::Auto);
         let stringified = program.map(|program| program.stringified_columns()).unwrap_or_default();
         self.arrow_encoder(format, stringified, Box::new(TemporarySpace), full)
@@ -116,11 +116,11 @@ impl Encoder for FirstRecords {
 
 struct FirstRows {
     keys: Vec<SortKey>,
-    /// See [`JobProgram::stringified_columns`].
+    /// The text columns whose numbers sort by value; see [`JobProgram::stringified_columns`].
     stringified: Vec<String>,
-    /// The sort space, until the sorter takes it.
+    /// The memory budget and spill file for sorting. `None` once they have been moved into `sorter`.
     space: Option<Box<dyn SortSpace>>,
-    /// Set once the columns are known, if there are keys.
+    /// The sorter, created when the schema arrives. It stays `None` if there are no sort keys.
     sorter: Option<BatchSorter>,
     rows_left: usize,
     format: RowFormat,

@@ -1,4 +1,4 @@
-//! Encoders of xlsx files. They write nothing before the last row.
+//! Encoders that write xlsx files. They produce no output until they have received the last row.
 
 use super::batches::{BatchSink, all_rows, from_arrow, render_text, text_renderer};
 use super::sheet::SheetWriter;
@@ -11,25 +11,26 @@ use quipu_calc::table::columnar::default_type;
 use quipu_spec::job::{ColumnType, RowFormat};
 use std::io::{self, Write};
 
-/// Returns an encoder that writes results in Arrow as an xlsx file.
+/// Returns an encoder that converts Arrow results to an xlsx file.
 pub fn xlsx(warn: Warn) -> Box<dyn Encoder> {
     from_arrow(Box::new(TypedRows { begun: None, warn }))
 }
 
-/// The type of the cells in a column of CSV.
+/// Says which type the cells of a CSV column get when they are written to xlsx.
 #[derive(Clone, Copy, Debug)]
 pub enum CellType {
     /// All cells of the column have this type.
     Fixed(ColumnType),
-    /// The field at this index of the same record names the type; an unknown name means text.
+    /// Each cell's type is named by the field at this index of the same record. An unknown type name means text.
     NamedBy(usize),
 }
 
-/// The types of the outcomes of `eval` in CSV.
+/// The cell types of the `index`, `type` and `value` columns in the CSV output of `eval`.
 pub const OUTCOME_CELLS: &[CellType] =
     &[CellType::Fixed(ColumnType::Int), CellType::Fixed(ColumnType::String), CellType::NamedBy(1)];
 
-/// Returns an encoder that writes CSV with a header as an xlsx file. The first columns have `types`; others are text.
+/// Returns an encoder that converts CSV with a header to an xlsx file. `types` gives the types of the first columns;
+/// any further columns are text.
 pub fn xlsx_of_csv(types: &'static [CellType], warn: Warn) -> Box<dyn Encoder> {
     Box::new(CsvRows { records: RecordBuffer::new(Some(b',')), types, sheet: None, warn })
 }
@@ -52,7 +53,7 @@ impl BatchSink for TypedRows {
         let Some((sheet, renderer, types)) = &mut self.begun else { return Ok(()) };
         let rows = all_rows(batch.num_rows());
         let mut append = |fields: &RecordFields<'_>| match fields {
-            // A record of one null is written as `""`.
+            // CSV renders a row that consists of a single null as `""`, so treat that record as a blank row.
             [Some(only)] if only.is_empty() => sheet.row(&mut std::iter::empty()),
             _ => sheet.row(&mut fields.iter().zip(&*types).map(|(field, ty)| Some((*ty, field.as_deref()?)))),
         };
@@ -75,7 +76,7 @@ fn cell_type(ty: &DataType) -> ColumnType {
 struct CsvRows {
     records: RecordBuffer,
     types: &'static [CellType],
-    /// Created when the header record arrives.
+    /// The sheet writer, or `None` until the header record arrives.
     sheet: Option<SheetWriter>,
     warn: Warn,
 }

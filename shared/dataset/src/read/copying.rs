@@ -1,4 +1,5 @@
-//! Writes the temporary copy of a file within a size limit, optionally in the background while its job already runs.
+//! Writes the temporary copy of an input file, subject to a size limit. The copy can be written in the background while
+//! the job already reads it.
 
 use super::dialect::WriteCopy;
 use crate::cancel::Cancel;
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// A length at which a copy exceeds any sample that types are inferred from.
+/// Once a copy has this many bytes, it contains the whole sample from which column types are inferred.
 const SAMPLED_BYTES: u64 = INFER_BYTES_MAX as u64 + (4 << 20);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -19,10 +20,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 pub(super) struct BoundedCopy {
     pub(super) file: File,
     pub(super) cancel: Cancel,
-    /// Bytes of all copies of the table so far.
+    /// The total bytes written so far to all temporary copies of the table's files.
     pub(super) copied: Arc<AtomicU64>,
     pub(super) bytes_max: u64,
-    /// Set if the copy is written in the background.
+    /// The handle through which readers follow the growing copy, if it is written in the background.
     pub(super) growing: Option<Arc<GrowingFile>>,
 }
 
@@ -44,7 +45,7 @@ impl Write for BoundedCopy {
     }
 }
 
-/// Marks the copy as failed for its readers when dropped, unless it is complete by then.
+/// A guard that, when dropped, tells the readers of an incomplete copy that it has failed.
 struct FailOnDrop(Arc<GrowingFile>);
 
 impl Drop for FailOnDrop {
@@ -53,14 +54,15 @@ impl Drop for FailOnDrop {
     }
 }
 
-/// A copy that a thread is writing. Dropping it stops the thread.
+/// A temporary copy that a background thread is writing. Dropping this value stops the thread.
 pub(super) struct BackgroundCopy {
     thread: JoinHandle<io::Result<()>>,
     _growing: FailOnDrop,
 }
 
 impl BackgroundCopy {
-    /// Blocks until types can be inferred from the copy. Returns `None` if it is complete by then.
+    /// Starts writing the copy on a new thread, and blocks until the copy is long enough to infer column types. Returns
+    /// `None` if the copy is already complete by then.
     pub(super) fn start(write: WriteCopy<'static>, mut out: BoundedCopy) -> io::Result<Option<Self>> {
         let (growing, file) = (GrowingFile::new(&out.file)?, out.file.try_clone()?);
         out.growing = Some(Arc::clone(&growing));

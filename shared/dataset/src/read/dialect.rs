@@ -17,14 +17,14 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::str::Utf8Error;
 use std::sync::{Arc, OnceLock};
 
-/// Bytes that are sampled to detect a file's format.
+/// The number of bytes at the start of a file that are sampled to detect its format.
 pub(super) const HEAD_BYTES: usize = 64 * 1024;
 pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
-/// The memory limit of the xz decoder, in KiB: somewhat more than its highest preset needs.
+/// The memory limit of the xz decoder, in KiB. It is somewhat more than decoding the highest xz preset needs.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;
 
-/// How a text table deviates from UTF-8 CSV with a header. Every deviation needs a temporary copy, except in how cell
-/// values are spelled.
+/// How a text table deviates from UTF-8 CSV with a header. Any deviation requires a temporary copy of the file, except
+/// for the options that only describe how cell values are spelled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
     /// The first row is data, and the columns are named `c1`, `c2` and so on.
@@ -37,35 +37,35 @@ pub struct Dialect {
     pub skip_footer: u8,
     /// Lines that begin with this byte are skipped.
     pub comment: Option<u8>,
-    /// How fields are quoted; with `"` if `None`.
+    /// The quote character of fields. `None` means the default, `"`.
     pub quote: Option<Quote>,
     /// Pad short rows with empty fields.
     pub pad: bool,
     /// Field values that mean null, such as `NA`.
     pub null: Vec<String>,
-    /// The decimal separator; detected if this and `thousands` are `None`.
+    /// The decimal separator. It is detected if both `decimal` and `thousands` are `None`.
     pub decimal: Option<u8>,
     /// The thousands separator; if `None`, it is `.` where `decimal` is a comma.
     pub thousands: Option<u8>,
     /// The order of dates such as `01/02/2025`; detected if `None`.
     pub date_order: Option<DateOrder>,
-    /// Remove the blanks around strings, even if the header has none.
+    /// Remove the whitespace around string cells, even if the header's names have none around them.
     pub trim: bool,
-    /// The key of a JSON document under which its rows are; detected if `None`.
+    /// The top-level key of a JSON document that holds the array of rows; detected if `None`.
     pub json_key: Option<String>,
     /// The text encoding; if `None`, UTF-8, or UTF-16 if the first bytes show it.
     pub encoding: Option<TextEncoding>,
 }
 
-/// What is known about a file besides its bytes and its dialect.
+/// The context for detecting a file's layout, besides its bytes and its dialect.
 pub(super) struct FileFacts<'a> {
     /// Returns the file's format, given its first decoded bytes, or `None` if it is not a table.
     pub(super) format: &'a dyn Fn(&[u8]) -> Option<TableFormat>,
     pub(super) delimiter: Option<u8>,
     /// The file's lowercase extension.
     pub(super) extension: &'a str,
-    /// Whether a copy is too costly or impossible. An unnamed empty last column is then kept instead of being removed
-    /// by a copy.
+    /// Whether a temporary copy of the file is too costly or not allowed. If so, an unnamed empty last column is kept,
+    /// because removing it would need a copy.
     pub(super) avoids_copy: bool,
     pub(super) usage: &'a TableUse,
 }
@@ -73,7 +73,7 @@ pub(super) struct FileFacts<'a> {
 /// How the rows are arranged in a decoded file.
 #[derive(Debug)]
 pub(super) enum Arrangement {
-    /// A format other than CSV that workers read as it is.
+    /// A format other than CSV that workers can read without conversion.
     Native,
     Csv(TextLayout),
     Json(JsonRows),
@@ -92,10 +92,10 @@ impl Arrangement {
 }
 
 type Guessed = Arc<OnceLock<&'static Encoding>>;
-/// Writes the copy of a file.
+/// A closure that writes the converted copy of a file to the given writer.
 pub(super) type WriteCopy<'a> = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'a>;
 
-/// What was detected in a file that is copied.
+/// The properties that were detected in a file while its temporary copy was being set up.
 pub(super) struct MadeCopy {
     /// The delimiter, if the file is CSV.
     pub(super) delimiter: Option<u8>,
@@ -103,20 +103,20 @@ pub(super) struct MadeCopy {
     pub(super) guesses: LayoutGuesses,
     /// The encoding that was guessed, unless it is UTF-8. It is known only when the copy is complete.
     pub(super) guessed: Guessed,
-    /// Whether every row keeps its line number.
+    /// Whether every row has the same line number in the copy as in the original file.
     pub(super) keeps_lines: bool,
 }
 
-/// The quoting character, if cells are quoted.
+/// The quote character of CSV fields, or `None` if quotes are ordinary text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quote(pub Option<u8>);
 
 /// The encoding of a text table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextEncoding {
-    /// A known encoding.
+    /// An encoding that the user named explicitly.
     Named(&'static Encoding),
-    /// UTF-8, UTF-16 with a byte order mark, or else windows-1252.
+    /// Detect the encoding: UTF-8, UTF-16 with a byte order mark, or else windows-1252.
     Auto,
 }
 
@@ -146,7 +146,7 @@ impl Compression {
     }
 }
 
-/// Returns the first bytes of `source`, and a reader that still includes them.
+/// Reads the first bytes of `source`. Returns them with a reader that yields the whole input, including those bytes.
 fn with_head(mut source: impl Read) -> io::Result<(Vec<u8>, impl BufRead)> {
     let mut head = Vec::new();
     source.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
@@ -154,7 +154,8 @@ fn with_head(mut source: impl Read) -> io::Result<(Vec<u8>, impl BufRead)> {
     Ok((head, BufReader::with_capacity(HEAD_BYTES, whole)))
 }
 
-/// Returns the UTF-16 encoding of text without a byte order mark, in which every second byte of ASCII is zero.
+/// Detects UTF-16 without a byte order mark from the zero byte in each ASCII character. Returns the encoding, or `None`
+/// if `head` does not look like UTF-16.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     let (units, _) = head[..head.len().min(256)].as_chunks::<2>();
     let is_half_zero = |side: usize| {
@@ -174,7 +175,8 @@ fn even_delimiter(text: &[u8]) -> Option<u8> {
     b";,|".iter().copied().find(is_even)
 }
 
-/// Returns the text with `"` as its quoting character, which the detection of a layout expects. Offsets are unchanged.
+/// Returns a copy of `text` with the `quote` character replaced by `"`, which layout detection expects. Byte offsets
+/// are unchanged.
 fn with_standard_quotes(text: &[u8], quote: Option<Quote>) -> Vec<u8> {
     let quote = quote.map_or(Some(b'"'), |Quote(quote)| quote);
     let standard = |byte: &u8| match *byte {
@@ -195,20 +197,21 @@ impl Dialect {
             || self.skip_footer > 0
     }
 
-    /// Returns the number format that the options give.
+    /// Returns the number format that the `decimal` and `thousands` options specify, or `None` if neither is set.
     pub(super) fn numbers(&self) -> Option<NumberFormat> {
         let partner = |sign: u8| if sign == b'.' { b',' } else { b'.' };
         let decimal = self.decimal.or(self.thousands.map(partner))?;
         Some(NumberFormat { decimal, thousands: self.thousands.unwrap_or(partner(decimal)) })
     }
 
-    /// Returns the dialect without its text options, because spreadsheet cells are typed.
+    /// Returns the dialect for reading a spreadsheet. The quote, number separator and encoding options are cleared,
+    /// because spreadsheet cells are typed.
     pub(super) fn for_workbook(&self) -> Self {
         Self { quote: None, decimal: None, thousands: None, encoding: None, ..self.clone() }
     }
 
-    /// Returns whether a file that begins with `head` must be decompressed, decoded or rewritten, however its rows are
-    /// arranged.
+    /// Returns whether a file that begins with `head` needs a temporary copy whatever its row layout, because it must
+    /// be decompressed, decoded or rewritten.
     fn always_copies(&self, head: &[u8]) -> bool {
         self.rewrites_cells()
             || self.skip_lines > Some(0)
@@ -219,10 +222,11 @@ impl Dialect {
             || unmarked_utf16(head).is_some()
     }
 
-    /// Returns the arrangement of a file that begins with `head`, if workers can read it in place.
+    /// Returns the row layout of a file that begins with `head`, or `None` if workers cannot read the file without a
+    /// converted copy.
     ///
     /// # Errors
-    /// If the options do not apply to its format.
+    /// If the dialect options do not apply to the file's format.
     pub(super) fn in_place(&self, head: &[u8], facts: &FileFacts<'_>) -> io::Result<Option<Arrangement>> {
         if self.always_copies(head) {
             return Ok(None);
@@ -235,7 +239,7 @@ impl Dialect {
         }))
     }
 
-    /// Detects the arrangement from the first decoded bytes of a file.
+    /// Detects how a file's rows are laid out from `head`, its first decoded bytes.
     fn arrangement(&self, head: &[u8], is_whole: bool, facts: &FileFacts<'_>) -> io::Result<Arrangement> {
         let format = if is_json_array(head) { Some(TableFormat::Ndjson) } else { (facts.format)(head) };
         if format.is_some_and(|format| format != TableFormat::Csv)
@@ -287,8 +291,8 @@ impl Dialect {
         layout
     }
 
-    /// Reads the head of a table. Returns what was detected in it, and a closure that copies the table into the format
-    /// that workers read.
+    /// Reads the start of `source` to detect its compression, encoding and layout. Returns the detected properties, and
+    /// a closure that writes the table in the format that workers read.
     ///
     /// # Errors
     /// If the file is damaged or does not match the dialect.
@@ -367,7 +371,7 @@ impl Dialect {
                     if is_rewritten {
                         rewrite(&dialect, layout, &mut text, &mut out)?;
                     } else {
-                        // Blank lines in place of the title keep the line numbers of the rows.
+                        // Write a blank line for each skipped title line, so that the rows keep their line numbers.
                         out.write_all(&Vec::from_iter(
                             head[..layout.start].iter().copied().filter(|byte| *byte == b'\n'),
                         ))?;
@@ -381,8 +385,9 @@ impl Dialect {
     }
 }
 
-/// Passes UTF-8 and UTF-16 with a byte order mark through, and decodes anything else as windows-1252. ASCII is the same
-/// in UTF-8 and windows-1252, so the decision waits for the first non-ASCII byte.
+/// A reader that guesses the encoding. UTF-8, and UTF-16 with a byte order mark, pass through unchanged; anything else
+/// is decoded as windows-1252. The guess is made at the first non-ASCII byte, because ASCII is the same in UTF-8 and
+/// windows-1252.
 struct Guessing<'a> {
     source: BufReader<Box<dyn Read + Send + 'a>>,
     is_chosen: bool,
@@ -419,11 +424,12 @@ impl Read for Guessing<'_> {
     }
 }
 
-/// Fails on U+FFFD in decoded text, which marks bytes that are invalid in the encoding.
+/// A reader that fails if the decoded text contains U+FFFD, which the decoder emits for bytes that are invalid in the
+/// encoding.
 struct Readable<R> {
     source: R,
     encoding: Option<&'static Encoding>,
-    /// The length of the prefix of U+FFFD that the last bytes match.
+    /// How many bytes of the UTF-8 sequence for U+FFFD have just been read, so that the sequence is found across reads.
     matched: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Expands inputs into files.
+//! Expands input paths, directories, glob patterns and URLs into a list of files.
 
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
 use super::snapshot::{DatasetSnapshot, unfinished};
@@ -27,17 +27,18 @@ enum InputFiles {
 
 /// The files of all inputs.
 pub(super) struct FoundTable {
-    /// Deduplicated, and sorted by name.
+    /// The table's files, deduplicated and sorted by name.
     pub(super) files: Vec<FoundFile>,
     /// Whether the inputs name a single file directly.
     pub(super) is_one: bool,
-    /// The datasets that the files belong to.
+    /// The versions of the datasets that the files belong to.
     pub(super) versions: Vec<DatasetVersion>,
     pub(super) types: WrittenTypes,
     pub(super) warnings: Vec<String>,
 }
 
-/// Returns the metadata of a path that another machine may just have created.
+/// Returns the metadata of `path`. On an error, refreshes the network file system's cache and retries, because another
+/// machine may just have created the path.
 fn metadata(path: &Path) -> io::Result<fs::Metadata> {
     fs::metadata(path).or_else(|_| {
         revalidate(&std::path::absolute(path)?);
@@ -45,7 +46,8 @@ fn metadata(path: &Path) -> io::Result<fs::Metadata> {
     })
 }
 
-/// Returns whether an argument names files, to tell it apart from a formula.
+/// Returns whether the argument `text` is `-`, a URL, an existing path, or a pattern that matches a file. Callers use
+/// this to tell an input from a formula.
 pub fn names_files(text: &str) -> bool {
     let matches =
         || FilePattern::parse(text).and_then(|pattern| pattern.walk(1)).is_ok_and(|found| !found.files.is_empty());
@@ -53,7 +55,8 @@ pub fn names_files(text: &str) -> bool {
     text == "-" || is_url(text) || metadata(text.as_ref()).is_ok() || (is_pattern && matches())
 }
 
-/// Like [`files_of`], for a URL. As with a path, it is a pattern only if no object or directory has that name.
+/// Like [`files_of`], for a URL. A URL with wildcards is treated as a pattern only if no object or directory has that
+/// literal name.
 fn objects_of(url: &str, stores: &ObjectStores, count_max: usize) -> Result<InputFiles, DatasetError> {
     let failure = |error| DatasetError::object(url, error);
     let is_web = ObjectUrl::parse(url).map_err(failure)?.is_web();
@@ -111,7 +114,7 @@ pub(super) fn too_many_files(files_max: usize) -> DatasetError {
     }
 }
 
-/// Returns the error of an input without files.
+/// Returns the error for an input directory or pattern that yields no files.
 fn no_files(input: &Path, snapshot: &mut DatasetSnapshot<'_>, storage: &SharedStorage) -> DatasetError {
     let root = FilePattern::dir(&input.to_string_lossy()).dir;
     match snapshot.manifests.paths_in(&absolute(&root)) {
@@ -133,7 +136,7 @@ fn no_files(input: &Path, snapshot: &mut DatasetSnapshot<'_>, storage: &SharedSt
     }
 }
 
-/// Returns the files of all inputs. Those of a dataset are the ones of a single commit.
+/// Returns the files of all inputs. The files taken from one dataset all belong to the same committed version.
 pub(super) fn find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Result<FoundTable, DatasetError> {
     for tries in 0..LISTINGS_MAX {
         back_off(tries);
@@ -144,7 +147,7 @@ pub(super) fn find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize
     Err(DatasetError::Contended { root: Vec::from_iter(inputs.iter().map(|input| input.to_string_lossy())).join(", ") })
 }
 
-/// Returns `None` if a dataset was overwritten meanwhile.
+/// Makes one attempt to list the files of all inputs. Returns `None` if a dataset was overwritten during the listing.
 fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Result<Option<FoundTable>, DatasetError> {
     let count_max = files_max.saturating_mul(LISTED_FACTOR);
     let (mut listings, mut count) = (Vec::new(), 0);
@@ -157,13 +160,13 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
         listings.push(found);
     }
     let is_one = matches!(listings[..], [InputFiles::Named(_)]);
-    // Manifests are read after all listings, so they have the runs of all published files.
+    // Read the manifests only after all listings, so that they include the run of every published file that was listed.
     let (mut files, mut snapshot) = (Vec::new(), DatasetSnapshot::new(storage));
     for (input, found) in inputs.iter().zip(listings) {
         match found {
             InputFiles::Named(file) => {
-                // A named file is read even if no manifest lists it. The lookup only records its dataset's version and
-                // types.
+                // A file that the user names directly is read even if no manifest lists it. This call only records the
+                // version and column types of the file's dataset.
                 let _ = snapshot.manifests.has(&file.name);
                 files.push(file);
             }
@@ -175,7 +178,8 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
         }
     }
     files.sort_by(|one, other| one.name.trim_start_matches("./").cmp(other.name.trim_start_matches("./")));
-    // Names that are not UTF-8 may look the same.
+    // Two different names that are not valid UTF-8 can become equal after lossy conversion, so never treat those as
+    // duplicates.
     let is_exact = |file: &FoundFile| !file.name.contains(char::REPLACEMENT_CHARACTER);
     files.dedup_by(|one, other| {
         is_exact(one) && one.name.trim_start_matches("./") == other.name.trim_start_matches("./")

@@ -1,13 +1,15 @@
-//! Decompresses multi-frame Zstandard, as `pzstd` and the seekable format write it, in parallel.
+//! Decompresses the frames of a Zstandard file in parallel. `pzstd` and the seekable format write files with several
+//! frames.
 
 use quipu_calc::table::dataset::in_parallel;
 use std::collections::VecDeque;
 use std::io::{self, BufReader, Cursor, Read};
 use zstd::zstd_safe::find_frame_compressed_size;
 
-/// Compressed bytes that are buffered and searched for complete frames.
+/// The number of compressed bytes that are buffered and searched for complete frames.
 const PACKED_BYTES: usize = 32 << 20;
-/// The largest frame that is decompressed in memory. From the first larger one on, the file is streamed.
+/// The maximum decompressed size of a frame that is decompressed in memory. At the first larger frame, the reader
+/// switches to streaming for the rest of the file.
 const FRAME_BYTES_MAX: u64 = 32 << 20;
 const THREADS_MAX: usize = 8;
 
@@ -30,7 +32,8 @@ impl<'a> ZstdFrames<'a> {
         matches!(head, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
     }
 
-    /// Decompresses the next frames, or falls back to a streaming decoder, which also reports corruption.
+    /// Decompresses the next frames in parallel. If that is not possible, switches to a streaming decoder, which is
+    /// also what reports corrupt data.
     fn unpack(&mut self) -> io::Result<()> {
         let done = self.packed.position() as usize;
         if self.packed.get_ref().len() - done < PACKED_BYTES / 2 {

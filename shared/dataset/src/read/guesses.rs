@@ -4,7 +4,7 @@ use quipu_calc::table::{HeaderDoubt, TextLayout, is_identifier};
 
 /// The maximum number of characters of a line that a warning shows.
 const SHOWN_CHARS_MAX: usize = 40;
-/// The maximum number of names that a suggested `--names` spells out.
+/// The maximum number of column names that a warning lists when it suggests `--names`.
 const SHOWN_NAMES_MAX: usize = 10;
 
 /// The uncertain guesses about the layout of one file.
@@ -14,7 +14,7 @@ pub(super) struct LayoutGuesses {
     pub(super) lines_above: usize,
     /// The first line above the header, if it was skipped as a title.
     pub(super) title: Option<String>,
-    /// The warnings about all other guesses.
+    /// The warnings about the guessed header and delimiter, except for the warning about a skipped title.
     pub(super) warnings: Vec<String>,
 }
 
@@ -75,7 +75,8 @@ impl LayoutGuesses {
     }
 }
 
-/// Returns one warning for the titles of all files of a table, which come with their names.
+/// Returns a single warning about the title lines that were skipped in a table's files. `files` pairs each file's name
+/// with its layout guesses.
 pub(super) fn title_warning(files: &[(&str, &LayoutGuesses)]) -> Option<String> {
     let (name, title, lines) =
         files.iter().find_map(|(name, own)| Some((name, own.title.as_ref()?, own.lines_above)))?;

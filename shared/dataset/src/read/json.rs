@@ -2,12 +2,12 @@
 
 use std::io::{self, BufRead, Write};
 
-/// The maximum number of bytes that are kept of a key. A longer key is not a column name.
+/// The maximum number of bytes of a JSON key that are stored. A longer key is assumed not to be a column name.
 const KEY_BYTES_MAX: usize = 256;
-/// The maximum number of keys with rows that a message lists.
+/// The maximum number of candidate keys for `--json-key` that an error message lists.
 const KEYS_LISTED_MAX: usize = 10;
 
-/// Where the rows of a JSON file are, if they are not its lines.
+/// Where the rows are in a JSON file that does not have one object per line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum JsonRows {
     /// The rows are the elements of one array.
@@ -19,7 +19,7 @@ pub(super) enum JsonRows {
     /// The rows are in an array under a key of the top-level object.
     Below {
         key: String,
-        /// Whether the user has chosen the key.
+        /// Whether the key was given with `--json-key` rather than detected.
         is_chosen: bool,
     },
 }
@@ -50,8 +50,9 @@ fn as_line_feed(byte: u8) -> u8 {
 }
 
 impl JsonRows {
-    /// Detects where the rows are from the start of a file of objects. `is_named` returns whether the job names a key.
-    /// A one-line object is itself a row if it has such a key, or if `is_lines` says that the file is JSON lines.
+    /// Detects where the rows are from `head`, the start of a file that begins with a JSON object. Returns `None` for
+    /// ordinary NDJSON. An object on one line counts as a row if `is_lines` says that the file is NDJSON, or if
+    /// `is_named` says that the job uses one of the object's keys.
     pub(super) fn detect(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
         if has_bare_returns(head) {
             let head: Vec<u8> = head.iter().map(|byte| as_line_feed(*byte)).collect();
@@ -79,7 +80,7 @@ impl JsonRows {
         }
     }
 
-    /// Writes each row on a line.
+    /// Copies the rows of `source` to `out` as NDJSON, one row per line.
     pub(super) fn write_lines(&self, source: impl BufRead, out: &mut impl Write) -> io::Result<()> {
         let (rows_depth, what) = match self {
             Self::Returns => return source.bytes().try_for_each(|byte| out.write_all(&[as_line_feed(byte?)])),
@@ -148,9 +149,9 @@ struct Walker {
     key: Vec<u8>,
     /// The last byte outside strings that is not blank.
     previous: u8,
-    /// Whether the last byte opened the first object of an array at depth 1.
+    /// Whether the last byte opened the first object in an array that is a value of the top-level object.
     begins_rows: bool,
-    /// Whether the first value has ended.
+    /// Whether the first top-level JSON value has ended.
     is_over: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Looks beyond the rows that types are inferred from, for the few columns that need it.
+//! Reads beyond the sample from which types are inferred, to find the types of empty columns and to check float keys.
 
 use super::part::{PartReader, ReadyPart};
 use crate::error::DatasetError;
@@ -9,8 +9,8 @@ use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::{ColumnType, TableColumn};
 use std::collections::HashSet;
 
-/// The minimum number of bytes that reading an object counts against the read budget, because each object takes a
-/// request.
+/// The minimum number of bytes that are charged to the read budget for each object in an object store, because each
+/// object costs a request.
 const OBJECT_BYTES_MIN: usize = 1 << 20;
 
 fn folded_name(column: &TableColumn) -> String {
@@ -18,8 +18,8 @@ fn folded_name(column: &TableColumn) -> String {
 }
 
 impl PartReader<'_> {
-    /// Reads up to `bytes_left` from the start of a file, and subtracts what it read. Returns the bytes, and whether
-    /// they are the whole file.
+    /// Reads up to `bytes_left` bytes from the start of a file, and subtracts the amount read from `bytes_left`.
+    /// Returns the bytes, and whether they are the whole file.
     fn long_head(&self, ready: &ReadyPart, bytes_left: &mut usize) -> Result<(Bytes, bool), DatasetError> {
         let read = || -> Result<_, TableError> {
             let source = self.storage.open(&ready.part, None)?.source()?;
@@ -33,8 +33,8 @@ impl PartReader<'_> {
         Ok((head, is_whole))
     }
 
-    /// Infers the types of the columns that the job needs and that are empty in the samples of all text files, from the
-    /// next [`INFER_BYTES_MAX`] of those files.
+    /// Reads up to [`INFER_BYTES_MAX`] bytes of the text files to infer the types of columns that the job needs but
+    /// that are empty in every file's sample.
     pub(super) fn fill_empty_columns(&self, parts: &mut [(ReadyPart, Inferred)]) -> Result<(), DatasetError> {
         if parts.iter().all(|(_, part)| part.empty.is_empty() || part.schema.format.is_columnar()) {
             return Ok(());
@@ -67,8 +67,8 @@ impl PartReader<'_> {
         Ok(())
     }
 
-    /// Warns about float key columns in which differently spelled cells are the same number. Searches the first
-    /// [`INFER_BYTES_MAX`] of a text table.
+    /// Warns if differently spelled cells of a float key column parse to the same number, and so become one key.
+    /// Searches the first [`INFER_BYTES_MAX`] bytes of a text table.
     pub(super) fn warn_of_merged_keys(&self, parts: &[ReadyPart], table: &mut Inferred) -> Result<(), DatasetError> {
         let (schema, types) = (&table.schema, self.options.types_text());
         let is_float_key = |index: &usize| {

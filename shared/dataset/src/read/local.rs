@@ -29,7 +29,7 @@ pub struct LocalTable {
 }
 
 impl LocalTable {
-    /// The number of rows that are read together.
+    /// The number of rows in one local shard, the unit in which the table is read.
     pub const SHARD_ROWS: u64 = 4 * BLOCK_ROWS;
 
     pub(super) fn new(index: DatasetIndex, schema: TableSchema, config: &Config) -> Self {
@@ -47,7 +47,8 @@ impl LocalTable {
         Ok(self.index.rows_known())
     }
 
-    /// Returns the input for a range of rows that [`count_rows`](Self::count_rows) has indexed.
+    /// Returns the slices of the table's files that hold `rows`. [`count_rows`](Self::count_rows) must have indexed
+    /// those rows.
     pub fn spans(&self, rows: &Range<u64>) -> Result<Arc<PartSlices>, DatasetError> {
         self.index.slices(rows).map(Arc::new).map_err(DatasetError::Table)
     }
@@ -64,7 +65,8 @@ impl LocalTable {
         self.position_of(row)
     }
 
-    /// Returns the file and line of a row. Stops indexing permanently after that row's block.
+    /// Returns the file and line of `row`. Indexes the table only as far as that row's block, and indexing cannot be
+    /// resumed afterwards.
     pub fn position_of(&self, row: u64) -> Option<RowLocation> {
         let stop_behind = |known, _| {
             if known > row {
@@ -77,7 +79,8 @@ impl LocalTable {
         spans.locations(&self.schema, &[row - first]).ok()?.pop()
     }
 
-    /// Returns the number of rows in the first block, and whether it is the only block. Stops indexing permanently.
+    /// Indexes only the first block, after which indexing cannot be resumed. Returns the block's row count, and whether
+    /// it is the table's only block.
     pub(super) fn index_first_block(&self) -> Option<(u64, bool)> {
         let stop_behind = |known, _| {
             if known > BLOCK_ROWS {
@@ -109,7 +112,8 @@ impl LocalTable {
         Ok((summary, statistics.map(Option::transpose).collect::<Result<_, _>>().map_err(failed)?))
     }
 
-    /// Summarises the first `rows` rows, and adds them to the `states` of the columns that formulas can read.
+    /// Summarises the first `rows` rows, and adds their values to `states`, which has one entry for each column that
+    /// formulas can read.
     fn summarise_into(&self, rows: u64, states: &mut [ColumnStates]) -> Result<TableSummary, DatasetError> {
         let mut summary = TableSummary::empty(&self.schema)?;
         let initial = Vec::from_iter(states.iter().map(ColumnStates::for_shard));

@@ -1,4 +1,4 @@
-//! Runs the stages of window functions over a local table, on one thread and through a temporary file.
+//! Computes a job's window functions over a local table on one thread, keeping intermediate data in a temporary file.
 
 use super::local::LocalTable;
 use crate::windows::{
@@ -15,19 +15,21 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// The offsets and lengths of chunks in the file, by their keys.
+/// Maps each chunk key to the `(offset, length)` of its chunks in the temporary file.
 type StoredChunks = BTreeMap<u64, Vec<(u64, usize)>>;
 
-/// All lookups of a job, including those of its window functions.
+/// All lookup tables of a job, including the tables that hold the computed values of its window functions.
 pub(super) struct LocalLookups<'a> {
     tables: BTreeMap<&'a String, Arc<LoadedLookup>>,
     file: Option<File>,
-    /// Each finished pass with its failed rows by shard, and the values of its scans.
+    /// One entry per finished window pass: the pass, its failed rows keyed by shard, and the computed values of each of
+    /// its scans.
     passes: Vec<(&'a WindowPass, StoredChunks, Vec<StoredChunks>)>,
 }
 
 impl<'a> LocalLookups<'a> {
-    /// Computes the window functions of the first `rows` rows. `tables` are the job's other lookups.
+    /// Computes the program's window functions over the first `rows` rows. `tables` are the job's ordinary lookup
+    /// tables.
     pub(super) fn new(
         table: &LocalTable,
         rows: u64,
@@ -65,7 +67,8 @@ impl<'a> LocalLookups<'a> {
         Ok(all)
     }
 
-    /// Returns the arguments by partition, and the failed rows by shard.
+    /// Evaluates the arguments of a pass's window functions. Returns the stored argument chunks keyed by partition, and
+    /// the failed rows keyed by shard.
     fn evaluate(&self, table: &LocalTable, rows: u64, pass: &WindowPass) -> io::Result<(StoredChunks, StoredChunks)> {
         let (mut arguments, mut failures, mut next) = (StoredChunks::new(), StoredChunks::new(), 0);
         let control = Arc::new(RunControl::keeping_errors());
@@ -74,7 +77,8 @@ impl<'a> LocalLookups<'a> {
             let shard = next..rows.min((number + 1) * LocalTable::SHARD_ROWS);
             let input = ProgramInput::Dataset(table.spans(&shard).map_err(io::Error::other)?);
             let mut lookups = self.by_name(&shard)?;
-            // Keep only the lookups that this pass reads. The keys of the other lookups may depend on its results.
+            // Keep only the lookups that this pass reads, because the keys of the other lookups may depend on this
+            // pass's results.
             lookups.retain(|name, _| pass.arguments.spec().lookups.contains_key(*name));
             let lookups = Vec::from_iter(lookups.into_values());
             let output = pass.arguments.run_with(shard.clone(), &input, &lookups, &control, &table.memory);

@@ -23,14 +23,14 @@ use std::sync::atomic::Ordering;
 
 /// The number of rows that are sampled from every file, in addition to the first rows of the table.
 const ROWS_OF_EACH: u64 = 100;
-/// The maximum numbers of rows and of files that are searched for timestamps with nanoseconds. A larger table is
-/// assumed to have such timestamps.
+/// Limits on the rows and files that are searched for timestamps with nonzero nanoseconds. A larger table is assumed to
+/// contain some.
 const SEARCHED_ROWS_MAX: u64 = 1 << 20;
 const SEARCHED_FILES_MAX: usize = 32;
 /// Bytes per read while a file is copied.
 const COPIED_AT_ONCE: usize = 1 << 20;
 
-/// A file with the values of the columns that come from its path.
+/// A file, paired with the values of its path-derived columns (partition values and the file name column).
 type Valued = (FoundFile, Vec<Option<String>>);
 
 impl PartReader<'_> {
@@ -85,7 +85,8 @@ impl PartReader<'_> {
         let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), inferred)).collect();
         self.check_file_column(&named, columns)?;
         let (usage, types) = (&self.options.usage, self.options.types_text());
-        // The compiler of the job knows exactly which columns of a columnar table are needed.
+        // Treat all columns as read only for a text table. For a columnar table, the job's compiler determines exactly
+        // which columns are needed.
         let parses_all = usage.types_all && !named[0].1.schema.format.is_columnar();
         let is_read = |column: &TableColumn| parses_all || self.is_named(column);
         let options = UnionOptions { types: &types, is_read: &is_read, replaced_nulls: &usage.replaced_nulls };
@@ -110,7 +111,8 @@ impl PartReader<'_> {
         self.options.usage.words.iter().any(|word| same_name(word, &column.variable) || same_name(word, &column.name))
     }
 
-    /// Replaces a JSON-lines part by a temporary copy in which these keys are spelled as in the other parts.
+    /// Replaces an NDJSON file with a temporary copy in which `keys` are renamed to the spelling that the table's other
+    /// files use.
     fn respell(&self, ready: &mut ReadyPart, keys: &HashMap<&str, &str>) -> Result<(), DatasetError> {
         let name = &ready.part.name;
         if self.options.shared {
@@ -152,7 +154,8 @@ impl PartReader<'_> {
         Ok(())
     }
 
-    /// Notes the time zones of a columnar table, and warns where formulas ignore a zone or cut nanoseconds.
+    /// Adds a note for each column with a time zone in a columnar table, and warns where formulas ignore the zone or
+    /// truncate nanoseconds.
     fn remark_on_times(&self, parts: &[ReadyPart], table: &mut Inferred) -> Result<(), DatasetError> {
         let (words, types) = (&self.options.usage.words, self.options.types_text());
         for time in StoredTime::all(&table.schema, words)? {
@@ -180,13 +183,14 @@ impl PartReader<'_> {
         Ok(())
     }
 
-    /// Returns whether a column is known to lose nothing when it is cut to microseconds.
+    /// Returns whether all timestamps in the column `name` are known to be whole microseconds, so that truncation loses
+    /// nothing.
     fn has_whole_microseconds(&self, parts: &[ReadyPart], format: TableFormat, name: &str) -> bool {
         let mut rows_left = SEARCHED_ROWS_MAX;
         let mut search = |ready: &ReadyPart| {
             has_whole_microseconds(format, self.storage.open(&ready.part, None)?.source()?, name, &mut rows_left)
         };
-        // The job reports a file that cannot be read.
+        // Treat a read error as `false` here; the job itself reports an unreadable file later.
         parts.len() <= SEARCHED_FILES_MAX && parts.iter().all(|ready| search(ready).unwrap_or(false))
     }
 
@@ -217,7 +221,8 @@ impl PartReader<'_> {
             values.resize(keys.len(), None);
             values.extend(self.options.file_column.as_ref().map(|_| Some(file.name.clone())));
         }
-        // Quipu never pads numbers, so in its own datasets a leading zero means text.
+        // Allow zero-padded numbers in partition values only if Quipu wrote none of the files. Quipu never pads
+        // numbers, so in its datasets a leading zero means that the value is text.
         let may_pad = valued.iter().all(|(file, _)| dataset_dirs(&file.name).is_empty());
         let types = self.options.types_text();
         let column = |(index, key): (usize, &String)| {
@@ -237,7 +242,8 @@ impl PartReader<'_> {
         (columns, valued)
     }
 
-    /// Drops the files whose partition values rule out the condition. If none is left, keeps the first for its schema.
+    /// Drops the files whose partition values make the `--where` condition false. If that drops every file, keeps the
+    /// first file to supply the schema.
     fn prune(&self, files: Vec<Valued>, columns: &[PathColumn]) -> Result<Vec<Valued>, DatasetError> {
         let mut kept = Vec::new();
         let are_alike = |one: &Valued, other: &Valued| one.1 == other.1 && one.0.partitions() == other.0.partitions();
@@ -304,8 +310,8 @@ fn is_below(file: &FoundFile, key: &str) -> bool {
     file.is_below(key) || file.partitions().iter().any(|(own, _)| same_name(own, key))
 }
 
-/// Gives the columns of a text file that a run wrote the types that inference cannot recover: strings that look like
-/// other values, and decimals.
+/// For a text file of a dataset, restores the column types that the manifest records and inference cannot recover:
+/// decimals, and strings that look like other types.
 fn restore_types(name: &str, part: &mut Inferred, written: &WrittenTypes) {
     if part.schema.format.is_columnar() {
         return;
@@ -324,8 +330,9 @@ fn folded_names(part: &Inferred) -> BTreeSet<String> {
     part.schema.columns.iter().map(|column| column.name.trim().to_lowercase()).collect()
 }
 
-/// Drops files such as `README.txt`: found in a directory, without the extension of a table, and without a column in
-/// common with the files that have such an extension. Returns a warning that names them.
+/// Drops non-table files such as `README.txt` from `parts`, and returns a warning about them. A file is dropped if it
+/// was found by listing a directory, lacks a table extension, and shares no column with the files that have a table
+/// extension.
 fn drop_other_texts(parts: &mut Vec<(ReadyPart, Inferred)>, named: &[PathBuf]) -> Option<TableWarning> {
     let is_table = |(ready, inferred): &(ReadyPart, Inferred)| {
         let name = ready.part.name.rsplit('/').next().unwrap_or_default().to_lowercase();
@@ -351,8 +358,8 @@ fn drop_other_texts(parts: &mut Vec<(ReadyPart, Inferred)>, named: &[PathBuf]) -
     Some(TableWarning { column: None, text })
 }
 
-/// Looks for a file that has no column in common with any other. In CSV that is an error, because its first line may
-/// not be a header; in other formats it is a warning.
+/// Checks for a file that shares no column with any other file. For CSV this is an error, because the file's first line
+/// may not be a header; for other formats it is a warning.
 fn check_related(parts: &[(&str, &Inferred)]) -> Result<Option<TableWarning>, DatasetError> {
     let runs: Vec<_> = parts.chunk_by(|one, other| one.1.schema == other.1.schema).collect();
     let mut files_with: HashMap<String, usize> = HashMap::new();
@@ -375,7 +382,8 @@ fn check_related(parts: &[(&str, &Inferred)]) -> Result<Option<TableWarning>, Da
     Ok(Some(TableWarning { column: None, text }))
 }
 
-/// Refuses a file whose own column would be hidden by a partition column that its path lacks.
+/// Fails if a file contains a column that the other files get from a partition directory, while its own path has no
+/// such directory. The partition column would hide the file's values.
 fn check_own_columns(file: &FoundFile, own: &Inferred, keys: &[PathColumn]) -> Result<(), DatasetError> {
     let is_own = |key: &str| own.rows_seen > 0 && own.schema.columns.iter().any(|column| column.name == key);
     let Some(key) = keys.iter().map(|key| &key.0.name).find(|key| is_own(key) && !is_below(file, key)) else {

@@ -47,7 +47,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempPath;
 
-/// Opens files, directories, glob patterns and URLs as one table; `-` is standard input. Blocks.
+/// Opens files, directories, glob patterns and URLs as one table; `-` is standard input. This function blocks.
 ///
 /// Files are ordered by name. Compressed files, spreadsheets, pipes and other CSV dialects are converted into temporary
 /// copies, which live as long as the returned value.
@@ -58,10 +58,11 @@ pub fn open(paths: &[PathBuf], options: &ReadOptions, cancel: &Cancel) -> Result
     open_within(paths, options, SharedStorage::for_user(&options.limits), cancel)
 }
 
-/// Like [`open`], but lists and reads nothing outside `storage`. Set [`ReadOptions::shared`] to rule out temporary copies.
+/// Like [`open`], but lists and reads only the locations that `storage` allows. Set [`ReadOptions::shared`] to forbid
+/// temporary copies.
 ///
 /// # Errors
-/// As [`open`], or `storage` does not allow an input.
+/// In the same cases as [`open`], and if `storage` does not allow an input.
 pub fn open_within(
     paths: &[PathBuf],
     options: &ReadOptions,
@@ -69,7 +70,8 @@ pub fn open_within(
     cancel: &Cancel,
 ) -> Result<OpenDataset, DatasetError> {
     let opened = OpenDataset::read(paths, PartReader::new(options, storage, cancel));
-    // Cancelling removes the temporary copies, which may cause any other error.
+    // After a cancellation, report `Cancelled` instead of any other error, because cancelling removes the temporary
+    // copies and can make the read fail in any way.
     if cancel.is_cancelled() { Err(DatasetError::Cancelled) } else { opened }
 }
 
@@ -82,21 +84,23 @@ pub struct OpenDataset {
     pub schema: TableSchema,
     /// Indexes of the columns that have no explicit type and no value in the sampled rows.
     pub empty: Vec<usize>,
-    /// What was detected or guessed while the files were read.
+    /// Messages about what was detected or guessed while the files were read.
     pub notes: Vec<String>,
-    /// The notes that warn that the job's result may not be what the user means.
+    /// The subset of `notes` that warn that the job's result may not be what the user intends.
     pub warnings: Vec<String>,
-    /// A read option that the table seems to need, as a hint for a refused job.
+    /// A hint that suggests a read option that the table seems to need. It is shown if the job is rejected.
     pub advice: Option<String>,
     /// Whether all files of the table are spreadsheets.
     pub is_spreadsheet: bool,
-    /// The variables of string columns that look like numbers or dates, each with a hint on how to read it as such.
+    /// Pairs of a column's variable name and a hint. For a string column that looks like numbers or dates, the hint
+    /// says how to read it as that type.
     hints: Vec<(String, String)>,
     /// The headers of the columns whose numbers are stored as text.
     stored_as_text: Vec<String>,
     /// The explicit column types, as `NAME=TYPE,..`.
     types: String,
-    /// The empty columns that may have values in later rows, and whose type matters to the job.
+    /// The indexes of columns that are empty in the sample, may have values in later rows, and have a type that matters
+    /// to the job.
     undecided: Vec<usize>,
     versions: Vec<DatasetVersion>,
     storage: SharedStorage,
@@ -105,11 +109,11 @@ pub struct OpenDataset {
     unfinished: Mutex<Option<UnfinishedCopy>>,
 }
 
-// A panic cannot leave the locked `Option` inconsistent, so callers may pass a table into `catch_unwind`.
+// A panic cannot leave the `unfinished` mutex inconsistent, so callers may pass an `OpenDataset` into `catch_unwind`.
 impl UnwindSafe for OpenDataset {}
 impl RefUnwindSafe for OpenDataset {}
 
-/// The only part of a table, whose copy is still being written.
+/// The temporary copy of a single-file table, which a background thread is still writing.
 pub struct UnfinishedCopy {
     ready: ReadyPart,
     options: ReadOptions,
@@ -121,7 +125,7 @@ impl UnfinishedCopy {
     /// Waits until the copy is complete, and returns the new warnings that the rest of the file causes.
     ///
     /// # Errors
-    /// The file is damaged, or exceeds a limit.
+    /// If the file is corrupt, or its copy exceeds a size limit.
     pub fn finish(self) -> Result<Vec<String>, DatasetError> {
         let Self { mut ready, options, known } = self;
         if let Some(copy) = ready.background.take() {
@@ -217,7 +221,8 @@ impl OpenDataset {
         self.unfinished.lock().take()
     }
 
-    /// If every range of a lookup is open-ended, gives the end column the type of the start column.
+    /// For a range lookup whose end column is entirely empty (every range is open-ended), gives the end column the type
+    /// of the start column.
     pub fn type_open_ends(&mut self, join: &LookupJoin) {
         let columns = &mut self.schema.columns;
         let index = |name: &String| columns.iter().position(|column| [&column.name, &column.variable].contains(&name));
@@ -243,8 +248,8 @@ impl OpenDataset {
         self.column_index(name).is_some_and(|index| self.stored_as_text.contains(&self.schema.columns[index].name))
     }
 
-    /// Changes the key `column` of this lookup to a string, if it was inferred as a number while the key `on` of the
-    /// job's `table` holds codes as strings. The two keys are then compared as text.
+    /// Changes this lookup table's key `column` from an inferred float to a string, if the matching key `on` of the
+    /// job's `table` holds numeric codes as strings. The two keys are then compared as text.
     pub fn match_codes(&mut self, column: &str, table: &Self, on: &str) {
         let (Some(own), Some(theirs)) = (self.column_index(column), table.column_index(on)) else { return };
         let (is_text, theirs) = (self.stores_as_text(column), &table.schema.columns[theirs]);
@@ -274,7 +279,8 @@ impl OpenDataset {
         &self.parts
     }
 
-    /// Returns the input of a `map` job whose workers can open the same paths and URLs. `self` must outlive the job.
+    /// Returns this table as the input of a `map` job, for workers that can open the same paths and URLs. `self` must
+    /// outlive the job.
     pub fn input(&self) -> TableInput {
         match self.local_file() {
             Some(path) => TableInput::Shared { path: path.display().to_string(), version: None },
@@ -302,13 +308,14 @@ impl OpenDataset {
         }
     }
 
-    /// Returns a reader for this process. `self` must outlive it.
+    /// Returns a [`LocalTable`] for reading the rows in this process. `self` must outlive the returned value.
     pub fn local(&self, config: &Config) -> LocalTable {
         let index = DatasetIndex::new(self.parts.clone(), self.schema.clone(), Arc::new(self.storage.clone()));
         LocalTable::new(index, self.schema.clone(), config)
     }
 
-    /// Returns a hint on a column in `words` that was unexpectedly read as text, or not split at its delimiter.
+    /// Returns a hint if a column named in `words` was unexpectedly read as text, or if the header was not split at its
+    /// delimiter.
     pub fn surprise(&self, words: &BTreeSet<String>) -> Option<String> {
         let is_named = |variable: &str| words.iter().any(|word| word.to_lowercase() == variable.to_lowercase());
         let hint = self.hints.iter().find(|(variable, _)| is_named(variable)).map(|(_, hint)| hint.clone());
@@ -324,7 +331,8 @@ impl OpenDataset {
         hint.or(uncut)
     }
 
-    /// Returns a hint on reading a column in `words` as text, if it was inferred as a date or timestamp.
+    /// If a column named in `words` was inferred as a date or timestamp, returns a hint on how to read it as text
+    /// instead.
     pub fn dates_as_text(&self, words: &BTreeSet<String>) -> Option<String> {
         let mut named = self.schema.columns.iter().filter(|column| words.contains(&column.variable));
         let column = named.find(|column| matches!(column.ty, ColumnType::Date | ColumnType::Timestamp))?;

@@ -21,13 +21,13 @@ pub struct ReadOptions {
     pub types: Vec<String>,
     /// How the text deviates from UTF-8 CSV with a header.
     pub dialect: Dialect,
-    /// The sheet of a spreadsheet, by name or 1-based number; the first visible one with cells if `None`.
+    /// The sheet of a spreadsheet, by name or 1-based number. If `None`, the first visible sheet with values is read.
     pub sheet: Option<String>,
     /// The name of an extra column that holds each row's file name.
     pub file_column: Option<String>,
     /// Do not turn directories such as `year=2024` into columns.
     pub no_partitions: bool,
-    /// Other machines open the files by path, so a file that needs a temporary copy is an error.
+    /// Whether other machines open the files by path. If so, a file that needs a temporary copy is an error.
     pub shared: bool,
     /// Which columns and partitions the job needs.
     pub usage: TableUse,
@@ -58,18 +58,19 @@ impl ReadOptions {
 pub struct TableUse {
     /// The names of computed columns.
     pub computed: Vec<String>,
-    /// The identifiers in the job's formulas. Nested JSON values that they name become columns.
+    /// The identifiers in the job's formulas. A nested JSON value becomes a column if one of them names it.
     pub words: BTreeSet<String>,
-    /// The lowercase `words` that are used as more than text or group keys, or `None` if that is unknown. Numbers that
-    /// are stored as text are read as numbers only in such columns.
+    /// The lowercase names from `words` that the job uses other than as text or as group keys, or `None` if unknown.
+    /// Only in these columns are numbers that are stored as text parsed as numbers.
     pub calculated: Option<BTreeSet<String>>,
-    /// What the job does with its columns, as far as that is known.
+    /// The roles that each column has in the job, such as key or sort column, as far as they are known.
     pub roles: ColumnRoles,
     /// Whether all nested JSON values become columns.
     pub reads_all: bool,
     /// Whether all columns are parsed as their types, including those that no formula names.
     pub types_all: bool,
-    /// A file is skipped if its partition values and `bindings` make this false for every row.
+    /// The job's `--where` condition. A file is skipped if its partition values and `bindings` make the condition false
+    /// for every row.
     pub condition: Conjuncts,
     /// The job's bound variables.
     pub bindings: Vec<(String, Scalar)>,
@@ -81,7 +82,7 @@ pub struct TableUse {
 }
 
 impl TableUse {
-    /// Returns the usage of a `map` job. The schema in `spec` is ignored.
+    /// Returns how the `map` job `spec` uses its table. The schema in `spec` is ignored.
     pub fn new(spec: &JobSpec, limits: &LimitsConfig) -> Self {
         Self::for_partitioned(spec, &[], limits)
     }
@@ -92,10 +93,11 @@ impl TableUse {
         Self::new(spec, limits)
     }
 
-    /// Returns the usage of a `map` job whose output is partitioned by these columns.
+    /// Like [`Self::new`], for a job whose output is partitioned by the columns `partitions`.
     pub fn for_partitioned(spec: &JobSpec, partitions: &[String], limits: &LimitsConfig) -> Self {
         let condition = match &spec.kind {
-            // Random draws depend on row numbers, which skipping files would change.
+            // Do not skip files by the condition if the job has random draws, because draws depend on row numbers,
+            // which skipping would change.
             JobKind::Map { condition: Some(text), .. } if spec.draws.is_none() => {
                 Conjuncts::new(text, &spec.symbols, &limits.formula)
             }
@@ -111,7 +113,8 @@ impl TableUse {
         Self { words: words_of(spec), calculated, roles, types_all, condition, bindings, ..Self::default() }
     }
 
-    /// Returns the usage of a table whose columns are all parsed, and read at least by these formulas and keys.
+    /// Returns a `TableUse` in which all columns are parsed, with the names and column roles taken from `formulas` and
+    /// `keys`.
     pub fn for_formulas<'f>(
         formulas: impl Iterator<Item = &'f str>,
         keys: impl Iterator<Item = &'f str>,
@@ -127,13 +130,15 @@ impl TableUse {
         role.applies(&self.roles, column)
     }
 
-    /// Returns whether the job may use the values of a column, and not only copy its text.
+    /// Returns whether the job may need the parsed values of `column`, as opposed to only copying its text to the
+    /// output.
     pub(super) fn parses(&self, column: &TableColumn) -> bool {
         let is_named = |word: &String| same_name(word, &column.variable) || same_name(word, &column.name);
         self.types_all || self.has(ColumnRole::Key, column) || self.words.iter().any(is_named)
     }
 
-    /// Returns whether one of the words names this header or key, or a value nested in it, in any letter case.
+    /// Returns whether an identifier in the job's formulas refers to the column or JSON key `header`, or to a value
+    /// nested in it. Case is ignored.
     pub(super) fn names(&self, header: &str) -> bool {
         let is_gap = |c: char| !(c.is_alphanumeric() || c == '.');
         let plain = |name: &str| {
@@ -148,7 +153,7 @@ impl TableUse {
 
 /// Returns a superset of the names of the columns that a job reads or selects.
 pub fn words_of(spec: &JobSpec) -> BTreeSet<String> {
-    // Each of these texts may be a header verbatim.
+    // Include these texts unsplit, because each of them may be a column's exact header rather than a formula.
     let headers = spec.by.iter().chain(&spec.select).chain(spec.aggregates.iter().flat_map(Aggregate::formulas));
     let headers = headers.chain(spec.unique.iter().flatten()).chain(spec.order_by.iter().map(|key| &key.column));
     let words = spec.formulas().chain(spec.select.iter().map(String::as_str)).flat_map(table::words);

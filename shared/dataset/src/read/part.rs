@@ -29,17 +29,18 @@ use tempfile::TempPath;
 
 /// Bytes per request while an object is copied.
 const COPIED_AT_ONCE: usize = 8 * 1024 * 1024;
-/// The number of elements of a JSON array that become columns although no formula names them.
+/// The number of leading elements of a JSON array that become columns when all nested values are read, even if no
+/// formula names them.
 const ELEMENTS_SHOWN: u32 = 3;
 /// The number of lines that are searched for a misplaced header.
 const LINES_ADVISED: usize = 20;
 /// Bytes at the end of a file that are searched for a row of totals.
 const TAIL_BYTES: usize = 4096;
-/// The largest file that is copied only to drop an unnamed empty column at its end.
+/// The maximum size of a file for which a temporary copy is made just to remove an unnamed, empty last column.
 const TIDIED_BYTES_MAX: u64 = 64 << 20;
 const ZIP: &[u8] = b"PK\x03\x04";
 
-/// Unsupported file types: the offset and bytes of the signature, and advice.
+/// Signatures of unsupported file types, as `(offset, magic bytes, description with advice)`.
 const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
     (0, ZIP, "a ZIP archive within a compressed file; unpack it"),
     (0, b"\xd0\xcf\x11\xe0", "an xls or password-protected spreadsheet; save it as xlsx without a password"),
@@ -57,37 +58,37 @@ const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
     (0, b"<!doctype html", "a web page, not a table; has a download failed?"),
 ];
 
-/// A file in a format that workers read.
+/// One file of a table, either in a format that workers can read or converted to such a format.
 pub(super) struct ReadyPart {
     pub(super) part: TablePart,
     options: InferOptions,
-    /// Notes on how the original was converted.
+    /// Notes for the user on how the original file was converted.
     pub(super) remarks: Vec<String>,
     /// Warnings about the conversion.
     warnings: Vec<String>,
     /// The uncertain guesses about the file's header and delimiter.
     pub(super) guesses: LayoutGuesses,
-    /// What was found in the file, if it is a spreadsheet.
+    /// The notes and warnings about the sheet, if the file is a spreadsheet.
     pub(super) sheet: Option<SheetFacts>,
-    /// A hint on the option that the file's first lines seem to need.
+    /// A hint that suggests `--skip-lines`, if the header seems to be below the file's first line.
     pub(super) advice: Option<String>,
-    /// Whether a column that the job needs is empty in the part of the file that was read, and more of the file
-    /// follows.
+    /// Whether a column that the job needs is empty in the sampled rows, while the file has more rows that were not
+    /// sampled.
     pub(super) may_have_later_values: bool,
     /// The temporary copy, which is removed on drop.
     pub(super) copy: Option<TempPath>,
-    /// Set while the temporary copy is being written.
+    /// The background thread that writes the temporary copy, while the copy is unfinished.
     pub(super) background: Option<BackgroundCopy>,
 }
 
-/// Prepares files according to the options. Blocks.
+/// Opens, converts and samples the files of a table according to the read options. Its methods block.
 pub(super) struct PartReader<'a> {
     pub(super) options: &'a ReadOptions,
     pub(super) storage: SharedStorage,
     pub(super) cancel: &'a Cancel,
-    /// Bytes of all copies so far.
+    /// The total bytes written to all temporary copies so far.
     pub(super) copied: Arc<AtomicU64>,
-    /// The inference rules for text files, and those for sheets.
+    /// The type inference rules: index 0 for text files, and index 1 for spreadsheets.
     rules: [Arc<InferRules>; 2],
 }
 
@@ -101,8 +102,8 @@ fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Returns the path by which other nodes open the file. Symbolic links stay, because a schedule's next run may find a
-/// new target.
+/// Returns the absolute path by which other nodes open the file. Symbolic links are not resolved, because a link may
+/// point to a new file by a schedule's next run.
 fn shared_path(path: &Path) -> io::Result<PathBuf> {
     let absolute = std::path::absolute(path)?;
     match (absolute.parent(), absolute.file_name()) {
@@ -137,7 +138,8 @@ impl<'a> PartReader<'a> {
             }
             FileOrigin::Object(object) => {
                 let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
-                // Without a strong ETag, two requests may read different versions.
+                // Read an object by ranges only if it has a strong ETag, because otherwise two requests could read
+                // different versions.
                 let is_pinned = !(object.etag.is_empty() || object.etag.starts_with("W/"));
                 if is_pinned {
                     match head_of(&mut rest) {
@@ -161,8 +163,8 @@ impl<'a> PartReader<'a> {
         Ok(BoundedCopy { file: file.try_clone()?, cancel, copied, bytes_max, growing: None })
     }
 
-    /// Detects a file's format, and converts it into a temporary copy if necessary. With `may_overlap`, a long copy of
-    /// text is still being written when this returns.
+    /// Detects a file's format, and converts it into a temporary copy if necessary. With `may_overlap`, the copy of a
+    /// large text file may still be in progress on a background thread when this returns.
     pub(super) fn prepare(
         &self,
         file: &FoundFile,
@@ -250,7 +252,7 @@ impl<'a> PartReader<'a> {
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
         let part = TablePart { name, place: location, values, rewritten: is_workbook || !made.keeps_lines };
         let ready = ready(part, &head, made.delimiter)?;
-        // A columnar file is read from its end.
+        // Wait for the whole copy of a columnar file, because its metadata is in a footer at the end.
         if ready.options.format.is_columnar() {
             background.take().map_or(Ok(()), BackgroundCopy::finish).map_err(data)?;
         }
@@ -266,7 +268,8 @@ impl<'a> PartReader<'a> {
         })
     }
 
-    /// Returns a `--skip-lines` hint if a line below the first has the names that the job uses.
+    /// Returns a `--skip-lines` hint if the column names that the job uses appear in a later line instead of the first
+    /// line.
     fn header_advice(&self, head: &[u8]) -> Option<String> {
         let lines = head.split(|byte| *byte == b'\n').take(LINES_ADVISED).map(String::from_utf8_lossy);
         let mut lines = lines.enumerate().filter(|(_, line)| line.contains(char::is_alphanumeric));
@@ -279,7 +282,8 @@ impl<'a> PartReader<'a> {
 
     /// Returns the selected sheet of a spreadsheet as CSV.
     fn sheet(&self, mut workbook: impl Read) -> io::Result<(File, SheetFacts)> {
-        // An archive is read from its end, which a pipe does not allow.
+        // Copy the spreadsheet to a temporary file first, because reading a ZIP archive needs seeking, which a pipe
+        // does not allow.
         let (archive, mut text) = (tempfile::tempfile()?, tempfile::tempfile()?);
         io::copy(&mut workbook, &mut self.bounded(&archive)?)?;
         let (archive, out) = (BufReader::new(archive), BufWriter::new(self.bounded(&text)?));
@@ -290,7 +294,7 @@ impl<'a> PartReader<'a> {
         Ok((text, facts))
     }
 
-    /// Infers the schema of a part; for text, from about `rows` rows.
+    /// Infers the schema of one file. For a text file, about `rows` rows are sampled.
     pub(super) fn infer(&self, ready: &ReadyPart, rows: u64) -> Result<Inferred, TableError> {
         let bytes = self.storage.open(&ready.part, None)?;
         if ready.options.format.is_columnar() {
@@ -301,7 +305,8 @@ impl<'a> PartReader<'a> {
         let rules = Arc::clone(&self.rules[usize::from(ready.sheet.is_some())]);
         let mut inferred = infer_with(&head, is_whole, ready.options, rules)?;
         let is_named = |name: &str| self.options.usage.names(name);
-        // In a table of many objects, do not read the end of each object, which would cost a request each.
+        // In a table of many objects, skip the check for a totals row, because reading the end of each object would
+        // cost one more request.
         let is_far = matches!(ready.part.place, PartLocation::Object(_)) && rows < INFER_ROWS_MAX;
         if ready.options.format == TableFormat::Csv && (is_whole || !is_far) && ready.background.is_none() {
             let read_tail = || source.read_up_to(source.len().saturating_sub(TAIL_BYTES as u64), TAIL_BYTES);
@@ -326,7 +331,8 @@ impl<'a> PartReader<'a> {
         Ok(inferred)
     }
 
-    /// Like `infer`, but returns `None` for an empty file, which some dataset writers leave.
+    /// Like `infer`, but returns `None` for an empty file. Some programs leave empty files in the datasets that they
+    /// write.
     pub(super) fn infer_unless_empty(&self, ready: &ReadyPart, rows: u64) -> Result<Option<Inferred>, DatasetError> {
         match self.infer(ready, rows) {
             Err(TableError::NoHeader | TableError::NoRecords) => Ok(None),
@@ -352,7 +358,7 @@ impl<'a> PartReader<'a> {
     }
 }
 
-/// Returns the lowercase extension of a file, without that of its compression.
+/// Returns the lowercase extension of a file name, ignoring a compression suffix: `csv` for `sales.csv.gz`.
 fn extension_of(name: &str) -> String {
     let last = |path: &Path| path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
     match last(Path::new(name)).as_str() {
@@ -374,7 +380,7 @@ pub fn format_of_extension(extension: &str) -> Option<TableFormat> {
     }
 }
 
-/// Describes a file whose first bytes show that it is not a supported table.
+/// If the first bytes show that a file is not a supported table, returns a description of the file with advice.
 fn other_kind(head: &[u8]) -> Option<&'static str> {
     let has = |at: usize, mark: &[u8]| head.get(at..at + mark.len()).is_some_and(|own| own.eq_ignore_ascii_case(mark));
     let known = OTHER_KINDS.iter().find(|(at, mark, _)| has(*at, mark)).map(|(.., kind)| *kind);

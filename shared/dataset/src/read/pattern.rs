@@ -14,8 +14,8 @@ use std::sync::Arc;
 use walkdir::{DirEntry, WalkDir};
 
 pub(super) const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
-/// The number of entries that a tenant's listing may visit for each file that it may find. It bounds the work in any
-/// tree.
+/// When listing for a tenant, at most this many directory entries are visited per allowed file. This bounds the work
+/// for any directory tree.
 const VISITED_FACTOR: usize = 2;
 
 #[derive(Clone, Debug)]
@@ -55,12 +55,12 @@ impl FoundFile {
     }
 }
 
-/// What a pattern has found.
+/// The files and datasets that were found for a directory or glob pattern.
 #[derive(Default)]
 pub(super) struct Listing {
     pub(super) files: Vec<FoundFile>,
-    /// The directories with a `_quipu/`, relative to the pattern's directory. During an overwrite, they may have no
-    /// other file.
+    /// The directories that contain a `_quipu/` directory, relative to the pattern's directory. They are tracked
+    /// separately because a dataset may have no visible file during an overwrite.
     pub(super) datasets: BTreeSet<String>,
 }
 
@@ -74,7 +74,7 @@ fn dataset_of(below: &str) -> Option<String> {
 /// Selects files below a directory.
 #[derive(Clone)]
 pub(super) struct FilePattern {
-    /// The directory, with a trailing slash, or empty.
+    /// The directory to search, with a trailing slash, or the empty string for the current directory.
     pub(super) dir: String,
     /// The pattern relative to the directory; `None` selects all files.
     glob: Option<GlobMatcher>,
@@ -99,7 +99,8 @@ impl FilePattern {
         self.glob.is_none()
     }
 
-    /// Returns whether a name is hidden (a marker, checksum or unfinished file) and the pattern does not ask for it.
+    /// Returns whether `name` is skipped as hidden. Names that start with `.` or `_` (markers, checksums, unfinished
+    /// files) are hidden, unless a segment of the pattern starts with the same character.
     fn hides(&self, name: &str) -> bool {
         let asks = |sign| {
             self.glob.iter().flat_map(|glob| glob.glob().glob().split('/')).any(|segment| segment.starts_with(sign))
@@ -107,14 +108,15 @@ impl FilePattern {
         (name.starts_with('.') && !asks('.')) || (name.starts_with('_') && !name.contains('=') && !asks('_'))
     }
 
-    /// Returns whether a relative path or one of its ancestors matches.
+    /// Returns whether the pattern selects the relative path `below`, by matching either the path itself or one of its
+    /// parent directories.
     pub(super) fn takes(&self, below: &str) -> bool {
         let mut around = Path::new(below).ancestors().filter(|path| !path.as_os_str().is_empty());
         !below.split('/').any(|name| self.hides(name))
             && self.glob.as_ref().is_none_or(|glob| around.any(|path| glob.is_match(path)))
     }
 
-    /// Returns whether an entry at `depth` matches or may contain a match.
+    /// Returns whether the entry `below`, at `depth`, matches the pattern or may be a directory that contains a match.
     fn leads_on(&self, below: &str, depth: usize) -> bool {
         let glob = self.glob.as_ref().map_or("**", |glob| glob.glob().glob());
         let is_on_the_way = glob.contains("**") || depth < glob.split('/').count();
@@ -148,7 +150,8 @@ impl FilePattern {
         Ok(Listing { files: found, datasets })
     }
 
-    /// Like [`Self::walk`], for a tenant: it follows no link that leaves the shared directories.
+    /// Like [`Self::walk`], but for a tenant's job: symbolic links that lead out of the shared directories are not
+    /// followed.
     pub(super) fn walk_within(&self, dirs: &SharedDirs, count_max: usize) -> Result<Listing, DatasetError> {
         let root = Path::new(&self.dir);
         let (mut listing, mut pending) = (Listing::default(), vec![(PathBuf::new(), 1)]);
@@ -199,7 +202,7 @@ impl FilePattern {
         });
         let listed = stores.list_within(&self.dir, &scope, count_max, Box::new(is_wanted))?;
         let listed = listed.into_iter().map(|listed| listed.object);
-        // Some programs write empty objects as directory markers.
+        // Skip empty objects, because some programs write them as directory markers.
         let files = listed.filter(|object| object.bytes > 0).map(FoundFile::from_object).collect();
         let datasets = std::mem::take(&mut *datasets.lock());
         Ok(Listing { files, datasets })

@@ -1,4 +1,4 @@
-//! Tries the lookups of a job on the first rows of its table, to find those that match nothing.
+//! Runs a job's lookups on the first rows of its table, to warn about any lookup that matches no row.
 
 use super::LocalTable;
 use super::local_windows::LocalLookups;
@@ -11,8 +11,8 @@ use quipu_spec::lookup::OnMissing;
 use std::sync::Arc;
 
 impl LocalTable {
-    /// Returns a warning for each lookup that none of the table's first rows matches, or no warnings if the job cannot
-    /// run. No key may read a window function. Stops indexing permanently.
+    /// Returns a warning for each lookup that matches none of the table's first rows. Returns no warnings if the job
+    /// cannot run. The lookup keys must not use window functions. The table cannot be indexed further afterwards.
     pub fn unmatched_lookups(
         &self,
         spec: &JobSpec,
@@ -35,7 +35,8 @@ impl LocalTable {
         unmatched.filter_map(warning).collect()
     }
 
-    /// Returns how many rows were tried, whether the table has no others, and each lookup's count of matches and first key.
+    /// Runs the lookups on the first block of rows. Returns the number of rows tried, whether those are all of the
+    /// table's rows, and a JSON object with each lookup's match count and first key.
     fn probe(
         &self,
         spec: &JobSpec,
@@ -49,7 +50,7 @@ impl LocalTable {
         if let JobKind::Map { condition, .. } = &mut probe.kind {
             *condition = None;
         }
-        // Under `--on-missing error` the job itself reports missing keys.
+        // Skip lookups with `--on-missing error`, because for those the job itself reports missing keys.
         for (name, lookup) in spec.lookups.iter().filter(|(_, lookup)| lookup.join.missing == OnMissing::Null) {
             let aggregate = |reduction, formula, result| Aggregate {
                 reduction,
@@ -68,7 +69,8 @@ impl LocalTable {
         let program = JobProgram::compile(&probe, limits, TierChoice::Auto).ok()?;
         let (rows, is_whole) = self.index_first_block()?;
         let input = ProgramInput::Dataset(self.spans(&(0..rows)).ok()?);
-        // No key reads a window function, so the lookups of window functions need no values.
+        // Compute the window functions over zero rows: no lookup key uses a window function, so their values are not
+        // needed.
         let lookups = &LocalLookups::new(self, 0, &program, lookups).ok()?.for_rows(&(0..rows)).ok()?;
         let output = program.run_with(0..rows, &input, lookups, &Arc::new(RunControl::default()), &self.memory).ok()?;
         let document = JobReducers::from_bytes(&output.bytes).ok()?.finish(rows, 0).ok()?;

@@ -1,7 +1,7 @@
 //! Lists the failed rows of a job as CSV.
 //!
-//! A job records the number of its failed rows and only the first few of them. Failures are deterministic, so a second,
-//! local pass finds the rest. It stops at the last one.
+//! A job records how many rows failed, but keeps the errors of only the first few. Row errors are deterministic, so the
+//! job is rerun locally to find the rest, stopping at the last failed row.
 
 use super::local::LocalTable;
 use super::local_windows::LocalLookups;

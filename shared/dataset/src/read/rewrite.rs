@@ -1,4 +1,4 @@
-//! Rewrites the records of a CSV dialect that workers do not read.
+//! Rewrites CSV from a dialect that workers cannot read into standard CSV.
 
 use super::dialect::{Dialect, Quote};
 use quipu_calc::render::end_csv_record;
@@ -8,7 +8,8 @@ use quipu_calc::table::{RECORD_BYTES_MAX, TextLayout, joins_rows};
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Write};
 
-/// Writes the records of `source`, which begins at the header, as the options and the layout say.
+/// Rewrites the records of `source`, which starts at the header, as standard CSV, applying the `dialect` options and
+/// the detected `layout`.
 pub(super) fn rewrite(
     dialect: &Dialect,
     layout: TextLayout,
@@ -43,7 +44,8 @@ pub(super) fn rewrite(
     Ok(())
 }
 
-/// Returns the column names of a table without a header.
+/// Returns the column names from `--names`, or `c1`, `c2` and so on for `--no-header`. Returns `None` if the file has a
+/// header.
 fn column_names(dialect: &Dialect, cells: usize) -> io::Result<Option<Vec<String>>> {
     match dialect.names.len() {
         0 if dialect.no_header => Ok(Some((1..=cells).map(|number| format!("c{number}")).collect())),
@@ -59,7 +61,7 @@ fn write_row(dialect: &Dialect, record: &Record, columns: usize, delimiter: u8, 
         if text.is_empty() || dialect.null.iter().any(|null| null.as_bytes() == text) {
             write_field(line, index, b"", delimiter);
         } else if is_quoted && matches!(classify(cell), CellKind::Int | CellKind::Float) {
-            // Quotes around a number tell inference that it may be text.
+            // Keep the quotes around a number, because they tell type inference that the value may be text.
             write_field(line, index, b"", delimiter);
             line.extend(b"\"".iter().chain(cell).chain(b"\""));
         } else {
@@ -76,7 +78,7 @@ fn write_row(dialect: &Dialect, record: &Record, columns: usize, delimiter: u8, 
 struct Record {
     /// The text of all cells.
     text: Vec<u8>,
-    /// Where each cell ends, and whether it was quoted.
+    /// For each cell, its end offset in `text` and whether it was quoted.
     ends: Vec<(u32, bool)>,
 }
 
@@ -86,7 +88,7 @@ impl Record {
         starts.zip(&self.ends).map(|(start, (end, is_quoted))| (&self.text[start as usize..*end as usize], *is_quoted))
     }
 
-    /// Returns the text so far of the cell that is being read.
+    /// Returns the text that has been read so far for the current, unfinished cell.
     fn open_cell(&self) -> &[u8] {
         &self.text[self.ends.last().map_or(0, |(end, _)| *end as usize)..]
     }
@@ -129,7 +131,7 @@ enum State {
 }
 
 impl Syntax {
-    /// Reads the next record. Returns false at the end.
+    /// Reads the next record into `record`. Returns false at the end of the input.
     fn read(&self, source: &mut dyn BufRead, record: &mut Record) -> io::Result<bool> {
         record.text.clear();
         record.ends.clear();

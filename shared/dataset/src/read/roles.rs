@@ -1,5 +1,5 @@
-//! Finds the role of each name in a job's formulas. This works on their text: the column types depend on the roles, so
-//! nothing can be compiled yet.
+//! Finds how a job's formulas use each name, such as in a calculation, as a key or for sorting. The analysis works on
+//! the formula text, because column types depend on these roles and so nothing can be compiled yet.
 
 use quipu_calc::calendar::parse_date;
 use quipu_calc::formula::call_sites;
@@ -23,7 +23,8 @@ type Roles = BTreeSet<ColumnRole>;
 #[derive(Clone, Copy)]
 struct ArgumentUse {
     roles: &'static [ColumnRole],
-    /// Whether the function returns a value of the argument, which therefore also has the roles of the result.
+    /// Whether the function returns one of the argument's values. If so, the argument also gets the roles of the
+    /// function's result.
     is_returned: bool,
 }
 
@@ -48,8 +49,8 @@ impl ArgumentUse {
         }
     }
 
-    /// Returns the use of the argument at `index` among `count`, or `None` unless the function is `str`, or a
-    /// total or a window function that takes text or keys.
+    /// Returns how `function`, called with `count` arguments, uses its argument at `index`. Covers only `str` and the
+    /// totals and window functions that take text or keys; returns `None` for any other function.
     fn in_call(function: &str, index: usize, count: usize) -> Option<Self> {
         let (value, first_key) = match (function, count) {
             ("str", 1) => (Self::CONVERTED, 1),
@@ -87,7 +88,7 @@ pub(super) struct RoleFinder<'j> {
     limits: &'j FormulaLimits,
     /// The text of each named formula, and the roles of its value.
     named: BTreeMap<String, (&'j str, Roles)>,
-    /// The named formulas that must be read again, because their values have new roles.
+    /// The named formulas that must be analysed again, because their results have gained roles.
     pending: BTreeSet<String>,
     columns: ColumnRoles,
 }
@@ -114,7 +115,8 @@ impl<'j> RoleFinder<'j> {
             columns.for_each(|name| finder.record(name, "", &[Key].into()));
         }
         for key in spec.row_sort_keys().iter().chain(&spec.order_by) {
-            // A key with a call or an operator is a formula, or a header that only looks like one.
+            // A sort key that contains a call or an operator is analysed as a formula, although it may be a header that
+            // only looks like a formula.
             if is_computation(&key.column) {
                 finder.read(&key.column, "", &[Sorted].into());
             } else {
@@ -156,7 +158,7 @@ impl<'j> RoleFinder<'j> {
                 finder.record(only, "", &roles);
             }
         }
-        // A formula over aggregates can also read the keys.
+        // Analyse the formulas over aggregates and `--having` too, because they can read the group keys.
         for text in group_formulas() {
             finder.read(text, "", &Roles::new());
         }
@@ -178,8 +180,8 @@ impl<'j> RoleFinder<'j> {
         finder.columns
     }
 
-    /// Adds roles to a name that the formula called `reader` reads. In a formula that replaces a column, its own name is
-    /// that column.
+    /// Adds `roles` to `name`, which the formula named `reader` refers to. If a formula refers to its own name, it
+    /// means the input column that the formula replaces.
     fn record(&mut self, name: &str, reader: &str, roles: &Roles) {
         let name = bare(name);
         let named = if name == reader { None } else { self.named.get_mut(&name) };
@@ -193,10 +195,11 @@ impl<'j> RoleFinder<'j> {
         }
     }
 
-    /// Reads a formula whose value has these roles.
+    /// Records the roles of the names in the formula `text`, given that the formula's result has `roles`. `reader` is
+    /// the formula's name.
     fn read(&mut self, text: &str, reader: &str, roles: &Roles) {
         let text = text.trim();
-        // A header needs no backticks where it stands alone.
+        // Record the whole text as a name too, because a header that stands alone needs no backticks.
         self.record(text, reader, roles);
         let is_divided = text.contains('/') || roles.contains(&Divided);
         let roles_at = |range: &Range<usize>| -> Roles {
@@ -234,7 +237,8 @@ impl<'j> RoleFinder<'j> {
     }
 }
 
-/// Returns each named key of a job as `NAME=FORMULA`, which may turn out to be a header.
+/// Returns each named group key as the text `NAME=FORMULA`, because that whole text may be a column header that
+/// contains `=`.
 pub(super) fn keys_as_headers(spec: &JobSpec) -> impl Iterator<Item = String> {
     spec.by_names.iter().zip(&spec.by).filter_map(|(name, key)| Some(format!("{}={key}", name.as_ref()?)))
 }
@@ -244,7 +248,7 @@ fn bare(name: &str) -> String {
     unquoted(name.trim()).unwrap_or_else(|| name.to_owned()).trim().to_owned()
 }
 
-/// Returns whether a formula uses the result `name` as more than text.
+/// Returns whether the formula `text` uses the aggregate result `name` other than as text.
 fn calculates_with(text: &str, name: &str) -> bool {
     let is_word =
         |at: usize| name.ends_with(')') || words(text).any(|word| std::ptr::eq(word, &text[at..at + name.len()]));
@@ -252,7 +256,8 @@ fn calculates_with(text: &str, name: &str) -> bool {
     uses.any(|at| !is_text_use(text[..at].trim_end(), text[at + name.len()..].trim_start()))
 }
 
-/// Returns whether a name between these parts of a formula is the argument of a text function, or is compared with a text.
+/// Returns whether a name is used as text, given the formula text `before` and `after` it. That is so if it is the
+/// argument of a text function or is compared with a string literal.
 fn is_text_use(before: &str, after: &str) -> bool {
     let call = before.strip_suffix('(').map(|call| call.rsplit(|c: char| !(c.is_alphanumeric() || "_:".contains(c))));
     let takes_text = |function: &str| function.starts_with("str::") || TEXT_FUNCTIONS.contains(&function);

@@ -7,12 +7,12 @@ use quipu_calc::table::cell::{CellKind, classify};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, Write};
 
-/// The largest sheet that spreadsheet programs write.
+/// The maximum numbers of rows and columns in a sheet that spreadsheet programs write.
 const ROWS_MAX: u32 = 1 << 20;
 const COLUMNS_MAX: u32 = 1 << 14;
 const SECONDS_A_DAY: f64 = 86_400.0;
 
-/// A row and a column, from 0.
+/// A cell's zero-based `(row, column)` position.
 type Position = (u32, u32);
 /// A callback that receives the position and value of a cell, and whether it has a formula.
 type CellSink<'s> = &'s mut dyn FnMut(Position, &Data, bool) -> io::Result<()>;
@@ -24,13 +24,15 @@ type CellSource<'s> = &'s mut dyn FnMut(CellSink<'_>) -> io::Result<()>;
 pub(super) struct SheetFacts {
     pub(super) notes: Vec<String>,
     pub(super) warnings: Vec<String>,
-    /// Which sheet was read and which others there are, if the user has not chosen among several.
+    /// A message that names the sheet that was read and the other sheets. It is set only if there are several sheets
+    /// and the user chose none.
     pub(super) choice: Option<String>,
-    /// Warnings about merged numbers, by the index of their column in the CSV.
+    /// Warnings about numeric cells that are merged over several rows, keyed by the column's index in the CSV.
     pub(super) merged_numbers: BTreeMap<usize, String>,
 }
 
-/// Writes the sheet with this name or number, or else the first visible one that has values.
+/// Writes a sheet as CSV to `out`. `wanted` is the sheet's name or number; if `None`, the first visible sheet with
+/// values is used.
 pub(super) fn sheet_to_csv(
     mut file: impl Read + Seek,
     wanted: Option<&str>,
@@ -74,10 +76,12 @@ pub(super) fn sheet_to_csv(
     })
 }
 
-/// What a conversion has found, and the number of columns that it has written.
+/// The result of converting a sheet: its notes and warnings and the number of columns written, or `None` if the sheet
+/// has no values.
 type Converted = Option<(SheetFacts, u32)>;
 
-/// Calls `convert` with the index and name of the wanted sheet, or else of each visible one until it finds values.
+/// Calls `convert` with the index and name of the `wanted` sheet. If `wanted` is `None`, tries each visible sheet in
+/// turn until a sheet has values.
 fn first_with_values(
     sheets: &[Sheet],
     wanted: Option<&str>,
@@ -114,14 +118,15 @@ fn first_with_values(
     }))
 }
 
-/// Returns a reference such as `C2`.
+/// Formats a cell position as a spreadsheet reference such as `C2`.
 fn cell_name((row, column): Position) -> String {
     let columns = std::iter::successors(Some(column), |rest| (rest / 26).checked_sub(1));
     let letters: Vec<char> = columns.map(|rest| char::from(b'A' + (rest % 26) as u8)).collect();
     format!("{}{}", String::from_iter(letters.iter().rev()), u64::from(row) + 1)
 }
 
-/// Writes a sheet without the cells of `totals`. Writes nothing and returns `None` if it has no values.
+/// Writes a sheet's cells as CSV, omitting the cell ranges in `totals`. Writes nothing and returns `None` if the sheet
+/// has no values.
 fn convert(
     cells: CellSource<'_>,
     merged: &[Dimensions],
@@ -133,7 +138,8 @@ fn convert(
     let is_total =
         |(row, column): Position| total_rows.range(row..).next().is_some_and(|(_, area)| area.contains(row, column));
     let (mut left, mut right, mut last) = (u32::MAX, 0, None);
-    // The count and the first position of formulas without a value, and of formulas whose value is zero.
+    // `missing` tracks formulas without a cached value, and `zeros` formulas whose cached value is 0. Each holds a
+    // count and the first position.
     let (mut missing, mut zeros, mut has_results) = ((0_u64, None), (0_u64, None), false);
     cells(&mut |position @ (row, column), value, has_formula| {
         let count =
@@ -177,7 +183,8 @@ fn convert(
     let merged = merged.iter().filter(|area| area.end.0 > area.start.0).map(|area| (area.start, area.end.0)).collect();
     let mut rows =
         RowWriter { out, left, right, line: 0, row: 0, cells: BTreeMap::new(), merged, carried: BTreeMap::new() };
-    // The columns in which a number has appeared as text, so that they may be parsed with a decimal comma.
+    // The columns that have had a text cell holding a number with separators. These columns may later be parsed with a
+    // decimal comma.
     let mut spelled = BTreeSet::new();
     cells(&mut |position, value, _| {
         if *value == Data::Empty || is_total(position) {
@@ -192,7 +199,8 @@ fn convert(
         let mut field = field_of(value);
         match value {
             Data::String(text) if has_separators(text) => drop(spelled.insert(position.1)),
-            // Append a zero: with a decimal comma, 1.125 would silently be read as 1125, whereas 1.1250 gives an error.
+            // Append a zero to a float with three decimal places. If the column is parsed with a decimal comma, 1.125
+            // would silently be read as 1125, whereas 1.1250 gives an error.
             Data::Float(number)
                 if spelled.contains(&position.1) && number.abs() < 1e3 && field.iter().rev().nth(3) == Some(&b'.') =>
             {
@@ -210,17 +218,17 @@ fn convert(
 /// Writes cells, which come in row order, as CSV. Empty rows become blank lines.
 struct RowWriter<'o> {
     out: &'o mut dyn Write,
-    /// The first and the last column.
+    /// `left` and `right` are the indexes of the first and last columns that hold a value.
     left: u32,
     right: u32,
-    /// The row that the next line of the output stands for.
+    /// The sheet row that corresponds to the next line of the output.
     line: u32,
     /// The current row, and its fields by column.
     row: u32,
     cells: BTreeMap<u32, Vec<u8>>,
-    /// The last row of each merged area, by its first cell.
+    /// Maps the first cell of each merged area to the area's last row.
     merged: BTreeMap<Position, u32>,
-    /// The last row and the field of the merged areas that have begun, by column.
+    /// For each column within a merged area, the area's last row and the CSV field to repeat down to that row.
     carried: BTreeMap<u32, (u32, Vec<u8>)>,
 }
 
@@ -262,7 +270,7 @@ fn has_separators(text: &str) -> bool {
 /// Returns a cell as a CSV field. A text that looks like a number is quoted, which tells inference that it is text.
 fn field_of(value: &Data) -> Vec<u8> {
     let text = match value {
-        // Written out in full, such a float would look like an exact integer.
+        // Write a large float with an exponent, because in plain digits it would look like an exact integer.
         Data::Float(number) if number.abs() >= 1e15 => format!("{number:?}"),
         Data::DateTime(moment) => moment_text(moment),
         Data::DurationIso(text) => duration_text(text).unwrap_or_else(|| text.clone()),
@@ -272,7 +280,7 @@ fn field_of(value: &Data) -> Vec<u8> {
         value => value.to_string(),
     };
     let mut field = Vec::new();
-    // An empty cell is null, which has no quotes.
+    // Leave an empty cell unquoted, so that it is read as null.
     if !text.is_empty() {
         write_csv_text(&mut field, text.as_bytes(), b',');
     }

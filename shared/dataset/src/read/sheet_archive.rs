@@ -1,4 +1,4 @@
-//! Checks the archive of a spreadsheet, and reads the facts from it that calamine does not expose.
+//! Validates the ZIP archive of a spreadsheet, and reads the metadata that the `calamine` crate does not expose.
 
 use calamine::Dimensions;
 use quick_xml::events::{BytesStart, Event};
@@ -10,14 +10,14 @@ const CELL_BYTES: u64 = 64;
 /// The number of bytes that are inspected at the start of each archive entry.
 const SMALL_PART_BYTES: u64 = 1 << 20;
 
-/// What the archive says besides the values of cells.
+/// Metadata from a spreadsheet's archive, other than the cell values.
 #[derive(Default)]
 pub(super) struct ArchiveFacts {
-    /// For ods, the facts of each sheet.
+    /// The merged cells and uncomputed formulas of each sheet, if the file is ods.
     pub(super) ods: Option<Vec<OdsSheet>>,
     /// The name of each xlsx table that ends with totals, with the cell range of the totals.
     pub(super) totals: Vec<(String, Dimensions)>,
-    /// Whether the writer of an xlsx file has left it to the reader to compute formulas.
+    /// Whether the xlsx file sets `fullCalcOnLoad`, which asks the program that opens it to compute the formulas.
     pub(super) wants_recalculation: bool,
 }
 
@@ -52,13 +52,13 @@ pub(super) fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Resul
         return Err(no_spreadsheet());
     }
     for entry in 0..archive.len() {
-        // The sizes that an archive declares need not be true.
+        // Measure each entry by decompressing it, because the sizes that an archive declares may be false.
         let mut entry = archive.by_index(entry).map_err(damaged)?.take(bytes_left.saturating_add(1));
         let mut start = Vec::new();
         entry.by_ref().take(SMALL_PART_BYTES).read_to_end(&mut start).map_err(damaged)?;
         let bytes = start.len() as u64 + io::copy(&mut entry, &mut io::sink()).map_err(damaged)?;
         bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
-        // Parts may have any names, so each is identified by its root element.
+        // Identify each archive entry by its root XML element, because entries may have arbitrary names.
         let contains = |text: &str| String::from_utf8_lossy(&start).contains(text);
         let Some(root) = root_element(&start) else { continue };
         match root.name().0.rsplit(':').next() {
@@ -110,8 +110,9 @@ fn cell_position(reference: &str) -> Option<(u32, u32)> {
     Some((digits.parse::<u32>().ok()?.checked_sub(1)?, column.checked_sub(1)?))
 }
 
-/// Estimates the memory of ods sheets, in which a few bytes can repeat a cell a billion times, and notes their
-/// merged cells and formulas.
+/// Scans the content XML of an ods file. Returns the estimated memory needed to load its sheets, and each sheet's
+/// merged cells and uncomputed formulas. The estimate is needed because a few bytes of XML can repeat a cell a billion
+/// times.
 fn survey_ods(content: impl Read) -> io::Result<(u64, Vec<OdsSheet>)> {
     let (mut sheets, mut sheet) = (Vec::new(), OdsSheet::default());
     let count = |tag: &BytesStart<'_>, name: &str| match tag.try_get_attribute(name).map_err(damaged)? {

@@ -1,5 +1,5 @@
-//! Makes a listing agree with one version of each dataset in it. A listing is not atomic, and a commit may be under way or
-//! interrupted, so the manifest decides which files are read.
+//! Reconciles a file listing with one committed version of each dataset in it. A listing is not atomic, and a commit
+//! may be in progress or interrupted, so the manifest decides which files are read.
 
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing};
 use crate::dir::layout::{absolute, dataset_dirs, enclosing_dirs, is_final_path, staged_path};
@@ -10,7 +10,7 @@ use quipu_node::objects::ObjectError;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
 
-/// Selects the committed files of listings.
+/// Filters file listings to the files that the datasets' manifests record as committed.
 pub(super) struct DatasetSnapshot<'s> {
     storage: &'s SharedStorage,
     pub(super) manifests: CommittedFiles,
@@ -61,8 +61,8 @@ impl<'s> DatasetSnapshot<'s> {
         let mut located = Vec::new();
         for root in roots {
             let listed = match self.manifests.paths_in(&root) {
-                // Ignore an inaccessible manifest. The listing found no file of a run in this directory, or the
-                // manifest would already be cached.
+                // Ignore an inaccessible manifest here. If the listing had found a dataset file in this directory, the
+                // manifest would already have been read and cached.
                 Err(error) if is_inaccessible(&error) => None,
                 listed => listed?,
             };
@@ -84,7 +84,8 @@ impl<'s> DatasetSnapshot<'s> {
         Ok(Some(kept))
     }
 
-    /// Finds committed files, given by relative path and by name, and publishes them if they are staged.
+    /// Locates committed files that the listing missed, and publishes any that are still staged. Each entry of
+    /// `missing` is a file's path relative to `root` and its display name.
     fn locate(
         &mut self,
         root: &str,
@@ -101,11 +102,13 @@ impl<'s> DatasetSnapshot<'s> {
         };
         let mut private = list(Selection::Private)?;
         if !dir.is_confined() && missing.iter().any(|(path, _)| private.contains_key(&staged_path(path))) {
-            // A node, or a user who may not write, reads the staged files in place.
+            // Try to publish the staged files, ignoring errors. A user without write access reads the staged files in
+            // place instead, as a node does.
             let _ = dir.reconcile(&[], &[]);
             private = list(Selection::Private)?;
         }
-        // A file moves from staged to published to removed, so this order cannot miss it.
+        // List the published files after the staged files. A file moves from staged to published to removed, so this
+        // order cannot miss it.
         let mut published = list(Selection::Published)?;
         let latest = dir.manifest()?.manifest;
         let listed: HashSet<&str> = latest.paths().collect();

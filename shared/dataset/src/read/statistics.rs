@@ -11,7 +11,7 @@ const QUARTILES: [f64; 3] = [0.25, 0.5, 0.75];
 pub struct ColumnStatistics {
     /// The number of distinct values.
     pub distinct: u64,
-    /// Whether the count is so large that `distinct` is an estimate.
+    /// Whether `distinct` is an estimate, because the column has too many distinct values to count exactly.
     pub is_estimate: bool,
     /// The number of values that are NaN.
     pub nans: u64,
@@ -21,7 +21,7 @@ pub struct ColumnStatistics {
     pub quartiles: Option<[f64; 3]>,
 }
 
-/// The states of one column, each with a single group.
+/// The aggregate states that compute one column's statistics. Each state has a single group.
 #[derive(Clone)]
 pub(super) struct ColumnStates {
     ty: ColumnType,
@@ -29,7 +29,8 @@ pub(super) struct ColumnStates {
     nans: u64,
     /// The states of the mean and the quartiles, if the column is numeric.
     numbers: Option<(NumberedGroups, NumberedGroups)>,
-    /// Whether the current pass over the rows is the first, and whether the quartiles need it.
+    /// Whether the current pass over the rows is the first. `wants_quartiles` says whether the quartiles still need the
+    /// current pass.
     is_first_pass: bool,
     wants_quartiles: bool,
 }
@@ -45,7 +46,7 @@ impl ColumnStates {
         let is_number = matches!(ty, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_));
         Self {
             ty,
-            // The count of values caps the estimate of distinct values.
+            // Also count the values, because that count is an upper bound for the estimate of distinct values.
             distinct: states(&[Reduction::Distinct, Reduction::Count]),
             nans: 0,
             numbers: is_number.then(|| (states(&[Reduction::Mean]), states(&quartiles))),
@@ -83,7 +84,7 @@ impl ColumnStates {
         quartiles.push(&[&values], None);
     }
 
-    /// Returns the states that a shard of the current pass begins with. Call it before any shard is merged.
+    /// Returns the initial states for a shard of the current pass. Call it before any shard is merged into `self`.
     pub(super) fn for_shard(&self) -> Self {
         let mut own =
             Self { is_first_pass: self.is_first_pass, wants_quartiles: self.wants_quartiles, ..Self::new(self.ty) };
@@ -103,7 +104,7 @@ impl ColumnStates {
         if self.wants_quartiles { own.1.merge(&more.1) } else { Ok(()) }
     }
 
-    /// Ends a pass over all rows. Returns whether the quartiles need another one.
+    /// Ends a pass over all rows. Returns whether the exact quartiles need another pass.
     pub(super) fn end_pass(&mut self) -> Result<bool, ReduceError> {
         self.is_first_pass = false;
         self.wants_quartiles = match &mut self.numbers {

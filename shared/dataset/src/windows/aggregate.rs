@@ -1,4 +1,5 @@
-//! The state of one call of `over`: an aggregate for each group, which takes all rows before it gives a value.
+//! The state of one call of the window function `over`: one aggregate per group, which must see all of the group's rows
+//! before it has a value.
 
 use super::WindowError;
 use arrow_array::cast::AsArray;
@@ -16,17 +17,17 @@ use quipu_spec::job::{ColumnType, Reduction, Scalar};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// The memory of a distinct value in the hash table, beside its bytes.
+/// The memory overhead in bytes of one distinct value in the hash table, excluding the value's own bytes.
 const DISTINCT_VALUE_BYTES: usize = 56;
 
 pub(super) enum AggregateState {
     /// The same reducer states that `--by` uses. `rows` counts the rows so far, because `first` and `last` compare row
     /// numbers.
     Reducing { groups: NumberedGroups, rows: u64 },
-    /// An exact distinct count. `--by` estimates a large count and warns, but a row cannot carry that warning, so every
-    /// value is kept.
+    /// An exact distinct count, which keeps every value. `--by` instead estimates large counts with a warning, but a
+    /// per-row value cannot carry that warning.
     Distinct { seen: HashSet<Box<[u8]>, RandomState>, counts: Vec<i64>, bytes: usize },
-    /// The value of each group.
+    /// The finished aggregate values, one per group.
     Complete(ArrayRef),
 }
 
@@ -40,7 +41,8 @@ impl AggregateState {
         Self::Reducing { groups: NumberedGroups::new(std::slice::from_ref(reduction), &types), rows: 0 }
     }
 
-    /// Returns whether the arguments must be passed as keys, whose bytes are equal for equal values.
+    /// Returns whether the aggregate compares its arguments bytewise. If so, the caller must encode them so that equal
+    /// values have equal bytes.
     pub(super) fn compares(&self) -> bool {
         matches!(self, Self::Distinct { .. })
     }
@@ -85,7 +87,8 @@ impl AggregateState {
         Ok(())
     }
 
-    /// Ends a pass over the rows of `count` groups. Unless another pass is needed, computes their values, of type `ty`.
+    /// Ends a pass over the rows. If the aggregate needs no further pass, computes the final value, of type `ty`, for
+    /// each of the `count` groups.
     pub(super) fn end_pass(&mut self, call: &str, count: usize, ty: &DataType) -> Result<(), WindowError> {
         let failed = |error: ReduceError| WindowError::Aggregate(call.to_owned(), error);
         let values: ArrayRef = match self {
@@ -107,13 +110,13 @@ impl AggregateState {
         Ok(())
     }
 
-    /// Returns the value of each group, once no pass is left.
+    /// Returns the aggregate's value for each group, or `None` if it needs another pass over the rows.
     pub(super) fn values(&self) -> Option<&ArrayRef> {
         if let Self::Complete(values) = self { Some(values) } else { None }
     }
 }
 
-/// Returns the type of the formula whose values have the Arrow type `ty`.
+/// Returns the formula column type and the result column kind that correspond to the Arrow type `ty`.
 fn column_type(ty: &DataType) -> (ColumnType, ResultColumn) {
     match ty {
         DataType::Int64 => (ColumnType::Int, ResultColumn::Int),
@@ -128,7 +131,7 @@ fn column_type(ty: &DataType) -> (ColumnType, ResultColumn) {
     }
 }
 
-/// Converts the values of a formula back from Arrow.
+/// Converts an Arrow array of a formula's results back to [`Values`].
 fn values_of(array: &ArrayRef, first_row: u64) -> Values {
     let column = match column_type(array.data_type()).0 {
         ColumnType::Int => Column::Int(array.as_primitive::<Int64Type>().values().to_vec()),

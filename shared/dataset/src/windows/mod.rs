@@ -1,4 +1,5 @@
-//! Computes window functions in bounded memory, from and into the chunks of runs.
+//! Computes window functions in bounded memory. Arguments and results are passed between stages as keyed chunks, which
+//! are stored in runs.
 //!
 //! ```text
 //!  a shard's arguments --partition--> a chunk per partition --PartitionScan--> a chunk per span of rows --values_of--> lookup
@@ -36,33 +37,36 @@ use std::ops::Range;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The key of the chunk that lists the failed rows of a shard of arguments. It sorts after the keys of all partitions.
+/// The chunk key under which a shard stores the rows whose window function arguments failed. It sorts after the keys of
+/// all partitions.
 pub const FAILURES_KEY: u64 = 1 << 32;
-/// The number of rows in a chunk of values, if groups are spread evenly. A shard reads whole chunks.
+/// The number of rows in one chunk of window function results, if the groups are spread evenly over the partitions. A
+/// shard always reads whole chunks.
 const CHUNK_ROWS: u64 = 1024;
 
-/// Chunks with their keys, in the order in which a run stores them.
+/// Pairs of a chunk key and the chunk's bytes, in the order in which a run stores them.
 pub type KeyedChunks = Vec<(u64, Vec<u8>)>;
 
-/// Why window functions have no values.
+/// An error in computing window functions.
 #[derive(Debug, thiserror::Error)]
 pub enum WindowError {
-    /// The sum of this call does not fit its type at this row number.
+    /// A sum overflowed its type. Holds the text of the window function call and the row number.
     #[error("row {1}: {0:.80} overflows; write float(..) around its argument")]
     Overflow(String, i64),
-    /// The aggregate of this call has no value for a group.
+    /// The aggregate of an `over` call failed for a group. Holds the call's text and the cause.
     #[error("{0:.80}: {1}")]
     Aggregate(String, ReduceError),
-    /// The arguments cannot be decoded, or are too large.
+    /// The window functions' arguments cannot be decoded, or are too large.
     #[error("read the arguments of window functions: {0}")]
     Arguments(#[from] ArrowError),
-    /// A list of failed rows is damaged.
+    /// A stored list of failed rows cannot be decoded.
     #[error("read the failed rows of window functions: {0}")]
     Failures(#[from] postcard::Error),
 }
 
 impl WindowError {
-    /// Returns the code of an error that is caused by the values of the rows, and so fails the job.
+    /// Returns the error code with which the job fails if the row values caused this error, and `None` for a decoding
+    /// error.
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Overflow(..) => Some(Code::IntOverflow),
@@ -103,7 +107,8 @@ fn key_column(scan: &WindowScan, batch: &RecordBatch, index: usize) -> ArrayRef 
     }
 }
 
-/// Returns bytes that compare as the rows do by these columns, each of which may descend. Nulls come last.
+/// Encodes each row's `keys` columns as bytes that compare in the rows' sort order. Each key is
+/// `(column index, is descending)`. Nulls come last.
 fn key_rows(scan: &WindowScan, batch: &RecordBatch, keys: &[(usize, bool)]) -> Result<Rows, ArrowError> {
     let columns = Vec::from_iter(keys.iter().map(|(index, _)| key_column(scan, batch, *index)));
     let field = |(column, (_, descending)): (&ArrayRef, &(usize, bool))| {
@@ -115,16 +120,16 @@ fn key_rows(scan: &WindowScan, batch: &RecordBatch, keys: &[(usize, bool)]) -> R
     RowConverter::new(columns.iter().zip(keys).map(field).collect())?.convert_columns(&columns)
 }
 
-/// Returns bytes that are equal for the rows of one group, or `None` if the scan has no keys.
+/// Encodes each row's group keys as bytes that are equal within a group. Returns `None` if the scan has no group keys.
 fn group_keys(scan: &WindowScan, batch: &RecordBatch) -> Result<Option<Rows>, ArrowError> {
     let keys = Vec::from_iter(scan.keys.clone().map(|index| (index, false)));
     (!keys.is_empty()).then(|| key_rows(scan, batch, &keys)).transpose()
 }
 
-/// Cuts the output of a shard of [`WindowPass::arguments`] into chunks, whose keys are their partitions.
+/// Splits one shard's output of [`WindowPass::arguments`] into one chunk per partition, keyed by the partition number.
 ///
 /// # Errors
-/// The output is not that of the pass.
+/// If `output` was not produced by the argument program of `pass`.
 pub fn partition(pass: &WindowPass, output: &ProgramOutput) -> Result<KeyedChunks, WindowError> {
     let (types, batches) = decode_arrow([pass.arguments.header(), &output.bytes].concat())?;
     let (mut all, mut chunks) = (concat_batches(&types, &batches)?, Vec::new());
@@ -153,20 +158,21 @@ pub fn partition(pass: &WindowPass, output: &ProgramOutput) -> Result<KeyedChunk
     Ok(chunks)
 }
 
-/// Returns the number of input rows whose values share a chunk key.
+/// Returns the span length: the number of consecutive input rows whose window function results are stored under one
+/// chunk key.
 fn span_rows(scan: &WindowScan) -> u64 {
     BLOCK_ROWS.max(CHUNK_ROWS * (scan.partitions.end - scan.partitions.start))
 }
 
-/// Returns the keys of the chunks that have the values of these rows.
+/// Returns the range of chunk keys that hold the scan's results for the input `rows`.
 pub fn value_keys(scan: &WindowScan, rows: &Range<u64>) -> Range<u64> {
     rows.start / span_rows(scan)..rows.end.div_ceil(span_rows(scan))
 }
 
-/// Decodes the chunks with [`FAILURES_KEY`] of consecutive shards.
+/// Decodes the lists of failed rows that consecutive shards stored under [`FAILURES_KEY`], and concatenates them.
 ///
 /// # Errors
-/// A chunk is not a list of failed rows.
+/// If a chunk is not an encoded list of failed rows.
 pub fn failures_of(chunks: &[Bytes]) -> Result<Arc<[RowError]>, WindowError> {
     let mut failures = Vec::new();
     for chunk in chunks.iter().filter(|chunk| !chunk.is_empty()) {
@@ -175,17 +181,18 @@ pub fn failures_of(chunks: &[Bytes]) -> Result<Arc<[RowError]>, WindowError> {
     Ok(failures.into())
 }
 
-/// Makes a shard's lookup from the chunks that have its [`value_keys`], in any order.
+/// Builds the lookup table through which a shard reads a scan's results. `chunks` are the chunks for the shard's
+/// [`value_keys`], in any order.
 ///
 /// # Errors
-/// The scan's types cannot be encoded.
+/// If the scan's result types cannot be encoded as Arrow.
 pub fn values_of(
     scan: &WindowScan,
     chunks: &[Bytes],
     failures: &Arc<[RowError]>,
 ) -> Result<Arc<LoadedLookup>, WindowError> {
     let mut table = StreamWriter::try_new(Vec::new(), &scan.types)?;
-    // The end-of-stream marker has 8 bytes.
+    // Reserve 8 extra bytes for the Arrow end-of-stream marker.
     table.get_mut().reserve(chunks.iter().map(Bytes::len).sum::<usize>() + 8);
     chunks.iter().for_each(|chunk| table.get_mut().extend_from_slice(chunk));
     Ok(Arc::new(LoadedLookup::new(scan.lookup.clone(), table.into_inner()?.into()).with_failures(Arc::clone(failures))))

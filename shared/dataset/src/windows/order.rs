@@ -1,4 +1,4 @@
-//! The rows of a partition in memory, so that a scan can read them in another order than that of the input.
+//! Holds and sorts a partition's rows in memory, so that a scan can read them in an order other than the input order.
 
 use arrow_array::{Int64Array, RecordBatch};
 use arrow_row::Rows;
@@ -7,10 +7,11 @@ use arrow_select::interleave::interleave_record_batch;
 
 /// The number of rows in a batch of the sorted partition.
 const SORTED_BATCH_ROWS: usize = 16_384;
-/// The bytes of a key that are stored in its entry.
+/// The number of leading bytes of a sort key that are copied into the row's [`OrderEntry`].
 const PREFIX_BYTES: usize = 16;
 
-/// A row. Entries compare as a stable sort orders their rows, unless keys differ only beyond their prefixes.
+/// A row's sort key prefix and its position in the input. Comparing entries gives the stable sort order, unless two
+/// keys differ only beyond their prefixes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct OrderEntry {
     prefix: (u64, u64),
@@ -26,7 +27,7 @@ pub(super) struct UnsortedPartition {
 }
 
 impl UnsortedPartition {
-    /// Adds a batch that takes `bytes`.
+    /// Adds a batch with its sort keys. `bytes` is the batch's size in memory.
     pub(super) fn push(&mut self, batch: RecordBatch, keys: Rows, bytes: usize) {
         // Count the sort's memory now, so that an oversized partition fails before that memory is allocated.
         self.bytes += bytes + keys.size() + batch.num_rows() * (size_of::<OrderEntry>() + size_of::<u64>());
@@ -37,7 +38,8 @@ impl UnsortedPartition {
         self.bytes
     }
 
-    /// Sorts the rows. Ties keep the order of the input, whose last batch came first if it `is_reversed`.
+    /// Sorts the rows, keeping ties in input order. `is_reversed` means that the batches were pushed in reverse input
+    /// order.
     pub(super) fn sort(mut self, is_reversed: bool) -> SortedPartition {
         if is_reversed {
             self.batches.reverse();
@@ -76,9 +78,9 @@ impl UnsortedPartition {
 pub(super) struct SortedPartition {
     batches: Vec<RecordBatch>,
     entries: Vec<OrderEntry>,
-    /// For each entry, the position of the first one with the same key.
+    /// For each row in sorted order, the sorted position of the first row with the same key.
     ties: Int64Array,
-    /// For each row of each batch, the position of its entry.
+    /// For each row of each input batch, the row's position in sorted order.
     positions: Vec<Vec<usize>>,
     bytes: usize,
 }
@@ -98,7 +100,8 @@ impl SortedPartition {
         self.entries.len().div_ceil(SORTED_BATCH_ROWS)
     }
 
-    /// Returns a batch of sorted rows, and numbers that are equal for the rows that tie.
+    /// Returns the sorted batch at `index`, and a number for each of its rows that is equal for rows with the same sort
+    /// key.
     pub(super) fn sorted_batch(&self, index: usize) -> Result<(RecordBatch, Int64Array), ArrowError> {
         let first = index * SORTED_BATCH_ROWS;
         let entries = self.entries[first..].iter().take(SORTED_BATCH_ROWS);
@@ -106,7 +109,8 @@ impl SortedPartition {
         Ok((interleave_record_batch(&Vec::from_iter(&self.batches), &rows)?, self.ties.slice(first, rows.len())))
     }
 
-    /// Returns the values for the input batch at `index`, in input order. `values` has one entry for each sorted batch.
+    /// Gathers the computed values for the input batch at `index`, in input order. `values` holds the computed values
+    /// of each sorted batch.
     pub(super) fn in_input_order(&self, values: &[RecordBatch], index: usize) -> Result<RecordBatch, ArrowError> {
         let rows = self.positions[index].iter().map(|at| (at / SORTED_BATCH_ROWS, at % SORTED_BATCH_ROWS));
         interleave_record_batch(&Vec::from_iter(values), &Vec::from_iter(rows))

@@ -1,7 +1,7 @@
-//! Computes the values of one partition.
+//! Computes the window function results for one partition.
 //!
-//! In input order, the rows stream through: once for running values, and at least twice for aggregates. In any other order
-//! they are held in memory and sorted.
+//! A scan in input order streams the rows: once for running functions such as `cumsum`, and at least twice for
+//! aggregates. A scan in any other order holds the rows in memory and sorts them.
 
 use super::aggregate::AggregateState;
 use super::order::{SortedPartition, UnsortedPartition};
@@ -18,27 +18,28 @@ use quipu_calc::windows::{WindowPass, WindowScan};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The memory of a group in the hash table, beside its key.
+/// The memory overhead in bytes of one group in the hash table, excluding the group's key.
 const GROUP_BYTES: usize = 64;
 
-/// A callback that receives each chunk of arguments.
+/// A callback that receives each chunk of window function arguments.
 pub type ChunkSink<'a, E> = &'a mut dyn FnMut(&[u8]) -> Result<(), E>;
 
-/// Computes the values of one partition.
+/// Computes the window function results for the rows of one partition.
 pub struct PartitionScan<'a> {
     scan: &'a WindowScan,
     arguments: ChunkCodec,
     values: ChunkCodec,
     groups: HashMap<Box<[u8]>, usize, RandomState>,
     group_bytes: usize,
-    /// The states of running calls. A scan has either these or `aggregates`, never both.
+    /// The states of running functions, such as `cumsum`. A scan has either `running` states or `aggregates`, never
+    /// both.
     running: Vec<CallState<'a>>,
     aggregates: Vec<AggregateState>,
 }
 
 impl<'a> PartitionScan<'a> {
     /// # Errors
-    /// `scan` does not belong to `pass`.
+    /// If `scan` does not belong to `pass`.
     pub fn new(pass: &WindowPass, scan: &'a WindowScan) -> Result<Self, WindowError> {
         let types = pass.argument_types().project(&scan.columns)?;
         let (mut running, mut aggregates) = (Vec::new(), Vec::new());
@@ -53,8 +54,9 @@ impl<'a> PartitionScan<'a> {
         Ok(Self { scan, arguments, values, groups: HashMap::default(), group_bytes: 0, running, aggregates })
     }
 
-    /// Runs the scan. Each call of `read` gives the partition's chunk of every shard to its sink, in the scan's direction.
-    /// After each step, `write` gets the new values, if any, and the approximate memory that is in use.
+    /// Runs the scan. `read` is called once per pass, and must feed its callback this partition's chunk from every
+    /// shard, in the scan's direction. After each step, `write` receives any new result chunks and the approximate
+    /// memory in use.
     ///
     /// # Errors
     /// `read` or `write` fails, a value overflows, or a chunk does not belong to this scan.
@@ -112,10 +114,12 @@ impl<'a> PartitionScan<'a> {
         Ok(decode_arrow([&self.arguments.header, chunk].concat())?.1.pop())
     }
 
-    /// Takes the partition's chunk of the next shard in the scan's direction, and returns the values of its rows.
+    /// Processes this partition's chunk from the next shard, in the scan's direction, and returns the result chunks for
+    /// its rows.
     ///
     /// # Errors
-    /// A sum overflows, the chunk is not one of this scan, or the scan sorts or aggregates, and so needs [`Self::run`].
+    /// If a sum overflows or the chunk does not belong to this scan. Also if the scan sorts or aggregates, which
+    /// requires [`Self::run`].
     pub fn push(&mut self, chunk: &[u8]) -> Result<KeyedChunks, WindowError> {
         if !self.scan.order.is_empty() || self.is_aggregating() {
             return Err(ArrowError::InvalidArgumentError("this scan needs all rows before it has values".into()).into());
@@ -139,14 +143,15 @@ impl<'a> PartitionScan<'a> {
         Ok(())
     }
 
-    /// Returns the values of the batch of sorted rows that the scan reads at this step.
+    /// Computes the window function results for the `step`-th sorted batch, counted in the scan's direction.
     fn compute_sorted(&mut self, rows: &SortedPartition, step: usize) -> Result<RecordBatch, WindowError> {
         let (batch, ties) =
             rows.sorted_batch(if self.scan.is_reversed { rows.sorted_batches() - 1 - step } else { step })?;
         self.compute(&batch, &(Arc::new(ties) as ArrayRef))
     }
 
-    /// Returns the values of a batch of the input, given those of all sorted batches.
+    /// Returns the result chunks for the input batch at `index`, gathered from `values`, the results of all sorted
+    /// batches.
     fn restore(
         &mut self,
         rows: &SortedPartition,
@@ -157,7 +162,7 @@ impl<'a> PartitionScan<'a> {
         spans.iter().map(|(key, values)| Ok((*key, self.values.encode(values)?))).collect()
     }
 
-    /// Splits a batch in input order into spans of rows whose values share a chunk key.
+    /// Splits a batch, whose rows are in input order, into one slice for each result chunk key.
     fn spans(&self, batch: &RecordBatch) -> Vec<(u64, RecordBatch)> {
         let (numbers, span) = (batch.column(0).as_primitive::<Int64Type>().values(), span_rows(self.scan));
         let key_of = |number: &i64| number.unsigned_abs().saturating_sub(1) / span;
@@ -191,7 +196,8 @@ impl<'a> PartitionScan<'a> {
         calls.try_for_each(|(state, field)| state.end_pass(field.name(), self.groups.len(), field.data_type()))
     }
 
-    /// Returns the values of the next rows. `ties` are equal for rows that tie in the sort order.
+    /// Computes the window function results for `batch`, the scan's next rows. `ties` has equal numbers for rows with
+    /// the same sort key.
     fn compute(&mut self, batch: &RecordBatch, ties: &ArrayRef) -> Result<RecordBatch, WindowError> {
         let groups = self.groups_of(batch)?;
         let (mut columns, mut overflows) = (vec![Arc::clone(batch.column(0))], Vec::new());
@@ -212,7 +218,7 @@ impl<'a> PartitionScan<'a> {
         Ok(RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?)
     }
 
-    /// Returns the number of each row's group.
+    /// Returns the group index of each row, adding any new groups.
     fn groups_of(&mut self, batch: &RecordBatch) -> Result<Vec<usize>, WindowError> {
         Ok(match group_keys(self.scan, batch)? {
             Some(keys) => keys.iter().map(|key| self.group_of(key.data())).collect(),

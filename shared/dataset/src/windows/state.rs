@@ -9,7 +9,8 @@ use quipu_calc::windows::{WindowCall, WindowFunction};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A value of any column. Booleans, dates and the units of decimals are ints.
+/// A window function's argument or result, of any column type. Booleans, dates and unscaled decimals are stored as
+/// `Int`.
 #[derive(Clone, Debug, Default, PartialEq, PartialOrd)]
 enum WindowValue {
     #[default]
@@ -32,28 +33,32 @@ impl WindowValue {
     }
 }
 
-/// The combination of consecutive values, and how many of them are not null.
+/// The aggregate of a range of consecutive values, and the number of non-null values in the range.
 type Folded = (WindowValue, u64);
 
-/// A group is cut into chunks of the window's length, so a window is a suffix of one chunk and a prefix of the next
-/// (van Herk's method). Nothing is subtracted, so a huge or infinite value affects only the windows that contain it.
+/// The sliding-window state of one group, using van Herk's method. The group's rows are cut into chunks as long as the
+/// window, so each window is the end of one chunk followed by the start of the next. Values are never subtracted, so a
+/// huge or infinite value affects only the windows that contain it.
 #[derive(Default)]
 struct GroupWindow {
     prefix: Folded,
-    /// The values of the current chunk up to `position`. Beyond that are the suffixes of the previous chunk, or its
-    /// values for `lag` and `lead`.
+    /// A ring buffer as long as the window. Entries before `position` hold the current chunk's values. Each later entry
+    /// holds the aggregate of the previous chunk from that index to its end; for `lag` and `lead`, it holds just the
+    /// previous chunk's value.
     ring: Vec<Folded>,
-    /// The next index in `ring`. For a rank, the rank of the last row instead.
+    /// The index in `ring` for the next value. `rank` and `dense_rank` use this field for the last row's rank instead.
     position: usize,
 }
 
 pub(super) struct CallState<'a> {
     call: &'a WindowCall,
     groups: Vec<GroupWindow>,
-    /// The total length of all rings. `capacity` is their total capacity.
+    /// The total number of entries in the ring buffers of all groups. `capacity` is the total capacity of those
+    /// buffers.
     held: usize,
     capacity: usize,
-    /// The count and the total text length of all values so far, from which the size of the held values is estimated.
+    /// The number of values seen so far and their total text length. Their ratio estimates the size of each buffered
+    /// value.
     seen: (usize, usize),
 }
 
@@ -67,10 +72,10 @@ impl<'a> CallState<'a> {
         size_of_val(&*self.groups) + self.capacity * size_of::<Folded>() + texts
     }
 
-    /// Returns the call's values for the next rows, which have these arguments and belong to these groups. The inner
-    /// error is the index of the first row that overflows.
+    /// Computes the call's results for the next rows, given each row's argument and group. The inner `Err` holds the
+    /// index of the first row that overflows.
     ///
-    /// The arguments of a rank are numbers that are equal for rows that tie.
+    /// For `rank` and `dense_rank`, `arguments` are numbers that are equal for rows with the same sort key.
     pub(super) fn compute(
         &mut self,
         arguments: &ArrayRef,
@@ -101,7 +106,7 @@ impl<'a> CallState<'a> {
         Ok(values.iter().position(|value| !fits(value)).map_or_else(|| Ok(array_of(&values, ty)), Err))
     }
 
-    /// Adds the next value of a group, and returns its window.
+    /// Adds the next value of `group`, and returns the aggregate of the window that ends at this value.
     #[inline]
     fn advance(&mut self, group: usize, value: WindowValue) -> Folded {
         let WindowCall { function, rows, .. } = *self.call;

@@ -1,4 +1,5 @@
-//! Commits a run: decides the next manifest, swaps it in, and publishes the run's files.
+//! Commits a run: computes the new manifest, replaces the stored manifest by compare-and-swap, and publishes the run's
+//! files.
 
 use super::DatasetWriter;
 use super::enums::keeps_rows;
@@ -12,7 +13,7 @@ use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// The maximum number of manifest writes that may get no response from the store.
+/// The maximum number of manifest writes without a response from the object store, after which the commit gives up.
 const UNANSWERED_WRITES_MAX: usize = 3;
 
 /// The files in the directory before a commit.
@@ -23,7 +24,7 @@ struct Inventory {
 }
 
 impl DatasetWriter {
-    /// Fails if the directory does not allow the run. Returns warnings.
+    /// Checks that the directory's current contents allow this run, and returns warnings about them.
     pub(super) fn check(&self) -> Result<Vec<String>, DatasetError> {
         let manifest = self.dir.manifest()?.manifest;
         if self.is_in(&manifest)? {
@@ -33,12 +34,13 @@ impl DatasetWriter {
         let mut warnings = self.check_overlap(&manifest)?;
         warnings.extend(self.column_warning(&manifest));
         self.check_conditions()?;
-        // The run does not depend on reclaiming, and `quipu dataset clean` reports these errors.
+        // Ignore errors in removing the files of dead runs: this run does not depend on their removal, and
+        // `quipu dataset clean` reports the errors.
         let _ = self.dir.reclaim();
         Ok(warnings)
     }
 
-    /// Fails if the commit needs conditional writes, and the store has none.
+    /// Fails if the commit needs conditional writes and the object store does not support them.
     pub(super) fn check_conditions(&self) -> Result<(), DatasetError> {
         // Ignore a failed probe if another attempt has committed the run, because that commit removes the probe's
         // object.
@@ -51,8 +53,8 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Warns if the run's columns or partition values differ from those of the latest run, whose rows readers will get
-    /// together with the new ones.
+    /// Returns a warning if this run's columns, or the types of its partition columns, differ from the latest run's.
+    /// Readers will get the rows of both runs together.
     fn column_warning(&self, manifest: &Manifest) -> Option<String> {
         if !keeps_rows(self.mode) || self.is_on_worker {
             return None;
@@ -63,7 +65,8 @@ impl DatasetWriter {
             return None;
         }
         let is_in = |name: &str, columns: &BTreeMap<String, String>| columns.keys().any(|own| same_name(own, name));
-        // `columns` omits columns of bytes, to which the run may append an `ENUM` column.
+        // The manifest's `columns` map omits binary columns, so look for them in `types`. The new run may append a
+        // Parquet `ENUM` column to a binary column of the same name.
         let has_bytes = |name: &str| latest.types.iter().any(|(own, ty)| same_name(own, name) && ty.contains("Binary"));
         let is_in_both = |name: &str| is_in(name, &new) && (is_in(name, old) || has_bytes(name));
         if let Some(name) = old.keys().chain(new.keys()).find(|name| !is_in_both(name)) {
@@ -80,7 +83,7 @@ impl DatasetWriter {
         ))
     }
 
-    /// Returns a test of whether the commit replaces the rows in a file, by its relative path.
+    /// Returns a predicate that tells, from a file's relative path, whether this commit replaces the file.
     pub(super) fn replaces(&self) -> impl Fn(&str) -> bool + use<> {
         let written = self.run.files.iter().filter(|file| file.rows > 0);
         let partitions: HashSet<_> = written.map(|file| partition_key(directory_of(&file.path))).collect();
@@ -128,19 +131,21 @@ impl DatasetWriter {
             CommitMode::Append | CommitMode::OverwritePartitions => new.remove_files(|file| replaces(&file.path)),
         }
         let mut run = self.run.clone();
-        // Formulas see no type in an `ENUM` column that was written as bytes.
+        // Leave `ENUM` columns that were written as binary out of `columns`, because binary columns have no formula
+        // type.
         let is_bytes = |ty: &String| matches!(ty.as_str(), "Binary" | "LargeBinary" | "BinaryView");
         run.columns.retain(|name, _| !self.run.types.get(name).is_some_and(is_bytes));
         match self.check_types(&new) {
-            // The types of an input without rows may be guesses, so they are dropped together with its empty file.
+            // The types conflict, but the run has no rows, so its types may be only guesses. Drop the types and the
+            // run's empty file instead of failing.
             Err(_) if run.files.iter().all(|file| file.rows == 0) => {
                 (run.files, run.types, run.columns) = Default::default();
             }
             checked => checked?,
         }
         if !new.partition_by.is_empty() {
-            // An empty file belongs to no partition, and other programs fail to read it together with partitioned
-            // files.
+            // Do not mix a file without rows with partitioned files. That file is in no partition directory, and other
+            // programs fail to read the mixture.
             if run.files.iter().any(|file| file.rows > 0) {
                 new.remove_files(|file| file.rows == 0);
             } else if new.files().next().is_some() {
@@ -155,7 +160,7 @@ impl DatasetWriter {
         DatasetError::InvalidData { message: format!("{} holds a dataset {what}", self.dir.root), hint: Some(hint) }
     }
 
-    /// Refuses a run whose columns cannot be read together with those of the runs that stay.
+    /// Fails if one of this run's column types cannot be read together with the same column of the runs in `kept`.
     fn check_types(&self, kept: &Manifest) -> Result<(), DatasetError> {
         let stored_types: BTreeSet<_> = kept.runs.iter().flat_map(|run| &run.types).collect();
         for (name, old) in stored_types {
@@ -172,7 +177,8 @@ impl DatasetWriter {
         self.refusal(&format!("whose column {column:?} is {old}, and not {new}"), hint)
     }
 
-    /// Writes the commit marker, which a concurrent abort looks for, and then lists the files.
+    /// Lists the files in the dataset's directory. In an object store, it first writes the commit marker, which a
+    /// concurrent abort looks for.
     fn take_inventory(&self) -> Result<Inventory, DatasetError> {
         if is_url(&self.dir.root) && !self.dir.is_unconditional {
             self.dir.mark(&commit_marker(&self.run.id))?;
@@ -190,14 +196,15 @@ impl DatasetWriter {
     }
 
     fn missing_files(&self, inventory: &Inventory) -> Vec<&DatasetFile> {
-        // Workers of earlier releases, and those of a job that its client commits, write files under their final names.
+        // Accept a file that exists under its final name too. Workers write final names directly if they run an earlier
+        // release, or if the client commits the job.
         let staged = self.staged_files(inventory);
         let published = inventory.published.iter().map(|file| file.path.as_str());
         let found: HashSet<&str> = staged.iter().map(|file| file.path.as_str()).chain(published).collect();
         self.run.files.iter().filter(|file| !found.contains(file.path.as_str())).collect()
     }
 
-    /// Returns the paths of the run's files that a commit would not find.
+    /// Returns the paths of the run's files that exist neither as staged nor as published files.
     pub(super) fn missing_paths(&self) -> Result<Vec<String>, DatasetError> {
         Ok(self.missing_files(&self.take_inventory()?).into_iter().map(|file| file.path.clone()).collect())
     }
@@ -207,7 +214,7 @@ impl DatasetWriter {
         if marked_runs(&inventory.private).contains(&self.run.id) {
             return Err(self.dir.aborted(&self.run.id));
         }
-        // Other machines may see another directory under the same path.
+        // A written file can be missing here if the writer's machine has a different directory under the same path.
         if let Some(missing) = self.missing_files(inventory).first() {
             let writer = if self.options.direct { "a worker" } else { "this command" };
             return Err(DatasetError::InvalidData {
@@ -216,7 +223,7 @@ impl DatasetWriter {
             });
         }
         // Check for overlaps here, because only now are the replaced partitions known. In an object store,
-        // `WorkerRun::recheck` relies on this check.
+        // `WorkerRun::recheck` skips its own overlap check and relies on this call.
         if self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root)) {
             self.check_overlap(manifest)?;
         }
@@ -224,15 +231,17 @@ impl DatasetWriter {
     }
 
     pub(super) fn commit(&mut self) -> Result<(), DatasetError> {
-        // List the files before reading the manifest, so that it accounts for any files that another attempt has
-        // published.
+        // List the files before reading the manifest, so that the manifest records any listed file that another attempt
+        // has published.
         let inventory = self.take_inventory()?;
-        // The manifest that the last write was to replace, and the errors of writes that may have succeeded.
+        // `replaced` is the manifest that the last write tried to replace. `errors` holds the errors of writes that may
+        // nevertheless have succeeded.
         let (mut replaced, mut errors) = (Manifest::default(), Vec::new());
         for tries in 0..COMMIT_TRIES_MAX {
             back_off(tries);
             let seen = self.dir.manifest().map_err(|error| self.in_doubt(error))?;
-            // A write may succeed although its response is lost, or conflict with its own retry.
+            // Check whether the run is already committed: an earlier write may have succeeded although its response was
+            // lost, or although its own retry reported a conflict.
             if self.is_in(&seen.manifest)? {
                 self.may_count = true;
                 return self.publish(&replaced);
@@ -257,7 +266,8 @@ impl DatasetWriter {
                 new.forget_replaced(|run| stored.contains(run));
             }
             self.may_count = true;
-            // Writing again is safe: of two writes on the same condition, at most one succeeds.
+            // Retrying the write is safe, because at most one of two conditional writes against the same version
+            // succeeds.
             match self.dir.replace_manifest(&seen, &new, &self.run.id) {
                 Ok(true) => return self.publish(&seen.manifest),
                 Ok(false) => {}
@@ -281,19 +291,20 @@ impl DatasetWriter {
         }
     }
 
-    /// Completes the commit of the run, which has replaced the manifest `replaced`.
+    /// Publishes the committed run's files, and removes the files that it replaces. `replaced` is the manifest from
+    /// before the commit.
     pub(super) fn publish(&self, replaced: &Manifest) -> Result<(), DatasetError> {
         let cleanup = |error| DatasetError::Cleanup(Box::new(error));
         let failures = self.dir.reconcile(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
-        // Ignore failures for files in `_quipu/`, which change no result. An append also ignores failures for the files
-        // of other runs.
+        // Ignore failures for files in `_quipu/`, because those files do not affect what readers see. An append also
+        // ignores failures for the files of other runs.
         let is_own = |path: &str| run_of(path).map(identity_of) == Some(identity_of(&self.run.id));
         let matters = |path: &str| !path.starts_with(PRIVATE_DIR) && (self.mode.replaces_rows() || is_own(path));
         failures.into_iter().find(|(path, _)| matters(path)).map_or(Ok(()), |(_, error)| Err(cleanup(error)))
     }
 }
 
-/// Returns whether a column of the Arrow type `other` may be appended to one of the type `one`.
+/// Returns whether a column of the Arrow type named `other` may be appended to a column of the type named `one`.
 pub(super) fn are_read_together(one: &str, other: &str) -> bool {
     one == other || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| may_append(&one, &other))
 }

@@ -16,7 +16,8 @@ use std::io::{BufReader, Read};
 use std::sync::Arc;
 
 impl WriteOptions {
-    /// Tells workers where to write and how to commit. Only an embedded cluster keeps `run` as the id of the run.
+    /// Sets `spec.sink` and `spec.commit`, which tell workers where to write and how to commit. Only an embedded
+    /// cluster uses `run` as the run's ID.
     fn set_sink(&self, spec: &mut JobSpec, dir: &str, mode: CommitMode, codec: Option<Codec>, run: &str) {
         let codec = Codec::NAMES.into_iter().find(|(_, known)| Some(*known) == codec);
         spec.sink = Some(DatasetSink {
@@ -30,7 +31,8 @@ impl WriteOptions {
     }
 }
 
-/// Reads [`JobSpec::copied_group_rows`] from the footer of a shared file.
+/// Computes the value of [`JobSpec::copied_group_rows`] from the footer of the job's input file, if the input is a
+/// shared file.
 pub fn copied_group_rows(spec: &JobSpec, dirs: &SharedDirs, limits: &FormulaLimits) -> Option<u64> {
     let JobKind::Map { input: TableInput::Shared { path, .. }, schema, .. } = &spec.kind else { return None };
     if !spec.copy_chunks || spec.reduces() {
@@ -59,7 +61,7 @@ impl DatasetWriter {
         }
     }
 
-    /// Returns whether a relative path belongs to this run.
+    /// Returns whether the relative `path` is the final name of one of this run's files.
     fn is_own(&self, path: &str) -> bool {
         is_final_path(path) && run_of(path) == Some(&self.run.id)
     }
@@ -78,7 +80,7 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Writes a file without rows if the run has no other, which gives the dataset its columns.
+    /// If the run has no files, writes one file without rows, so that the dataset still has a schema.
     fn write_empty_file(&mut self) -> Result<(), DatasetError> {
         if self.run.files.is_empty() {
             let no_header =
@@ -93,12 +95,12 @@ impl DatasetWriter {
     }
 }
 
-/// A run that a worker commits. Any number of attempts may do so, also concurrently, and the run is added once. Its methods
-/// block.
+/// A dataset run that a worker commits. Several attempts may commit it, even concurrently, and the run is still added
+/// only once. Its methods block.
 pub struct WorkerRun(DatasetWriter);
 
 impl WorkerRun {
-    /// Refers to the run of a job.
+    /// Creates a handle to the run that the job `spec` writes to `sink`.
     ///
     /// # Errors
     /// If the worker may not write to the sink's URL.
@@ -122,7 +124,7 @@ impl WorkerRun {
         Ok(Self(writer))
     }
 
-    /// Fails if the run is aborted, or the directory does not allow it.
+    /// Fails if the run was aborted, or if the directory's current contents do not allow the run.
     pub fn check(&self) -> Result<(), DatasetError> {
         let DatasetWriter { dir, run, .. } = &self.0;
         if dir.is_marked_aborted(&run.id)? && !self.is_committed()? {
@@ -131,15 +133,16 @@ impl WorkerRun {
         self.0.check().map(drop)
     }
 
-    /// Runs [`Self::check`] before a worker's first shard, which begins at `first_row`. In an object store, only the job's
-    /// first shard lists the directory, to fail early; the commit lists it again.
+    /// Runs [`Self::check`] before a worker's first shard, which begins at `first_row`. In an object store, only the
+    /// job's first shard lists the directory, so that the job fails early; the commit lists the directory again.
     pub fn check_before_shard(mut self, first_row: u64) -> Result<(), DatasetError> {
         self.0.lists_other_files = first_row == 0 || !is_url(&self.0.dir.root);
         self.check()
     }
 
-    /// Repeats [`Self::check`] before the commit of `file_list`. In an object store, it skips the checks that the
-    /// commit makes anyway, provided that a worker has written a file and so has passed [`Self::check_before_shard`].
+    /// Repeats [`Self::check`] before `file_list` is committed. If the dataset is in an object store and some worker
+    /// has written a file, that worker passed [`Self::check_before_shard`], so the checks that the commit itself makes
+    /// are skipped.
     pub fn recheck(&self, file_list: &[u8]) -> Result<(), DatasetError> {
         let mut shards =
             serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok);
@@ -149,7 +152,7 @@ impl WorkerRun {
         self.check()
     }
 
-    /// Returns whether an attempt has committed the run, or a run that it repeats.
+    /// Returns whether an attempt has committed this run, or an earlier run with the same identity.
     pub fn is_committed(&self) -> Result<bool, DatasetError> {
         self.0.is_in(&self.0.dir.manifest()?.manifest)
     }
@@ -162,7 +165,8 @@ impl WorkerRun {
         } else {
             self.0.read_file_list(&mut file_list)?;
             self.0.write_empty_file()?;
-            // If the run was aborted meanwhile, this attempt may have written its last files.
+            // If the commit fails, remove leftover files: the run may have been aborted meanwhile, and this attempt may
+            // have written files after the abort.
             self.0.commit().inspect_err(|_| drop(self.0.dir.reclaim()))?;
         }
         self.committed_files()
@@ -171,7 +175,7 @@ impl WorkerRun {
     /// Returns the paths in `file_list` whose files must be written again before the run can be committed.
     ///
     /// # Errors
-    /// If the commit would be refused even then.
+    /// If the commit would be refused even after the missing files are written again.
     pub fn missing_files(mut self, mut file_list: &[u8]) -> Result<Vec<String>, DatasetError> {
         self.0.read_file_list(&mut file_list)?;
         self.check()?;
@@ -185,8 +189,8 @@ impl WorkerRun {
     /// # Errors
     /// [`DatasetError::Cleanup`] if the run is committed. After any other error, the call may be repeated.
     pub fn abort(self) -> Result<Option<ShardFiles>, DatasetError> {
-        // There is nothing to abort: no attempt can write here, and an abort marker would create directories inside the
-        // enclosing dataset.
+        // The enclosing dataset forbids writing here, so no attempt wrote anything to abort. Writing an abort marker
+        // would create directories inside that dataset.
         if self.0.is_off_limits() {
             return Ok(None);
         }

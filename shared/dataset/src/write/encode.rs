@@ -10,16 +10,16 @@ use std::io::{self, Write};
 pub trait Encoder: Send {
     /// Encodes the next chunk.
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()>;
-    /// Writes what is buffered, and the end of the file.
+    /// Writes any buffered data, followed by the end of the output.
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()>;
 }
 
-/// Returns an encoder that joins results in Parquet into one file.
+/// Returns an encoder that joins a job's Parquet results into one Parquet file.
 pub fn parquet(codec: Option<Codec>) -> Box<dyn Encoder> {
     Box::new(Joined(Some(codec.map_or_else(ParquetJoiner::default, ParquetJoiner::with_codec))))
 }
 
-/// Returns an encoder that joins results in Arrow IPC into one uncompressed file.
+/// Returns an encoder that joins a job's Arrow IPC results into one uncompressed Arrow file.
 pub fn arrow() -> Box<dyn Encoder> {
     Box::new(Joined(Some(IpcJoiner::default())))
 }
@@ -29,7 +29,7 @@ pub fn compressed_arrow(codec: Codec) -> Option<Box<dyn Encoder>> {
     Some(Box::new(Joined(Some(IpcJoiner::with_codec(codec)?))))
 }
 
-/// Returns an encoder that joins results in NDJSON into one JSON array.
+/// Returns an encoder that converts NDJSON results to one JSON array.
 pub fn json_array() -> Box<dyn Encoder> {
     Box::new(ByLine::new(JsonArray { rows: 0 }))
 }
@@ -42,8 +42,8 @@ pub fn compressed_text(plain: Box<dyn Encoder>, codec: Codec) -> Option<Box<dyn 
     }
 }
 
-/// Bytes of text in one gzip member or Zstandard frame. A fixed length keeps the file independent of how results
-/// arrive.
+/// The number of uncompressed bytes in each gzip member or Zstandard frame. A fixed size makes the file independent of
+/// how the results are chunked.
 const MEMBER_BYTES: usize = 1 << 20;
 
 struct CompressedText {
@@ -64,7 +64,7 @@ impl Encoder for CompressedText {
     }
 }
 
-/// Joins the parts of a columnar file.
+/// An encoder that joins columnar results into one file, using the Parquet or Arrow joiner `J`.
 struct Joined<J>(Option<J>);
 
 impl Encoder for Joined<ParquetJoiner> {
@@ -104,11 +104,11 @@ impl Encoder for Verbatim {
 pub trait LineEncoder: Send {
     /// Encodes one line, given without its line terminator.
     fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()>;
-    /// Writes what is buffered, and the end of the file.
+    /// Writes any buffered data, followed by the end of the output.
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()>;
 }
 
-/// Splits chunks into lines.
+/// Adapts a [`LineEncoder`] to [`Encoder`] by splitting the incoming chunks into lines.
 pub struct ByLine<L> {
     lines: L,
     /// The incomplete last line.
@@ -116,7 +116,7 @@ pub struct ByLine<L> {
 }
 
 impl<L: LineEncoder> ByLine<L> {
-    /// Wraps `lines`.
+    /// Creates an encoder that passes each complete line to `lines`.
     pub fn new(lines: L) -> Self {
         Self { lines, partial: Vec::new() }
     }
@@ -146,7 +146,8 @@ impl<L: LineEncoder> Encoder for ByLine<L> {
     }
 }
 
-/// Not generic, so that the loop over bytes is compiled with the optimisation level of this crate.
+/// Passes each complete line of `bytes` to `lines`, and keeps the rest in `partial`. This function is not generic, so
+/// that its loop is compiled with this crate's optimisation level.
 fn push_lines(lines: &mut dyn LineEncoder, partial: &mut Vec<u8>, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
     let mut chunks = bytes.split(|b| *b == b'\n').peekable();
     while let Some(chunk) = chunks.next() {
@@ -163,7 +164,7 @@ fn push_lines(lines: &mut dyn LineEncoder, partial: &mut Vec<u8>, bytes: &[u8], 
     Ok(())
 }
 
-/// Joins objects, one on each line, to one array.
+/// Converts NDJSON lines to the elements of one JSON array.
 struct JsonArray {
     rows: u64,
 }

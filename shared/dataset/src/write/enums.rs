@@ -1,6 +1,7 @@
-//! Writes Parquet `ENUM` columns as bytes if the dataset has them as bytes, as earlier releases wrote them.
+//! Writes a Parquet `ENUM` column as binary if the dataset already stores that column as binary, which is how earlier
+//! releases wrote it.
 //!
-//! Text and bytes have the same pages, so only the footer of a finished file changes.
+//! Parquet encodes text and binary values identically, so only the footer of a finished file has to change.
 
 use super::commit::are_read_together;
 use super::split::{schema_of, type_name};
@@ -20,15 +21,17 @@ use std::sync::OnceLock;
 /// Pairs of a column's name and its Arrow type.
 type StoredTypes = BTreeSet<(String, String)>;
 
-/// Gives the `ENUM` columns in the files of one run the type that they have in the dataset.
+/// Changes the `ENUM` columns in one run's Parquet files to the type, text or binary, that the dataset already uses for
+/// them.
 #[derive(Debug, Default)]
 pub struct EnumColumns {
-    /// The types in the manifest, which is read only once a file has an `ENUM` column.
+    /// The column types from the manifest. They are loaded when the first file with an `ENUM` column is seen.
     stored: OnceLock<StoredTypes>,
 }
 
 impl EnumColumns {
-    /// Returns the bytes that a worker stores for a file of the job `spec`. Blocks.
+    /// Returns `file`, which a worker produced for the job `spec`, with its `ENUM` columns changed to match the
+    /// dataset. This method blocks.
     ///
     /// # Errors
     /// If the manifest cannot be read, or the file is damaged.
@@ -39,7 +42,8 @@ impl EnumColumns {
         sink: &DatasetSink,
         storage: &SharedStorage,
     ) -> Result<Cow<'a, [u8]>, DatasetError> {
-        // A verification has no commit, and must reproduce the files of the run that it verifies.
+        // A job that verifies an earlier job has no `commit`. It must reproduce the earlier run's files, so it uses
+        // only that run's types.
         let mode = spec.commit.map(|commit| commit.mode);
         if spec.format != RowFormat::Parquet || mode.is_some_and(|mode| !keeps_rows(mode)) {
             return Ok(Cow::Borrowed(file));
@@ -75,18 +79,19 @@ impl EnumColumns {
     }
 }
 
-/// Returns whether a commit in this mode may keep rows of the dataset.
+/// Returns whether a commit in `mode` may keep some of the dataset's existing rows.
 pub(super) fn keeps_rows(mode: CommitMode) -> bool {
     matches!(mode, CommitMode::Append | CommitMode::OverwritePartitions)
 }
 
-/// Returns the column types of one run of the dataset, or by default of all runs.
+/// Returns the column types that the manifest records for `run`, or for all runs if `run` is `None`.
 pub(super) fn stored_types(dir: &DatasetDir, run: Option<&str>) -> Result<StoredTypes, DatasetError> {
     let runs = dir.manifest()?.manifest.runs.into_iter();
     Ok(runs.filter(|stored| run.is_none_or(|id| id == stored.id)).flat_map(|stored| stored.types).collect())
 }
 
-/// Returns the column with its `ENUM` values as bytes if it fits the dataset only that way, and otherwise unchanged.
+/// Returns `column` with its `ENUM` type changed to binary if the `stored` types are compatible with binary but not
+/// with text. Otherwise returns it unchanged.
 fn as_stored(column: &FieldRef, stored: &StoredTypes) -> FieldRef {
     let as_bytes = enums_as_bytes(column);
     let (text, bytes) = (type_name(column.data_type()), type_name(as_bytes.data_type()));

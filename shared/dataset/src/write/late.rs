@@ -1,4 +1,5 @@
-//! Removes the files that a worker writes after their run has ended, as when it was paused or cut off.
+//! Removes files that a worker writes after their run has ended, which can happen if the worker was paused or
+//! disconnected.
 
 use crate::dir::DatasetDir;
 use crate::error::DatasetError;
@@ -14,13 +15,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Lets a worker detect that a run has ended, without asking the master.
 #[derive(Debug, Default)]
 pub struct RunWatch {
-    /// When the run was last known to be open.
+    /// The last time at which the manifest showed that the run had not ended.
     open_at: Mutex<Option<Instant>>,
 }
 
 impl RunWatch {
-    /// Removes the uncommitted files of the run if it has ended. Call it after an attempt has written files. If it
-    /// misses an abort or a commit, that abort or commit finds the files itself. Blocks.
+    /// Removes the run's uncommitted files if the run has ended. Call it after an attempt has written files. An abort
+    /// or commit that this check misses will find and remove the files itself. This method blocks.
     pub fn discard_late_files(
         &self,
         sink: &DatasetSink,
@@ -33,8 +34,8 @@ impl RunWatch {
         if !is_due && is_url(&dir.root) {
             return Ok(());
         }
-        // Check the abort marker before the manifest. A commit moves the abort from the marker into the manifest, so
-        // this order cannot miss it.
+        // Check the abort marker before the manifest. Another run's commit records the abort in the manifest and then
+        // removes the marker, so this order cannot miss the abort.
         if dir.is_marked_aborted(&sink.run)? {
             return dir.reclaim();
         }

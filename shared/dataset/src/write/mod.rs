@@ -1,6 +1,6 @@
 //! Writes results to an object store or as a directory of files, in two steps: stage, then commit once the job has succeeded.
 //!
-//! If workers write the files themselves, one of them also commits, and the job's results are the list of those files.
+//! If workers write the files themselves, a worker also commits them, and the job's result is the list of those files.
 
 mod commit;
 mod direct;
@@ -43,7 +43,7 @@ use std::sync::Arc;
 pub struct WriteOptions {
     /// Output columns whose values become directories `NAME=VALUE`.
     pub partition_by: Vec<String>,
-    /// The number of rows after which new files begin; at least 1.
+    /// The number of rows after which new output files are started. Must be at least 1.
     pub file_rows: Option<u64>,
     /// Replace an existing dataset.
     pub overwrite: bool,
@@ -70,7 +70,7 @@ fn plain_directory(location: &str) -> io::Result<String> {
     Ok(format!("{}/", plain.to_str().ok_or(io::ErrorKind::InvalidFilename)?.trim_end_matches('/')))
 }
 
-/// Returns the results that a job has without any row.
+/// Returns the result bytes that a job produces if it has no rows.
 fn empty_results(program: &JobProgram) -> Result<Vec<u8>, ReduceError> {
     match program.reducers() {
         Some(groups) => program.result_shape().finish(groups.clone(), 0, 0, u64::MAX),
@@ -78,7 +78,8 @@ fn empty_results(program: &JobProgram) -> Result<Vec<u8>, ReduceError> {
     }
 }
 
-/// Output that is written but not yet visible. Dropping it removes the output, and blocks.
+/// Output that is written but not yet visible to readers. Dropping this value removes the output, which blocks the
+/// thread.
 pub struct PendingCommit(Box<dyn FnOnce() -> Result<(), DatasetError> + Send>);
 
 impl PendingCommit {
@@ -86,7 +87,7 @@ impl PendingCommit {
         Self(Box::new(commit))
     }
 
-    /// Makes the output visible atomically. Blocks.
+    /// Makes the output visible atomically. This method blocks.
     pub fn commit(self) -> Result<(), DatasetError> {
         (self.0)()
     }
@@ -97,7 +98,7 @@ pub struct OutputTarget {
     location: String,
     options: WriteOptions,
     mode: CommitMode,
-    /// The oldest version of this dataset that the job has read.
+    /// The oldest version of the output dataset that the job read as an input, if any.
     read: Option<DatasetVersion>,
     key: Option<String>,
     stores: Arc<ObjectStores>,
@@ -105,7 +106,7 @@ pub struct OutputTarget {
 }
 
 impl OutputTarget {
-    /// Validates a path or URL, without accessing it.
+    /// Creates the target for a path or URL, and validates the options without accessing the location.
     ///
     /// # Errors
     /// For a web URL or an unknown scheme, and for options that do not fit the location.
@@ -119,7 +120,7 @@ impl OutputTarget {
             });
         }
         let location: &str = if options.direct && !is_url(location) {
-            // Workers have another working directory.
+            // Make the path absolute, because workers have a different working directory.
             &plain_directory(location).map_err(|error| DatasetError::write(location, error))?
         } else {
             location
@@ -158,20 +159,21 @@ impl OutputTarget {
         Ok(Self { mode: CommitMode::OverwritePartitions, ..self })
     }
 
-    /// Gives the run of [`Self::begin_run`] an idempotency key in its job's namespace. If the dataset has committed a run with
-    /// that key, this one adds nothing. If workers write the files, submit the job with the same key.
+    /// Sets the idempotency key for the run that [`Self::begin_run`] starts, within the job's namespace. If the dataset
+    /// already has a committed run with that key, the new run adds nothing. If workers write the files, submit the job
+    /// with the same key.
     pub fn with_key(self, key: &str) -> Self {
         Self { key: Some(key.to_owned()), ..self }
     }
 
-    /// Records the [versions](crate::OpenDataset::versions) of a table that the job reads. If the job reads this
-    /// dataset, its overwrite fails if any other run commits in between.
+    /// Records the dataset [versions](crate::OpenDataset::versions) of a table that the job reads. If the job reads the
+    /// dataset that it overwrites, its commit fails when another run has committed since the read.
     pub fn note_read(&mut self, versions: &[DatasetVersion]) {
         let own = versions.iter().filter(|version| version.is_of(&self.location, &SharedDirs::Any));
         self.read = own.chain(&self.read).min_by_key(|version| version.read_at).cloned();
     }
 
-    /// Returns the version that the job has read, if it overwrites the dataset.
+    /// Returns the version of the output dataset that the job read, if the job replaces rows of that dataset.
     fn overwritten_read(&self) -> Option<DatasetRead> {
         if self.mode.replaces_rows() { self.read.as_ref().map(DatasetVersion::as_read) } else { None }
     }
@@ -186,14 +188,15 @@ impl OutputTarget {
         self.options.direct
     }
 
-    /// Uploads `bytes` as one object. Blocks.
+    /// Uploads `bytes` as one object, which becomes visible when the returned value is committed. This method blocks.
     pub fn stage_object(self, bytes: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         let url = self.location;
         let staged = self.stores.stage(&url, bytes).map_err(|error| DatasetError::write(&url, error))?;
         Ok(PendingCommit::new(move || staged.finish().map_err(|error| DatasetError::object(&url, error))))
     }
 
-    /// Begins a run that writes the results of `spec` into the directory. `codec` applies to Parquet, and defaults to Snappy. Blocks.
+    /// Begins a run that writes the results of `spec` into the directory. `codec` applies to Parquet, and defaults to
+    /// Snappy. This method blocks.
     ///
     /// # Errors
     /// If the target is not a directory, the format cannot be split into files, or the existing dataset does not allow the run.
@@ -217,7 +220,7 @@ pub struct DatasetWriter {
     dir: DatasetDir,
     options: WriteOptions,
     mode: CommitMode,
-    /// What the job has read of this dataset.
+    /// The runs and partitions of the output dataset that the job read as input, used to detect a conflicting commit.
     read: Option<DatasetRead>,
     spec: JobSpec,
     limits: FormulaLimits,
@@ -226,11 +229,12 @@ pub struct DatasetWriter {
     warnings: Vec<String>,
     /// The lock that shows other processes that the run is alive.
     owner: Option<File>,
-    /// Whether a manifest may list the run's files, in which case they must stay.
+    /// Whether the commit may have succeeded. If so, a manifest may list the run's files, and they must not be removed
+    /// on drop.
     may_count: bool,
-    /// Whether other attempts may commit the same files.
+    /// Whether this writer runs on a worker, where other attempts may commit the same files.
     is_on_worker: bool,
-    /// Whether the check of overlaps looks for files that are not part of the dataset.
+    /// Whether `check_overlap` lists the directory to look for files that are not part of the dataset.
     lists_other_files: bool,
     is_repeat: bool,
     /// Whether the target is a local directory that did not exist before the run.
@@ -275,13 +279,14 @@ impl DatasetWriter {
         }
     }
 
-    /// Returns warnings about other rows in or around the directory, which readers would get with those of the run.
+    /// Returns warnings about other tables in, above or below the directory, whose rows readers would get together with
+    /// this run's rows.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// Ties the run's lifetime to this writer. If the process is killed, the next writer on this machine removes the
-    /// run's files. Blocks.
+    /// Takes the run's owner lock, which is held as long as this writer lives. If the process is killed, the next
+    /// writer on this machine finds the lock free and removes the run's files. This method blocks.
     pub fn claim(&mut self) -> Result<(), DatasetError> {
         if self.owner.is_none() && !self.is_on_worker {
             self.owner = self.dir.claim(&self.run.id)?;
@@ -289,8 +294,8 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Reads the job's results to their end, and writes the files. If workers write them, the job commits when it
-    /// succeeds, and the returned commit does nothing. Blocks.
+    /// Reads all of the job's results and writes them as staged files. If workers write the files instead, the job
+    /// itself commits when it succeeds, and the returned commit does nothing. This method blocks.
     pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         if !self.options.direct && !self.is_repeat {
             let Err(error) = self.write_results(results) else { return Ok(PendingCommit::new(move || self.commit())) };
@@ -301,8 +306,8 @@ impl DatasetWriter {
             }
         }
         io::copy(results, &mut io::sink()).map_err(|error| DatasetError::data(error.to_string()))?;
-        // Publish anyway: an earlier run with the same idempotency key may have been killed before it published its
-        // files.
+        // A repeated run adds no files but still publishes, because the earlier run with the same idempotency key may
+        // have been killed before it published its files.
         Ok(PendingCommit::new(move || if self.options.direct { Ok(()) } else { self.publish(&Manifest::default()) }))
     }
 
@@ -319,8 +324,8 @@ impl DatasetWriter {
         self.write_files(Read::chain(&header[..], results))
     }
 
-    /// Returns the types that the output would have as Parquet. Empty for groups as text, whose types readers
-    /// infer.
+    /// Returns the formula type of each output column, found by compiling the job for Parquet output. The map is empty
+    /// for groups that are written as text, whose types readers infer.
     fn planned_types(&self) -> BTreeMap<String, String> {
         let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
         let program = JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok();
@@ -365,7 +370,8 @@ impl Drop for DatasetWriter {
         if self.may_count || self.is_on_worker || (self.owner.is_none() && self.run.files.is_empty()) {
             return;
         }
-        // The job commits or aborts the files of its workers. The next writer or `quipu dataset clean` removes what is left.
+        // Remove this run's private files. For a direct write, remove only the owner lock, because the job commits or
+        // aborts its workers' files. The next writer or `quipu dataset clean` removes anything left.
         let owner = self.dir.owner_path(&self.run.id);
         let files = self.dir.list(Selection::Private).unwrap_or_default();
         let own = files.iter().filter(|file| {

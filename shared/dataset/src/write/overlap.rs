@@ -1,4 +1,5 @@
-//! Finds rows that readers would mix with those of a run: of a dataset above or below its directory, or of another program.
+//! Finds overlaps: existing rows that readers would get together with a run's rows. They come from a dataset above or
+//! below the run's directory, or from another program's files.
 
 use super::DatasetWriter;
 use crate::dir::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
@@ -8,14 +9,15 @@ use crate::read::format_of_extension;
 use quipu_spec::dataset::{CommitMode, directory_of};
 use std::sync::Arc;
 
-/// How bad an overlap is.
+/// The severity of an overlap between a run's rows and other rows that readers would also get.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {
     /// The overlap may be intended.
     Warning,
-    /// The overlap is probably a mistake. A worker refuses it, because it cannot warn the user.
+    /// The overlap is probably a mistake. A client only warns, but a worker refuses the run, because it cannot show the
+    /// user a warning.
     Suspect,
-    /// Rows that the run is to replace would stay.
+    /// The run is always refused, because rows that it should replace would remain.
     Error,
 }
 
@@ -25,7 +27,8 @@ struct Overlap {
     hint: &'static str,
 }
 
-/// Returns whether a file name looks like that of a table. Hive gives its files no extension.
+/// Returns whether `name` looks like the name of a table file. Some names without an extension count too, because Hive
+/// writes its files without extensions.
 fn is_table(name: &str) -> bool {
     let is_known = |extension| format_of_extension(extension).is_some() || ["xlsx", "ods"].contains(&extension);
     if name.contains('.') {
@@ -39,14 +42,15 @@ fn is_table(name: &str) -> bool {
 /// `dir` and the dataset's manifest.
 fn dataset_above(dir: &DatasetDir) -> Option<(DatasetDir, String, Manifest)> {
     let mut visible = dir.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden));
-    // The user may have no access to the directories above.
+    // Skip any ancestor whose manifest can't be read, because the user may have no access to the parent directories.
     visible.find_map(|(outer, path)| {
         let manifest = outer.manifest().ok()?.manifest;
         manifest.has_dataset().then_some((outer, path, manifest))
     })
 }
 
-/// Returns a warning if the readers of a dataset would get the rows of the local file `path`. Blocks.
+/// Returns a warning if the local output file `path` is inside a dataset, whose readers would then read the file too.
+/// This function blocks.
 pub fn output_file_warning(path: &str) -> Option<String> {
     if !is_table(&path[directory_of(path).len()..]) {
         return None;
@@ -60,11 +64,13 @@ pub fn output_file_warning(path: &str) -> Option<String> {
 }
 
 impl DatasetWriter {
-    /// Fails if readers would get wrong rows after the commit. Returns warnings about lesser overlaps.
+    /// Checks for other tables that overlap the run's directory. Fails if readers would get wrong rows after the
+    /// commit, and returns warnings for less severe overlaps.
     pub(super) fn check_overlap(&self, manifest: &Manifest) -> Result<Vec<String>, DatasetError> {
         let is_worker = self.dir.is_confined();
         let mut overlaps = Vec::from_iter(self.enclosing_dataset(manifest));
-        // Other files cause only warnings for an append, and a worker cannot show warnings.
+        // A worker skips the search for other files when it appends, because for an append they cause only warnings,
+        // which a worker cannot show.
         if self.lists_other_files && !(is_worker && self.mode == CommitMode::Append) {
             overlaps.extend(self.other_files(manifest)?);
         }
@@ -80,7 +86,8 @@ impl DatasetWriter {
         overlap.severity >= if self.dir.is_confined() { Severity::Suspect } else { Severity::Error }
     }
 
-    /// Returns whether the directory is still unused, and an enclosing dataset forbids writing to it.
+    /// Returns whether no run has written to the directory yet, and it lies inside another dataset in a way that
+    /// forbids writing to it.
     pub(super) fn is_off_limits(&self) -> bool {
         let is_used = |file: &StoredFile| file.path == MANIFEST || file.run().is_some();
         self.dir.list(Selection::Private).is_ok_and(|files| !files.iter().any(is_used))
@@ -106,7 +113,7 @@ impl DatasetWriter {
         })
     }
 
-    /// Returns the worst overlap with tables below the directory that its manifest does not know.
+    /// Finds table files under the directory that its manifest does not list, and returns the most severe overlap.
     fn other_files(&self, earlier: &Manifest) -> Result<Option<Overlap>, DatasetError> {
         let files = self.dir.list_data(Selection::Visible, &self.splitter.partition_by)?;
         let ended = earlier.ended_runs();
@@ -114,7 +121,8 @@ impl DatasetWriter {
         if files.iter().all(|file| file.path == MANIFEST || is_own(file)) {
             return Ok(None);
         }
-        // The manifest is read after the listing, so it has the runs of all published files.
+        // Read the manifest again after the listing, so that it includes the run of every published file that was
+        // listed.
         let manifest = self.dir.manifest()?.manifest;
         let mut known = manifest.ended_runs();
         known.insert(&self.run.id);

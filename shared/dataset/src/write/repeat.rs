@@ -1,5 +1,5 @@
-//! Recognises a run that repeats a committed one: both have the same [identity](quipu_calc::run_ids), as runs with one
-//! idempotency key do. A repeat adds nothing.
+//! Detects a run that repeats a committed run. The two runs then have the same [identity](quipu_calc::run_ids), as runs
+//! with the same idempotency key do. A repeated run adds nothing to the dataset.
 
 use super::DatasetWriter;
 use crate::dir::Manifest;
@@ -14,8 +14,8 @@ use std::path::Path;
 /// The number of hexadecimal digits of each digest in a fingerprint.
 const DIGEST_DIGITS: usize = 16;
 
-/// Returns digests of what a job computes and of its input. They are the same in a client and on a worker. A digest
-/// that cannot be compared between runs is left out.
+/// Returns a job's fingerprint: one digest of what it computes and one of its input. A client and a worker compute the
+/// same digests. The input's digest is omitted if it cannot be compared between runs.
 pub(super) fn fingerprint(spec: &JobSpec) -> BTreeMap<String, String> {
     let (kind, input, columns) = match &spec.kind {
         JobKind::Map { formula, condition, name, schema, input } => {
@@ -23,7 +23,8 @@ pub(super) fn fingerprint(spec: &JobSpec) -> BTreeMap<String, String> {
         }
         kind => (json!(kind), None, &[][..]),
     };
-    // A worker gets these variables converted to the type of their column or declaration.
+    // Leave out variables that a worker receives converted to the type of a column or declaration, because their digest
+    // would differ from the client's.
     let is_converted = |name: &String| {
         columns.iter().any(|column| column.variable == *name)
             || spec.symbols.vars_only.iter().flatten().any(|(declared, _)| declared == name)
@@ -52,7 +53,8 @@ fn input_of(input: &TableInput) -> Option<(&'static str, Value)> {
             PartLocation::Uploaded { .. } => &part.name,
         })),
     };
-    // A temporary copy has a random name, and a worker does not receive the parts of a dataset.
+    // Return no input value for a temporary copy, whose name is random, or for an empty list of paths, which occurs
+    // because a worker does not receive a dataset's parts.
     let temporary = std::env::temp_dir().join("quipu-").display().to_string();
     let is_copy =
         |path: &&String| path.starts_with(&temporary) && Path::new(path).parent() == Path::new(&temporary).parent();
@@ -60,10 +62,10 @@ fn input_of(input: &TableInput) -> Option<(&'static str, Value)> {
 }
 
 impl DatasetWriter {
-    /// Returns whether this run, or one that it repeats, is committed.
+    /// Returns whether `manifest` records this run, or an earlier run with the same identity, as committed.
     ///
     /// # Errors
-    /// If the committed run is of another job.
+    /// If the committed run has the same idempotency key, but came from a different job or input.
     pub(super) fn is_in(&self, manifest: &Manifest) -> Result<bool, DatasetError> {
         let differs =
             |(name, digest): (&String, &String)| self.run.fingerprint.get(name).is_some_and(|own| own != digest);

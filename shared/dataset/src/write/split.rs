@@ -1,6 +1,6 @@
 //! Splits the results of a job into files, by row count and by the values of partition columns.
 //!
-//! Results are bit-identical wherever they are computed, so the files are too.
+//! A job's results are bit-identical wherever they are computed, so the files split from them are bit-identical too.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
@@ -18,12 +18,13 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
 
-/// Buffered rows are written when they reach this size.
+/// Buffered rows are written to files once they reach this many bytes.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The maximum number of partitions among the buffered rows. More partitions would give tiny files.
 const PARTITIONS_MAX: usize = 1024;
 
-/// Receives a file: its partition directories (each with a trailing slash), its bytes and its row count.
+/// A callback that receives each finished file: its partition directories (each with a trailing slash), its bytes and
+/// its row count.
 pub type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
 
 /// Splits the results of a job into files.
@@ -34,7 +35,7 @@ pub struct Splitter {
     pub delimiter: u8,
     /// Columns whose values become directories `NAME=VALUE`.
     pub partition_by: Vec<String>,
-    /// The number of rows after which new files begin.
+    /// The number of rows after which new output files are started.
     pub file_rows: u64,
     /// The compression of Parquet files.
     pub codec: Codec,
@@ -69,7 +70,8 @@ impl Splitter {
         }
     }
 
-    /// Like [`Self::split`] for results in memory, whose row groups it does not copy.
+    /// Like [`Self::split`], for results that are already in memory. Parquet row groups are sliced from the buffer
+    /// without copying.
     pub fn split_buffer(&self, mut results: impl Buf, sink: FileSink<'_>) -> io::Result<()> {
         if self.format != RowFormat::Parquet {
             return self.split(results.reader(), sink);
@@ -81,8 +83,8 @@ impl Splitter {
         self.split_parquet(&mut groups, sink)
     }
 
-    /// Calls `next` to buffer rows until it returns false, and writes the files that `encode` makes of them. Without
-    /// any row it writes `empty`, so that the dataset has a schema.
+    /// Calls `next` to buffer rows until it returns false, and passes each partition's buffered rows through `encode`
+    /// to `sink`. If there are no rows at all, writes the file `empty`, so that the dataset has a schema.
     fn write_files<T>(
         &self,
         mut next: impl FnMut(&mut HeldRows<T>) -> io::Result<bool>,
@@ -112,7 +114,7 @@ impl Splitter {
 
     fn dirs<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
         let dir = |(name, value): (&String, V)| {
-            // A directory whose name begins with a dot would be hidden.
+            // Escape a leading dot, because a directory whose name begins with a dot would be hidden.
             let name = escaped(name.as_bytes(), name.starts_with('.'));
             match value.as_ref() {
                 b"" => format!("{name}={NO_VALUE}/"),
@@ -162,13 +164,15 @@ impl Splitter {
         let mut has_rows = false;
         let next = |held: &mut HeldRows<u8>| {
             let Some(line) = lines.next().transpose()? else { return Ok(false) };
-            // Lines are copied unchanged, so they keep their partition fields.
+            // Parse the line only to find its partition values. The line itself is copied unchanged, so it keeps its
+            // partition fields.
             let object: Option<BTreeMap<String, &RawValue>> =
                 (!seen.is_empty()).then(|| serde_json::from_slice(&line)).transpose()?;
             let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
                 let value = object.as_ref().and_then(|object| object.get(name));
                 *seen |= value.is_some();
-                // Texts lose their quotes, and null is empty.
+                // Convert the JSON value to partition text: a string loses its quotes, and null becomes the empty
+                // string.
                 value
                     .and_then(|value| {
                         serde_json::from_str(value.get()).unwrap_or_else(|_| Some(value.get().to_owned()))
@@ -194,7 +198,7 @@ impl Splitter {
         let header = groups()?.ok_or(io::ErrorKind::UnexpectedEof)?;
         let empty = ParquetJoiner::join(&header, &[], self.codec)?;
         if self.partition_by.is_empty() {
-            // Row groups stay as the workers have encoded them.
+            // Without partitions, copy the row groups exactly as the workers encoded them.
             let next = |held: &mut HeldRows<Bytes>| {
                 let Some(group) = groups()? else { return Ok(false) };
                 let rows =
@@ -230,7 +234,7 @@ impl Splitter {
             rows_of.entry(values).or_default().push(row as u32);
         }
         let kept = batch.project(others).map_err(io::Error::other)?;
-        // One partition beyond the limit is enough to trigger the error.
+        // Stop one partition beyond the limit, which is enough for `write_files` to report too many partitions.
         for (values, rows) in rows_of.into_iter().take(PARTITIONS_MAX + 1) {
             let taken =
                 arrow_select::take::take_record_batch(&kept, &UInt32Array::from(rows)).map_err(io::Error::other)?;
@@ -241,8 +245,8 @@ impl Splitter {
     }
 }
 
-/// Percent-encodes a part of a directory's name. Characters beyond ASCII stay, because Spark decodes each `%XX` as
-/// one character.
+/// Percent-encodes a partition's name or value for use in a directory name. Non-ASCII characters are not encoded,
+/// because Spark would decode each `%XX` byte as a separate character.
 fn escaped(text: &[u8], escapes_first: bool) -> String {
     let mut out = String::new();
     for chunk in text.utf8_chunks() {
@@ -259,7 +263,8 @@ fn escaped(text: &[u8], escapes_first: bool) -> String {
     out
 }
 
-/// Returns the name of a run's file. Tables are read in name order, so the position in the name orders the rows.
+/// Returns the file name for a run's file. A table's files are read in name order, so `position` determines the order
+/// of the rows.
 pub fn file_name(run: &str, position: &str, format: RowFormat) -> String {
     format!("quipu-{run}-{position}.{}", format!("{format:?}").to_lowercase())
 }
@@ -271,13 +276,13 @@ pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
 
 /// Returns the Arrow schema of a Parquet file.
 pub(super) fn schema_of(file: &[u8]) -> io::Result<SchemaRef> {
-    // A file ends with its footer, the footer's length and four magic bytes.
+    // A Parquet file ends with its footer, the footer's 4-byte length and four magic bytes.
     let (rest, &[a, b, c, d, ..]) = file.split_last_chunk::<8>().ok_or(io::ErrorKind::UnexpectedEof)?;
     let footer = &file[rest.len().saturating_sub(u32::from_le_bytes([a, b, c, d]) as usize)..];
     Ok(ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(footer))?.schema().clone())
 }
 
-/// Returns the name of a type in the manifest.
+/// Returns the name under which the manifest records an Arrow type. A dictionary is recorded as its value type.
 pub(super) fn type_name(ty: &DataType) -> String {
     match ty {
         DataType::Dictionary(_, values) => values.to_string(),
@@ -285,7 +290,7 @@ pub(super) fn type_name(ty: &DataType) -> String {
     }
 }
 
-/// Returns the type that formulas see for each column of results in Parquet, by its name in `--types`.
+/// Maps each column of Parquet results to its formula type, spelled as in `--types`.
 pub(super) fn column_types(mut results: &[u8]) -> io::Result<BTreeMap<String, String>> {
     let Some(header) = next_group(&mut results)? else { return Ok(BTreeMap::new()) };
     let schema = ParquetRecordBatchReaderBuilder::try_new(header)?.schema().clone();
@@ -293,13 +298,13 @@ pub(super) fn column_types(mut results: &[u8]) -> io::Result<BTreeMap<String, St
     Ok(typed.filter_map(|field| Some((field.name().clone(), default_type(field.data_type())?.name().into()))).collect())
 }
 
-/// Reads the header of results in Parquet, a part without rows, and returns it with its length prefix.
+/// Reads the first part of Parquet results, a header without rows, and returns it with its length prefix.
 pub(super) fn read_header(results: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let header = next_group(results)?.ok_or(io::ErrorKind::UnexpectedEof)?;
     Ok([&(header.len() as u64).to_le_bytes(), &header[..]].concat())
 }
 
-/// Estimates the decoded size of results in Parquet.
+/// Estimates the size in bytes of Parquet results once they are decoded.
 pub fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
     const VALUE_BYTES: i64 = 16;
     let mut bytes = 0;
@@ -314,7 +319,7 @@ pub fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Reads the next row group of results in Parquet, which is a length-prefixed file.
+/// Reads the next row group of Parquet results. Each row group is a complete Parquet file, preceded by its length.
 fn next_group(results: &mut impl BufRead) -> io::Result<Option<Bytes>> {
     if results.fill_buf()?.is_empty() {
         return Ok(None);

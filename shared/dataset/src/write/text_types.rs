@@ -1,7 +1,8 @@
-//! Refuses a run of CSV or JSON lines that would leave a column without a type that readers can use.
+//! Refuses to append CSV or NDJSON if a column's new type and its existing type have no common type that readers can
+//! use.
 //!
-//! The manifest has the types of each run. A column without values fits any type, which only its files show, so they
-//! are read if the types conflict.
+//! The manifest records each run's column types. A column without values is compatible with any type, but only the
+//! files show whether a column is empty, so they are read if the recorded types conflict.
 
 use super::DatasetWriter;
 use crate::dir::layout::staged_path;
@@ -12,7 +13,7 @@ use quipu_calc::table::dataset::common_text_type;
 use quipu_calc::table::{InferOptions, infer};
 use quipu_spec::job::{ColumnType, RowFormat, TableFormat};
 
-/// The maximum number of a run's files whose first rows are searched for a value.
+/// The maximum number of a run's files that are sampled to find out whether a column has any value.
 const FILES_READ_MAX: usize = 8;
 
 impl DatasetWriter {
@@ -45,7 +46,7 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Returns whether the first rows of a run's files, staged or published, are seen to have a value in `column`.
+    /// Returns whether `column` has a non-null value in the sampled first rows of the run's files, staged or published.
     fn has_values(&self, run: &DatasetRun, column: &str, options: InferOptions) -> bool {
         for file in run.files.iter().filter(|file| file.rows > 0).take(FILES_READ_MAX) {
             let read = |path: &str| infer(self.dir.open_run_file(path)?, options).ok();
@@ -59,7 +60,7 @@ impl DatasetWriter {
     }
 }
 
-/// Returns the name of a column's type in a run.
+/// Returns the name of the type that `run` recorded for `column`.
 fn type_in<'r>(run: &'r DatasetRun, column: &str) -> Option<&'r str> {
     let respelled = || run.columns.iter().find(|(own, _)| same_name(own, column)).map(|(_, ty)| ty);
     run.columns.get(column).or_else(respelled).map(String::as_str)

@@ -158,8 +158,8 @@ pub struct WaitArgs {
 }
 
 impl SelectArgs {
-    /// Resolves the selection. If it has a range, `last` or `all`, only jobs in `states` are selected, unless the user
-    /// gave `--state`.
+    /// Resolves the selection to job IDs. If the selection has a range, `last` or `all` and the user gave no `--state`,
+    /// only jobs in `states` are selected.
     async fn resolve(self, session: &Session, states: &[JobState]) -> Result<Selected, Failure> {
         let several = self
             .jobs
@@ -178,7 +178,7 @@ struct Selected {
 }
 
 impl Selected {
-    /// Adds the dependents of the selected jobs that match `filter`.
+    /// Adds to the selection every job that depends on a selected job and matches `filter`.
     async fn add_dependents(&mut self, session: &Session, filter: &JobFilter) -> Result<(), Failure> {
         let mut all: BTreeSet<JobId> = self.jobs.iter().copied().collect();
         for job in &self.jobs {
@@ -191,7 +191,8 @@ impl Selected {
     }
 }
 
-/// Maximum number of selectors per request, which keeps a list of IDs within the size limit of a selection.
+/// Maximum number of job selectors per request. A longer list of IDs is split into several requests, to stay within the
+/// size limit of a selection.
 const REQUEST_SELECTORS_MAX: usize = 10_000;
 const UNSUCCESSFUL: [JobState; 2] = [JobState::Failed, JobState::Cancelled];
 
@@ -211,7 +212,7 @@ impl JobCommand {
             Self::List(args) => list(session, &args).await,
             Self::Show(args) => {
                 let job = session.service.job(resolve_one(session, &args.job).await?).await?;
-                // A job can be shown even if its spec cannot be read.
+                // Ignore an error in fetching the details, so that a job is shown even if its spec cannot be read.
                 let detail = session.service.job_detail(job.id).await.ok();
                 let stages = session.service.job_attempts(job.id).await.map(|list| list.stages).unwrap_or_default();
                 print::job(args.format, &job, detail.as_ref(), &stages, &mut io::stdout().lock())
@@ -294,7 +295,8 @@ async fn change(session: &Session, args: &SelectArgs, change: JobChange, done: &
     worst.map_or(Ok(()), Err)
 }
 
-/// Returns those of `jobs` whose results are lost. The master reports the loss before it sends the first byte.
+/// Returns the jobs whose stored results are lost. No result is downloaded, because the master reports a loss before it
+/// sends the first byte.
 async fn lost(session: &Session, jobs: Vec<JobId>) -> Result<Vec<JobId>, Failure> {
     let mut lost = Vec::new();
     for job in jobs {
@@ -307,8 +309,8 @@ async fn lost(session: &Session, jobs: Vec<JobId>) -> Result<Vec<JobId>, Failure
     Ok(lost)
 }
 
-/// Resubmits jobs. The master refuses a job until the selected jobs that it depends on have been resubmitted, so
-/// refused jobs are tried again in another round. Submitting in ID order usually makes that unnecessary.
+/// Resubmits the selected jobs. The master refuses a job until its selected dependencies have been resubmitted, so
+/// refused jobs are tried again in another round. Jobs are submitted in ID order, so one round is usually enough.
 async fn retry(session: &Session, selected: Selected) -> Result<(), Failure> {
     let Selected { mut jobs, several } = selected;
     jobs.sort_unstable();
@@ -347,7 +349,8 @@ async fn retry(session: &Session, selected: Selected) -> Result<(), Failure> {
     worst.map_or(Ok(()), Err)
 }
 
-/// Keeps the failure with the greatest exit code. If there are several jobs, each failure is printed with its job.
+/// Stores `failure` in `worst` if its exit code is the highest so far. `job` is given if the command acts on several
+/// jobs, and the failure is then printed at once with that job's ID.
 fn keep_worst(session: &Session, worst: &mut Option<Failure>, failure: Failure, job: Option<JobId>) {
     let failure = match job {
         Some(job) => {
@@ -371,8 +374,8 @@ async fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::write(&error, &"standard output"))
 }
 
-/// Waits until all jobs have ended, and calls `report` with each final view. Returns the failure with the highest exit
-/// code.
+/// Waits until all `jobs` have ended, and calls `report` with the final status of each job. Returns the failure with
+/// the highest exit code.
 pub async fn wait_all(
     session: &Session,
     jobs: &[JobId],

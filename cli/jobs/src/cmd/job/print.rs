@@ -46,7 +46,8 @@ fn labels(job: &JobView) -> String {
     job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Prints a list as JSON objects for programs and as rows for people.
+/// Prints `things` in `format`: serialised as objects for JSON and NDJSON, and otherwise as the rows that `cells`
+/// returns.
 pub fn print_list<T: serde::Serialize>(
     format: Format,
     things: &[T],

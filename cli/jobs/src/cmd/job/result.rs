@@ -1,4 +1,4 @@
-//! `quipu job result`.
+//! `quipu job result`: waits for a job and writes its result.
 
 use crate::cmd::Session;
 use crate::cmd::output_args::OutputArgs;

@@ -1,4 +1,4 @@
-//! `quipu job verify`: recomputes shards of a finished job, and checks the signed statements that this produces.
+//! `quipu job verify`: recomputes shards of a finished job, or checks the signed statement of an earlier verification.
 
 use super::wait;
 use crate::cmd::flags::choice;
@@ -48,7 +48,7 @@ impl VerifyJobArgs {
         }
     }
 
-    /// Asks the cluster to verify the job, and prints its statement.
+    /// Asks the cluster to verify the job, and prints the signed verification statement.
     pub async fn run(self, session: &Session) -> Result<(), Failure> {
         self.check_format()?;
         let Some(job) = &self.job else { return Err(Failure::usage("no job is given")) };
@@ -67,7 +67,7 @@ impl VerifyJobArgs {
         self.show(&signed)
     }
 
-    /// Checks the signature of a saved statement against the cluster's CA.
+    /// Checks the signature of the verification statement saved at `path` against the cluster's CA.
     pub fn check(&self, config: &Config, path: &Path) -> Result<(), Failure> {
         self.check_format()?;
         let text = std::fs::read(path).map_err(|error| Failure::read(&error, &path.display()))?;
@@ -89,7 +89,7 @@ impl VerifyJobArgs {
         self.show(&signed)
     }
 
-    /// Prints a statement. Fails if it reports shards whose results differ.
+    /// Prints a verification statement. Fails if the statement reports shards whose recomputed results differ.
     fn show(&self, signed: &SignedStatement) -> Result<(), Failure> {
         let text = match self.format {
             Format::Json => serde_json::to_string_pretty(signed)

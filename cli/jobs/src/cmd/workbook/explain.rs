@@ -34,7 +34,8 @@ pub(crate) fn as_table(plan: &BookPlan, out: &mut dyn Write) -> io::Result<()> {
     passes.finish(out)
 }
 
-/// Writes the dependency graph, with each cell in the box of the first pass that needs it.
+/// Writes the cells' dependency graph in Graphviz DOT. Each cell is drawn in the subgraph of the first pass that needs
+/// it.
 pub(crate) fn as_dot(plan: &BookPlan, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "digraph workbook {{\n  rankdir=LR;\n  node [shape=box];")?;
     for pass in &plan.passes {
