@@ -1,7 +1,8 @@
-//! Runs calls that consume fuel over a chunk of rows.
+//! Executes the function calls that consume fuel, over a chunk of rows.
 //!
-//! Each call in a formula gets an equal share of the row's fuel. A row that stays within these shares has enough fuel
-//! on every tier. Any other row is marked as failed, and evalexpr evaluates it with the full budget.
+//! Each call in a formula gets an equal share of the row's fuel. If every call stays within its share, the row has
+//! enough fuel on every tier. Otherwise the row is marked as failed, and evalexpr evaluates it again with the row's
+//! whole fuel.
 
 use super::lanes::Lanes;
 use super::texts::TextLimits;
@@ -11,7 +12,8 @@ use quipu_kernel::control::RunControl;
 use quipu_kernel::math::DistributionFunction;
 use std::sync::Arc;
 
-/// Most rows passed to a module in one call. A decimal register of this length is 24 KiB, so a few fit in L2.
+/// The maximum number of rows per chunk, and so per call of a WebAssembly module. A decimal register with this many
+/// rows takes 24 KiB, so a few registers fit in the L2 cache.
 pub(super) const CHUNK_ROWS: usize = 1024;
 /// Rows between two checks for cancellation or a passed deadline. A row takes at most a millisecond.
 const ROWS_UNCHECKED: usize = 32;
@@ -23,12 +25,13 @@ pub(super) struct CallContext {
     pub(super) functions: Arc<[CustomFunction]>,
     /// The fuel that each call may use in one row.
     pub(super) units: u64,
-    /// The longest string that a call may build.
+    /// The maximum length in bytes of a string that a call may build.
     pub(super) text_bytes_max: usize,
     pub(super) control: Option<Arc<RunControl>>,
 }
 
-/// Returns one word per row, which is nonzero if the row is marked as failed or its branch does not reach the call.
+/// Returns one flag per row, which is nonzero if the call must skip the row: either the row has already failed, or it
+/// does not take the branch that contains the call.
 pub(super) fn skipped_rows(marks: &[u64], taken: Lanes<'_>) -> Vec<u64> {
     match taken {
         Lanes::All(taken) => marks.iter().map(|mark| mark | (taken ^ 1)).collect(),
@@ -37,8 +40,8 @@ pub(super) fn skipped_rows(marks: &[u64], taken: Lanes<'_>) -> Vec<u64> {
 }
 
 impl CallContext {
-    /// Returns the limits of a string operation. Calls share half of the fuel; the other half is reserved for copying
-    /// strings.
+    /// Returns the resource limits of one string operation. Only half of the row's fuel is divided among the calls,
+    /// because the other half is reserved for copying strings.
     pub(super) fn text_limits(&self, block_bytes: usize) -> TextLimits<'_> {
         let control = self.control.as_deref();
         TextLimits { fuel: self.units / 2, text_bytes: self.text_bytes_max, block_bytes, control }

@@ -6,8 +6,8 @@ use quipu_spec::block::{Block, Column, RowState, Texts, Values};
 use quipu_spec::job::OnError;
 use std::sync::Arc;
 
-/// Evaluates the formula once per dictionary entry. Returns `None` if the block has to be evaluated row by row, because
-/// few rows share an entry or a row fails.
+/// Evaluates the formula once per dictionary entry instead of once per row. Returns `None` if the dictionary is too
+/// large for that to be faster, or if a row fails. The caller must then evaluate the block row by row.
 pub(super) fn evaluate(
     plan: &Plan,
     evaluator: &mut Evaluator,

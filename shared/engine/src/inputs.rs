@@ -7,7 +7,8 @@ use quipu_formula::typed::{Input, ReadColumn, RegisterType, TypedFormula};
 use quipu_spec::block::{Block, Column, Decimals};
 use quipu_spec::decimal::Decimal;
 
-/// Inputs converted from the block's representation to the interpreter's, indexed by input.
+/// Buffers for the inputs that must be converted from the block's representation to the interpreter's. Each list has
+/// one buffer per input.
 #[derive(Default)]
 pub(super) struct Widened {
     /// Booleans, null flags and the results of text predicates, as 64 bits for each row.
@@ -72,8 +73,9 @@ impl Widened {
     }
 }
 
-/// Returns whether the block's columns have the types that the formula was lowered for. Also returns false for very
-/// long strings, whose rows may fail in a way that only the tree evaluator detects.
+/// Returns whether `typed` can evaluate `block`. The block's columns must have the types that the formula was lowered
+/// for. Its strings must also be short enough, because only the tree-walking evaluator detects when a very long string
+/// exceeds a limit.
 pub(super) fn fits(plan: &Plan, typed: &TypedFormula, block: &Block) -> bool {
     let has_type = |input: &Input| match (input.ty, block.columns.get(input.column)) {
         (_, column) if column.is_none_or(|column| column.len() < block.len) => false,

@@ -8,9 +8,10 @@ use super::wide::WideRegisters;
 use quipu_formula::typed::{Operation, RegisterType, TypedFormula};
 use quipu_kernel::columns::make_canonical;
 
-/// Rows per chunk. A register is then 8 KiB, so a few fit in L1 and many in L2.
+/// The number of rows per chunk. One register then takes 8 KiB, so a few registers fit in the L1 cache and many in L2.
 const CHUNK_ROWS: usize = 1024;
-/// Most live registers, 8 KiB each. A formula that needs more runs on evalexpr.
+/// The maximum number of registers in use at the same time, at 8 KiB each. A formula that needs more registers runs on
+/// evalexpr.
 pub(super) const REGISTERS_MAX: usize = 256;
 
 /// A formula, ready to be interpreted. Shared by threads.
@@ -81,7 +82,8 @@ impl RegisterProgram {
                 Operation::Input(input) => StepOperand::Input(input as usize),
                 Operation::Constant(bits) => StepOperand::Constant(bits),
                 _ => {
-                    // The target must differ from the operands, which are read while it is written.
+                    // Allocate the target register before freeing the operands' registers. The target must differ from
+                    // them, because the step reads the operands while it writes the target.
                     let target = free.pop().unwrap_or_else(|| {
                         registers += 1;
                         registers - 1
@@ -101,7 +103,8 @@ impl RegisterProgram {
                         }
                     }
                     if last_use[index] == 0 {
-                        // The operation is kept only because it can fail; its value is unused.
+                        // Nothing reads this value, so free its register at once. The operation is executed only
+                        // because it can fail.
                         free.push(target);
                     }
                     StepOperand::Register(target)
@@ -114,9 +117,9 @@ impl RegisterProgram {
         (registers <= REGISTERS_MAX).then_some(Self { steps, results, registers })
     }
 
-    /// Computes one result into each of `outs`, whose length is the number of rows. `inputs[i]` holds the bits of the
-    /// formula's input i, for at least those rows. Returns whether a row failed, if `checks` asks for that. The values
-    /// of failed rows are arbitrary.
+    /// Runs the program, and writes each result to one slice of `outs`. The length of those slices is the number of
+    /// rows. `inputs[i]` holds the bits of the formula's input i, for at least that many rows. Returns whether any row
+    /// failed, unless `checks` disables the checks. The values of failed rows are arbitrary.
     pub(super) fn run(
         &self,
         registers: &mut Registers,
@@ -129,8 +132,8 @@ impl RegisterProgram {
         }
         let mut any = false;
         let all = outs.first().map_or(0, |out| out.len());
-        // The last step writes a single result straight to the output, unless the step is kept only because it can
-        // fail.
+        // If the last step computes the only result, it writes directly to the output. The last step may instead be an
+        // unused operation that is executed only because it can fail.
         let last = self.steps.last().map(|step| StepOperand::Register(step.target));
         let is_direct = matches!(self.results[..], [(result, _)] if last == Some(result));
         for start in (0..all).step_by(CHUNK_ROWS) {

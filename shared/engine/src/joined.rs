@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 impl Engine {
-    /// Computes every result column of a joined plan. Returns false, leaving arbitrary values, if a row fails or the
-    /// block is better evaluated formula by formula. The caller sets the states and errors.
+    /// Computes every result column of a plan that joins several formulas. Returns false if a row fails, or if the
+    /// formulas should be evaluated separately for this block; `values` is then arbitrary. The caller sets the row
+    /// states and errors.
     pub fn evaluate_joined(&mut self, block: &Block, values: &mut [&mut Values]) -> bool {
         let plan = Arc::clone(&self.plan);
         let plan = plan.for_block(block);
@@ -50,7 +51,7 @@ impl Engine {
     }
 }
 
-/// Returns an empty column, as a placeholder for one that is absent or stored elsewhere.
+/// Returns an empty column, for use as a placeholder where a column is absent or stored elsewhere.
 pub fn no_column() -> Column {
     Column::Int(Vec::new())
 }

@@ -10,7 +10,7 @@ use quipu_kernel::math;
 use quipu_kernel::math::{Argument, TWO_63};
 use quipu_spec::decimal::Decimal;
 
-/// An operand over a chunk.
+/// The values of one operand for a chunk of rows.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lanes<'a> {
     /// One value per row.
@@ -41,8 +41,9 @@ impl RowChecks<'_> {
     }
 }
 
-/// Ints with at most this many bits of magnitude can be divided as floats: a quotient that is not an integer is at
-/// least 2^-52 away from one, and rounding changes the quotient by a relative error of at most 2^-53.
+/// Ints of at most this many bits can be divided as floats without changing the truncated quotient. A non-integer
+/// quotient then has a relative distance of at least 2^-52 from the nearest integer, while the relative rounding error
+/// is at most 2^-53.
 const FLOAT_DIVISION_BITS: u32 = 52;
 
 #[inline(always)]
@@ -138,7 +139,7 @@ fn or_failed(value: Option<i64>) -> (u64, u64) {
     value.map_or((0, 1), |value| (value as u64, 0))
 }
 
-/// A decimal operand over a chunk.
+/// The values of one decimal operand for a chunk of rows.
 #[derive(Clone, Copy)]
 pub(super) enum DecimalLanes<'a> {
     Each(&'a [Decimal]),
@@ -171,7 +172,7 @@ impl Lanes<'_> {
         }
     }
 
-    /// Returns the bit length of the greatest magnitude, from 0 to 63.
+    /// Returns the number of bits, from 0 to 63, that the largest absolute value of this int operand needs.
     #[inline(always)]
     fn magnitude_bits(self) -> u32 {
         let magnitude = |value: u64| value ^ ((value as i64) >> 63) as u64;
@@ -224,8 +225,8 @@ pub(super) fn binary(
     }
 }
 
-/// Expands to one loop per variant, in which `$known` is a constant. The compiler then knows the divisors, and can
-/// vectorise the loop.
+/// Expands to a separate copy of a loop for each enum variant, with the variant bound to the constant `$known`.
+/// Divisors that depend on the variant then become compile-time constants, so the loop can be vectorised.
 macro_rules! loops {
     ($value:expr, $ty:ident: $($variant:ident)+, |$known:ident| $body:expr) => {
         $(if $value == $ty::$variant {
@@ -360,7 +361,8 @@ fn compare<T: PartialOrd>(
     }
 }
 
-/// Compares an int with a float like [`math::order`]: as floats first, then by the int's rounding error.
+/// Compares an int with a float exactly, like [`math::order`]. The int is rounded to a float and compared. If the two
+/// floats are equal, the sign of the rounding error decides.
 #[inline(always)]
 fn compare_mixed(comparison: Comparison, ints: Lanes<'_>, floats: Lanes<'_>, out: &mut [u64]) {
     #[inline(always)]
@@ -370,7 +372,8 @@ fn compare_mixed(comparison: Comparison, ints: Lanes<'_>, floats: Lanes<'_>, out
         }
         pairs(ints, floats, out, |int, x| {
             let nearest = int as i64 as f64;
-            // 2^63 wraps to `i64::MIN`, so the wrapping difference is still the rounding error.
+            // If the int was rounded up to 2^63, use `i64::MIN`, which equals 2^63 modulo 2^64. The wrapping
+            // subtraction below then still gives the rounding error.
             let whole = if nearest >= TWO_63 { i64::MIN } else { nearest as i64 };
             let lost = (int as i64).wrapping_sub(whole) as f64;
             let (a, b) = if nearest == float(x) { (lost, 0.0) } else { (nearest, float(x)) };
@@ -387,8 +390,8 @@ fn compare_mixed(comparison: Comparison, ints: Lanes<'_>, floats: Lanes<'_>, out
     }
 }
 
-/// Computes [`math::lower`] or [`math::higher`] without a branch. `first` returns whether `a` wins, and `zeros`
-/// combines the bits of equal values.
+/// Computes [`math::lower`] or [`math::higher`] without a branch. `first` returns whether to select `a` rather than
+/// `b`. `zeros` combines the bits of two equal values, which decides between -0 and +0.
 #[inline(always)]
 fn extreme(a: u64, b: u64, first: impl Fn(f64, f64) -> bool, zeros: impl Fn(u64, u64) -> u64) -> u64 {
     let (x, y) = (float(a), float(b));
@@ -416,7 +419,8 @@ fn binary_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut
         B::Or | B::BitOr => pairs(a, b, out, |a, b| a | b),
         B::MinInt => pairs(a, b, out, |a, b| (a as i64).min(b as i64) as u64),
         B::MaxInt => pairs(a, b, out, |a, b| (a as i64).max(b as i64) as u64),
-        // Zeros are the only equal floats with different bits, and -0 is below +0.
+        // -0 and +0 compare as equal but have different bits. Combine the bits of equal operands, so that -0 counts as
+        // the smaller value.
         B::MinFloat => pairs(a, b, out, |a, b| extreme(a, b, |x, y| x < y, |a, b| a | b)),
         B::MaxFloat => pairs(a, b, out, |a, b| extreme(a, b, |x, y| x > y, |a, b| a & b)),
         B::AddInt => match checks {
@@ -524,7 +528,7 @@ pub(super) fn select(condition: Lanes<'_>, yes: Lanes<'_>, no: Lanes<'_>, out: &
     }
 }
 
-/// Widens a block's booleans to the 64 bits that the loops use.
+/// Converts a block's `bool` values to the 64-bit representation that the interpreter's loops use.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn widen(values: &[bool], out: &mut [u64]) {
     for (out, value) in out.iter_mut().zip(values) {
@@ -532,7 +536,7 @@ pub(super) fn widen(values: &[bool], out: &mut [u64]) {
     }
 }
 
-/// Narrows 64-bit booleans to those of a block.
+/// Converts the interpreter's 64-bit booleans to the `bool` values that a block stores.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn narrow(values: &[u64], out: &mut [bool]) {
     for (out, value) in out.iter_mut().zip(values) {

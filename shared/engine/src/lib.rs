@@ -60,8 +60,9 @@ use wide::{Interpreted, ResultSlots};
 /// The maximum number of failing rows that get an error message. Later failures are only counted, since a shard reports
 /// just its first few errors.
 const EXPLAINED_ROWS_MAX: usize = 1_000;
-/// The number of blocks that an engine times to learn whether proving that no row fails is cheaper than checking each
-/// operation. The proof is faster when the columns are in cache, and slower when they come from main memory.
+/// The number of blocks that an engine times in order to choose between two ways of detecting failures: range analysis,
+/// which proves that no row fails, and checking each operation. Range analysis is faster when the columns are in cache,
+/// and slower when they come from main memory.
 const TRIAL_BLOCKS: u32 = 16;
 /// Blocks with fewer rows than this run on evalexpr, which needs no set-up.
 const FEW_ROWS: usize = 8;
@@ -77,7 +78,8 @@ pub struct Engine {
     scratch: jit::Scratch,
     widened: Widened,
     scaled_misses: u32,
-    /// A boolean result before it is narrowed, or the results of a block while its failing rows are located.
+    /// A scratch buffer of 64-bit results. It holds a boolean result before the conversion to `bool`, or the results of
+    /// a block that is evaluated again to find its failing rows.
     wide: Vec<u64>,
     /// Like `wide`, with one buffer for each result of a joined plan.
     wide_results: Vec<Vec<u64>>,
@@ -91,8 +93,8 @@ pub struct Engine {
     tier_rows: [u64; EvalTier::ALL.len()],
 }
 
-/// The shortest measured times of a block with per-operation checks and with range analysis, which decide between the
-/// two methods. The choice affects only speed.
+/// Timings that decide whether an engine uses per-operation checks or range analysis. It records the shortest time per
+/// block for each method. The choice affects only speed.
 #[derive(Debug, Default)]
 struct Trial {
     blocks: u32,
@@ -150,7 +152,7 @@ impl Engine {
         Ok(self)
     }
 
-    /// Fails if there was no memory for the values of the last block, which are then incomplete.
+    /// Fails if the values of the last block exceeded the memory budget. Those values are then incomplete.
     pub fn check_memory(&mut self) -> Result<(), OverBudget> {
         self.evaluator.check_memory()
     }
@@ -171,8 +173,8 @@ impl Engine {
     }
 
     /// Evaluates the `selected` rows of a block (one flag per row; `None` selects all) into `values`, reusing its
-    /// buffers. The other rows become holes and cannot fail. Behaves like [`Evaluator::evaluate_where`], except that
-    /// errors after the first `EXPLAINED_ROWS_MAX` may have neither code nor message.
+    /// buffers. Unselected rows get the state `Hole` and cannot fail. Behaves like [`Evaluator::evaluate_where`],
+    /// except that errors after the first `EXPLAINED_ROWS_MAX` may have neither code nor message.
     pub fn evaluate(&mut self, block: &Block, selected: Option<&[bool]>, on_error: OnError, values: &mut Values) {
         let plan = Arc::clone(&self.plan);
         let tier = plan.for_block(block).tier(block.len);
@@ -245,7 +247,7 @@ impl Engine {
         (!failed).then_some(tier)
     }
 
-    /// Computes `values.column`, once `values.states` is set. Returns whether a row failed.
+    /// Computes `values.column`, and returns whether a row failed. `values.states` must already be set.
     fn compute_column(
         &mut self,
         plan: &Plan,
@@ -263,7 +265,7 @@ impl Engine {
         let plan = plan.for_block(block);
         let typed = plan.vectorised().unwrap_or(typed);
         if typed.defers() {
-            // Function calls skip the rows that are set in `marks`, so set it for every row whose state is not valid.
+            // Mark every row that is not valid, because function calls skip the rows that are set in `marks`.
             self.marks.clear();
             self.marks.extend(values.states.iter().map(|state| u64::from(*state != RowState::Valid)));
         }
@@ -297,7 +299,7 @@ impl Engine {
         failed
     }
 
-    /// Runs the formula's null-mask program, and sets the state of the rows that it finds to be null.
+    /// Runs the program that computes where the formula's result is null, and sets the state of those rows to `Null`.
     fn mark_nulls(&mut self, typed: &TypedFormula, program: &Interpreted, block: &Block, values: &mut Values) {
         let has_nulls = |input: &Input| input.nulls && matches!(block.nulls.get(input.column), Some(Some(_)));
         if !typed.makes_nulls() && !typed.inputs().iter().any(has_nulls) {
@@ -306,11 +308,13 @@ impl Engine {
         self.widened.fill(typed, block);
         self.wide.resize(block.len, 0);
         let inputs = self.widened.inputs(typed, block);
-        // A row that would fail in the null-mask program has already failed while its value was computed.
+        // The program that finds null rows normally needs no failure checks: any row that would fail in it has already
+        // failed while the formula's value was computed.
         let checks = if typed.defers() { RowChecks::Mark(&mut self.marks) } else { RowChecks::Proven };
         program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), checks);
         if typed.defers() {
-            // Rows that were marked as failed already have their final state from evalexpr.
+            // Do not set marked rows to null. They were re-evaluated on evalexpr, which has already set their final
+            // state.
             self.wide.iter_mut().zip(&self.marks).for_each(|(null, mark)| *null &= u64::from(*mark == 0));
         }
         for (state, null) in values.states.iter_mut().zip(&self.wide) {
@@ -320,7 +324,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether the bounds of the block's ints prove that none of its rows can fail.
+    /// Returns whether range analysis, using the minimum and maximum of each int column, proves that no row of the
+    /// block can fail.
     fn proven(&mut self, typed: &TypedFormula, block: &Block) -> bool {
         self.bounds.clear();
         self.bounds.extend(typed.inputs().iter().map(|input| match &block.columns[input.column] {
@@ -381,8 +386,9 @@ impl Engine {
         }
     }
 
-    /// Re-evaluates the valid rows that are marked as failed on evalexpr, which supplies the error or, if the formula
-    /// `defers` to evalexpr, the value. Returns `None` if the column cannot hold such a value.
+    /// Re-evaluates on evalexpr each row that is marked as failed but still has the state `Valid`. evalexpr supplies
+    /// the row's error. If `defers` is true, the row may succeed on evalexpr, and its value is stored. Returns `None`
+    /// if the result column cannot hold that value.
     fn explain_failed(
         &mut self,
         block: &Block,
@@ -413,7 +419,8 @@ impl Engine {
                         values.states[index] = RowState::Valid;
                         continue;
                     }
-                    // Tests check that the tiers agree. If they do not, an error is safer than a wrong value.
+                    // The row failed on a fast tier but succeeded on evalexpr, which tests are meant to rule out.
+                    // Report an error, because that is safer than a possibly wrong value.
                     Ok(_) => (
                         Code::TiersDisagree.into(),
                         "the engine's tiers disagree on this row; please report it".to_owned(),

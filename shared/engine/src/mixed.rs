@@ -5,7 +5,8 @@ use quipu_spec::block::{Column, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 
-/// Returns whether the result is an int or a decimal depending on the row. Only the scaled plan computes such a result.
+/// Returns whether the result is an int in some rows and a decimal in others. Only the plan that computes decimals as
+/// scaled ints supports this.
 pub(super) fn is_int_or_decimal(typed: &TypedFormula) -> bool {
     typed.is_mixed() && typed.result_type() == RegisterType::Decimal
 }
@@ -20,11 +21,12 @@ pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &
     let mut values = if let Column::Mixed(values) = column { std::mem::take(values) } else { Vec::new() };
     values.resize(others.len(), Scalar::Empty);
     for (((slot, bits), int), is_int) in values.iter_mut().zip(others).zip(ints).zip(are_ints) {
-        // The type of a row is unpredictable, so avoid a branch.
+        // Select without a branch, because the processor cannot predict which rows are ints.
         let bits = std::hint::select_unpredictable(*is_int == 0, *bits, *int);
         let value = if *is_int == 0 { other(bits) } else { Scalar::Int(bits.cast_signed()) };
         if matches!(slot, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_)) {
-            // The old value is a number and owns no memory, so skip the call that dropping a `Scalar` would cost.
+            // The old value is a number and owns no heap memory, so forget it. That avoids the function call that
+            // dropping a `Scalar` costs.
             std::mem::forget(std::mem::replace(slot, value));
         } else {
             *slot = value;

@@ -18,8 +18,9 @@ use std::sync::{Arc, LazyLock};
 
 /// A process interprets at least this many rows of a formula before compiling the formula.
 const JIT_ROWS_MIN: u64 = 100_000;
-/// The number of operations that a process interprets after `JIT_ROWS_MIN` rows before it compiles, unless the job is
-/// known to exceed this count. In a short job, compiling costs more than it saves.
+/// After the first `JIT_ROWS_MIN` rows, a process interprets this many more operations before it compiles a formula,
+/// because compiling costs more than it saves in a short job. It compiles without this delay if the job's row count
+/// shows that the job will exceed this number of operations.
 const JIT_OPERATIONS_MIN: u64 = 40_000_000;
 
 /// Facts about a formula that are known before it is evaluated.
@@ -46,7 +47,7 @@ pub struct Plan {
     value_type: FormulaType,
     aggregated_type: Option<ColumnType>,
     interpreter: Option<Interpreted>,
-    /// The program that finds the null rows.
+    /// The program that computes in which rows the result is null.
     nulls: Option<Interpreted>,
     /// The plan that computes decimals as scaled ints, for blocks whose decimals fit in 64 bits.
     scaled: Option<Box<Plan>>,
@@ -56,7 +57,7 @@ pub struct Plan {
     rows: AtomicU64,
     /// The job's row count, or 0 if it is unknown.
     job_rows: u64,
-    /// The compiled code with failure checks, then the compiled code without them.
+    /// The compiled code: index 0 has failure checks, and index 1 has none.
     #[cfg(feature = "jit")]
     compiled: [OnceLock<Option<Compiled>>; 2],
 }
@@ -72,8 +73,8 @@ impl Plan {
     ) -> Self {
         let typed = TypedFormula::new(formula, variables, bindings);
         let symbols = || Symbols::new(variables, bindings, &SymbolPolicy::default());
-        // The lowered type is not exact for a formula with strings: a function's body may return a different type than
-        // its signature declares.
+        // Do not rely on the result type of the intermediate representation if the formula has strings, because a
+        // function's implementation may return a different type than its signature declares.
         let exact = typed.as_ref().ok().filter(|typed| !typed.has_texts());
         // Take the decimal places from the lowered formula, because type inference on the tree does not track scales.
         let places = || {
@@ -100,7 +101,7 @@ impl Plan {
         });
         let nulls = typed.as_ref().ok().and_then(TypedFormula::nulls).map(Interpreted::new);
         let interpreter = match nulls {
-            // If the null-mask program cannot be interpreted, only evalexpr can determine which rows are null.
+            // If the interpreter cannot run the program that finds null rows, leave the whole formula to evalexpr.
             Some(None) => None,
             _ => typed.as_ref().ok().and_then(Interpreted::new),
         };
@@ -127,7 +128,7 @@ impl Plan {
         plan
     }
 
-    /// Sets the number of the job's rows, if it is known, so that a long job is compiled early.
+    /// Sets the job's row count, if it is known. The formula of a long job is then JIT-compiled sooner.
     #[must_use]
     pub fn for_rows(mut self, rows: Option<u64>) -> Self {
         self.job_rows = rows.unwrap_or(0);
@@ -164,8 +165,8 @@ impl Plan {
         })
     }
 
-    /// Returns the intermediate representation if the formula can be joined with others: it uses only numbers, runs on
-    /// every tier, and is null only where an input is.
+    /// Returns the intermediate representation if the formula can be merged with other formulas into one pass. That
+    /// requires that it uses only numbers, runs on every tier, and is null only where an input is null.
     pub fn joinable(&self) -> Option<&TypedFormula> {
         if !matches!(self.fastest().interpreter, Some(Interpreted::Bits(_))) {
             return None;
@@ -199,7 +200,8 @@ impl Plan {
         self.scaled().unwrap_or(self)
     }
 
-    /// Returns the intermediate representation if its result has a single type, or the reason why there is none.
+    /// Returns the intermediate representation. Returns an error with the reason if the formula cannot be lowered, or
+    /// if its result type depends on the row.
     pub fn typed(&self) -> Result<&TypedFormula, &Untyped> {
         static MIXED: LazyLock<Untyped> = LazyLock::new(|| Untyped {
             reason: "its type depends on the row: int or another number".into(),
@@ -213,7 +215,8 @@ impl Plan {
         self.value_type
     }
 
-    /// Returns the type of the formula's output column. Ints among decimals of a known scale are converted to decimals.
+    /// Returns the type of the formula's output column. If the formula yields both ints and decimals of a known scale,
+    /// the ints are converted to decimals.
     pub fn output_type(&self) -> FormulaType {
         match self.aggregated_type {
             Some(ty @ ColumnType::Decimal(Some(_))) => FormulaType::One(ty),
@@ -221,13 +224,14 @@ impl Plan {
         }
     }
 
-    /// Returns the type in which the values are aggregated by group. Ints that are mixed with floats or decimals are
-    /// converted to that type.
+    /// Returns the type that grouped aggregation uses for the values. If the formula yields ints in some rows and
+    /// floats or decimals in others, the ints are converted to the other type.
     pub fn aggregated_type(&self) -> Option<ColumnType> {
         self.aggregated_type
     }
 
-    /// Returns the intermediate representation, even if its result is a mixed number.
+    /// Returns the intermediate representation, even if its result is an int in some rows and a float or decimal in
+    /// others.
     pub fn vectorised(&self) -> Option<&TypedFormula> {
         self.typed.as_ref().ok()
     }
@@ -271,8 +275,8 @@ impl Plan {
         }
     }
 
-    /// Returns the string length in bytes up to which no row can exceed the size or fuel limit. Returns `None` if a row
-    /// may fail at any length.
+    /// Returns the maximum length in bytes of an input string for which no row can exceed the value-size limit or the
+    /// fuel limit. Returns `None` if no length guarantees that.
     pub(super) fn text_bytes_max(&self) -> Option<usize> {
         /// An upper bound on the fuel that one token costs, apart from its strings.
         const TOKEN_COST: usize = 64;
@@ -283,7 +287,8 @@ impl Plan {
         let tokens = self.formula.token_count().max(1);
         let tests = self.typed.as_ref().map_or(&[][..], TypedFormula::tests);
         let constants = TOKEN_COST * tokens + tests.iter().map(TextTest::bytes).sum::<usize>();
-        // A formula with strings gets half of the fuel here, because the other half is reserved for its function calls.
+        // If the formula has strings, count only half of the fuel, because the other half is reserved for its function
+        // calls.
         let has_texts = self.vectorised().is_some_and(TypedFormula::has_texts);
         let fuel = usize::try_from(limits.fuel_max >> u8::from(has_texts)).unwrap_or(usize::MAX);
         if constants > limits.value_bytes_max {
@@ -297,8 +302,9 @@ impl Plan {
         self.vectorised().and_then(|typed| typed.texts().iter().map(String::len).max()).unwrap_or(0)
     }
 
-    /// Returns the input string length up to which the formula has enough fuel and space for every operation that
-    /// [`TypedFormula::can_fail_with_short_texts`] treats as infallible. Returns `None` if there is no such length.
+    /// Returns the maximum length of a "short" input string. With inputs up to this length, the operations that
+    /// [`TypedFormula::can_fail_with_short_texts`] treats as infallible stay within the fuel and size limits. Returns
+    /// `None` if no length guarantees that.
     pub fn short_text_bytes(&self) -> Option<usize> {
         /// The maximum growth of a string by two case conversions, each of which at most triples its length.
         const GROWTH: usize = 9;

@@ -6,7 +6,8 @@ use quipu_spec::block::{Block, Column, RowState, Texts, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
 
-/// Sets the states of nulls, of rows that could not be read, and of rows that are not selected.
+/// Sets the states of the rows that get no value: rows with a null in a strict column, rows that could not be read, and
+/// rows that are not selected.
 pub(super) fn set_states(
     typed: &TypedFormula,
     block: &Block,
@@ -39,8 +40,8 @@ pub(super) fn set_states(
     }
 }
 
-/// Sets one row of a column. Returns `None` for a value of another type, and for a string, because only the tree
-/// evaluator charges strings to the memory budget.
+/// Stores `value` at `index` of `column`. Returns `None` if the value's type does not match the column. Also returns
+/// `None` for a string, because only the tree-walking evaluator charges strings to the memory budget.
 pub(super) fn set_value(column: &mut Column, index: usize, value: &Scalar) -> Option<()> {
     match (column, value) {
         (Column::Int(all), Scalar::Int(value))
@@ -55,7 +56,8 @@ pub(super) fn set_value(column: &mut Column, index: usize, value: &Scalar) -> Op
     Some(())
 }
 
-/// Converts `column` to a 64-bit type and returns its bits. With a `scale`, the column holds decimals as scaled ints.
+/// Makes `column` a column of `rows` values of type `ty`, and returns the values as raw 64-bit words for the caller to
+/// overwrite. If `scale` is set, the column holds decimals as scaled ints.
 pub(super) fn words(column: &mut Column, ty: RegisterType, scale: Option<u8>, rows: usize) -> &mut [u64] {
     become_type(column, scale.map_or(ty.column_type(), |_| ColumnType::Decimal(scale)));
     match column {

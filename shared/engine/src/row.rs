@@ -17,7 +17,7 @@ pub struct RowProgram {
     steps: Vec<RowStep>,
     result: usize,
     result_type: RegisterType,
-    /// The register that says whether the result is null, if it can be.
+    /// The register that holds the result's null flag, or `None` if no flag is computed.
     null: Option<usize>,
     /// The initial registers, which hold the constants.
     registers: Vec<u64>,
@@ -32,7 +32,8 @@ pub struct ColumnRead {
     ty: RegisterType,
     /// Whether a null in this column makes the row null.
     is_strict: bool,
-    /// The register of the value. It exists even if no step reads it, because evalexpr needs it when the row fails.
+    /// The register that holds the column's value. It exists even if no step reads it, because a failed row is
+    /// evaluated again on evalexpr, which needs the value.
     value: usize,
     /// The register of the null flag.
     null: usize,
@@ -45,8 +46,8 @@ struct RowStep {
 }
 
 impl RowProgram {
-    /// Compiles a formula for the `columns` that it was typed for. Returns `None` if it uses decimals or strings, or
-    /// defers to evalexpr.
+    /// Compiles `typed`, which must have been lowered for `columns`. Returns `None` if the formula uses decimals or
+    /// strings, or if rows that fail in it might still succeed on evalexpr.
     pub fn new(typed: &TypedFormula, columns: &[(String, ColumnType)]) -> Option<Self> {
         if typed.has_decimals() || typed.has_texts() || typed.defers() || !typed.tests().is_empty() {
             return None;
@@ -64,7 +65,8 @@ impl RowProgram {
             Self { reads, steps: Vec::new(), result: 0, result_type: typed.result_type(), null: None, registers };
         let mut known = HashMap::new();
         program.result = program.append(typed, &mut known);
-        // The steps of the null flag run after those of the value, so a row that would fail in them has already failed.
+        // Append the steps that compute the result's null flag. They run after the steps for the value, so any row that
+        // would fail in them has already failed.
         program.null = typed.nulls().map(|nulls| program.append(nulls, &mut known));
         Some(program)
     }
@@ -140,8 +142,8 @@ impl RowProgram {
 }
 
 impl ColumnRead {
-    /// Sets the column's registers. Returns false if `value` is a null that makes the row null, or does not have the
-    /// column's type.
+    /// Stores `value` in this column's registers. Returns false if `value` does not have the column's type, or if it is
+    /// null and a null in this column makes the whole row null.
     #[inline]
     pub fn set(&self, registers: &mut [u64], value: ValueRef<'_>) -> bool {
         let bits = match (self.ty, value) {

@@ -1,4 +1,5 @@
-//! Evaluates a numeric formula straight from the caller's slices into the caller's slice, without a block.
+//! Evaluates a numeric formula directly on the caller's input and output slices, without copying the data into a
+//! `Block`.
 
 use super::lanes::RowChecks;
 use super::wide::Interpreted;
@@ -24,13 +25,13 @@ pub enum InputSlice<'a> {
     Float32(&'a [f32]),
     /// 32-bit ints, which are widened to 64 bits.
     Int32(&'a [i32]),
-    /// Booleans, of which 0 is false.
+    /// Booleans as bytes: 0 is false, and any other value is true.
     Boolean(&'a [u8]),
 }
 
 impl InputSlice<'_> {
-    /// Converts `rows` into `bits`, unless they can be read in place. On entry, `bits` holds the previous block's
-    /// values.
+    /// Converts the values in `rows` to 64 bits each and stores them in `bits`. Does nothing for values that can be
+    /// read in place. On entry, `bits` holds the values of the previous block.
     fn widen(self, rows: Range<usize>, bits: &mut Vec<u64>) {
         match self {
             Self::Bits(_) => {}
@@ -52,8 +53,8 @@ impl InputSlice<'_> {
 }
 
 impl Plan {
-    /// Returns the type that [`Engine::evaluate_slices`] writes, or `None` if the formula needs blocks. A mix of ints
-    /// and floats is written as floats.
+    /// Returns the type that [`Engine::evaluate_slices`] writes, or `None` if that method does not support the formula.
+    /// A mix of ints and floats is written as floats.
     pub fn slice_type(&self) -> Option<ColumnType> {
         if !matches!(self.interpreter(), Some(Interpreted::Bits(_))) {
             return None;
@@ -134,7 +135,8 @@ fn narrow(bits: &[u64], booleans: &mut [u8]) {
     }
 }
 
-/// Converts the rows that are ints to floats. Returns whether all of them are exact.
+/// Overwrites `floats` with the converted value from `ints` in each row where `are_ints` is nonzero. Returns whether
+/// all those conversions are exact.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 fn merge_ints(ints: &[i64], are_ints: &[u64], floats: &mut [u64]) -> bool {
     let mut largest = 0;

@@ -42,8 +42,8 @@ pub(super) struct WideRegisters {
     texts: Vec<Texts>,
     /// The total size in bytes of the strings built for the last block.
     pub(super) text_bytes: usize,
-    /// Whether an operation that cannot fail has run out of space for strings. The block must then run on the tree
-    /// evaluator.
+    /// Whether a `Select`, which otherwise cannot fail, has run out of space for strings. The whole block must then run
+    /// on the tree-walking evaluator.
     pub(super) is_incomplete: bool,
     pub(super) calls: CallContext,
 }
@@ -55,8 +55,8 @@ pub(super) struct BlockInputs<'a> {
     pub(super) texts: Vec<TextLanes<'a>>,
 }
 
-/// The output buffers of a block. If their type differs from the result type, no values are written and only failures
-/// are reported.
+/// The buffers that receive the results for a block. If their type does not match the formula's result type, the
+/// interpreter writes no values and only reports failures.
 pub(super) enum ResultSlots<'a, 'b> {
     /// One slice per result. Joined formulas have several.
     Bits(&'a mut [&'b mut [u64]]),
@@ -124,7 +124,8 @@ impl WideProgram {
         registers.texts.resize_with(registers.texts.len().max(count), Texts::default);
         registers.text_bytes = 0;
         let mut any = false;
-        // Each chunk would evaluate a string dictionary again, so a block with strings is processed as one chunk.
+        // Process a block with strings as a single chunk. Otherwise, operations on a dictionary-encoded column would be
+        // repeated over the whole dictionary for each chunk.
         let chunk_rows = if self.has_texts { len.max(1) } else { CHUNK_ROWS };
         for start in (0..len).step_by(chunk_rows) {
             let rows = start..len.min(start + chunk_rows);
@@ -333,7 +334,8 @@ impl WideProgram {
             }
             Operation::Binary(BinaryOperation::Decimal(pair), a, b) => {
                 let (a, b) = (decimals(a), decimals(b));
-                // Common functions get separate loops, in which the function is a constant.
+                // Give the most common operations their own loops, so that each loop is compiled for one known
+                // operation.
                 match pair {
                     DecimalPair::Add => pairs(a, b, to, checks, |a, b| DecimalPair::Add.apply(a, b)),
                     DecimalPair::Subtract => pairs(a, b, to, checks, |a, b| DecimalPair::Subtract.apply(a, b)),

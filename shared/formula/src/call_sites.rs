@@ -1,4 +1,5 @@
-//! Finds the calls in the text of a formula, so that an aggregate such as `sum(qty)` can stand for a variable.
+//! Finds the function calls in the text of a formula, so that a call of an aggregate, such as `sum(qty)`, can be
+//! replaced by a variable.
 
 use super::scan::{self, FormulaToken, Kind};
 use quipu_spec::evaluation::FormulaLimits;
@@ -28,8 +29,8 @@ fn spans(tokens: &[FormulaToken]) -> Vec<(usize, usize)> {
     spans
 }
 
-/// Returns the calls in `text`, with each call before the calls in its arguments. Returns no calls if `text` cannot be
-/// tokenised.
+/// Returns the function calls in `text`. An outer call comes before the calls nested in its arguments. The list is
+/// empty if `text` cannot be tokenised.
 pub fn call_sites(text: &str, limits: &FormulaLimits) -> Vec<CallSite> {
     let tokens = scan::scan(text, &limits.effective()).unwrap_or_default();
     let site = |(first, last): (usize, usize)| CallSite {
@@ -39,7 +40,8 @@ pub fn call_sites(text: &str, limits: &FormulaLimits) -> Vec<CallSite> {
     spans(&tokens).into_iter().map(site).collect()
 }
 
-/// Replaces each call whose text is in `variables` by one token that reads the variable of that name.
+/// Replaces calls with variable reads. If the source text of a call, such as `sum(qty)`, is in `variables`, the call's
+/// tokens become one token that reads the variable with that name.
 pub(super) fn read_as_variables(text: &str, tokens: &mut Vec<FormulaToken>, variables: &HashSet<String>) {
     if variables.is_empty() {
         return;

@@ -1,7 +1,7 @@
-//! Bodies of the built-in functions that are not a plain operation on floats or ints.
+//! Implementations ("bodies") of the built-in functions that are more than a simple operation on floats or ints.
 //!
-//! Each body takes evalexpr's argument, and charges the row's budget before it copies a value. Types are checked in the
-//! same order as in evalexpr.
+//! Each body receives its arguments as evalexpr passes them: one value, or a tuple of several. It charges the row's
+//! fuel before it copies a value. Types are checked in the same order as in evalexpr.
 
 use super::dates;
 use super::decimals;
@@ -18,7 +18,7 @@ use std::slice;
 
 pub(super) type Outcome = Result<Value, ValueFailure>;
 
-/// Describes a value and its type for an error message, in bounded length.
+/// Describes a value and its type for an error message. Long strings are truncated.
 pub(super) fn describe(value: &Value) -> String {
     match value {
         Value::String(string) => format!("the string \"{}\"", echo(string)),
@@ -82,7 +82,7 @@ pub(super) fn arguments(argument: &Value) -> &[Value] {
     }
 }
 
-/// Returns the arguments of a call that must have exactly `N`.
+/// Returns the arguments of a call, or an error unless there are exactly `N`.
 pub(super) fn exactly<'v, const N: usize>(
     info: &FunctionInfo,
     value: &'v Value,
@@ -106,8 +106,8 @@ pub(super) fn max(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     extreme(info, argument, i64::max, math::higher, DecimalPair::Max, Ordering::Greater)
 }
 
-/// Returns the minimum or maximum. Ints and floats are reduced separately, then compared: the float wins a tie, and NaN
-/// loses.
+/// Returns the minimum or maximum of the arguments. The best int and the best float are found separately and then
+/// compared. If they are equal, the result is the float. If the float is NaN, the result is the int.
 fn extreme(
     info: &FunctionInfo,
     argument: &Value,
@@ -149,13 +149,14 @@ pub(super) fn choose(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcom
     }
 }
 
-/// Always returns false, because a null argument is handled before this body is called.
+/// Implements `is_null` for a non-null argument, and so always returns false. The evaluator handles a null argument
+/// without calling this function.
 pub(super) fn is_null(_: &FunctionInfo, _: &Value, _: &Meter) -> Outcome {
     Ok(Value::Boolean(false))
 }
 
-/// Rejects the call. This is the body of special forms, whose arguments are evaluated one by one and cannot be passed
-/// as a tuple.
+/// Always returns an argument-count error. Special forms such as `if` use this as their implementation: the evaluator
+/// handles their arguments one by one, so a call that passes them as one tuple is invalid.
 pub(super) fn unpacked(info: &FunctionInfo, _: &Value, _: &Meter) -> Outcome {
     Err(ValueFailure::new(ErrorCode::WrongArgumentCount, info.arguments.count_message(info.name, 1)))
 }
@@ -236,7 +237,8 @@ fn needle<'v>(info: &FunctionInfo, value: &'v Value) -> Result<&'v Value, ValueF
     }
 }
 
-/// Returns the fuel for a search: per element, one unit plus one for every 8 bytes of `needle`.
+/// Returns the fuel for searching `haystack` for `needle`. Each element costs one unit, plus one unit for every 8 bytes
+/// of `needle`.
 fn search_cost(haystack: &[Value], needle: &Value) -> usize {
     let bytes = measure(needle).0;
     haystack.len().saturating_mul(1 + bytes / 8)
@@ -252,8 +254,8 @@ fn holds(elements: &[Value], wanted: &Value) -> Result<bool, ValueFailure> {
     Ok(false)
 }
 
-/// Returns whether a tuple contains a value. This charges no fuel, because the search costs no more than reading the
-/// elements, which is already charged.
+/// Returns whether a tuple contains a value. The search charges no fuel, because it costs no more than reading the
+/// tuple's elements, for which fuel was already charged.
 pub(super) fn contains(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [haystack, wanted] = exactly(info, argument)?;
     let haystack = tuple(info, haystack)?;
@@ -311,14 +313,16 @@ pub(super) fn string_from(_: &FunctionInfo, argument: &Value, meter: &Meter) -> 
     }
 }
 
-/// Changes the case of a string. If the result may exceed the size limit, it is measured before it is allocated.
+/// Converts a string to upper or lower case. If the result might exceed the size limit, its length is computed before
+/// any memory is allocated for it.
 fn change_case(info: &FunctionInfo, argument: &Value, meter: &Meter, change: fn(&str) -> String) -> Outcome {
     /// A change of case makes a string at most this many times as long.
     const GROWTH_MAX: usize = 3;
     const CHUNK_BYTES: usize = 4096;
     let subject = string(info, argument)?;
     if meter.admit_bytes(GROWTH_MAX * subject.len()).is_err() {
-        // Only the final sigma depends on its context, and both lowercase sigmas take two bytes.
+        // Measure the result chunk by chunk. Chunking does not affect the length: only the lowercase form of the Greek
+        // sigma depends on its neighbours, and both of its forms take two bytes.
         let (mut rest, mut bytes) = (subject, 0);
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(rest.floor_char_boundary(CHUNK_BYTES));

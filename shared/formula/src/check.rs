@@ -21,10 +21,10 @@ use std::collections::HashMap;
 
 /// Minimum similarity of a suggested name; 1 means identical.
 const SIMILARITY_MIN: f64 = 0.75;
-/// Maximum number of errors of each kind that are reported together.
+/// The maximum number of errors of each kind that one check of a formula reports.
 pub const ERRORS_EACH_MAX: usize = 16;
 
-/// The symbols that a formula can see.
+/// The variables and functions that a formula may refer to.
 #[derive(Clone, Debug, Default)]
 pub struct Symbols {
     /// Columns, axes, draws and bindings, with their types where those are known.
@@ -35,8 +35,9 @@ pub struct Symbols {
     pub policy: SymbolPolicy,
 }
 
-/// Converts variables to the types that a policy declares, as [`become_type`] does. [`Formula::check`] rejects a
-/// variable whose type still differs. Call this before evaluating with values from an external source.
+/// Converts the values of `variables` to the types that `policy` declares for them, using [`become_type`]. Call this
+/// before evaluating with values from an external source. If a value cannot be converted, [`Formula::check`] rejects
+/// its variable.
 pub fn declare(variables: &mut [(String, Scalar)], policy: &SymbolPolicy) {
     let declared = policy.vars_only.iter().flatten().filter_map(|(name, ty)| Some((name.as_str(), (*ty)?)));
     let types: HashMap<&str, ColumnType> = declared.collect();
@@ -105,7 +106,8 @@ impl Symbols {
         symbols
     }
 
-    /// Adds a variable with the type of its value. An earlier variable of the same name takes precedence.
+    /// Adds a variable whose type is the type of `value`. If a variable with this name already exists, the existing
+    /// variable takes precedence.
     pub fn add_constant(&mut self, name: &str, value: &Scalar) {
         if let Scalar::Tuple(elements) = value
             && self.variables.iter().all(|(known, _)| known != name)
@@ -121,9 +123,9 @@ impl Symbols {
 }
 
 impl Formula {
-    /// Checks that every variable is known (or assigned before it is read), that the policy allows it, that every
-    /// function is known, allowed, and called with as many arguments as it takes, and that no part of the formula fails
-    /// in every row that evaluates it because of its types.
+    /// Checks the formula against `symbols`. Every variable must be known (or assigned before it is read), and allowed
+    /// by the policy. Every function must be known, allowed, and called with a valid number of arguments. No
+    /// subexpression may have a type error that fails every row that evaluates it.
     ///
     /// `vars_only` restricts only the formula's inputs, not the variables that it assigns.
     ///
@@ -133,8 +135,9 @@ impl Formula {
         self.errors(symbols, 1).into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Returns the errors that [`Formula::check`] finds, in source order: at most `each_max` each for unknown variables
-    /// and for functions, and some type errors. The limit exists because each suggestion scans all known names.
+    /// Returns the errors that [`Formula::check`] finds, in source order. The list has at most `each_max` errors about
+    /// unknown variables, at most `each_max` about functions, and a limited number of type errors. `each_max` bounds
+    /// the cost, because suggesting a name for an error scans all known names.
     pub fn errors(&self, symbols: &Symbols, each_max: usize) -> Vec<FormulaError> {
         let mut errors = Vec::new();
         let mut unknown: Vec<(Option<usize>, &str)> = Vec::new();
@@ -265,8 +268,8 @@ impl Formula {
     }
 }
 
-/// Returns the message for an unknown function. `next` is the name in the following token, and `own` lists the
-/// user-defined functions.
+/// Returns the error message for a call of the unknown function `name`. `next` is the name in the token after `name`,
+/// and `own` lists the user-defined functions.
 pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<Item = &'n str>) -> String {
     if let Some(message) = help::for_window_function(name) {
         return message;
@@ -301,7 +304,8 @@ pub fn function_named(name: &str) -> Result<&'static FunctionInfo, UnknownFuncti
     })
 }
 
-/// Returns the number of arguments of a call if the syntax shows it: for a tuple, a literal or an operator.
+/// Returns the number of arguments of a call, if it is known from the syntax alone. It is known if the argument node is
+/// a tuple, a literal or an operator.
 fn arguments(call: &Node) -> Option<usize> {
     let mut argument = call.children().first()?;
     while argument.operator() == &Operator::RootNode {

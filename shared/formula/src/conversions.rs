@@ -9,7 +9,7 @@ use super::value::Value;
 use quipu_kernel::decimal;
 use quipu_kernel::math;
 
-/// Maximum length of a number's text. It exceeds the digits that any float needs.
+/// The maximum length of a string that is parsed as a number. No float needs this many digits.
 const NUMBER_BYTES_MAX: usize = 1100;
 
 pub(super) fn unreadable(info: &FunctionInfo, text: &str, wanted: &str) -> ValueFailure {
@@ -119,7 +119,7 @@ fn is_currency(word: &str) -> bool {
     }
 }
 
-/// Strips a leading or trailing currency.
+/// Strips a leading or trailing currency symbol or currency code.
 fn without_currency(text: &str) -> &str {
     let is_part = |c: char| {
         !c.is_ascii_digit() && !c.is_whitespace() && !matches!(c, '.' | ',' | '-' | '+' | '(' | ')' | '%' | '\'')
@@ -180,7 +180,8 @@ fn read_number(text: &str, style: &NumberStyle) -> Option<f64> {
     }
     digits.push('.');
     digits.push_str(fraction);
-    // Scale by the exponent so that the value is rounded only once, and 10 % equals the float 0.1.
+    // Apply a percent sign as the exponent `e-2` rather than by division. The value is then rounded only once, so that
+    // 10 % equals the float 0.1.
     digits.push_str(if percent.is_some() { "e-2" } else { "e0" });
     let size: f64 = digits.parse().ok()?;
     Some(if is_negative { -size } else { size })

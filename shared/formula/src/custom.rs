@@ -164,7 +164,8 @@ impl CustomFunction {
         self.arguments
     }
 
-    /// Calls the function with evalexpr's argument, whose fuel is already charged.
+    /// Calls the function. `argument` is a single value or a tuple of several arguments, and the caller has already
+    /// charged fuel for it.
     pub(super) fn call(&self, argument: &Value, meter: &Meter) -> Result<Value, ValueFailure> {
         let given = match argument {
             _ if self.arguments == Arguments::Any => slice::from_ref(argument),

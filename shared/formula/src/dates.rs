@@ -1,5 +1,5 @@
-//! Date and timestamp functions for single values, built on [`quipu_kernel::calendar`]. `typed::lower::dates` lowers
-//! them.
+//! Evaluates date and timestamp functions on single values, using [`quipu_kernel::calendar`]. `typed::lower::dates`
+//! lowers the same functions to the intermediate representation.
 
 use super::calls::{Outcome, arguments, exactly, int, string, wrong_count, wrong_type};
 use super::conversions::unreadable;
@@ -55,7 +55,8 @@ fn unit(info: &FunctionInfo, value: &Value, precision: Precision) -> Result<Date
     found.ok_or_else(|| out_of_range(info, &no_unit(name, precision)))
 }
 
-/// Validates a string literal that is passed as a unit or time zone. Returns the error that every row would give.
+/// Validates a string literal that is passed as a date unit or a time zone. If the literal is invalid, returns the
+/// error that every row would fail with.
 pub(super) fn check_text_argument(info: &FunctionInfo, index: usize, text: &str) -> Option<ValueFailure> {
     let message = match info.parameter(index)? {
         ("unit", _) if DateUnit::named(text).is_none() => no_unit(text, Precision::Microsecond),
@@ -80,7 +81,7 @@ pub(super) fn days_between(from: i64, to: i64) -> i64 {
     DatePair::Difference(DateUnit::Day).apply(Precision::Day, from, to).unwrap_or_default()
 }
 
-/// Parses `text` as the type of `other`, the date or timestamp that it is compared with.
+/// Parses `text` for a comparison with `other`: as a date if `other` is a date, and otherwise as a timestamp.
 pub(super) fn read_as(other: &Value, text: &str) -> Outcome {
     let (found, example) = match other {
         Value::Date(_) => (calendar::parse_date(text.as_bytes()).map(Value::Date), "a date such as \"2024-02-29\""),

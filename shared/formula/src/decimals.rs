@@ -1,5 +1,5 @@
-//! Decimal operators and functions for single values, built on [`quipu_kernel::decimal`]. `typed::lower::decimals`
-//! lowers them.
+//! Evaluates decimal operators and functions on single values, using [`quipu_kernel::decimal`].
+//! `typed::lower::decimals` lowers the same operations to the intermediate representation.
 
 use super::calls::{Outcome, describe, exactly, int, wrong_count, wrong_type};
 use super::conversions::unreadable;
@@ -14,7 +14,7 @@ use quipu_kernel::math::Function2;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use std::cmp::Ordering;
 
-/// The error message for `/` on decimals, which does not specify the scale of the result.
+/// The error message for `/` on decimals. The operator is rejected because it does not specify the scale of the result.
 pub(super) const DIVISION: &str =
     "/ of decimals needs to know the decimal places of the result: write divide(a, b, 2), or float(a) / b for a float";
 
@@ -62,8 +62,8 @@ pub(super) fn arithmetic(sign: &str, a: &Value, b: &Value) -> Outcome {
     })
 }
 
-/// Compares a decimal with another number by value. A float counts as the number that it prints as. Returns `None` for
-/// other types, and `Some(None)` for NaN.
+/// Compares a decimal with another number by value. A float is compared as the decimal number in its printed form.
+/// Returns `None` for other types, and `Some(None)` for NaN.
 pub(super) fn order(a: &Value, b: &Value) -> Option<Option<Ordering>> {
     match (a, b) {
         (Value::Decimal(a), Value::Decimal(b)) => Some(Some(decimal::order(*a, *b))),
@@ -78,7 +78,7 @@ pub(super) fn apply(info: &FunctionInfo, function: DecimalFunction, a: Decimal) 
     function.apply(a).map(Value::Decimal).ok_or_else(|| overflow(&format!("{}({a})", info.name)))
 }
 
-/// Folds the elements with `pair`. Returns `None` unless one of them is a decimal.
+/// Reduces `elements` to one value with the decimal operation `pair`. Returns `None` if no element is a decimal.
 pub(super) fn folded(info: &FunctionInfo, elements: &[Value], pair: DecimalPair) -> Option<Outcome> {
     let (first, rest) = elements.split_first()?;
     if !elements.iter().any(|element| matches!(element, Value::Decimal(_))) {
@@ -126,7 +126,8 @@ pub(super) fn ceil(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
     whole(info, argument, f64::ceil, Rounding::Ceil)
 }
 
-/// Rounds to an integer: a decimal with `rounding`, any other number with `float`.
+/// Rounds the argument to an integer. A decimal is rounded with the mode `rounding`, and any other number with the
+/// function `float`.
 pub(super) fn whole(info: &FunctionInfo, argument: &Value, float: fn(f64) -> f64, rounding: Rounding) -> Outcome {
     match argument {
         Value::Decimal(decimal) => apply(info, DecimalFunction::Round(0, rounding), *decimal),

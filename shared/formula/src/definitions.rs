@@ -17,7 +17,7 @@ use quipu_spec::job::{Division, SymbolPolicy};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// Maximum total size in bytes of the definitions that formulas can see.
+/// The maximum total size in bytes of the function definitions that are available to a formula.
 const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of parameters of a function.
 const PARAMETERS_MAX: usize = 64;
@@ -47,8 +47,8 @@ pub(super) struct Definition {
 }
 
 impl Definitions {
-    /// Parses definitions, in any order: they may call each other, built-in functions and `functions`, but not
-    /// themselves.
+    /// Parses function definitions, which may be in any order. A definition may call other definitions, built-in
+    /// functions and `functions`, but recursion is not allowed.
     ///
     /// # Errors
     /// The first invalid definition, with its name and the position of the error.
@@ -97,7 +97,7 @@ impl Definitions {
         Ok(Arc::new(definitions))
     }
 
-    /// Parses the definitions of a policy, with the policy's meaning of `/`.
+    /// Parses the function definitions of a policy. `/` follows the policy's division mode.
     ///
     /// # Errors
     /// As [`Self::parse`].
@@ -143,8 +143,8 @@ impl Definitions {
         self.all.iter().map(bytes).sum::<usize>() + modules
     }
 
-    /// Gives an error the span of `token`. For an inlined token that is the span of the call, and the message gives the
-    /// position inside the function.
+    /// Sets the position of `error` to the span of `token`. If the token was inlined from a user-defined function, the
+    /// span covers the call, and the message gives the position inside that function.
     pub(super) fn locate_error(&self, error: FormulaError, text: &str, token: &FormulaToken) -> FormulaError {
         let error = match token.inside.and_then(|inside| Some((inside, self.all.get(inside.function)?))) {
             Some((inside, function)) => {
@@ -162,8 +162,8 @@ impl Definitions {
         Some((&function.name, function.text.get(inside.start..inside.end)?))
     }
 
-    /// Returns the name, the text and the tokens of each definition that `tokens` call, directly or through another
-    /// one.
+    /// Returns the name, text and tokens of each user-defined function that the formula in `tokens` calls, directly or
+    /// indirectly.
     pub(super) fn bodies_called_by<'a>(
         &'a self,
         tokens: &'a [FormulaToken],
@@ -219,7 +219,8 @@ impl Definitions {
         let calls: Vec<Vec<usize>> = self.all.iter().map(called).collect();
         let (mut is_open, mut is_done) = (vec![false; calls.len()], vec![false; calls.len()]);
         for start in 0..calls.len() {
-            // The current call chain: each definition with the number of its calls that have been visited.
+            // The current call chain. Each entry holds the index of a definition, and how many of the calls in its body
+            // have been visited.
             let mut path = vec![(start, 0)];
             while let Some((at, followed)) = path.last_mut() {
                 let at = *at;
@@ -313,8 +314,8 @@ impl Definition {
     }
 }
 
-/// Returns the argument at the start of `tokens`, which follow a function's name: a parenthesised group, a value, or
-/// another call.
+/// Returns the tokens of a call's argument. `tokens` starts just after the function's name. The argument is a
+/// parenthesised group, a single value, or another call.
 pub(super) fn argument(tokens: &[FormulaToken]) -> &[FormulaToken] {
     let functions = tokens.iter().take_while(|token| token.kind == Kind::Function).count();
     let mut open = 0_usize;

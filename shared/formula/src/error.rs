@@ -13,13 +13,13 @@ const ECHO_BYTES_MAX: usize = 60;
 pub struct FormulaError {
     /// The stable, machine-readable code.
     pub code: ErrorCode,
-    /// The human-readable message, which names the input and the fix.
+    /// The human-readable message, which says what input is wrong and how to fix it.
     pub message: String,
     /// The 1-based line of the error, if known.
     pub line: Option<u32>,
     /// The 1-based column of the error, in characters.
     pub column: Option<u32>,
-    /// The byte span of the error in the formula. It is empty at the end of the text.
+    /// The byte range of the error in the formula. An error at the end of the formula has an empty range.
     pub range: Option<Range<usize>>,
 }
 

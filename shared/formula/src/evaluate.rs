@@ -35,11 +35,11 @@ const ROWS_UNCHECKED: usize = 8;
 pub struct Evaluator {
     formula: Formula,
     row: Row,
-    /// Slots filled from columns.
+    /// The variable slots that are filled from input columns.
     inputs: Vec<Input>,
-    /// The value of each slot before a row begins, except for columns.
+    /// The initial value of each variable slot in every row. Slots that are filled from columns do not use this value.
     bound: Vec<VariableValue>,
-    /// Slots that the formula assigns: restored before each row.
+    /// The variable slots that the formula assigns. They are reset before each row.
     assigned: Vec<usize>,
     /// All variable names, for suggestions in error messages.
     known: Vec<String>,
@@ -47,7 +47,8 @@ pub struct Evaluator {
     charge: Option<ValueCharge>,
 }
 
-/// The memory charge for a block's strings and tuples. It grows as they are produced.
+/// The memory that is reserved from the budget for a block's strings and tuples. The reservation grows as the values
+/// are produced.
 pub struct ValueCharge {
     memory: Arc<RunMemory>,
     charge: Charge,
@@ -61,7 +62,7 @@ impl ValueCharge {
         Ok(Self { memory: Arc::clone(memory), charge: memory.charge(0)?, bytes: 0, refused: None })
     }
 
-    /// Charges `value`, and returns whether it fits the memory budget.
+    /// Adds the size of `value` to the reserved memory, and returns whether the budget had room for it.
     fn admits(&mut self, value: &Value) -> bool {
         if matches!(value, Value::String(_) | Value::Tuple(_)) {
             self.bytes += measure(value).0 as u64;
@@ -86,8 +87,8 @@ struct Input {
 }
 
 impl Evaluator {
-    /// Binds a formula. `variables` names the columns of the input blocks, in order. `bindings` are constants for all
-    /// rows; one that has the name of a column replaces that column's nulls.
+    /// Creates an evaluator for `formula`. `variables` names the columns of the input blocks, in order. `bindings` are
+    /// constants for all rows. A binding that has the name of a column replaces the nulls in that column.
     pub fn new(formula: &Formula, variables: &[String], bindings: &[(String, Scalar)], limits: &FormulaLimits) -> Self {
         let names = formula.names();
         let mut bound = vec![VariableValue::Unknown; names.slots.len()];
@@ -133,26 +134,26 @@ impl Evaluator {
         self.charge = Some(charge);
     }
 
-    /// Charges the strings of a block that another tier has evaluated. [`Self::check_memory`] fails if they did not fit
-    /// the budget.
+    /// Charges `bytes` of strings to the memory budget, for a block that the interpreter or the JIT has evaluated. If
+    /// the budget is exceeded, the next call of [`Self::check_memory`] fails.
     pub fn charge_texts(&mut self, bytes: usize) {
         if let Some(ValueCharge { memory, charge, refused, .. }) = &mut self.charge {
             *refused = memory.grow(charge, (bytes as u64).saturating_sub(charge.bytes())).err();
         }
     }
 
-    /// Makes evaluation skip the rest of a block once `control` is cancelled or past its deadline, since the values are
-    /// then discarded.
+    /// Makes the evaluator skip the rest of a block once `control` is cancelled or past its deadline. The values of an
+    /// interrupted run are discarded anyway.
     pub fn end_with(&mut self, control: &Arc<RunControl>) {
         self.row.meter.control = Some(Arc::clone(control));
     }
 
-    /// Returns whether the run given to [`Self::end_with`] has ended.
+    /// Returns whether the run that was passed to [`Self::end_with`] is cancelled or past its deadline.
     pub fn is_over(&self) -> bool {
         self.row.meter.control.as_ref().is_some_and(|control| control.check().is_err())
     }
 
-    /// Fails if there was no memory for the values of the last block, which are then incomplete.
+    /// Fails if the values of the last block exceeded the memory budget. Those values are then incomplete.
     ///
     /// # Errors
     /// The values did not fit their budget.
@@ -160,7 +161,8 @@ impl Evaluator {
         self.charge.as_mut().and_then(|charge| charge.refused.take()).map_or(Ok(()), Err)
     }
 
-    /// Evaluates without columns, from fresh variables. Null is [`Scalar::Empty`].
+    /// Evaluates the formula once, without any input columns and with all variables reset. A null result is returned as
+    /// [`Scalar::Empty`].
     pub fn evaluate_once(&mut self) -> Result<Scalar, FormulaError> {
         self.row.slots.clone_from(&self.bound);
         let formula = self.formula.clone();
@@ -170,21 +172,22 @@ impl Evaluator {
 
     /// Evaluates every row of a block.
     ///
-    /// A row with a null that the formula reads is null; a row that could not be read fails with its own error.
-    /// `on_error` decides what failed rows become. The result lists all their errors.
+    /// A row is null if the formula reads a null in it. A row that could not be read from the input fails with its read
+    /// error. `on_error` decides how failed rows are output. The result lists the errors of all failed rows.
     pub fn evaluate(&mut self, block: &Block, on_error: OnError) -> Values {
         self.evaluate_where(block, None, on_error)
     }
 
-    /// Evaluates the rows of a block that are `selected` (one flag per row; `None` selects all). The others become
-    /// holes: they are not evaluated, and can't fail.
+    /// Evaluates the `selected` rows of a block (one flag per row; `None` selects all). Unselected rows get the state
+    /// `Hole`: they are not evaluated and cannot fail.
     pub fn evaluate_where(&mut self, block: &Block, selected: Option<&[bool]>, on_error: OnError) -> Values {
         let formula = self.formula.clone();
         let program = formula.program();
         with_levels(program.depth(), || self.rows(program, block, selected, on_error))
     }
 
-    /// Evaluates the row at `index` of a block. The row must have no null in a strict column.
+    /// Evaluates the row at `index` of a block. The row must not have a null in a strict column, which is a column
+    /// whose null makes the whole row null.
     ///
     /// # Errors
     /// The row's error.
@@ -352,7 +355,8 @@ impl Evaluator {
         self.row.meter.refill();
         match self.row.value(program, program.root()) {
             Ok(value) => Ok(value),
-            // The variable is assigned in both branches of an `if`, but the condition was null and neither ran.
+            // An assigned variable can be unset only if both branches of an `if` assign it and the condition was null,
+            // so that neither branch ran. The row is then null.
             Err(Stop::UnknownVariable(slot)) if !self.formula.names().is_input(slot) => Ok(None),
             Err(stop) => Err(self.explain(stop)),
         }
@@ -363,7 +367,7 @@ impl Evaluator {
         self.formula.variable_error(failure.code, name, &failure.message)
     }
 
-    /// Converts a `Stop` to an error, with its position if known.
+    /// Converts the reason why a row failed to a `FormulaError`, and adds the position in the formula if it is known.
     #[cold]
     fn explain(&self, stop: Stop) -> FormulaError {
         let formula = &self.formula;
@@ -468,8 +472,8 @@ impl Results {
         self.states.push(RowState::Valid);
     }
 
-    /// Appends the first value of its type. The first valid value sets the column's type, and a value of another type
-    /// makes the column mixed.
+    /// Appends a value whose type does not match the column, or the first valid value. The first valid value determines
+    /// the column's type. A later value of another type converts the column to `Column::Mixed`.
     fn first_of_type(&mut self, value: Value) {
         let missing = self.states.len();
         let column = self.column.take();

@@ -1,4 +1,5 @@
-//! The entry type of the table of built-in functions, with lookup by name and dispatch to a function's body.
+//! Defines [`FunctionInfo`], which describes one built-in function. Also looks functions up by name, and calls their
+//! implementations.
 
 use super::calls;
 use super::dates;
@@ -37,23 +38,24 @@ pub struct FunctionInfo {
     pub signature: &'static str,
     /// The number of arguments, derived from the signature.
     pub arguments: Arguments,
-    /// Whether the function belongs to the set `math` of `--functions`.
+    /// Whether `--functions math` allows this function.
     pub math: bool,
     /// The result type, if it is fixed.
     pub result: Option<ColumnType>,
     /// A one-line description.
     pub summary: &'static str,
-    /// A call and its value.
+    /// An example call, and the value that it returns.
     pub example: (&'static str, &'static str),
-    /// The effect of a null argument.
+    /// Help text that describes what happens if an argument is null.
     pub nulls: &'static str,
     /// The errors that well-typed arguments can cause.
     pub errors: &'static [ErrorCode],
-    /// Whether numeric or boolean arguments always give a number or boolean, and cost no fuel.
+    /// Whether a call with numeric or boolean arguments always returns a number or boolean, and consumes no fuel.
     pub(super) from_scalars: bool,
-    /// Whether tuple literals in a call, such as key-value pairs, count as arguments rather than values.
+    /// Whether tuple literals in a call, such as key-value pairs, are treated as nested argument lists rather than
+    /// built as tuple values.
     pub(super) takes_tables: bool,
-    /// Whether an entry of the inline table may be null without the result being null.
+    /// Whether the function can return a non-null result although an entry of its inline table is null.
     pub(super) takes_null_entries: bool,
     /// How the function is lowered to the intermediate representation.
     pub(super) lowering: Lowering,
@@ -74,7 +76,7 @@ pub(super) enum FunctionBody {
     General(fn(&FunctionInfo, &Value, &Meter) -> Result<Value, ValueFailure>),
 }
 
-/// The effect of a null argument on most functions.
+/// The help text on null arguments that applies to most functions.
 pub(super) const NULL_IN_NULL_OUT: &str = "the row is null";
 
 /// Creates an entry of the function table. The arity and result type are derived from the signature.
@@ -137,7 +139,8 @@ impl FunctionInfo {
         self
     }
 
-    /// Marks a function that searches a table, whose null entries matter only if the result depends on them.
+    /// Marks the function as searching an inline table that may contain nulls. A null entry makes the result null only
+    /// if the result depends on that entry. `nulls` is the help text for this behaviour.
     pub(super) const fn with_null_entries(mut self, nulls: &'static str) -> Self {
         self.takes_null_entries = true;
         self.with_nulls(nulls)
@@ -149,13 +152,13 @@ impl FunctionInfo {
         self
     }
 
-    /// Makes tuple literals in a call count as arguments.
+    /// Makes the function treat tuple literals in a call as nested argument lists rather than as tuple values.
     pub(super) const fn with_tables(mut self) -> Self {
         self.takes_tables = true;
         self
     }
 
-    /// Excludes the function from the set `math`.
+    /// Excludes the function from the set that `--functions math` allows.
     pub(super) const fn outside_math(mut self) -> Self {
         self.math = false;
         self
@@ -196,7 +199,7 @@ const fn arguments(signature: &[u8]) -> Arguments {
     }
 }
 
-/// The built-in constants. A variable of the same name shadows them.
+/// The built-in constants. A variable with the same name as a constant shadows that constant.
 pub const CONSTANTS: [(&str, f64); 3] =
     [("pi", std::f64::consts::PI), ("e", std::f64::consts::E), ("tau", std::f64::consts::TAU)];
 
@@ -248,7 +251,7 @@ impl Arguments {
             Self::Between(low, high) => format!("{low} to {high} arguments"),
             Self::AtLeast(low) => format!("{low} or more arguments"),
         };
-        // Suggest alternatives to `log(x)`, whose base differs between other tools.
+        // Other tools disagree on the base of `log(x)`, so suggest the unambiguous alternatives.
         let is_log = given == 1 && matches!(name, "log" | "math::log");
         let hint = if is_log { ": write ln(x), log10(x) or log(x, base)" } else { "" };
         format!("{name} takes {wanted}, not {given}{hint}")
@@ -298,7 +301,7 @@ impl FunctionInfo {
         }
     }
 
-    /// Calls the function with evalexpr's argument: one value, or a tuple of several.
+    /// Calls the function. As in evalexpr, `argument` is a single value, or a tuple if there are several arguments.
     pub(super) fn call(&self, argument: &Value, meter: &Meter) -> Result<Value, ValueFailure> {
         match self.body {
             FunctionBody::Float(body) => Ok(Value::Float(body(calls::number(self, argument)?))),

@@ -8,13 +8,13 @@ use super::help::for_sign;
 use super::scan::{FormulaToken, Kind};
 use quipu_spec::evaluation::FormulaLimits;
 
-/// One open parenthesis (or the formula as a whole).
+/// The state of one nesting level: an open parenthesis, or the top level of the formula.
 struct Level {
     /// The index of the parenthesis token; `None` for the formula as a whole.
     open: Option<usize>,
     /// Whether the current statement contains a comma.
     comma: bool,
-    /// Assignments since the last separator.
+    /// The number of assignments since the last comma or semicolon.
     assignments: usize,
 }
 
@@ -33,14 +33,14 @@ pub(super) fn check(text: &str, tokens: &[FormulaToken], limits: &FormulaLimits)
     walk.end()
 }
 
-/// Tokens that are allowed next.
+/// The kinds of token that the grammar allows next.
 #[derive(Clone, Copy, PartialEq)]
 enum Wants {
     /// A value must follow.
     Value,
     /// A value may follow, or a separator, or the end.
     Optional,
-    /// An operator, a separator or the end.
+    /// An operator, a separator or the end of the formula must follow.
     Operator,
 }
 
@@ -50,7 +50,7 @@ struct Walk<'a> {
     limits: &'a FormulaLimits,
     levels: Vec<Level>,
     wants: Wants,
-    /// Unary operators and functions since the last other token.
+    /// The length of the current run of consecutive unary operators and function names.
     prefix_run: usize,
 }
 

@@ -52,7 +52,7 @@ impl FunctionInfo {
     }
 }
 
-/// The built-in functions, each with its names in Excel, SQL, Python, numexpr and C.
+/// Maps each built-in function to the names of its equivalents in Excel, SQL, Python, numexpr and C.
 const ELSEWHERE: &[(&str, &[&str])] = &[
     ("mean", &["average", "avg", "nanmean"]),
     ("min", &["least", "minimum", "fmin"]),
@@ -149,7 +149,7 @@ pub(super) fn for_function(name: &str) -> Option<&'static str> {
     ELSEWHERE.iter().find(|(_, names)| has_name(names)).map(|(ours, _)| *ours)
 }
 
-/// Returns a message about where window functions are allowed, if `name` is one.
+/// If `name` is a window function, returns a message that says where window functions are allowed.
 pub(super) fn for_window_function(name: &str) -> Option<String> {
     crate::WindowFunctionInfo::named(name)
         .map(|_| format!("{name} is a window function, which only the row formulas of map, sweep and sample can call"))

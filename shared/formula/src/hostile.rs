@@ -2,7 +2,7 @@
 //!
 //! Tests and benchmarks check that each quickly gives a value or a clear error.
 
-/// Returns the name and formula of every known case.
+/// Returns each pathological formula, together with a name for it.
 pub fn cases() -> Vec<(&'static str, String)> {
     let digits =
         |from: usize, count: usize| (from..from + count).map(|number| number.to_string()).collect::<Vec<_>>().join(",");

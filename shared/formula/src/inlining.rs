@@ -12,10 +12,11 @@ use super::stack::with_levels;
 use quipu_spec::evaluation::FormulaLimits;
 use std::collections::HashSet;
 
-/// Separates a variable's name from the number of its call. Source text cannot use it in a name.
+/// The separator in the name of an inlined local variable, between its original name and the number of the inlined
+/// call. User-written names cannot contain this character.
 const CALL_MARK: char = '\u{1}';
 
-/// A formula whose calls of definitions are inlined.
+/// A formula in which the calls of user-defined functions have been inlined.
 pub(super) struct InlinedFormula {
     pub(super) text: String,
     /// The inlined tokens. Their spans refer to the original formula.
@@ -37,7 +38,7 @@ fn inlined_local_name(name: &str, call: usize) -> String {
 }
 
 impl Definitions {
-    /// Inlines the calls of definitions. Returns `None` if the formula has no such call.
+    /// Inlines the calls of user-defined functions. Returns `None` if the formula calls none.
     pub(super) fn inline(
         &self,
         text: &str,
@@ -58,13 +59,14 @@ impl Definitions {
             bytes: 0,
             written: InlinedFormula { text: String::new(), tokens: Vec::new() },
         };
-        // Each call opens a parenthesis and takes two stack frames.
+        // Reserve enough stack for the recursion. Each inlined call takes two stack frames and opens a parenthesis, so
+        // `nesting_max` bounds the depth.
         with_levels(2 * limits.nesting_max, || writer.all(&Scope { text, call: None }, tokens))?;
         Ok(Some(writer.written))
     }
 }
 
-/// The origin of tokens: the formula, or the body of a called function.
+/// The text that tokens are being copied from: the formula itself, or the body of a function that is being inlined.
 struct Scope<'a> {
     text: &'a str,
     call: Option<Call<'a>>,
@@ -77,7 +79,8 @@ struct Call<'a> {
     /// The token of the outermost call, in the original formula.
     token: &'a FormulaToken,
     caller: &'a Scope<'a>,
-    /// For each parameter, the name or literal that is substituted directly, if any.
+    /// For each parameter, the argument's token if the argument is just a name or a literal. That token is substituted
+    /// directly for the parameter.
     simple: Vec<Option<&'a FormulaToken>>,
 }
 
@@ -90,7 +93,8 @@ struct Writer<'a> {
     calls: usize,
     /// The number of open parentheses.
     open: usize,
-    /// The number of bytes written so far. A token counts at most its length in the source.
+    /// The size of the output so far, for the limit `formula_bytes_max`. A renamed token counts as no longer than it is
+    /// in the source.
     bytes: usize,
     written: InlinedFormula,
 }
@@ -113,7 +117,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Inlines one call as `(a = 1 + 2; b = 3; formula)`.
+    /// Inlines one call as a parenthesised sequence that assigns the arguments and then evaluates the body, such as
+    /// `(a = 1 + 2; b = 3; body)`.
     fn call(
         &mut self,
         scope: &Scope<'_>,
@@ -172,8 +177,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes a token that is not an inlined call. A name in a function's body becomes its argument, a constant, or a
-    /// variable local to the call.
+    /// Writes one token that is not a call of a user-defined function. Inside an inlined body, a name is replaced by
+    /// the matching argument, by the value of a built-in constant, or by a variable that is local to the call.
     fn token(&mut self, scope: &Scope<'_>, token: &FormulaToken) -> Result<(), FormulaError> {
         match (token.kind, &scope.call) {
             (Kind::Name | Kind::Target, Some(call)) => {

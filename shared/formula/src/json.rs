@@ -7,7 +7,8 @@ use super::meter::Meter;
 use super::value::Value;
 use serde_json::Value as Json;
 
-/// Fuel per byte of JSON. The parsed document stays in memory until the value is found.
+/// The fuel that `json` charges per byte of its input. The whole parsed document is held in memory while the path is
+/// looked up.
 const UNITS_PER_BYTE: usize = 4;
 
 /// Returns the value at a path, or null if there is none.
@@ -21,7 +22,8 @@ pub(super) fn json(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outc
     Ok(value)
 }
 
-/// Follows `a.b[0]`, or a JSON pointer (RFC 6901) such as `/a/b/0`, which reaches names that have dots.
+/// Returns the value at `path`, which is either a dotted path such as `a.b[0]` or a JSON pointer (RFC 6901) such as
+/// `/a/b/0`. A pointer can also address keys that contain dots.
 fn find<'j>(document: &'j Json, path: &str) -> Option<&'j Json> {
     if path.starts_with('/') {
         return document.pointer(path);
@@ -34,8 +36,8 @@ fn find<'j>(document: &'j Json, path: &str) -> Option<&'j Json> {
     })
 }
 
-/// Converts JSON to a value: an array becomes a tuple, and an object its text. The parser's depth limit bounds the
-/// recursion.
+/// Converts JSON to a formula value. An array becomes a tuple, and an object becomes a string of JSON. The JSON
+/// parser's depth limit bounds the recursion.
 fn value(json: &Json) -> Value {
     match json {
         Json::Null => Value::Empty,

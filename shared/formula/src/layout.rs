@@ -152,7 +152,8 @@ fn number(text: &mut &str) -> Option<Option<usize>> {
     if digits.is_empty() { Some(None) } else { digits.parse().ok().map(Some) }
 }
 
-/// Multiplies a formatted number by 100. It moves the decimal point, because a product would be rounded a second time.
+/// Multiplies an already formatted number by 100, by moving its decimal point. A float multiplication would round the
+/// number a second time.
 fn percent(decimal: String) -> String {
     let Some((whole, (hundredths, rest))) = decimal.split_once('.').map(|(whole, rest)| (whole, rest.split_at(2)))
     else {

@@ -1,4 +1,5 @@
-//! Function libraries: texts of definitions, from which a job imports the definitions that its formulas need.
+//! Function libraries. A library is a text of function definitions, from which a job imports those that its formulas
+//! call.
 
 use super::modules::is_module;
 use std::collections::{HashMap, HashSet};
@@ -26,7 +27,7 @@ pub fn defined_name(definition: &str) -> &str {
     definition.split(['(', '=']).next().unwrap_or(definition).trim()
 }
 
-/// Definitions by name. A formula imports only the definitions that it calls.
+/// Function definitions, indexed by function name. A formula imports only the functions that it calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FunctionLibrary(HashMap<String, String>);
 

@@ -14,7 +14,8 @@ use quipu_spec::job::Scalar;
 pub fn parse_literal(text: &str) -> Result<Scalar, FormulaError> {
     let limits = FormulaLimits::default();
     let trimmed = text.trim();
-    // `i64::MIN` has no positive counterpart to negate.
+    // Parse negative ints directly. The formula parser would read them as a negation, which fails for `i64::MIN`
+    // because its magnitude does not fit in an `i64`.
     if trimmed.starts_with('-')
         && let Ok(int) = trimmed.parse::<i64>()
     {
@@ -33,7 +34,7 @@ pub fn parse_literal(text: &str) -> Result<Scalar, FormulaError> {
             Kind::Literal => true,
             Kind::Text => !negated,
             Kind::Negate => !negated,
-            // Neither an empty element nor a negated tuple is a literal.
+            // Reject negated tuples such as `-(1, 2)`, and empty tuple elements such as in `(1,,2)`.
             Kind::Open | Kind::Close | Kind::Comma => {
                 let before = at.checked_sub(1).map(|before| tokens[before].kind);
                 !negated && (token.kind == Kind::Open || !matches!(before, None | Some(Kind::Open | Kind::Comma)))

@@ -8,22 +8,22 @@ use quipu_kernel::compare::Comparison;
 use quipu_kernel::decimal::Rounding;
 use quipu_kernel::math::{DistributionFunction, Function1, Function2, IntFunction};
 
-/// The instructions that compute a built-in function. They must give bit-identical results to the function's body, and
-/// fail in the same rows.
+/// Selects the instructions that a built-in function is lowered to. The instructions must give the same results as the
+/// function's row-by-row implementation, bit for bit, and must fail in the same rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lowering {
-    /// The engine calls the function's body for each row. If the signature names no single result type, a formula that
-    /// calls the function is evaluated by the tree evaluator.
+    /// The engine calls the function's row-by-row implementation. This needs a signature with a single result type;
+    /// otherwise the whole formula runs on the tree-walking evaluator.
     Body,
     /// A column kernel for strings.
     Text(TextKernel),
-    /// A special form, which decides itself which arguments are evaluated and how nulls propagate.
+    /// A special form such as `if`, which controls which of its arguments are evaluated and how nulls propagate.
     Special(SpecialForm),
-    /// A kernel of one float.
+    /// A math kernel that takes one float.
     Math(Function1),
-    /// A kernel of two floats.
+    /// A math kernel that takes two floats.
     MathPair(Function2),
-    /// A kernel of two ints.
+    /// A math kernel that takes two ints.
     IntPair(IntFunction),
     /// A call of a distribution function, which consumes fuel.
     Distribution(DistributionFunction),
@@ -32,7 +32,7 @@ pub(super) enum Lowering {
     /// Decimal division to a given scale.
     Divide(Rounding),
 
-    // Numbers.
+    // Numeric functions.
     Min,
     Max,
     Clamp,
@@ -64,27 +64,27 @@ pub(super) enum Lowering {
     ShiftLeft,
     ShiftRight,
 
-    // Conversions.
+    // Type conversions.
     ToInt,
     ToFloat,
     ToBool,
     ToNumber,
     ToDecimal,
 
-    // Dates and timestamps.
+    // Date and timestamp functions.
     Date,
     Timestamp,
     DateAdd,
     DateDiff,
 
-    // Inline tables.
+    // Functions that search an inline table.
     Contains,
     Lookup,
     Step,
     Interpolate,
 }
 
-/// A function or operator of strings that has a column kernel, which allocates nothing for a row.
+/// A string function or operator that has a kernel for whole columns. The kernels do not allocate per row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
 pub enum TextKernel {

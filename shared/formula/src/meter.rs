@@ -1,4 +1,4 @@
-//! Meters the budget of a row and the size of its values.
+//! Tracks the fuel that a row consumes, and enforces the size limits of its values.
 
 use super::error::ErrorCode;
 use super::value::Value;
@@ -7,10 +7,11 @@ use quipu_spec::evaluation::FormulaLimits;
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// Bytes that a tuple element counts in addition to its strings: the size of evalexpr's value in memory.
+/// The bytes that each tuple element adds to the size of a value, not counting its string contents. This is the size of
+/// evalexpr's `Value` in memory.
 pub(super) const ELEMENT_BYTES: usize = 32;
 
-/// Why a value or a function's call is refused.
+/// An error in computing a value or in calling a function.
 #[derive(Debug)]
 pub(super) struct ValueFailure {
     pub(super) code: ErrorCode,
@@ -27,8 +28,8 @@ impl ValueFailure {
         Self::new(ErrorCode::TooMuchWork, format!("{function} needs more work units than a row has (fuel_max)"))
     }
 
-    /// Returns whether the operation might succeed with other values of the same types and sizes. `try` catches only
-    /// such failures.
+    /// Returns whether the failed operation could succeed with other values of the same types and sizes. `try` catches
+    /// a failure only if this is true.
     pub(super) fn depends_on_values(&self) -> bool {
         !matches!(self.code, ErrorCode::WrongType | ErrorCode::WrongArgumentCount | ErrorCode::TooMuchWork)
     }
@@ -36,10 +37,11 @@ impl ValueFailure {
 
 pub(super) struct Meter {
     fuel: Cell<u64>,
-    /// The fuel for expensive calls. It is separate from the fuel for strings, so that the intermediate representation
-    /// can divide it among the calls.
+    /// The row's remaining fuel for expensive function calls. It is kept separate from the fuel for strings, so that
+    /// the engine can give each call in a formula a fixed share of it.
     call_fuel: Cell<u64>,
-    /// The run's cancellation handle, which also interrupts a block or a call in progress.
+    /// The run's cancellation handle. Cancelling interrupts the evaluation even in the middle of a block or a function
+    /// call.
     pub(super) control: Option<Arc<RunControl>>,
     fuel_max: u64,
     value_bytes_max: usize,
@@ -73,7 +75,7 @@ impl Meter {
         self.call_fuel.set(self.left().saturating_sub(units));
     }
 
-    /// Charges fuel before the work is done.
+    /// Consumes `units` of fuel, or fails if too little is left. Call this before doing the work.
     pub(super) fn charge(&self, units: usize) -> Result<(), ValueFailure> {
         match self.fuel.get().checked_sub(units as u64) {
             Some(left) => {
@@ -103,8 +105,8 @@ impl Meter {
         Err(ValueFailure::new(ErrorCode::ValueTooLarge, message))
     }
 
-    /// Charges fuel for the arguments of a call. The size limit applies to each argument separately, because the
-    /// argument list is not a value.
+    /// Charges fuel for the arguments of a call. The size limit of a value applies to each argument separately, not to
+    /// the argument list as a whole.
     pub(super) fn pay_for_call(&self, argument: &Value) -> Result<(), ValueFailure> {
         match argument {
             Value::Tuple(arguments) => arguments

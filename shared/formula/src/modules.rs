@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use quipu_spec::job::ColumnType;
 use std::borrow::Cow;
 
-/// Maximum total size in bytes of the WebAssembly definitions that formulas can see.
+/// The maximum total size in bytes of the WebAssembly function definitions that are available to a formula.
 pub(super) const MODULES_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of modules. Each is validated and compiled separately, however small it is.
 pub(super) const MODULES_MAX: usize = 256;
@@ -29,7 +29,7 @@ pub(super) fn is_module(definition: &str) -> bool {
     parts(definition).is_some()
 }
 
-/// Returns the file that a definition names in place of a module.
+/// Returns the file name if `definition` refers to a WebAssembly file instead of embedding the module.
 pub fn module_file(definition: &str) -> Option<&str> {
     parts(definition)?.1.strip_prefix('"')?.strip_suffix('"')
 }
@@ -77,7 +77,7 @@ pub(super) fn function_of(definition: &str) -> Result<CustomFunction, FormulaErr
 
 #[cfg(feature = "wasm")]
 fn make(name: &str, module: &[u8], types: &[ColumnType], result: ColumnType) -> Result<CustomFunction, String> {
-    // A module's functions have no `::` in their names.
+    // The name of the WebAssembly export is the part of the function's name after the last `::`.
     let export = name.rsplit("::").next().unwrap_or(name);
     let function = crate::wasm::WasmFunction::new(module, export, types, result).map_err(|error| error.to_string())?;
     CustomFunction::from_wasm(name, function).map_err(|error| error.to_string())

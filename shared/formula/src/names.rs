@@ -1,4 +1,5 @@
-//! The names that the formulas of a job can see, and the spellings by which they find a column.
+//! The column and variable names that a job's formulas can use, and the alternative spellings that also refer to a
+//! column.
 
 use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{HashMap, HashSet};
@@ -15,7 +16,8 @@ pub struct NamedColumn {
     pub variable: String,
     /// The column's type.
     pub ty: ColumnType,
-    /// Whether the column's values are parsed from text, which string functions can read instead.
+    /// Whether the column's values are parsed from text. If so, string functions can read the original text instead of
+    /// the parsed values.
     pub has_text: bool,
     /// Whether the file stores the column as 32-bit floats.
     pub is_float32: bool,
@@ -32,8 +34,8 @@ pub struct NameTable {
     others: HashSet<String>,
     /// The names in `others` that are the text of a call, such as `sum(qty)`.
     calls: HashSet<String>,
-    /// The float, string and tuple constants. Their values determine how a column is read when it is compared with
-    /// them.
+    /// The values of the float, string and tuple constants. When a column is compared with a constant, the constant's
+    /// value determines how the column is read.
     constants: HashMap<String, Scalar>,
 }
 
@@ -76,7 +78,8 @@ impl NameTable {
     /// Adds a constant. A constant that has the name of a column replaces that column's nulls.
     pub fn add_binding(&mut self, name: &str, value: &Scalar) {
         if let Some(index) = self.by_variable.get(name) {
-            // The value that replaces nulls has the column's type, so it cannot stand for a cell's original text.
+            // This constant replaces the column's nulls. It has the column's type and no original text, so formulas can
+            // no longer read the column as text.
             self.columns[*index].has_text = false;
             return;
         }
@@ -86,8 +89,9 @@ impl NameTable {
         self.add_variable(name);
     }
 
-    /// Returns the column that `text` names as a whole: by its header, its variable, either of them in backticks, or
-    /// either of them in another letter case. A variable that is not a column takes precedence.
+    /// Returns the column that the whole of `text` refers to. `text` may be the column's header or variable name,
+    /// optionally in backticks or in another letter case. If `text` is the name of a variable that is not a column, it
+    /// does not match a column by header or by letter case.
     pub fn column_named(&self, text: &str) -> Option<&NamedColumn> {
         match quipu_kernel::syntax::unquoted(text.trim()) {
             Some(name) => self.quoted(&name),
@@ -97,7 +101,7 @@ impl NameTable {
         }
     }
 
-    /// Returns the column of a variable.
+    /// Returns the column whose variable name is `variable`.
     pub fn column(&self, variable: &str) -> Option<&NamedColumn> {
         self.by_variable.get(variable).map(|index| &self.columns[*index])
     }
@@ -117,7 +121,7 @@ impl NameTable {
         exact.or_else(|| if self.others.contains(name) { None } else { self.similar(name) })
     }
 
-    /// Returns a column whose header has several words, of which `word` is the first.
+    /// Returns a column whose header has several words and starts with `word`.
     pub(super) fn starting_with(&self, word: &str) -> Option<&NamedColumn> {
         let starts = |column: &&NamedColumn| {
             column.header.trim().split_once([' ', '(']).is_some_and(|(first, _)| first.eq_ignore_ascii_case(word))

@@ -21,7 +21,7 @@ pub(super) fn notes<'a>(
 ) -> impl Iterator<Item = String> + 'a {
     let bodies = formula.definitions().bodies_called_by(formula.given_tokens());
     let body_notes = bodies.flat_map(|(name, text, tokens)| {
-        // The parameters come before the first token of the body.
+        // `head` is the text of the definition before its body, which contains the parameter names.
         let head = tokens.first().and_then(|first| text.get(..first.start)).unwrap_or_default();
         let is_parameter = |word: &str| head.split(|letter| !is_name_letter(letter)).any(|own| own == word);
         let notes = Source { text, tokens }.notes(&is_parameter);
@@ -30,7 +30,7 @@ pub(super) fn notes<'a>(
     Source { text: formula.text(), tokens: formula.given_tokens() }.notes(is_variable).into_iter().chain(body_notes)
 }
 
-/// Returns whether a comment in the formula may be meant as a division.
+/// Returns whether the formula has a `//` comment that the user may have meant as floor division.
 pub(super) fn has_floor_division(formula: &Formula) -> bool {
     let source = Source { text: formula.text(), tokens: formula.given_tokens() };
     (0..source.tokens.len()).any(|at| source.floor_division(at, &|_| true).is_some())
@@ -40,7 +40,7 @@ fn is_name_letter(letter: char) -> bool {
     letter.is_alphanumeric() || matches!(letter, '_' | '.' | ':')
 }
 
-/// A text with its tokens. Methods take the index of a token.
+/// The text of a formula with its tokens. The methods identify a token by its index.
 struct Source<'a> {
     text: &'a str,
     tokens: &'a [FormulaToken],
@@ -96,7 +96,8 @@ impl Source<'_> {
         (self.kind(at) == Some(Kind::Literal)).then(|| self.spelling(at)).filter(is_digits)
     }
 
-    /// Warns about `a // b`: a comment that follows a value on its line, and starts like a divisor.
+    /// Warns about `a // b`, which looks like floor division but starts a comment. The warning applies if the comment
+    /// follows a value on the same line, and its text starts with something that could be a divisor.
     fn floor_division(&self, at: usize, is_variable: &dyn Fn(&str) -> bool) -> Option<String> {
         let token = self.tokens.get(at).filter(|token| token.kind.ends_value())?;
         let end = self.tokens.get(at + 1).map_or(self.text.len(), |next| next.start);
@@ -133,7 +134,7 @@ impl Source<'_> {
                 Kind::Comma => level.commas.push(at),
                 Kind::Semicolon => {
                     let assigns = last_assignment.is_some_and(|assignment| assignment >= level.statement);
-                    // A final semicolon has its own warning.
+                    // Skip a semicolon at the end of the formula, because another warning covers that case.
                     if !assigns && at > level.statement && at + 1 < self.tokens.len() {
                         semicolon.get_or_insert(match level.open {
                             Some(_) => "; discards the value before it: separate arguments with a comma",
@@ -159,20 +160,23 @@ impl Source<'_> {
         comma > 0 && (comma - 1..=comma).all(|at| self.touches_next(at)) && is_number(comma - 1) && is_number(comma + 1)
     }
 
-    /// Warns about `1,000` and `1,19`. Compact argument lists such as `clamp(x,0,255)` look the same, so a warning
-    /// needs further evidence.
+    /// Warns about a comma that seems to be a thousands separator (`1,000`) or a decimal comma (`1,19`). Argument lists
+    /// without spaces, such as `clamp(x,0,255)`, look the same, so digits on both sides of a comma are not enough for a
+    /// warning.
     fn commas(&self, level: &Level) -> Option<String> {
         let name = level.open.and_then(|open| self.tokens.get(open.checked_sub(1)?));
         let name = name.filter(|name| name.kind == Kind::Function);
         let function = name.and_then(|name| functions::find(&name.name));
-        // In a function of fixed arity, an extra argument is already an error.
+        // Only tuples and variadic functions accept an accidental extra element. In a function of fixed arity, an extra
+        // argument is already an error.
         let is_list = name.is_none() || function.is_some_and(|info| matches!(info.arguments, Arguments::AtLeast(_)));
         let is_spaced_list = is_list && level.commas.iter().any(|comma| !self.touches_next(*comma));
         let rounds = function.is_some_and(|info| matches!(info.lowering, Lowering::Round | Lowering::RoundEven));
         level.commas.iter().copied().filter(|comma| self.is_within_digits(*comma)).find_map(|comma| {
             let (left, right) = (self.spelling(comma - 1), self.spelling(comma + 1));
             let whole = right.split('.').next().unwrap_or_default();
-            // A leading zero suggests a single number, except in `date(2024,03,01)`, whose arguments are zero-padded.
+            // A leading zero after the comma, as in `1,05`, suggests that both sides are one number. The exception is
+            // `date(2024,03,01)`, whose arguments are zero-padded.
             let is_padded = whole.len() > 1
                 && whole.starts_with('0')
                 && function.is_none_or(|info| info.lowering != Lowering::Date);
@@ -187,7 +191,8 @@ impl Source<'_> {
             }
             let is_grouped = left.split_once('.').is_some_and(|(high, low)| high.len() <= 3 && low.len() == 3);
             self.digits(comma + 1)?;
-            // Rounding has no effect on an int literal, or beyond the 15 digits of a float.
+            // A call of `round` is suspicious if it would have no effect: if it rounds an int literal, or rounds to
+            // more than the 15 digits of a float.
             let is_idle_round = rounds
                 && is_int
                 && (level.open == comma.checked_sub(2)
@@ -204,7 +209,8 @@ impl Source<'_> {
         })
     }
 
-    /// Whether a literal makes the operation before it pointless, as in `x * 1` and `x + 0`.
+    /// Returns whether the token at `at` is a literal 0 or 1 that makes the preceding operator pointless, as in `x * 1`
+    /// and `x + 0`.
     fn is_neutral(&self, at: usize) -> bool {
         let operator = at.checked_sub(1).and_then(|before| self.kind(before));
         matches!(
@@ -214,7 +220,8 @@ impl Source<'_> {
         )
     }
 
-    /// Warns about `15% - 20` and `15% (a + b)`.
+    /// Warns about a `%` that looks like a percent sign but is the remainder operator, as in `15% - 20` and
+    /// `15% (a + b)`.
     fn percent(&self, at: usize) -> Option<String> {
         if self.kind(at) != Some(Kind::Percent) {
             return None;
@@ -234,7 +241,8 @@ impl Source<'_> {
         })
     }
 
-    /// Warns about `2024-03-01`, `2024/03/01`, `01/03/2024` and `2024-03`.
+    /// Warns about an unquoted date that is parsed as arithmetic, such as `2024-03-01`, `2024/03/01`, `01/03/2024` or
+    /// `2024-03`.
     fn date(&self, at: usize) -> Option<String> {
         let separator = self.kind(at + 1).filter(|kind| matches!(kind, Kind::Minus | Kind::Slash))?;
         let part = |index: usize| {

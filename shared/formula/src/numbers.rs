@@ -1,4 +1,5 @@
-//! Numeric functions that take several operations, for single values. `typed::lower::numbers` lowers them.
+//! Evaluates the numeric functions that consist of several operations, on single values. `typed::lower::numbers` lowers
+//! the same functions to the intermediate representation.
 
 use super::calls::{self, Outcome, exactly, int, number, wrong_count, wrong_type};
 use super::decimals;
@@ -87,8 +88,9 @@ pub(super) fn floor_div(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     divide(info, argument, Function2::FloorDiv, |_, quotient, _, is_below| quotient - i64::from(is_below))
 }
 
-/// Computes `mod` or `floor_div`. For ints, `ints` takes the remainder, the quotient, the divisor, and whether
-/// remainder and divisor differ in sign.
+/// Computes `mod` or `floor_div`. For int arguments, the callback `ints` computes the result. It receives the truncated
+/// remainder, the truncated quotient, the divisor, and whether the remainder is nonzero and differs in sign from the
+/// divisor.
 fn divide(info: &FunctionInfo, argument: &Value, floats: Function2, ints: fn(i64, i64, i64, bool) -> i64) -> Outcome {
     let [dividend, divisor] = exactly(info, argument)?;
     if matches!(dividend, Value::Decimal(_)) || matches!(divisor, Value::Decimal(_)) {
@@ -144,7 +146,8 @@ pub(super) fn lcm(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
 
 pub(super) fn binomial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [n, k] = exactly(info, argument)?;
-    // `binomial(n, 0)` is 1 even for negative `n`: the intermediate representation needs a `k` that never fails.
+    // Allow `binomial(n, 0)`, which is 1, even for negative `n`. In rows that do not take a branch, the intermediate
+    // representation substitutes 0 for `k`, and the call must then succeed for any `n`.
     if int(info, k)? < 0 || (int(info, n)? < 0 && *k != Value::Int(0)) {
         return Err(out_of_range(info, "takes no negative ints"));
     }
@@ -186,7 +189,7 @@ pub(super) fn call_distribution(
     Ok(if function.gives_counts() { Value::Int(value as i64) } else { Value::Float(value) })
 }
 
-/// Rounds to a 32-bit float, and returns the number that it prints as.
+/// Rounds `x` to an `f32`, prints that, and parses the printed digits as an `f64`.
 pub(super) fn as_float32(x: f64) -> f64 {
     (x as f32).to_string().parse().unwrap_or(x)
 }

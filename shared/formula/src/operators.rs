@@ -100,8 +100,7 @@ fn subtract(a: &Value, b: &Value) -> Outcome {
     }
 }
 
-/// Returns the error of a failed int operation. If `b` is 0, the error is a division by zero, and otherwise an
-/// overflow.
+/// Returns the error for a failed int operation: division by zero if `b` is 0, and overflow otherwise.
 #[cold]
 fn no_int(a: i64, sign: &str, b: i64) -> ValueFailure {
     if b != 0 {
@@ -149,7 +148,7 @@ pub(super) fn equal(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// Computes `a == b`. A string that is compared with a date or timestamp is parsed as one.
+/// Computes `a == b`. If a string is compared with a date or timestamp, the string is first parsed as that type.
 pub(super) fn equality(a: &Value, b: &Value) -> Result<bool, ValueFailure> {
     match (a, b) {
         (moment @ (Value::Date(_) | Value::Timestamp(_)), Value::String(text))

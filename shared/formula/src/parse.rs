@@ -19,7 +19,8 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// A parsed formula that is within its limits. It is cheap to clone, and may be dropped on any stack.
+/// A parsed formula that satisfies the resource limits. Cloning is cheap. Dropping does not recurse, so it is safe even
+/// on a small stack.
 #[derive(Clone)]
 pub struct Formula {
     inner: Arc<ParsedFormula>,
@@ -67,8 +68,8 @@ impl Formula {
         Self::parse_all(text, limits, functions, definitions, None)
     }
 
-    /// Parses the formula of the variable `name`. If the variable replaces a column, the formula itself still reads the
-    /// column.
+    /// Parses the formula that defines the variable `name`. If `name` is also a column, this formula reads the original
+    /// column, although the variable shadows the column in other formulas.
     pub fn parse_named(
         name: &str,
         text: &str,
@@ -133,7 +134,8 @@ impl Formula {
     }
 
     /// Returns whether the WebAssembly modules that the formula calls are compiled, so that an evaluation will not
-    /// block. Starts their compilation, one at a time per `owner`, and waits for at most `time_limit`.
+    /// block. If not, starts compiling them and waits for at most `time_limit`. `owner` identifies the namespace; each
+    /// namespace compiles one module at a time.
     pub fn is_compiled(&self, owner: &str, time_limit: Duration) -> bool {
         let mut until = None;
         let mut called =
@@ -151,8 +153,8 @@ impl Formula {
         &self.inner.names.assigned
     }
 
-    /// Returns whether numeric and boolean inputs produce only numbers and booleans. If so, the cost depends only on
-    /// the number of nodes.
+    /// Returns whether the formula produces only numbers and booleans when its inputs are numbers and booleans. If so,
+    /// the cost of evaluating a row depends only on the number of nodes in the tree.
     pub fn is_scalar(&self) -> bool {
         self.program().scalar_only()
     }
@@ -263,8 +265,8 @@ pub(super) fn build_tree(
     tokens: &[FormulaToken],
     limits: &FormulaLimits,
 ) -> Result<Tree, FormulaError> {
-    // Each token deepens the parser's trees, complete or partial, by at most two levels. Dropping a level takes far
-    // less stack than evaluating it.
+    // Reserve stack for the parser. Each token adds at most two levels to a complete or partial parse tree. Reserving
+    // one level per token is still enough, because dropping a level takes far less stack than evaluating one.
     let levels = tokens.len() + 2;
     let tree = with_levels(levels, || evalexpr::build_operator_tree(source).map(Tree::new));
     let tree = tree.map_err(|error| refused(text, &error))?;

@@ -14,18 +14,21 @@ use regex_syntax::hir::{Hir, HirKind};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// Maximum size of a compiled pattern; `\w+@\w+\.\w+` takes half of it. Compiling that much takes about 3 ms.
+/// The maximum size of a compiled regex. For scale, `\w+@\w+\.\w+` takes half of this limit. Compiling a regex of the
+/// maximum size takes about 3 ms.
 const PATTERN_BYTES_MAX: usize = 512 * 1024;
 /// Maximum cache size of each lazy DFA of a pattern. The cache lives as long as the pattern.
 const RUN_BYTES_MAX: usize = 256 * 1024;
 /// Number of compiled patterns that a thread caches.
 const PATTERNS_KEPT: usize = 16;
-/// Fuel for a compilation. The default `fuel_max` allows 50 calls per row.
+/// The fuel that each call is charged for compiling its regex. With the default `fuel_max`, a row can make 50 such
+/// calls.
 const COMPILE_UNITS: usize = 20_000;
-/// Number of pattern states that one unit of fuel matches against one byte of text.
+/// Searching costs one unit of fuel per byte of text for every this many states of the regex.
 const STATES_PER_UNIT: usize = 4;
 
-/// A pattern, or the reason why it is invalid. Failures are cached too, because they take as long to compute.
+/// A compiled regex, or the error message for an invalid one. Errors are cached too, because a failed compilation takes
+/// as long as a successful one.
 type CompiledPattern = Result<Rc<Pattern>, String>;
 
 thread_local! {
@@ -128,14 +131,15 @@ pub(super) fn regex_replace(info: &FunctionInfo, argument: &Value, meter: &Meter
     pattern.pay(meter, text.len())?;
     for captures in pattern.regex.captures_iter(text) {
         let Some(whole) = captures.get(0) else { break };
-        // No group is longer than the whole match.
+        // Compute an upper bound on the bytes to append. Each `$` in the replacement expands to a capture group, which
+        // is at most as long as the whole match.
         let bytes = (whole.start() - end) + replacement.len().saturating_add(groups.saturating_mul(whole.len()));
         meter.admit_bytes(replaced.len().saturating_add(bytes))?;
         meter.charge(bytes)?;
         replaced.push_str(&text[end..whole.start()]);
         captures.expand(replacement, &mut replaced);
         end = whole.end();
-        // The next search may scan all the remaining text.
+        // Charge fuel for the next search, which may scan all the remaining text.
         pattern.pay(meter, text.len() - end)?;
     }
     meter.admit_bytes(replaced.len() + text.len() - end)?;

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 /// Spaces per level of indentation.
 const INDENT: usize = 4;
-/// Maximum depth at which lines are broken. Deeper expressions stay on one line.
+/// The maximum nesting depth at which the formatter inserts line breaks. Deeper expressions stay on one line.
 const LEVELS_MAX: usize = 32;
 
 /// The tokens at which a long expression is broken, in order of preference.
@@ -24,8 +24,8 @@ const BREAKS: [fn(Kind) -> bool; 7] = [
 ];
 
 impl Formula {
-    /// Formats the formula in lines of at most `width` characters, where possible. Tokens and comments are unchanged,
-    /// and so is the meaning.
+    /// Formats the formula in lines of at most `width` characters, where possible. Only whitespace changes: tokens,
+    /// comments and meaning are preserved.
     pub fn layout(&self, width: usize) -> String {
         let mut layout = Layout { text: self.text(), tokens: self.tokens(), width, out: String::new() };
         layout.part(0..layout.tokens.len(), 0, 0);
@@ -69,13 +69,13 @@ impl Layout<'_> {
     fn lead(&self, at: usize, indent: usize) -> String {
         match self.comment(at) {
             "" => String::new(),
-            // The rest of the line belongs to the comment.
+            // A `//` comment extends to the end of its line, so a line break must follow it.
             comment if comment.contains("//") => format!("{comment}\n{}", " ".repeat(indent)),
             comment => format!("{comment} "),
         }
     }
 
-    /// Formats tokens on one line. Only a `//` comment breaks it.
+    /// Formats the tokens in `range` on one line, except that a line break follows each `//` comment.
     fn line(&self, range: Range<usize>, indent: usize) -> String {
         let mut line = String::new();
         for at in range.clone() {
@@ -125,7 +125,8 @@ impl Layout<'_> {
         }
     }
 
-    /// Appends tokens with a line break at each index in `indices`: after commas and semicolons, before operators.
+    /// Appends the tokens in `range`, with a line break at each token in `indices`. The break goes after a comma or
+    /// semicolon, and before an operator.
     fn broken(&mut self, range: Range<usize>, indices: &[usize], indent: usize, level: usize) {
         let mut start = range.start;
         for &index in indices {
@@ -158,8 +159,8 @@ impl Layout<'_> {
         }
     }
 
-    /// Appends one segment of a broken range, without its leading comments. An assignment's value starts on the
-    /// target's line.
+    /// Appends the tokens between two line breaks, without their leading comments. In an assignment, the value starts
+    /// on the same line as the assigned variable.
     fn statement(&mut self, range: Range<usize>, indent: usize, level: usize) {
         let is_assignment = range.len() > 2 && self.tokens[range.start + 1].kind.is_assignment();
         if !is_assignment {
@@ -201,7 +202,8 @@ impl Layout<'_> {
         end - 1
     }
 
-    /// Returns the indices of the top-level tokens at which the range is best broken.
+    /// Returns the indices of the best tokens at which to break `range` into lines. Only tokens outside parentheses are
+    /// considered.
     fn breaks(&self, range: &Range<usize>) -> Option<Vec<usize>> {
         let mut depth = 0_usize;
         let mut outside = Vec::new();

@@ -1,5 +1,6 @@
-//! The executable tree, built from evalexpr's. Variables are resolved to slots, and functions and operators to their
-//! bodies. Branches are separate nodes, because evalexpr would evaluate all of them.
+//! The executable tree of a formula, built from evalexpr's parse tree. Variables are resolved to slots, and functions
+//! and operators to their implementations. Conditionals have their own node types, because evalexpr would evaluate
+//! every branch.
 
 use super::functions::FunctionInfo;
 use super::operators::{self, BinaryBody};
@@ -9,10 +10,10 @@ use super::tree::{SpecialCall, TokenCursor, is_null, special_call, unwrapped};
 use super::value::Value;
 use evalexpr::{Node, Operator};
 
-/// The index of a part in a program.
+/// The index of a node (a `Part`) in a `Program`.
 pub(super) type PartId = usize;
 
-/// The index of a part's token, for error positions.
+/// The index of the token that a node was parsed from, which gives the position of an error.
 pub(super) type TokenIndex = Option<usize>;
 
 pub(super) enum Part {
@@ -27,9 +28,10 @@ pub(super) enum Part {
     Binary(BinaryBody, [PartId; 2], TokenIndex),
     And([PartId; 2], TokenIndex),
     Or([PartId; 2], TokenIndex),
-    /// The value of `&&=` (true) or `||=` (false), which evaluate their right side first and do not short-circuit.
+    /// Computes the value that `&&=` (if the flag is true) or `||=` (if it is false) assigns. These operators evaluate
+    /// their right side first and do not short-circuit.
     LogicAssigned(bool, [PartId; 2], TokenIndex),
-    /// The condition and the two branches, of which only one is evaluated.
+    /// An `if`: the condition and the two branches. Only one branch is evaluated.
     If([PartId; 3], TokenIndex),
     IsNull(PartId),
     Coalesce(Box<[PartId]>),
@@ -53,7 +55,8 @@ pub(super) enum Callee {
 }
 
 impl Callee {
-    /// Returns whether tuple literals in a call count as arguments.
+    /// Returns whether the function treats tuple literals in a call as nested argument lists rather than as tuple
+    /// values.
     pub(super) fn takes_tables(self) -> bool {
         matches!(self, Self::Named(info) if info.takes_tables)
     }
@@ -181,7 +184,8 @@ impl Compiler<'_> {
         self.parts.len() - 1
     }
 
-    /// Compiles the arguments of a function whose tuple literals count as arguments too.
+    /// Compiles the arguments of a function that takes an inline table. Tuple literals among the arguments become
+    /// nested argument lists, not tuple values.
     fn tables(&mut self, argument: &Node) -> PartId {
         let argument = unwrapped(argument);
         if argument.operator() != &Operator::Tuple {

@@ -1,4 +1,5 @@
-//! Evaluates a filter when only some columns are known, such as the keys of a partition, to prune rows.
+//! Evaluates a filter when only some columns are known, such as the keys of a partition, so that rows that cannot match
+//! are skipped.
 
 use super::scan::Kind;
 use super::tree::unwrapped;
@@ -18,7 +19,8 @@ pub struct Conjuncts {
 }
 
 impl Conjuncts {
-    /// Splits a condition into its conjuncts. A condition that does not parse has none; the job reports its error.
+    /// Splits a condition into its conjuncts. If the condition does not parse, the result is empty, and the syntax
+    /// error is reported by the job instead.
     pub fn new(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
         let Ok(definitions) = Definitions::from_policy(symbols, limits, &[]) else { return Self::default() };
         let condition = Formula::parse_with(condition, limits, &definitions).ok();
@@ -70,8 +72,8 @@ impl Formula {
         tests
     }
 
-    /// Returns the leading conjuncts that compare a variable with a literal or with one of `bindings`. If any of them
-    /// is not true, neither is the condition.
+    /// Returns the comparisons at the start of an `&&` chain that compare a variable with a literal or with one of
+    /// `bindings`. The whole condition can be true only if all of these comparisons are true.
     pub fn leading_comparisons(&self, bindings: &[(String, Scalar)]) -> Vec<(&str, Comparison, Scalar)> {
         let (mut pending, mut found) = (vec![self.tree().root()], Vec::new());
         while let Some(node) = pending.pop().map(unwrapped) {

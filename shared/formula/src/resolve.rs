@@ -1,5 +1,5 @@
-//! Resolves the names in a parsed formula to the variables of a [`NameTable`], and adapts reads to how a column is
-//! stored.
+//! Resolves the names in a parsed formula to the variables of a [`NameTable`]. Also rewrites the formula where it must
+//! read a column's original text, or compare a column of 32-bit floats with a constant.
 
 use super::dates;
 use super::error::echo;
@@ -16,8 +16,8 @@ use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{HashMap, HashSet};
 use std::{ptr, slice};
 
-/// The minimum length of a numeric literal that is reported for matching a column header. Shorter numbers are too
-/// common in formulas.
+/// A numeric literal that equals a column header gets a warning only if it has at least this many bytes. Shorter
+/// numbers are too common in formulas.
 const NUMERIC_HEADER_BYTES_MIN: usize = 3;
 
 /// A node that names a variable or function, with the index of its token.
@@ -28,13 +28,13 @@ struct NamedNode {
 
 struct Resolver<'a> {
     table: &'a NameTable,
-    /// The column that the formula replaces. This formula still reads the original column, unlike the job's other
-    /// formulas.
+    /// The name of the column that this formula's result replaces, if any. In this formula the name still refers to the
+    /// original column, while the job's other formulas see the replacement.
     replaced: Option<&'a str>,
     /// The variables that the formula assigns.
     assigned: HashSet<String>,
     named: HashMap<*const Node, NamedNode>,
-    /// Nodes that become float literals.
+    /// The nodes to replace with float literals, each with its new value.
     floats: HashMap<*const Node, f64>,
     warnings: Vec<String>,
 }
@@ -89,7 +89,8 @@ impl<'a> Resolver<'a> {
         if let Some(name) = quoted_name(name) {
             return match table.quoted(&name) {
                 Some(column) => column.variable.clone(),
-                // Keep the backticks, or the name would be read as the literal `null`.
+                // Keep the backticks around a variable named `null`, because the bare name would be read as the null
+                // literal.
                 None if name == NULL => quoted(&name),
                 None => name,
             };
@@ -115,8 +116,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Warns about number literals that equal a column header, and about such string literals if they are the whole
-    /// formula or are compared with another literal.
+    /// Warns about literals that equal a column header, since the user may have meant the column. A string literal gets
+    /// the warning only if it is the whole formula or is compared with another literal.
     fn warn_about_literals(&mut self, text: &str, tree: &Tree, tokens: &[FormulaToken]) {
         let table = self.table;
         for token in tokens.iter().filter(|token| token.kind == Kind::Literal && token.inside.is_none()) {
@@ -151,8 +152,8 @@ impl<'a> Resolver<'a> {
         match (node.operator(), node.children()) {
             (Operator::FunctionIdentifier { identifier }, [argument]) => self.adapt_call(identifier, argument),
             (Operator::Add, [left, right]) if self.is_text(left) || self.is_text(right) => {
-                // The sum of a string column and a numeric one is more likely a mistake in the types than a
-                // concatenation.
+                // Do not turn the sum of a string column and a numeric column into a concatenation, because that sum is
+                // more likely a type mistake.
                 let types = [left, right].map(|node| self.column_of(node).map(|column| column.ty));
                 if types.iter().any(|ty| matches!(ty, None | Some(ColumnType::Date | ColumnType::Timestamp))) {
                     self.read_as_text(left);
@@ -208,8 +209,8 @@ impl<'a> Resolver<'a> {
         literal_text(node).or_else(|| scalar_text(self.constant_of(node)?))
     }
 
-    /// If `read` is a column that is searched for in a constant tuple of strings, makes it read the column's original
-    /// text.
+    /// Handles a search for the column `read` in the constant `tuple`. If the tuple holds only strings, the column is
+    /// read as its original text.
     fn adapt_search(&mut self, read: &Node, tuple: &Node) {
         if let (Some(column), Some(Scalar::Tuple(elements))) = (self.column_of(read), self.constant_of(tuple))
             && are_only_texts(column.ty, elements.iter().map(scalar_text))
@@ -218,8 +219,9 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// If `read` is a column, adapts its comparison with each of `others` to how the column is stored: as text, or as
-    /// 32-bit floats.
+    /// Adapts a comparison between the column `read` and each of `others`. For an equality test with strings, the
+    /// column is read as its original text. If the column holds 32-bit floats, a float constant that is the printed
+    /// form of an `f32` is replaced by that `f32`. Does nothing if `read` is not a column.
     fn adapt_comparison(&mut self, read: &Node, others: &[&Node], is_equality: bool) {
         let Some(column) = self.column_of(read) else { return };
         let values = others.iter().filter(|node| !is_null(unwrapped(node).operator()));
@@ -249,7 +251,8 @@ impl<'a> Resolver<'a> {
         loop {
             node = unwrapped(node);
             match (node.operator(), node.children()) {
-                // The right operand determines the type, unless it is a column that is about to be read as text.
+                // The type of a sum follows its right operand. If that operand is a column, use the left operand
+                // instead, because the column may yet be switched to its original text.
                 (Operator::Add, [left, right]) => node = if self.column_of(right).is_some() { left } else { right },
                 (Operator::FunctionIdentifier { identifier }, _) => {
                     return functions::find(identifier).is_some_and(|info| info.result == Some(ColumnType::String));
@@ -262,7 +265,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Makes the columns that supply the value of `node` read their original text.
+    /// Finds each column whose value `node` can return, and rewrites it to read the column's original text.
     fn read_as_text(&mut self, node: &Node) {
         let mut pending = vec![node];
         while let Some(node) = pending.pop().map(unwrapped) {
@@ -287,8 +290,8 @@ fn scalar_text(value: &Scalar) -> Option<&str> {
     if let Scalar::String(text) = value { Some(text) } else { None }
 }
 
-/// Whether all `values` are strings, and one of them cannot be compared with a column of type `ty` as a date or
-/// timestamp.
+/// Returns whether all `values` are strings, and at least one of them cannot be compared as a date or timestamp with a
+/// column of type `ty`.
 fn are_only_texts<'t>(ty: ColumnType, values: impl Iterator<Item = Option<&'t str>>) -> bool {
     values.collect::<Option<Vec<_>>>().is_some_and(|texts| texts.iter().any(|text| !is_moment(ty, text)))
 }

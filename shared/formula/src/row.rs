@@ -1,4 +1,4 @@
-//! Evaluates one row: walks a program with variable slots and a meter.
+//! Evaluates one row by walking a `Program`. The row's state consists of its variable slots and its fuel meter.
 //!
 //! Null is the absence of a value. It propagates through every operation except `&&`, `||` and the functions that
 //! handle nulls.
@@ -48,7 +48,7 @@ fn at<T>(token: TokenIndex, result: Result<T, ValueFailure>) -> Result<T, Stop> 
     result.map_err(|failure| Stop::Failed(failure, token))
 }
 
-/// Computes `&&` or `||` as in SQL: an operand that decides the result does so even if the other is null.
+/// Computes `&&` or `||` with SQL's three-valued logic: `false && null` is false, and `true || null` is true.
 fn three_valued(is_and: bool, left: Option<bool>, right: Option<bool>) -> Option<Value> {
     let is_decided = [left, right].contains(&Some(!is_and));
     (if is_decided { Some(!is_and) } else { left.and(right) }).map(Value::Boolean)
@@ -59,11 +59,11 @@ impl Row {
         Self { slots, meter: Meter::new(limits), functions: Arc::clone(functions) }
     }
 
-    /// Evaluates a part. Operands are evaluated left to right, even after a null, and only the taken branch is
-    /// evaluated.
+    /// Evaluates one node of the program. Operands are evaluated left to right, even after one of them is null. A
+    /// conditional evaluates only the branch that is taken.
     ///
-    /// Each kind of part has its own function to keep this recursive frame small: an unoptimised frame reserves space
-    /// for every local of its function.
+    /// Each kind of node has its own function, which keeps the stack frame of this recursive function small. In an
+    /// unoptimised build, a frame reserves space for every local variable of its function.
     pub(super) fn value(&mut self, program: &Program, part: PartId) -> Step {
         match program.part(part) {
             Part::Constant(value) => self.copy(value),
@@ -113,7 +113,8 @@ impl Row {
         }
     }
 
-    /// Evaluates `&&` or `||`. The right side runs only if the left is null or equals `undecided`.
+    /// Evaluates `&&` or `||`. `undecided` is true for `&&` and false for `||`. The right operand is evaluated only if
+    /// the left operand is null or equals `undecided`.
     fn logic(
         &mut self,
         program: &Program,
@@ -253,7 +254,7 @@ impl Row {
         self.assign(slot, value, token)
     }
 
-    /// Assigns a slot; a variable keeps its type, as in evalexpr.
+    /// Assigns `value` to the variable in `slot`. As in evalexpr, an assignment must not change the variable's type.
     fn assign(&mut self, slot: usize, value: Option<Value>, token: TokenIndex) -> Step {
         let Some(current) = self.slots.get_mut(slot) else { return Err(Stop::UnknownVariable(slot)) };
         *current = match value {
@@ -301,7 +302,8 @@ impl Row {
         at(token, called).map(Some)
     }
 
-    /// Calls a function that searches a table, in which entries and the default may be null.
+    /// Calls a function that searches an inline table, such as `lookup`. The table's entries and the default value may
+    /// be null.
     fn search(&mut self, program: &Program, info: &FunctionInfo, parts: &[PartId], token: TokenIndex) -> Step {
         let mut arguments = Vec::with_capacity(parts.len());
         let mut has_nulls = false;

@@ -7,7 +7,8 @@ use super::tree::NULL;
 use quipu_kernel::syntax::leading_quoted;
 use quipu_spec::evaluation::FormulaLimits;
 
-/// Prefix of an escaped backtick name. Source text cannot contain it outside a string.
+/// The first character of the identifier that encodes a backtick-quoted name. User-written formulas can contain this
+/// character only inside a string.
 const QUOTED_MARK: char = '\u{2}';
 
 /// Encodes any name as a valid identifier. [`resolve`](super::resolve) later restores the original name.
@@ -17,13 +18,14 @@ pub(super) fn escaped_name(name: &str) -> String {
         .collect()
 }
 
-/// Returns the name that an identifier of [`escaped_name`] stands for.
+/// Decodes an identifier that [`escaped_name`] produced, and returns the original name.
 pub(super) fn quoted_name(identifier: &str) -> Option<String> {
     let codes = identifier.strip_prefix(QUOTED_MARK)?.split_terminator('_');
     codes.map(|code| char::from_u32(code.parse().ok()?)).collect()
 }
 
-/// Returns the text that evalexpr parses for `tokens`, if it differs from `text` because a name is quoted.
+/// Rebuilds the formula's text for evalexpr, with backtick-quoted names in their escaped form. Returns `None` if no
+/// name is quoted, in which case `text` can be parsed as it is.
 pub(super) fn source_with_quoted_names(text: &str, tokens: &[FormulaToken]) -> Option<String> {
     let words =
         tokens.iter().map(|token| if token.name.is_empty() { &text[token.start..token.end] } else { &token.name });
@@ -111,7 +113,8 @@ pub(super) struct FormulaToken {
     /// The name of a variable or function; empty for other tokens. It differs from the source text if there is a
     /// comment inside the name.
     pub(super) name: String,
-    /// For an inlined token, its span in the function. `start` and `end` are then the span of the call.
+    /// If the token was inlined from a user-defined function, its span in that function's definition. `start` and `end`
+    /// then give the span of the call.
     pub(super) inside: Option<InlinedSpan>,
 }
 
@@ -130,7 +133,7 @@ enum LexemeKind {
     Whitespace,
     Text,
     Word(String),
-    /// A name that is in backticks, or whose last part is.
+    /// A name in backticks, or a dotted name whose last part is in backticks.
     Quoted(String),
     Sign(char),
 }
@@ -147,7 +150,8 @@ pub(super) fn scan(text: &str, limits: &FormulaLimits) -> Result<Vec<FormulaToke
     join(text, &lexemes(text)?, limits)
 }
 
-/// Splits the text into words, strings and symbols. As in evalexpr, comments are dropped without separating words.
+/// Splits the text into words, strings and symbols. Comments are dropped. As in evalexpr, a comment inside a word does
+/// not split the word.
 fn lexemes(text: &str) -> Result<Vec<Lexeme>, FormulaError> {
     let mut found: Vec<Lexeme> = Vec::new();
     let mut rest = text.char_indices().peekable();
@@ -199,7 +203,8 @@ fn lexemes(text: &str) -> Result<Vec<Lexeme>, FormulaError> {
     Ok(found)
 }
 
-/// Returns the name whose opening backtick is at `start`, and the byte after its closing one.
+/// Parses the quoted name whose opening backtick is at `start`. Returns the name, and the offset just past the closing
+/// backtick.
 fn name_in_backticks(text: &str, start: usize) -> Result<(String, usize), FormulaError> {
     let (code, problem) = match leading_quoted(&text[start..]) {
         None => (ErrorCode::UnmatchedQuote, "the name that begins here does not end: close it with `"),

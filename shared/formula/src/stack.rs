@@ -1,7 +1,8 @@
 //! Runs recursive code on a stack that is known to be deep enough.
 
-/// Stack bytes for one level of the deepest recursion (evaluate, clone, drop or parse), in unoptimised builds too.
-/// Measured without optimisation: evaluate 0.6 KiB, clone 0.9 KiB, drop 0.2 KiB, parse 1.5 KiB.
+/// The stack bytes that are reserved for each level of recursion over a formula's tree. This is enough even for
+/// unoptimised builds, where one level was measured at 0.6 KiB to evaluate, 0.9 KiB to clone, 0.2 KiB to drop and 1.5
+/// KiB to parse.
 const LEVEL_BYTES: usize = 4 * 1024;
 /// Stack bytes for calls at the bottom of the recursion, such as formatting a float.
 const BASE_BYTES: usize = 128 * 1024;

@@ -18,12 +18,12 @@ pub(super) enum TableRole {
     Subject,
     /// The result if no entry matches.
     Default,
-    /// A pair, a point, or a set of elements.
+    /// An entry of the table: a key-value pair, an interpolation point, or a set of elements.
     Entry,
 }
 
 impl TableRole {
-    /// Returns the role of the argument at `index`, of `count` arguments.
+    /// Returns the role of the argument at `index`, in a call that has `count` arguments.
     pub(super) fn new(info: &FunctionInfo, index: usize, count: usize) -> Self {
         match (info.lowering, index) {
             (Lowering::Contains, 1) | (Lowering::Lookup | Lowering::Step | Lowering::Interpolate, 0) => Self::Subject,
@@ -34,7 +34,8 @@ impl TableRole {
     }
 }
 
-/// Calls a function whose default or entries contain a null. `Value::Empty` represents null, also in the result.
+/// Calls a table-search function when its default value or one of its entries contains a null. `Value::Empty`
+/// represents null, both in `arguments` and in the result.
 pub(super) fn call_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, meter: &Meter) -> Outcome {
     match info.lowering {
         Lowering::Lookup | Lowering::Step => info.call(&Value::Tuple(arguments), meter),
@@ -62,7 +63,8 @@ fn pair<'v>(info: &FunctionInfo, pair: &'v Value) -> Result<&'v [Value; 2], Valu
     .ok_or_else(|| wrong_type(info, "pairs such as (1, 2.5)", pair))
 }
 
-/// Returns the value of the first pair whose key equals the first argument, or else the last argument.
+/// Implements `lookup`: returns the value of the first pair whose key equals the first argument. If no key matches,
+/// returns the default, which is the last argument.
 pub(super) fn lookup(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [x, first, rest @ .., otherwise] = arguments(argument) else { return Err(wrong_count(info, argument)) };
     let mut found = None;
@@ -75,7 +77,8 @@ pub(super) fn lookup(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcom
     Ok(found.unwrap_or(otherwise).clone())
 }
 
-/// Returns the value of the last pair whose key is at most the first argument, or else the second argument.
+/// Implements `step`: returns the value of the last pair whose key is at most the first argument. If there is no such
+/// pair, returns the default, which is the second argument.
 pub(super) fn step(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [x, before, first, rest @ ..] = arguments(argument) else { return Err(wrong_count(info, argument)) };
     let mut found = before;
@@ -88,7 +91,8 @@ pub(super) fn step(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
     Ok(found.clone())
 }
 
-/// Interpolates linearly between the points at the first argument. The result is constant beyond both ends.
+/// Implements `interpolate`: evaluates the piecewise linear function through the given points at the first argument.
+/// Before the first point and after the last point, the function is constant.
 pub(super) fn interpolate(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [x, first, second, rest @ ..] = arguments(argument) else { return Err(wrong_count(info, argument)) };
     let x = number(info, x)?;
@@ -112,15 +116,17 @@ pub(super) fn interpolate(info: &FunctionInfo, argument: &Value, _: &Meter) -> O
         let [(from, low), (to, high)] = [pair[0], pair[1]];
         if x >= from {
             let (slope, share) = ((high - low) / (to - from), (x - from) / (to - from));
-            // The slope between large values can overflow. In that case use their weighted mean, which cannot.
+            // The slope can overflow if `low` and `high` are large. In that case use the weighted mean of `low` and
+            // `high`, which cannot overflow.
             value = if slope.is_finite() { low + (x - from) * slope } else { low * (1.0 - share) + high * share };
         }
     }
     Ok(Value::Float(if x >= *last { *level } else { value }))
 }
 
-/// Interpolates with null coordinates. A point affects the line only strictly between its neighbours. Elsewhere any `y`
-/// gives the same value, so 0 replaces a null.
+/// Implements `interpolate` when some points have null coordinates. A null `y` makes the result null only if `x` is
+/// strictly between the two neighbouring points. For any other `x`, that `y` does not affect the result, so 0 is
+/// substituted for it.
 fn interpolate_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, meter: &Meter) -> Outcome {
     let mut unknown = Vec::new();
     for (index, point) in arguments.iter_mut().enumerate().skip(1) {
@@ -149,7 +155,7 @@ fn interpolate_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, meter:
     Ok(value)
 }
 
-/// Returns whether `to` exceeds `from` by a finite step.
+/// Returns whether `to - from` is positive and finite.
 fn rises(from: f64, to: f64) -> bool {
     from < to && (to - from).is_finite()
 }

@@ -1,4 +1,5 @@
-//! An owner of evalexpr's tree whose drop does not recurse, with traversals and the recognition of special forms.
+//! A wrapper around evalexpr's parse tree that drops the tree without recursion. This module also traverses the tree,
+//! and recognises special forms such as `if`.
 
 use super::functions::special_form;
 use super::lowering::SpecialForm;
@@ -7,7 +8,7 @@ use evalexpr::{Node, Operator};
 use quipu_kernel::compare::Comparison;
 use std::{mem, slice};
 
-/// A tree whose drop is iterative: a deep tree may be dropped on any stack.
+/// A parse tree that is dropped iteratively, so that dropping a deep tree cannot overflow the stack.
 pub(super) struct Tree {
     root: Node,
     depth: usize,
@@ -129,15 +130,16 @@ pub(super) fn is_null(operator: &Operator) -> bool {
 /// The null literal.
 pub(super) const NULL: &str = "null";
 
-/// A call whose arguments are not all evaluated in every row, or may be null without the call being null.
+/// A call of a special form. Unlike an ordinary function, a special form may skip some arguments, or return a value
+/// although an argument is null.
 pub(super) enum SpecialCall<'t> {
-    /// The condition and the two branches, of which only one is evaluated.
+    /// `if`: the condition and the two branches. Only one branch is evaluated.
     If([&'t Node; 3]),
     IsNull(&'t Node),
-    /// The arguments, which are evaluated up to the first non-null one.
+    /// `coalesce`: the arguments, which are evaluated in order until one is not null.
     Coalesce(&'t [Node]),
     NullIf([&'t Node; 2]),
-    /// The value, and the fallback that is evaluated if it fails.
+    /// `try`: an expression, and the fallback that is evaluated if the expression fails.
     Try([&'t Node; 2]),
 }
 

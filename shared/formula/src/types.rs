@@ -24,7 +24,8 @@ use std::ops::{BitAnd, BitOr};
 
 /// Maximum number of warnings per formula. Users would not read more.
 const NOTES_MAX: usize = 3;
-/// Maximum number of type errors. Finding the position of each scans the text before it.
+/// The maximum number of type errors that are reported. Locating an error scans the text before it, so this limit
+/// bounds the cost.
 const ERRORS_MAX: usize = 16;
 
 const SEMICOLON_NOTE: &str = "a formula that ends with ; has no value: leave that out";
@@ -35,7 +36,7 @@ const ASSIGNMENT_NOTE: &str = "= assigns and has no value: write == to compare";
 pub enum FormulaType {
     /// The same type in every row.
     One(ColumnType),
-    /// An int in some rows and a float in others, as `max(x, 0)` of floats is.
+    /// An int in some rows and a float in others. An example is `max(x, 0)` for a float column `x`.
     IntOrFloat,
     /// Tuples, another mix of types, or a function result of unknown type.
     Any,
@@ -47,7 +48,7 @@ impl FormulaType {
         if let Self::One(ty) = self { Some(ty) } else { None }
     }
 
-    /// Returns the type used to aggregate the values by group.
+    /// Returns the type that grouped aggregation uses for the values. A mix of ints and floats is aggregated as floats.
     pub fn in_groups(self) -> Option<ColumnType> {
         if self == Self::IntOrFloat { Some(ColumnType::Float) } else { self.one() }
     }
@@ -106,7 +107,7 @@ impl Types {
         types.split(" or ").fold(Self::NONE, |all, name| all | named(name))
     }
 
-    /// Returns whether both sets are non-empty and disjoint.
+    /// Returns whether both sets of types are non-empty and have no type in common.
     fn is_never(self, others: Self) -> bool {
         self != Self::NONE && others != Self::NONE && self & others == Self::NONE
     }
@@ -149,8 +150,8 @@ impl Formula {
         self.notes_among(symbols, &|name| is_column(name) || self.has_variable(symbols, name))
     }
 
-    /// Returns warnings like [`Self::notes`], for a `symbols` that may omit the variables that the formula does not
-    /// read. Any name after `//` is then treated as a possible divisor.
+    /// Like [`Self::notes`], but `symbols` may omit variables that the formula does not read. Any name after `//` might
+    /// then be a variable, so the warning that `//` is not a division applies to every name.
     pub fn notes_with_unknown_variables(&self, symbols: &Symbols) -> Vec<String> {
         self.notes_among(symbols, &|_| true)
     }
@@ -166,8 +167,8 @@ impl Formula {
         self.name_warnings().iter().for_each(|warning| findings.note(warning.clone()));
         for literal in self.given_tokens().iter().filter(|token| token.kind == scan::Kind::Literal) {
             let name = self.text().get(literal.start..literal.end).unwrap_or_default();
-            // Check the spelling too: a named constant that is compared with a 32-bit float has also become a literal
-            // token.
+            // Check that the token is also spelled as a literal. A named constant that is compared with a 32-bit float
+            // column has been rewritten to a literal token, and needs no warning.
             if scan::is_literal(name) && self.has_variable(symbols, name) {
                 let name = echo(name);
                 findings
@@ -182,7 +183,7 @@ impl Formula {
         findings.notes
     }
 
-    /// Returns a warning about the likely mistake in a formula that yields no value.
+    /// Returns a warning that explains the likely mistake, if the formula yields no value.
     fn why_empty(&self) -> Option<&'static str> {
         match self.given_tokens().last().map(|token| token.kind) {
             Some(scan::Kind::Semicolon) => Some(SEMICOLON_NOTE),
@@ -244,7 +245,8 @@ struct Findings<'a> {
     cursor: TokenCursor<'a>,
     /// The types of the variables assigned so far.
     assigned: HashMap<&'a str, Types>,
-    /// The number of open branches. An assignment inside one may not happen.
+    /// The number of conditional branches that enclose the current node. An assignment inside a branch may not be
+    /// executed.
     branches: usize,
     notes: Vec<String>,
     errors: Vec<FormulaError>,
@@ -274,7 +276,8 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Formats a token's position for a warning. Skips the work once `NOTES_MAX` is reached.
+    /// Formats a token's position for a warning. Skips the formatting once there are `NOTES_MAX` warnings, since no
+    /// more are reported.
     fn position_text(&self, token: Option<usize>) -> String {
         if self.notes.len() == NOTES_MAX {
             return String::new();
@@ -410,8 +413,8 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Reports string literals that are compared with a date or timestamp but do not parse as one. Other operators
-    /// reject such strings anyway.
+    /// Reports an error for a string literal that is compared with a date or timestamp, but does not parse as that
+    /// type. Operators other than comparisons reject any string in that position anyway.
     fn check_texts(&mut self, texts: [(&'a Node, Types); 2], token: Option<usize>) {
         for (node, other) in texts {
             let like = match other {
@@ -443,7 +446,8 @@ impl<'a> Findings<'a> {
     fn held(&self, name: &str) -> Option<Types> {
         self.assigned.get(name).copied().or_else(|| {
             let (_, ty) = self.symbols.variables.iter().find(|(known, _)| known == name)?;
-            // A disallowed variable already has an error, so it should not cause type errors too.
+            // Treat a variable that the policy disallows as having an unknown type. It already has its own error, and
+            // should not cause type errors too.
             let only = self.symbols.policy.vars_only.as_ref();
             let is_allowed = only.is_none_or(|only| only.iter().any(|(allowed, _)| allowed == name));
             Some(Types::from_column(if is_allowed { *ty } else { None }))
@@ -558,7 +562,8 @@ impl<'a> Findings<'a> {
             },
         };
         let (mut first, mut given) = (None, Types::NONE);
-        // For a table of pairs: the index of the default argument, and the types of all possible results.
+        // For `lookup` and `step`, `otherwise` is the index of the default argument, and `found` collects the types of
+        // all possible results.
         let (mut otherwise, mut found) = (None, Types::ANY);
         if argument.operator() == &Operator::Tuple {
             otherwise = match info.map(|info| info.lowering) {
@@ -567,8 +572,8 @@ impl<'a> Findings<'a> {
                 _ => None,
             };
             found = Types::NONE;
-            // The types that a search function compares: the types of its first argument, and the types of its other
-            // arguments.
+            // Collects the types that a search function compares with each other. The first list is for the searched
+            // value, and the second for the remaining arguments.
             let mut compared = [Vec::new(), Vec::new()];
             let search = info.filter(|info| info.takes_null_entries);
             let count = argument.children().len();
@@ -595,14 +600,15 @@ impl<'a> Findings<'a> {
                 first.get_or_insert(types);
                 given = given | types;
             }
-            // `step` and `interpolate` need no warning: they order their keys, which already fails for incomparable
-            // types.
+            // Warn if the searched value can never equal a key. `step` and `interpolate` need no such warning, because
+            // they compare keys by order, which fails with an error for incomparable types.
             if info.is_some_and(|info| !matches!(info.lowering, Lowering::Step | Lowering::Interpolate)) {
                 self.note_never_equal(name, compared, token);
             }
         } else {
             given = self.visit(argument);
-            // A tuple may hold all the arguments.
+            // Skip the check if the single argument may be a tuple, because a tuple can supply all the arguments of the
+            // call.
             if given & (Types::TUPLE | Types::EMPTY) == Types::NONE {
                 self.want(name, wanted(0), given, token);
                 let combines =
@@ -620,12 +626,13 @@ impl<'a> Findings<'a> {
         match info {
             _ if otherwise.is_some() => found,
             Some(info) if info.result.is_some() => Types::from_column(info.result),
-            // Dates, timestamps and decimals keep their type; ints become floats.
+            // The result's type follows the first argument: a date, timestamp or decimal keeps its type, and an int or
+            // float gives a float.
             Some(info) if info.has_typed_signature() => {
                 let is_plain = first & (Types::INT | Types::FLOAT) != Types::NONE;
                 first & (Types::MOMENT | Types::DECIMAL) | if is_plain { Types::FLOAT } else { Types::NONE }
             }
-            // A function of numbers whose result has the type of its arguments.
+            // The remaining functions return the type of their arguments if all arguments are numbers.
             Some(_) if given | Types::NUMBER == Types::NUMBER => given,
             Some(_) => Types::ANY,
             None => Types::from_column(own.and_then(CustomFunction::result)),
@@ -692,7 +699,8 @@ pub(super) fn literal_text(node: &Node) -> Option<&str> {
     }
 }
 
-/// Returns whether one side may be a string and the other a date or timestamp, which the string is parsed as.
+/// Returns whether one operand may be a string and the other a date or timestamp. A comparison then parses the string
+/// as a date or timestamp.
 fn is_parsed_as_time(left: Types, right: Types) -> bool {
     let is_text = |a: Types, b: Types| a & Types::STRING != Types::NONE && b & Types::MOMENT != Types::NONE;
     is_text(left, right) || is_text(right, left)

@@ -1,4 +1,5 @@
-//! The names that a formula reads, assigns and calls, and the inputs whose null makes a row null.
+//! Finds the names that a formula reads, assigns and calls. Also finds the strict inputs: a null in one of them makes
+//! the whole row null.
 
 use super::functions;
 use super::inlining::is_inlined_local;
@@ -16,8 +17,8 @@ pub(super) struct Names {
     pub(super) slots: Vec<String>,
     /// Variables that are read before the formula assigns them.
     pub(super) inputs: Vec<String>,
-    /// The inputs whose null makes the whole row null. Other inputs are read in a branch that may not be taken, or
-    /// where the formula may test them for null.
+    /// The strict inputs: a null in one of them makes the whole row null. An input is not strict if it is read only in
+    /// branches that may be skipped, or where the formula may test it for null.
     pub(super) strict: Vec<String>,
     /// Variables that the formula assigns.
     pub(super) assigned: Vec<String>,
@@ -39,7 +40,8 @@ impl Names {
             EndNullable,
             /// Merges the assignments after both branches of an `if`, of which exactly one is evaluated.
             JoinBoth,
-            /// Marks the end of the right side of `&&` or `||`, which may not have been evaluated.
+            /// Discards the assignments of a branch that may not have been evaluated, such as the right operand of `&&`
+            /// or `||`.
             DropOne,
             /// Starts an operand of `&&` or `||`.
             BeginOperand,
@@ -49,7 +51,8 @@ impl Names {
             JoinOperands,
         }
         let mut names = Self::default();
-        // Whether the formula may test an assigned variable for null later.
+        // Whether the formula uses an operator or function that can handle nulls. If so, assigning a null to a variable
+        // need not make the row null.
         let asks = tokens.iter().any(|token| {
             matches!(token.kind, Kind::And | Kind::Or | Kind::AndAssign | Kind::OrAssign)
                 || matches!(
@@ -59,7 +62,8 @@ impl Names {
         });
         let mut nullable_depth = 0_usize;
         let (mut flow, mut outer_depths, mut operands) = (NullFlow::default(), Vec::new(), Vec::new());
-        // Variables that are definitely assigned so far. `begins` holds the length of this list at each open branch.
+        // `surely` lists the variables that are definitely assigned at this point. `begins` records the length of
+        // `surely` at the start of each enclosing branch.
         let mut surely: Vec<&str> = Vec::new();
         let (mut begins, mut ended) = (Vec::new(), Vec::new());
         let mut steps = vec![Step::Enter(tree.root())];
@@ -117,8 +121,8 @@ impl Names {
                                 }
                             }
                         }
-                        // A null in an assigned value or inlined argument makes the row null only where a null in its
-                        // variable would.
+                        // A null in an assigned value or an inlined argument does not make the row null by itself. That
+                        // depends on how the variable is used later.
                         (_, [name, value], _) if target(node).is_some_and(|name| asks || is_inlined_local(name)) => {
                             steps.extend(nullable(value));
                             steps.push(Step::Enter(name));
@@ -127,7 +131,8 @@ impl Names {
                             steps.extend(nullable(value));
                             steps.push(Step::Enter(name));
                         }
-                        // Either operand can decide the result while the other is null.
+                        // With three-valued logic, `&&` and `||` can have a non-null result although one operand is
+                        // null.
                         (Operator::And | Operator::Or, [left, right], _) => {
                             let operand = |node| [Step::EndOperand, Step::Enter(node), Step::BeginOperand];
                             steps.extend([Step::JoinOperands, Step::DropOne, Step::EndBranch]);
@@ -207,15 +212,16 @@ impl Names {
     }
 }
 
-/// Tracks nulls through assignments: a null input that is assigned to a variable makes the row null only if a null in
-/// that variable does.
+/// Tracks how the nulls of inputs propagate through assignments. If an input is assigned to a variable, a null in the
+/// input makes the row null only if a null in the variable would.
 #[derive(Default)]
 struct NullFlow<'t> {
-    /// The inputs whose null makes the row null.
+    /// The strict inputs: a null in one of them makes the whole row null.
     strict: BTreeSet<&'t str>,
-    /// The inputs whose null propagates to each open assignment or logical operand.
+    /// For each enclosing assignment or operand of `&&` or `||`, the inputs that make its value null when they are
+    /// null.
     open: Vec<BTreeSet<&'t str>>,
-    /// The inputs whose null propagates to each assigned variable.
+    /// For each assigned variable, the inputs that make the variable null when they are null.
     carried: HashMap<&'t str, BTreeSet<&'t str>>,
 }
 

@@ -1,5 +1,5 @@
-//! Descriptions of the window functions. A job computes them in stages of its own, so they have no entry in
-//! [`FUNCTIONS`](crate::FUNCTIONS).
+//! Help texts of the window functions. Jobs compute window functions in separate stages, so these functions have no
+//! entry in [`FUNCTIONS`](crate::FUNCTIONS).
 
 use super::FunctionHelp;
 

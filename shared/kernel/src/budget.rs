@@ -30,7 +30,7 @@ pub struct OverBudget {
 }
 
 impl OverBudget {
-    /// Returns whether the charge would not even fit an empty budget, so that waiting cannot help.
+    /// Returns whether the requested bytes exceed the whole budget, in which case waiting for free space cannot help.
     pub fn is_final(&self) -> bool {
         self.wanted > self.max
     }
@@ -42,7 +42,7 @@ impl ByteBudget {
         Arc::new(Self { limit, max: AtomicU64::new(max), used: AtomicU64::new(0), parent: None })
     }
 
-    /// Creates a child budget, whose charges also count against `self`.
+    /// Creates a child budget. Bytes that are charged to the child also count against `self`.
     pub fn part(self: &Arc<Self>, limit: &'static str, max: u64) -> Arc<Self> {
         let parent = Some(Arc::clone(self));
         Arc::new(Self { limit, max: AtomicU64::new(max), used: AtomicU64::new(0), parent })
@@ -68,7 +68,7 @@ impl ByteBudget {
         self.max.load(Ordering::Relaxed)
     }
 
-    /// Changes the budget's size. Existing charges are unaffected.
+    /// Changes the budget's size. Bytes that are already reserved stay reserved.
     pub fn set_max(&self, max: u64) {
         self.max.store(max, Ordering::Relaxed);
     }
@@ -123,13 +123,13 @@ impl Charge {
         self.grow(bytes - self.bytes)
     }
 
-    /// Takes over the bytes of another charge on the same budget.
+    /// Merges `other`, which must be a charge on the same budget, into this charge.
     pub fn absorb(&mut self, mut other: Self) {
         debug_assert!(Arc::ptr_eq(&self.budget, &other.budget), "the charges belong to different budgets");
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
-    /// Releases all but `bytes`. Never grows the charge.
+    /// Shrinks the charge to `bytes`, and releases the excess. Does nothing if the charge is already that small.
     pub fn shrink_to(&mut self, bytes: u64) {
         let less = self.bytes.saturating_sub(bytes);
         self.budget.give_back(less);

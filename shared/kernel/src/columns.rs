@@ -1,11 +1,12 @@
-//! Operations on whole columns that readers and the engine share.
+//! Operations on whole columns, used by both the table readers and the engine.
 
 use crate::math;
 use multiversion::multiversion;
 use quipu_spec::block::Column;
 use quipu_spec::job::ColumnType;
 
-/// Makes `column` a column of type `ty`, for a caller that then overwrites its values.
+/// Replaces `column` with a new column of type `ty`, unless it already has that type. The caller must then overwrite
+/// the values.
 pub fn become_type(column: &mut Column, ty: ColumnType) {
     match (&column, ty) {
         (Column::Int(_), ColumnType::Int)
@@ -22,8 +23,9 @@ pub fn become_type(column: &mut Column, ty: ColumnType) {
 /// Replaces every NaN with the canonical NaN.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub fn make_canonical(values: &mut [u64]) {
-    // NaNs are rare, so scan for them first, and write nothing in the common case. The scan pairs up values because one
-    // instruction tests two vectors, and uses 64-bit masks because those need no packing.
+    // NaNs are rare, so scan for them first, and write nothing if there are none. The scan tests the values in pairs,
+    // because one SIMD instruction can test two vectors for NaN. It accumulates 64-bit masks, because the comparison
+    // results then need not be packed into narrower lanes.
     let is_nan = |bits: &u64| f64::from_bits(*bits).is_nan();
     let pairs = values.iter().zip(&values[values.len() / 2..]);
     if pairs.fold(0, |any, (a, b)| any | -i64::from(is_nan(a) | is_nan(b))) != 0 {
@@ -35,7 +37,7 @@ pub fn make_canonical(values: &mut [u64]) {
 
 /// Replaces `offsets` with the positions of the flags that are set.
 pub fn offsets_of(flags: &[bool], offsets: &mut Vec<u32>) {
-    /// The positions of the set bits of each byte.
+    /// For each possible byte value, the positions of its set bits.
     static POSITIONS: [[u32; 8]; 256] = {
         let (mut table, mut byte) = ([[0; 8]; 256], 0_usize);
         while byte < 256 {
@@ -54,7 +56,8 @@ pub fn offsets_of(flags: &[bool], offsets: &mut Vec<u32>) {
     last[..rest.len()].copy_from_slice(rest);
     let (mut count, mut first) = (0_usize, 0_u32);
     for word in words.iter().chain([&last]).map(|word| u64::from_le_bytes(*word)) {
-        // The multiplications collect the eight flags in the top byte, first as bits and then as a count.
+        // `word` holds eight flags, one per byte. The first multiplication packs them into the eight bits of the top
+        // byte, and the second sums them in the top byte.
         let positions = &POSITIONS[(word.wrapping_mul(0x0102_0408_1020_4080) >> 56) as usize];
         offsets[count..][..8].copy_from_slice(&positions.map(|position| first.wrapping_add(position)));
         count = count.wrapping_add((word.wrapping_mul(0x0101_0101_0101_0101) >> 56) as usize);

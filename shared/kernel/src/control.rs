@@ -13,7 +13,7 @@ pub enum Interrupted {
     DeadlinePassed,
 }
 
-/// Shared by a run and its caller: the caller can cancel the run and read its progress.
+/// A handle through which a caller can cancel a running evaluation and read its progress.
 #[derive(Debug, Default)]
 pub struct RunControl {
     cancelled: AtomicBool,
@@ -24,12 +24,13 @@ pub struct RunControl {
 }
 
 impl RunControl {
-    /// Creates the control of a run that must end by `deadline`.
+    /// Creates a handle for a run that must finish by `deadline`.
     pub fn new(deadline: Option<Instant>) -> Self {
         Self { deadline, ..Self::default() }
     }
 
-    /// Sets the run's namespace. WebAssembly modules of different namespaces are compiled concurrently.
+    /// Sets the namespace that the run belongs to. The namespace matters for WebAssembly modules: those of different
+    /// namespaces are compiled concurrently.
     #[must_use]
     pub fn with_namespace(self, namespace: Namespace) -> Self {
         Self { namespace: Some(namespace), ..self }
@@ -40,7 +41,7 @@ impl RunControl {
         self.namespace.as_ref().map_or("", Namespace::as_str)
     }
 
-    /// Creates the control of a run whose output lists every failed row with its message.
+    /// Creates a handle for a run whose output lists every failed row with its error message.
     pub fn keeping_errors() -> Self {
         Self { keeps_errors: true, ..Self::default() }
     }
@@ -72,7 +73,7 @@ impl RunControl {
         }
     }
 
-    /// Asks the run to stop, which it does within a few rows.
+    /// Cancels the run. The run stops within a few rows.
     pub fn cancel(&self) {
         self.cancelled.store(true, Ordering::Relaxed);
     }

@@ -1,11 +1,12 @@
-//! The single definition of decimal arithmetic. An operation keeps every digit of its result, or fails.
+//! Decimal arithmetic, shared by all evaluation tiers. An operation either keeps every digit of its result or fails.
 
 use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
 use std::cmp::Ordering;
 
 pub use arrow_buffer::i256;
 
-/// Any decimal number with digits below this bound survives conversion to a float. More digits may be rounding noise.
+/// 10^15. A decimal number whose digits, read as an integer, are below this bound converts to a float and back without
+/// loss. Any further digits of a float may be rounding error.
 const FLOAT_DIGITS: i64 = 10_i64.pow(f64::DIGITS);
 /// Integers up to this value are exact as floats.
 const EXACT_WHOLE: i128 = 1 << f64::MANTISSA_DIGITS;
@@ -14,23 +15,24 @@ const EXACT_SCALE_MAX: u8 = 22;
 /// The exponent of the largest power of ten that fits in 256 bits.
 const WIDE_DIGITS_MAX: u32 = 76;
 
-/// The rule for digits that are dropped.
+/// The rounding mode that applies when a decimal loses digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rounding {
-    /// To the nearest, halves away from 0.
+    /// Rounds to the nearest value, with ties away from 0.
     HalfUp,
-    /// To the nearest, halves to the even digit.
+    /// Rounds to the nearest value, with ties to the even digit.
     HalfEven,
-    /// Towards 0.
+    /// Rounds towards 0.
     Down,
-    /// Towards negative infinity.
+    /// Rounds towards negative infinity.
     Floor,
-    /// Towards positive infinity.
+    /// Rounds towards positive infinity.
     Ceil,
 }
 
 impl Rounding {
-    /// Returns whether to increment the quotient's magnitude. `half` compares twice the remainder with the divisor.
+    /// Returns whether this rounding mode increments the magnitude of a truncated quotient. `half` returns the ordering
+    /// of twice the remainder against the divisor.
     fn goes_up(self, is_odd: bool, is_negative: bool, has_rest: bool, half: impl FnOnce() -> Ordering) -> bool {
         match self {
             _ if !has_rest => false,
@@ -124,7 +126,7 @@ fn scaled(units: i128, places: u8) -> Option<i128> {
     }
 }
 
-/// Converts `a` to `scale`, which must be at least its own.
+/// Converts `a` to `scale`, which must be at least the current scale of `a`.
 fn rescale(a: Decimal, scale: u8) -> Option<Decimal> {
     if a.scale() == scale {
         return Some(a);
@@ -151,7 +153,8 @@ fn add(a: Decimal, b: Decimal) -> Option<Decimal> {
     Decimal::new(units, fine.scale())
 }
 
-/// Computes `coarse * power + fine` when the product overflows, since the sum may still fit.
+/// Computes `coarse * power + fine` for the case that `coarse * power` alone overflows. The sum may still fit in an
+/// `i128`.
 #[cold]
 fn sum_in_parts(coarse: i128, fine: i128, power: i128) -> Option<i128> {
     let (mut whole, mut rest) = (coarse + fine / power, fine % power);
@@ -180,7 +183,7 @@ pub fn order(a: Decimal, b: Decimal) -> Ordering {
         Ordering::Greater => order(b, a).reverse(),
         Ordering::Less => match scaled(a.units(), b.scale() - a.scale()) {
             Some(units) => units.cmp(&b.units()),
-            // `a` overflowed, so its magnitude exceeds that of every decimal at `b`'s scale.
+            // Rescaling `a` overflowed, so `a` has a larger magnitude than `b`, and the sign of `a` decides the order.
             None => a.units().cmp(&0),
         },
     }
@@ -195,7 +198,8 @@ fn round(a: Decimal, places: i8, rounding: Rounding) -> Option<Decimal> {
     let dropped = u8::try_from(dropped).unwrap_or(u8::MAX);
     let is_negative = a.units() < 0;
     let size = a.units().unsigned_abs();
-    // When 39 or more digits are dropped, the value is below half a unit.
+    // If 39 or more digits are dropped, the power of ten does not fit in 128 bits. The whole value is then a remainder
+    // of less than half the rounding unit.
     let (whole, rest, unit) = match POWERS_OF_TEN.get(usize::from(dropped)) {
         Some(unit) => (size / unit.unsigned_abs(), size % unit.unsigned_abs(), unit.unsigned_abs()),
         None => (0, size, u128::MAX),
@@ -225,7 +229,7 @@ fn divide(a: Decimal, b: Decimal, places: u8, rounding: Rounding) -> Option<Deci
     if dividend == 0 {
         return Decimal::new(0, places);
     }
-    // A dividend of more than 76 digits has a quotient of more than 38.
+    // If the scaled dividend has more than 76 digits, the quotient has more than 38 digits and so overflows.
     if zeros + dividend.ilog10() as i32 >= WIDE_DIGITS_MAX as i32 {
         return None;
     }
@@ -273,8 +277,9 @@ pub fn shortest(x: f64) -> Option<(i64, i32)> {
     Some((if x < 0.0 { -digits } else { digits }, exponent))
 }
 
-/// Converts a float to the decimal that it prints as. Returns `None` beyond 38 digits, and for a float of more than 15
-/// digits that is not an exact integer, whose rounding noise would pass for significant digits.
+/// Converts a float to the decimal with the same digits as the printed float. Returns `None` if the result needs more
+/// than 38 digits. Also returns `None` if the float prints with more than 15 digits and is not an exact integer,
+/// because its rounding error would be mistaken for significant digits.
 pub fn from_float(x: f64) -> Option<Decimal> {
     let (digits, exponent) = shortest(x)?;
     if digits.abs() >= FLOAT_DIGITS && (exponent < 0 || x.abs() > EXACT_WHOLE as f64) {
@@ -284,9 +289,9 @@ pub fn from_float(x: f64) -> Option<Decimal> {
     Decimal::new(i128::from(digits).checked_mul(*zeros)?, u8::try_from(-exponent.min(0)).ok()?)
 }
 
-/// Converts a float that is an operand of decimal arithmetic. A float that [`from_float`] rejects for its length is
-/// rounded to 15 significant digits, which removes the rounding error of `1.0 - 0.07`. Returns `None` for NaN, for
-/// infinities, and beyond 38 digits.
+/// Converts a float operand of decimal arithmetic to a decimal. If the float has too many digits for [`from_float`], it
+/// is rounded to 15 significant digits, which removes rounding errors like that of `1.0 - 0.07`. Returns `None` for
+/// NaN, for infinities, and if the result needs more than 38 digits.
 pub fn from_rounded_float(x: f64) -> Option<Decimal> {
     let fraction_digits = f64::DIGITS as usize - 1;
     from_float(x).or_else(|| from_float(format!("{x:.fraction_digits$e}").parse().ok()?))
@@ -320,8 +325,8 @@ pub fn to_float(a: Decimal) -> f64 {
 /// Returns the float nearest to `units / 10^scale`.
 #[inline]
 pub fn nearest_float(units: i128, scale: u8) -> f64 {
-    // With two exact operands, the division is correctly rounded. Otherwise the standard library's parser rounds
-    // correctly.
+    // If `units` and the power of ten are both exact as floats, their float quotient is correctly rounded. Otherwise
+    // use the standard library's float parser, which also rounds correctly.
     if units.unsigned_abs() <= EXACT_WHOLE.unsigned_abs() && scale <= EXACT_SCALE_MAX {
         return units as i64 as f64 / crate::math::FLOAT_POWERS_OF_TEN[usize::from(scale)];
     }
@@ -343,7 +348,7 @@ pub fn mean(total: i256, scale: u8, count: u64) -> Option<f64> {
     if count == 0 {
         return None;
     }
-    // One division of two exact floats rounds correctly.
+    // Fast path: if the dividend and the divisor are both exact as floats, their float quotient is correctly rounded.
     let divisor = power(scale).checked_mul(count.into()).filter(|divisor| *divisor <= EXACT_WHOLE);
     if let Some((total, divisor)) =
         total.to_i128().filter(|total| (-EXACT_WHOLE..=EXACT_WHOLE).contains(total)).zip(divisor)

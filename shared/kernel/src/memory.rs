@@ -1,4 +1,4 @@
-//! The memory that the runs of one process share.
+//! The memory budget that all runs in one process share.
 //!
 //! A run charges bytes before it allocates them: decoded pages, indexes of lookups, a block's strings, rendered rows.
 //! If other runs have taken the budget, the run waits for them to end, and restarts with exclusive use of it. If the
@@ -15,7 +15,7 @@ const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which an exclusive run checks whether the outputs were fetched.
 const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
-/// A cache whose memory stays charged between runs, until a run needs it.
+/// A cache whose memory stays charged to the budget between runs. The cache is emptied when a run needs the memory.
 pub trait KeptMemory: std::fmt::Debug + Send + Sync {
     /// Releases the memory that no run is using.
     fn release(&self);
@@ -31,8 +31,8 @@ pub struct RunMemory {
     kept: Mutex<Vec<Weak<dyn KeptMemory>>>,
 }
 
-// A panic cannot leave the locked data inconsistent. The Rust library's evaluators are unwind-safe only if this type
-// is.
+// `RunMemory` is unwind-safe because a panic cannot leave its locked data inconsistent. The evaluators of the public
+// Rust library need these impls in order to be unwind-safe themselves.
 impl UnwindSafe for RunMemory {}
 impl RefUnwindSafe for RunMemory {}
 
@@ -95,8 +95,9 @@ impl RunMemory {
         self.runs.read()
     }
 
-    /// Begins a run that has the budget to itself. Waits for the other runs to end, and then for their outputs to be
-    /// fetched, unless `is_over`. Returns the lock, and false if outputs still hold part of the budget.
+    /// Begins a run with exclusive use of the budget. Waits for the other runs to end. Then waits for their outputs to
+    /// be fetched, until a timeout or until `is_over` returns true. Returns the lock guard, and a flag that is false if
+    /// unfetched outputs still hold part of the budget.
     pub fn enter_alone(&self, is_over: impl Fn() -> bool) -> (RwLockWriteGuard<'_, ()>, bool) {
         let alone = self.runs.write();
         self.drop_kept();

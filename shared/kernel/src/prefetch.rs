@@ -5,7 +5,8 @@ use std::ops::Range;
 /// The size of a cache line.
 pub const LINE_BYTES: usize = 64;
 
-/// Begins to load the cache line of any address. It does nothing on processors other than x86-64.
+/// Prefetches the cache line that contains an address, which need not be valid. Does nothing on processors other than
+/// x86-64.
 #[inline(always)]
 pub fn prefetch_line(_address: usize) {
     #[cfg(target_arch = "x86_64")]
@@ -16,11 +17,11 @@ pub fn prefetch_line(_address: usize) {
     }
 }
 
-/// Loads the next block of some columns while kernels compute the current one. It prefetches a few lines at a
-/// time, because a processor stalls once it waits for a few dozen lines.
+/// Prefetches the next block of some columns while math kernels compute the current block. It requests only a few cache
+/// lines at a time, because a processor stalls once a few dozen requests are outstanding.
 #[derive(Debug, Default)]
 pub struct BlockPrefetcher {
-    /// The addresses of each column that are still to be loaded.
+    /// For each column, the address range that has not been prefetched yet.
     columns: Vec<Range<usize>>,
     bytes_per_row: usize,
 }
@@ -33,7 +34,8 @@ impl BlockPrefetcher {
         self.bytes_per_row = size_of::<u64>().div_ceil(kernels.max(1));
     }
 
-    /// Prefetches the part of `rows` rows of each column that is assigned to one kernel.
+    /// Prefetches more of each column, after a kernel has computed `rows` rows. Each kernel prefetches an equal share
+    /// of the next block.
     #[inline(always)]
     pub(crate) fn advance(&mut self, rows: usize) {
         for column in &mut self.columns {

@@ -1,10 +1,10 @@
 //! Lexical rules that formulas, tables and reductions share.
 
-/// Longest name that a formula may use for a column (a formula has 8 KiB in all).
+/// The maximum length in bytes of a column name in a formula. A whole formula may have 8 KiB.
 pub const VARIABLE_BYTES_MAX: usize = 256;
 
 /// Returns whether a character may appear in an identifier. evalexpr accepts anything but whitespace, quotes and
-/// operators. Control characters are excluded too, since they only make names that look alike.
+/// operators. This function also rejects control characters, because they would make different names look identical.
 pub fn is_name_char(c: char) -> bool {
     !(c.is_whitespace() || c.is_control() || "+-*/%^(),;=!><&|\"".contains(c))
 }
@@ -14,8 +14,8 @@ pub fn is_literal(text: &str) -> bool {
     text.parse::<bool>().is_ok() || text.parse::<f64>().is_ok() || text == "null"
 }
 
-/// Returns whether a formula can use the text as a column name. A leading digit or point is never allowed, since `5e`
-/// would be part of a number in `5e-3`.
+/// Returns whether a formula can use the text as a column name. A name may not start with a digit or a point: in
+/// `5e-3`, for example, the name `5e` would be read as part of a number.
 pub fn is_identifier(text: &str) -> bool {
     text.len() <= VARIABLE_BYTES_MAX
         && !text.starts_with(|c: char| c.is_ascii_digit() || c == '.')
@@ -29,8 +29,8 @@ pub fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// If `text` begins with a name in backticks, returns the name and the length of its quoted form in bytes. Within the
-/// backticks, two of them stand for one.
+/// If `text` begins with a name in backticks, returns the name and the length of its quoted form in bytes. Inside the
+/// name, a doubled backtick is an escaped backtick.
 pub fn leading_quoted(text: &str) -> Option<(String, usize)> {
     let (mut name, mut rest) = (String::new(), text.strip_prefix('`')?);
     loop {
@@ -42,7 +42,7 @@ pub fn leading_quoted(text: &str) -> Option<(String, usize)> {
     }
 }
 
-/// Returns the name that `text` quotes, if it is one name in backticks.
+/// If the whole of `text` is one name in backticks, returns that name without the backticks.
 pub fn unquoted(text: &str) -> Option<String> {
     leading_quoted(text).filter(|(_, bytes)| *bytes == text.len()).map(|(name, _)| name)
 }

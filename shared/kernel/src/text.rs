@@ -18,12 +18,12 @@ pub fn right(text: &str, count: usize) -> &str {
     &text[text.char_indices().rev().nth(before).map_or(0, |(at, _)| at)..]
 }
 
-/// Returns one part of a split string, counted from 1 or backwards from -1, or an empty string if there are too few.
-/// Returns `None` for part 0.
+/// Splits `text` at `separator` and returns the part with this `number`: 1 is the first part, and -1 is the last.
+/// Returns an empty string if there are too few parts, and `None` if `number` is 0.
 pub fn part<'t>(text: &'t str, separator: &str, number: i64) -> Option<&'t str> {
     let steps = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX).checked_sub(1)?;
     let mut characters = separator.chars();
-    // Search for a single character as a `char`, which needs no set-up, unlike a string search.
+    // Pass a one-character separator as a `char`, which avoids the set-up cost of a substring search.
     let found = match (characters.next(), characters.next()) {
         (Some(only), None) if number > 0 => text.split(only).nth(steps),
         (Some(only), None) => text.rsplit(only).nth(steps),
@@ -122,7 +122,8 @@ fn like_tokens(pattern: &str) -> Vec<LikeToken> {
 /// `%`.
 fn matches_tokens(text: &str, pattern: &[LikeToken]) -> bool {
     let (mut rest, mut token) = (text.chars(), 0);
-    // The token after the last `%`, and the text at which it was tried.
+    // The backtracking point: the index of the pattern token after the last `%`, and the position in the text at which
+    // that token was last tried.
     let mut last = None;
     while let Some(character) = rest.clone().next() {
         match (pattern.get(token), &mut last) {

@@ -1,4 +1,5 @@
-//! Compiles segments into memory that is first writable and then executable, never both, and calls them.
+//! Compiles the segments of a formula to machine code, and calls that code. The code's memory is first writable and
+//! then executable, never both at once.
 
 use super::emit::{self, Shape};
 use super::plan::{CodePlan, CodeStep};
@@ -15,16 +16,17 @@ use std::sync::OnceLock;
 
 pub(super) struct MachineCode {
     entries: Vec<Entry>,
-    /// Owns the memory of `entries`. Only `drop` takes it.
+    /// The Cranelift module, which owns the code that `entries` points to. It is `Some` until `drop` frees it.
     module: Mutex<Option<JITModule>>,
 }
 
-// Compiled code is immutable, so it is unwind-safe. The Rust library's `Expression` contains this type, and is
-// unwind-safe only if this type is.
+// `MachineCode` is unwind-safe because compiled code is immutable. `Expression` in the public Rust library contains
+// this type, and needs these impls in order to be unwind-safe itself.
 impl UnwindSafe for MachineCode {}
 impl RefUnwindSafe for MachineCode {}
 
-/// Takes the address table and the number of rows. Returns nonzero if a row failed.
+/// A pointer to a compiled segment. It takes the address table and the number of rows, and returns nonzero if a row
+/// failed.
 type Entry = unsafe extern "C" fn(*const usize, u64) -> u64;
 
 impl MachineCode {
@@ -41,7 +43,7 @@ impl MachineCode {
         let mut builder = JITBuilder::with_isa(isa()?, Box::new(|libcall| format!("{libcall:?}")));
         builder.memory_provider(memory);
         let mut code = Self { entries: Vec::new(), module: Mutex::new(Some(JITModule::new(builder))) };
-        // A compiler bug must affect only this formula, which then runs on the interpreter.
+        // Catch panics, so that a compiler bug affects only this formula. The formula then runs on the interpreter.
         let compiled = catch_unwind(AssertUnwindSafe(|| code.define(formula, plan, checks)));
         compiled.unwrap_or_else(|_| Err(JitError::Compile("the compiler panicked".into())))?;
         Ok(code)
@@ -70,8 +72,8 @@ impl MachineCode {
         module.finalize_definitions().map_err(jit_error)?;
         for id in ids {
             let address = module.get_finalized_function(id);
-            // SAFETY: the function was declared with `emit::signature`, which is `Entry`'s: two words in, one out, in
-            // the C convention of this machine.
+            // SAFETY: the function was declared with `emit::signature`, which matches `Entry`: two word-sized
+            // parameters, one word-sized result, and this machine's C calling convention.
             #[allow(unsafe_code, reason = "converts the address of JIT code to a function pointer")]
             let entry = unsafe { std::mem::transmute::<*const u8, Entry>(address) };
             self.entries.push(entry);
@@ -127,7 +129,8 @@ pub(super) fn isa() -> Result<OwnedTargetIsa, JitError> {
 }
 
 fn find_isa() -> Result<OwnedTargetIsa, String> {
-    // Without these features, rounding becomes a library call that the compiler would look up by name.
+    // Require SSE 4.1 and 4.2. Without them, Cranelift compiles rounding to a library call, which it would have to look
+    // up by name.
     #[cfg(target_arch = "x86_64")]
     if !(std::is_x86_feature_detected!("sse4.1") && std::is_x86_feature_detected!("sse4.2")) {
         return Err("it has no SSE 4.2".into());
@@ -140,7 +143,7 @@ fn find_isa() -> Result<OwnedTargetIsa, String> {
         ("opt_level", "speed"),
         ("is_pic", "false"),
         ("use_colocated_libcalls", "false"),
-        // Large frames probe their pages inline, without a call.
+        // Emit the stack probes of large frames inline, so that the generated code needs no library call.
         ("probestack_strategy", "inline"),
         ("unwind_info", "false"),
         ("enable_verifier", if cfg!(test) { "true" } else { "false" }),

@@ -1,4 +1,5 @@
-//! Emits the function of one segment: a loop that handles a few rows per iteration.
+//! Emits the Cranelift function for one segment of a formula. The function is a loop that handles a few rows per
+//! iteration.
 
 use super::Checks;
 use super::lanes::Body;
@@ -77,8 +78,8 @@ pub(super) struct Shape<'a> {
     pub table: AddressTable,
     /// Whether the code detects failing rows.
     pub checked: bool,
-    /// Whether to prefer scalars for int operations that also have a vector instruction. Set if the formula has other
-    /// operations that are scalar only.
+    /// Whether to compute int operations on scalars even if they have a vector instruction. This is set if the formula
+    /// also has operations that exist only for scalars.
     pub pairs_first: bool,
 }
 
@@ -95,7 +96,7 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// Returns the position in the address table of a register that lives in an input or a slot.
+    /// Returns the index in the address table of the input column or slot buffer that holds `register`.
     pub(super) fn position(&self, register: Register) -> Option<usize> {
         match self.formula.instructions()[register as usize].operation {
             Operation::Input(index) => Some(self.table.input(index)),

@@ -18,7 +18,8 @@ use quipu_kernel::math::CANONICAL_NAN;
 /// Flags of loads and stores, which need only 8-byte alignment and never trap.
 const ACCESS: MemFlagsData = MemFlagsData::new().with_notrap();
 
-/// The maximum number of failure flags that are kept in separate registers before they are combined.
+/// The maximum number of row-failure flags that the generated code keeps in separate CPU registers before it combines
+/// them.
 const FAILURES_APART_MAX: usize = 8;
 
 #[derive(Clone, Copy)]
@@ -41,9 +42,9 @@ pub(super) struct Body<'a, 'f> {
     pub shape: &'a Shape<'a>,
     pub builder: &'a mut FunctionBuilder<'f>,
     bases: &'a [Option<Value>],
-    /// The byte offset of the loop iteration within a column.
+    /// The byte offset, within a column, of the first row of the current loop iteration.
     offset: Value,
-    /// The byte offset of this vector within the loop iteration.
+    /// The byte offset of this vector's rows from the first row of the loop iteration.
     displacement: i32,
     known: Vec<Lanes>,
     failed_vector: Option<Value>,
@@ -70,7 +71,7 @@ fn vector_type(ty: RegisterType) -> Type {
     match ty {
         RegisterType::Float => types::F64X2,
         RegisterType::Int | RegisterType::Boolean | RegisterType::Date | RegisterType::Timestamp => types::I64X2,
-        // Formulas with these types are not compiled.
+        // This arm is never used, because the JIT does not compile formulas with decimals or strings.
         RegisterType::Decimal | RegisterType::Text => types::I64X2,
     }
 }
@@ -109,8 +110,9 @@ impl<'a, 'f> Body<'a, 'f> {
         self.shape.formula.instructions()[register as usize].ty
     }
 
-    /// Returns whether to use scalars for an operation that also has a vector instruction. That is so if an operand was
-    /// computed as scalars, or if no operand was computed and the formula has scalar-only operations.
+    /// Returns whether to use scalar instructions for an operation that also has a vector instruction. Scalars are used
+    /// if any operand was computed as scalars. If all operands are loaded from memory or constant, scalars are used if
+    /// the formula has scalar-only operations.
     pub(crate) fn by_one(&self, operands: &[Register]) -> bool {
         let computed = operands.iter().filter_map(|register| self.known[*register as usize].computed_by_one);
         computed.fold(None, |any, by_one| Some(any.unwrap_or(false) | by_one)).unwrap_or(self.shape.pairs_first)
@@ -140,8 +142,9 @@ impl<'a, 'f> Body<'a, 'f> {
         self.anchor(all);
     }
 
-    /// Forces the compiler to combine failure flags early, with a store that is never read. The compiler computes a
-    /// value at its first use, so it would otherwise keep every flag alive until the end of the loop.
+    /// Periodically stores the combined failure flags to a stack slot that is never read. The store forces Cranelift to
+    /// combine the flags early. Cranelift computes each value at its first use, so it would otherwise keep every flag
+    /// alive until the end of the loop.
     fn anchor(&mut self, failures: Value) {
         self.noted += 1;
         if self.noted.is_multiple_of(FAILURES_APART_MAX) {

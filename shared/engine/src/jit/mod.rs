@@ -24,22 +24,23 @@ use quipu_kernel::math::Argument;
 use quipu_kernel::prefetch::{BlockPrefetcher, LINE_BYTES};
 use std::ops::Range;
 
-/// The maximum size of a formula that is compiled, in work units: an operation counts 1, and a checked operation 5.
-/// Compiling takes 4 us per operation in short formulas and grows superlinearly, above all for checked ints, so a
-/// formula at this limit takes about 30 to 60 ms. Longer formulas run on the interpreter.
+/// The maximum size of a formula that the JIT compiles, in work units: an operation counts as 1, and an operation with
+/// a failure check as 5. Compiling takes 4 us per operation in short formulas. The time grows superlinearly, especially
+/// for checked int operations, and is about 30 to 60 ms at this limit. Longer formulas run on the interpreter.
 const COMPILED_WORK_MAX: usize = 2048;
 
-/// Cost of checking an operation, as a multiple of the operation itself.
+/// The work units that a failure check adds to an operation, which itself counts as 1.
 const CHECK_WORK: usize = 4;
 
-/// Rows per chunk between kernels. A few buffers of 8 KiB stay in the nearest caches, and the call overhead is
-/// negligible.
+/// The number of rows per chunk in a formula that calls math kernels. Each intermediate buffer then takes 8 KiB, so a
+/// few of them stay in the fastest caches, while the call overhead per chunk is negligible.
 const CHUNK_ROWS: usize = 1024;
 
 /// The minimum number of rows per chunk, even for a formula that needs many buffers.
 const CHUNK_ROWS_MIN: usize = 64;
 
-/// Values in all buffers of a chunk together: 1 MiB, the size of a core's L2 cache.
+/// The maximum total number of values in the intermediate buffers of one chunk. They take 1 MiB, the size of a core's
+/// L2 cache.
 const CHUNK_VALUES: usize = 128 * 1024;
 
 /// A JIT-compiled formula. Its memory is freed on drop.
@@ -55,7 +56,7 @@ pub(crate) struct Compiled {
     chunk_rows: usize,
 }
 
-/// Whether rows may fail.
+/// Whether the compiled code checks for rows that fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Checks {
     /// The code detects failing rows.
@@ -76,7 +77,8 @@ pub(crate) enum JitError {
         /// The formula's size, in the work units of the compilation limit.
         work: usize,
     },
-    /// The formula calls an int function, which takes many steps in any tier.
+    /// The formula uses an iterative int function, a date function or a call. These take many steps on any tier, so
+    /// they are not compiled.
     #[error("gcd, lcm, binomial and factorial are interpreted")]
     IntFunction,
     /// The JIT does not support this processor.
@@ -142,7 +144,8 @@ impl Compiled {
         let pass_rows = emit::pass_rows(formula);
         let chunk_rows = match plan.slots {
             0 => usize::MAX - usize::MAX % pass_rows,
-            // Every chunk size is a multiple of every possible number of rows per loop iteration.
+            // Round the chunk size down to a multiple of `CHUNK_ROWS_MIN`, so that a chunk always consists of whole
+            // loop iterations.
             slots => (CHUNK_VALUES / slots).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS) / CHUNK_ROWS_MIN * CHUNK_ROWS_MIN,
         };
         let code = MachineCode::compile(formula, &plan, checks)?;
@@ -182,8 +185,8 @@ impl Compiled {
         scratch.prefetcher.start(columns, self.plan.steps.iter().filter(prefetches).count());
     }
 
-    /// Evaluates the rows after the last whole loop iteration. The padding repeats the last row, so it adds no new
-    /// failure.
+    /// Evaluates the remaining rows that do not fill a whole loop iteration. They are padded with copies of the last
+    /// row, so the padding fails only if that row does.
     fn tail(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], rows: Range<usize>) -> bool {
         let mut padded = std::mem::take(&mut scratch.padded);
         let mut padded_out = std::mem::take(&mut scratch.padded_out);
@@ -203,8 +206,8 @@ impl Compiled {
         failed
     }
 
-    /// Evaluates one chunk of whole loop iterations into `range` of `outs`. `column` returns exactly the chunk's rows
-    /// of an input.
+    /// Evaluates one chunk, which must consist of whole loop iterations, and writes the results to `range` in each of
+    /// `outs`. `column(i)` must return exactly the chunk's rows of input i.
     fn chunk<'a>(
         &self,
         scratch: &mut Scratch,
@@ -225,18 +228,20 @@ impl Compiled {
         for step in &self.plan.steps {
             match step {
                 CodeStep::Segment(_) => {
-                    // SAFETY: the table holds, in the order of `emit::AddressTable`, the addresses of every input, of
-                    // every result and of every slot of the plan; each has at least `rows` values, which is a positive
-                    // multiple of the rows of a pass (`range` is a non-empty chunk of whole passes, and `reserve` made
-                    // slots of `chunk_rows`); results and slots are writable and none overlaps another. The slots are
-                    // not moved or resized while the table is used: kernels below only borrow their contents.
+                    // SAFETY: the table holds the addresses of every input, result and slot of the plan, in the order
+                    // of `emit::AddressTable`. Each address points to at least `rows` values. `rows` is a positive
+                    // multiple of `pass_rows`, because `range` is a non-empty chunk of whole loop iterations, and
+                    // `reserve` sized the slots to `chunk_rows`. Results and slots are writable, and do not overlap.
+                    // The slots are not moved or resized while the table is in use: the kernels below only borrow their
+                    // contents.
                     #[allow(unsafe_code, reason = "machine code is called by address")]
                     let failed_here = unsafe { self.code.call(segment, table, rows) };
                     failed |= failed_here;
                     segment += 1;
                 }
                 CodeStep::Kernel(kernel) => {
-                    // Take the output slot out so that the argument slots can be borrowed. It is never an argument.
+                    // Move the output buffer out of `slots`, so that the argument buffers can be borrowed while it is
+                    // written. A kernel's output slot is never one of its arguments.
                     let mut values = std::mem::take(&mut slots[kernel.out]);
                     let each = |source: Operand| match source {
                         Operand::Input(index) => Argument::Each(bytemuck::cast_slice(column(index))),

@@ -9,10 +9,11 @@ use quipu_kernel::math::TWO_63;
 /// smaller fraction.
 const BELOW_HALF: f64 = 0.499_999_999_999_999_94;
 
-/// Computes one register of a segment.
+/// Emits the instructions that compute `register` within a segment.
 pub(super) fn compute(body: &mut Body<'_, '_>, register: Register) {
     let rows = match body.shape.formula.instructions()[register as usize].operation {
-        // Inputs and constants are read where they are used, and kernels are separate steps.
+        // Emit nothing for these operations. Inputs and constants are loaded where they are used, and math kernels run
+        // as separate steps outside the compiled code.
         Operation::Input(_)
         | Operation::Constant(_)
         | Operation::Unary(UnaryOperation::Math(_), _)
@@ -61,7 +62,8 @@ fn unary_vector(body: &mut Body<'_, '_>, operation: UnaryOperation, a: Value) ->
         U::NegateInt => {
             let negated = body.ins().ineg(a);
             if body.shape.checked {
-                // Only `i64::MIN` is negative both before and after negation.
+                // Detect overflow by the sign bit: `i64::MIN` is the only int that is negative both before and after
+                // negation.
                 let failed = body.ins().band(a, negated);
                 body.fail_signs(failed);
             }
@@ -96,7 +98,8 @@ fn unary_vector(body: &mut Body<'_, '_>, operation: UnaryOperation, a: Value) ->
             let large = compare_magnitude(body, FloatCC::GreaterThanOrEqual, a, f64::MIN_POSITIVE);
             body.ins().band(finite, large)
         }
-        // Conversions and kernels are handled elsewhere; functions of ints and dates, and decimals, are not compiled.
+        // Only logical and bitwise NOT reach this arm. Conversions and math kernels are handled elsewhere, and int,
+        // date and decimal functions are never compiled.
         _ => body.ins().bnot(a),
     }
 }
@@ -107,8 +110,8 @@ fn compare_magnitude(body: &mut Body<'_, '_>, condition: FloatCC, a: Value, boun
     body.ins().fcmp(condition, magnitude, bound)
 }
 
-/// Converts ints to floats. Values from memory are converted as scalars, since x86 has no vector conversion before
-/// AVX-512.
+/// Emits a conversion from ints to floats. Operands that are loaded from memory are converted as scalars, because x86
+/// has no vector instruction for this conversion before AVX-512.
 fn int_to_float(body: &mut Body<'_, '_>, a: Register) -> LaneRows {
     if body.is_vector(a) {
         let a = body.vector(a);
@@ -118,7 +121,8 @@ fn int_to_float(body: &mut Body<'_, '_>, a: Register) -> LaneRows {
     LaneRows::Vector(body.join(types::F64X2, floats))
 }
 
-/// Converts floats to ints as scalars, like `int_to_float`. Values outside the int range saturate, and fail.
+/// Emits a conversion from floats to ints, with scalar instructions as in `int_to_float`. A value outside the int range
+/// saturates, and its row fails.
 fn float_to_int(body: &mut Body<'_, '_>, a: Register) -> LaneRows {
     let a = body.vector(a);
     if body.shape.checked {
@@ -229,12 +233,13 @@ fn binary_one(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: 
             }
             if operation == B::ShiftLeft { body.ins().ishl(a, b) } else { body.ins().sshr(a, b) }
         }
-        // Divisions and floats are handled elsewhere.
+        // Only logical and bitwise AND reach this arm. Divisions and float operations are handled elsewhere.
         _ => body.ins().band(a, b),
     }
 }
 
-/// Emits a division or remainder. A failing division would trap, so such rows divide by 1, even in unchecked code.
+/// Emits an int division or remainder. Dividing by 0, or `i64::MIN` by -1, would trap, so those rows divide by 1
+/// instead, even in code without failure checks.
 fn divide(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value, constant: Option<i64>) -> Value {
     let divisor = if constant.is_some_and(|divisor| !matches!(divisor, 0 | -1)) {
         b
@@ -266,8 +271,8 @@ fn binary_vector(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, 
             let is_sum = operation == B::AddInt;
             let value = if is_sum { body.ins().iadd(a, b) } else { body.ins().isub(a, b) };
             if body.shape.checked {
-                // A sum overflows if its sign differs from both operands'. A difference overflows if the operands'
-                // signs differ and its own differs from the first operand's.
+                // A sum has overflowed if its sign differs from the signs of both operands. A difference has overflowed
+                // if the operands have different signs and the result's sign differs from that of `a`.
                 let changed = body.ins().bxor(a, value);
                 let other = if is_sum { body.ins().bxor(b, value) } else { body.ins().bxor(a, b) };
                 let failed = body.ins().band(changed, other);
@@ -290,19 +295,21 @@ fn binary_vector(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, 
             body.blend(first, a, b)
         }
         B::MinFloat | B::MaxFloat => extreme_float(body, operation, a, b),
-        // Operations without a vector instruction are handled elsewhere.
+        // Only logical and bitwise AND reach this arm. Operations without a vector instruction are handled elsewhere.
         _ => body.ins().band(a, b),
     }
 }
 
-/// Compares an int with a float like [`quipu_kernel::math::order`]: as floats first, then by the int's rounding error.
+/// Emits an exact comparison of an int with a float, like [`quipu_kernel::math::order`]. The int is rounded to a float
+/// and compared. If the two floats are equal, the sign of the rounding error decides.
 fn compare_mixed(body: &mut Body<'_, '_>, comparison: Comparison, int: Register, float: Register) -> Value {
     let ints = body.pair(int);
     let nearest = ints.map(|int| body.ins().fcvt_from_sint(types::F64, int));
     let lost = [0, 1].map(|row| {
         let whole = body.ins().fcvt_to_sint_sat(types::I64, nearest[row]);
         let lost = body.ins().isub(ints[row], whole);
-        // Correct for saturation: the float 2^63 was converted to `i64::MAX`, which is one less.
+        // If the int was rounded up to 2^63, converting it back saturated to `i64::MAX`, which is 1 too small. Subtract
+        // that 1 from the rounding error.
         let above = body.ins().f64const(TWO_63);
         let is_cut = body.ins().fcmp(FloatCC::GreaterThanOrEqual, nearest[row], above);
         let is_cut = body.ins().uextend(types::I64, is_cut);
@@ -317,16 +324,18 @@ fn compare_mixed(body: &mut Body<'_, '_>, comparison: Comparison, int: Register,
     body.blend(is_equal, by_loss, as_floats)
 }
 
-/// Emits [`quipu_kernel::math::lower`] or `higher`: a number wins over NaN, and -0 is below +0.
+/// Emits the minimum or maximum of two floats, like [`quipu_kernel::math::lower`] and `higher`. If only one operand is
+/// NaN, the result is the other. -0 counts as less than +0.
 fn extreme_float(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value) -> Value {
     let is_min = operation == BinaryOperation::MinFloat;
     let condition = if is_min { FloatCC::LessThan } else { FloatCC::GreaterThan };
-    // This selects `b` if `a` is NaN or `a` equals `b`.
+    // The comparison is false if `a` is NaN or equals `b`, so the blend then selects `b`.
     let wins = body.ins().fcmp(condition, a, b);
     let value = body.blend(wins, a, b);
     let second_is_nan = body.ins().fcmp(FloatCC::Unordered, b, b);
     let value = body.blend(second_is_nan, a, value);
-    // Equal floats differ at most in the sign of 0. The minimum is negative if either is, the maximum if both are.
+    // Equal floats have the same bits, except for -0 and +0. Combine their sign bits, so that the minimum is -0 if
+    // either operand is -0, and the maximum is -0 only if both are.
     let equal = body.ins().fcmp(FloatCC::Equal, a, b);
     let zero = if is_min { body.ins().bor(a, b) } else { body.ins().band(a, b) };
     body.blend(equal, zero, value)

@@ -1,9 +1,9 @@
-//! Splits the intermediate representation at its calls of block kernels.
+//! Splits the intermediate representation into compiled segments, which are separated by calls of math kernels.
 //!
-//! A kernel processes a whole chunk, so a formula becomes compiled segments with kernels between them. Kernels of level
-//! 1 depend only on segment 0, those of level 2 on kernels of level 1, and so on. A value that a later step reads is
-//! stored in a slot, a buffer of one chunk. Operations are scheduled as late as possible, so that fewer values are
-//! stored.
+//! A kernel processes a whole chunk, so it cannot run inside the compiled loop. Steps are ordered by level: kernels of
+//! level 1 depend only on segment 0, kernels of level 2 depend on kernels of level 1, and so on. A value that a later
+//! step reads is stored in a slot, which is a buffer for one chunk. Operations are scheduled as late as possible, so
+//! that fewer values are stored.
 
 use quipu_formula::typed::{BinaryOperation, Operation, Register, TypedFormula, UnaryOperation};
 use quipu_kernel::math::{Function1, Function2};
@@ -126,7 +126,8 @@ fn schedule(formula: &TypedFormula, levels: &[usize]) -> Vec<usize> {
         if !is_kernel && needed_by[index] != usize::MAX {
             schedule[index] = needed_by[index];
         }
-        // A kernel runs before the segment of its level, so its arguments must be ready one level earlier.
+        // The kernels of a level run before the compiled segment of that level, so a kernel's arguments must be
+        // computed in the previous level.
         let before = schedule[index].saturating_sub(usize::from(is_kernel));
         for operand in operands(operation) {
             let needed = &mut needed_by[operand as usize];
@@ -225,8 +226,8 @@ impl<'a> Planner<'a> {
         self.free(time(level, false));
     }
 
-    /// Frees the slots that were read for the last time. This runs after a step, so no step writes a slot that it
-    /// reads.
+    /// Frees the slots whose last reader is the step at time `now`. Call this after planning that step, so that no step
+    /// writes to a slot that it also reads.
     fn free(&mut self, now: usize) {
         for (register, until) in self.read_until.iter().enumerate() {
             if *until == Some(now)

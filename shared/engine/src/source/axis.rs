@@ -1,4 +1,5 @@
-//! Axes: `x=START:STOP:STEP`, `x=START:STOP/COUNT`, `x=log:START:STOP/COUNT` and `x=a,b,c`.
+//! Parses and validates the axes of a sweep: `x=START:STOP:STEP`, `x=START:STOP/COUNT`, `x=log:START:STOP/COUNT` and
+//! `x=a,b,c`.
 
 use super::error::SourceError;
 use super::text::{LIST_LEN_MAX, check_name, constant_float, list, list_type, split, split_name};
@@ -9,10 +10,12 @@ use quipu_kernel::math::{Function1, Function2};
 use quipu_spec::block::Column;
 use quipu_spec::job::{Axis, AxisValues, ColumnType, Scalar};
 
-/// Most points of one axis. This is the row limit of a job, and small enough that every index is an exact float.
+/// The maximum number of points on one axis. It equals the row limit of a job, and is small enough that every index is
+/// exact as a float.
 const AXIS_POINTS_MAX: u64 = ROWS_MAX;
 
-/// Largest integer to which a decimal is scaled. No two decimals of up to 15 digits round to the same float.
+/// The limit on the integers that an axis's decimal numbers are scaled to. It allows 15 digits, because distinct
+/// decimal numbers of up to 15 digits always convert to distinct floats.
 const WHOLE_MAX: i64 = 1_000_000_000_000_000;
 
 /// Parses one axis.
@@ -68,8 +71,8 @@ fn values(text: &str) -> Result<AxisValues, String> {
     }
 }
 
-/// Returns `count` logarithmically spaced points, including both ends. A point at a whole power of ten equals its
-/// literal exactly.
+/// Returns `count` logarithmically spaced points, including both ends. A point that falls on a power of ten is exactly
+/// the float that a literal such as `1e3` gives.
 fn logarithmic(start: f64, stop: f64, count: u64) -> Result<AxisValues, String> {
     if start <= 0.0 || stop <= 0.0 {
         return Err("both ends of a logarithmic axis must be above 0".into());
@@ -105,7 +108,7 @@ fn number(text: &str) -> Result<Scalar, String> {
     }
 }
 
-/// Converts an integer of a float axis to a float. Fails if that would round.
+/// Converts an int to a float, for an axis that mixes ints with floats. Fails if the conversion is not exact.
 fn as_float(number: Scalar) -> Result<Scalar, String> {
     match number {
         Scalar::Int(x) if x as f64 as i128 != i128::from(x) => {
@@ -129,11 +132,12 @@ pub(super) enum PointsKind {
         start: i64,
         step: i64,
     },
-    /// (start + i * step) / divisor, except that `last` may give the last point.
+    /// The points `(start + i * step) / divisor`. If `last` is set, it replaces the last point.
     ///
-    /// Axes are written in decimal, and so are their points: `0:1:0.1` contains 0.3, although 3 * 0.1 is above it.
-    /// `start`, `step` and `divisor` are therefore integers, which floats hold exactly, and each point is rounded once.
-    /// If an axis needs more than 15 digits, its step is a float and the divisor is 1.
+    /// Axes are written in decimal, and each point must be the float nearest to its decimal value: `0:1:0.1` contains
+    /// 0.3, although the float product 3 * 0.1 is greater than 0.3. `start`, `step` and `divisor` are therefore
+    /// integers, which floats hold exactly, so each point is rounded only once. If an axis needs more than 15 digits,
+    /// `step` is an ordinary float and `divisor` is 1.
     Floats {
         start: f64,
         step: f64,
@@ -265,8 +269,8 @@ fn finite(scalar: &Scalar) -> Result<f64, String> {
     }
 }
 
-/// Scales finite floats to integers by a common power of ten. Returns them with that power, or `None` if they need too
-/// many digits.
+/// Multiplies finite floats by a common power of ten that makes them all integers. Returns the integers and the power
+/// of ten, or `None` if the integers would need too many digits.
 fn whole<const N: usize>(numbers: [f64; N]) -> Option<([i64; N], i64)> {
     let mut decimals = [(0, 0); N];
     for (slot, number) in decimals.iter_mut().zip(numbers) {

@@ -12,9 +12,11 @@ use quipu_kernel::math::{Function1, normal};
 use quipu_spec::job::{Correlation, Scalar};
 use std::collections::BTreeMap;
 
-/// Most correlated variables. The cost of the Cholesky factorisation grows with the cube of their number.
+/// The maximum number of correlated variables. The cost of the Cholesky factorisation is cubic in the number of
+/// variables.
 const CORRELATED_MAX: usize = 64;
-/// Smallest variance of a variable conditional on the others. Below it, rounding errors would dominate.
+/// The minimum variance of a correlated variable, conditional on the other variables. With a smaller variance, rounding
+/// errors would dominate.
 const VARIANCE_MIN: f64 = 1e-9;
 
 /// Parses one correlation.
@@ -64,7 +66,8 @@ pub(super) struct Mixture {
 }
 
 impl Mixture {
-    /// Factors the correlations. `names` must be sorted, so that the order of options never changes a draw.
+    /// Computes the Cholesky factor of the correlation matrix. `names` must be sorted, so that the draws do not depend
+    /// on the order in which the user declares them.
     pub(super) fn new(names: &[&String], correlations: &[Correlation]) -> Result<Self, SourceError> {
         let mut pairs = BTreeMap::new();
         for correlation in correlations {
@@ -105,7 +108,7 @@ impl Mixture {
         Ok(Self { indexes, factor })
     }
 
-    /// Returns the indexes of the variables that have [`Self::scores`].
+    /// Returns the indexes of the variables for which [`Self::scores`] returns values.
     pub(super) fn mixed_indexes(&self) -> impl Iterator<Item = usize> {
         let is_mixed = |parts: &[f64]| parts.iter().filter(|part| **part != 0.0).count() > 1;
         self.indexes.iter().zip(&self.factor).filter(move |(_, parts)| is_mixed(parts)).map(|(index, _)| *index)
@@ -140,7 +143,7 @@ impl Mixture {
     }
 }
 
-/// Converts standard normal values to random words with the same cumulative probability.
+/// Converts standard normal values to `u64` values that, read as fractions of 2^64, are their cumulative probabilities.
 pub(super) fn words_of_scores(scores: &[f64], out: &mut [u64]) {
     const TWO_64: f64 = 18_446_744_073_709_551_616.0;
     let lower: Vec<f64> = scores.iter().map(|z| -z.abs()).collect();

@@ -1,5 +1,5 @@
-//! Draws whose parameters are formulas. The caller evaluates the formulas, and a [`SampleSource`](super::SampleSource)
-//! yields the variates.
+//! Draws from distributions whose parameters are formulas. The caller evaluates the formulas, and a
+//! [`SampleSource`](super::SampleSource) supplies the random input (the variate) of each draw.
 
 use super::error::{DistributionError, SourceError};
 use super::inversion::{Inversion, Variate};
@@ -7,9 +7,10 @@ use super::parameters::{DrawNumber, check_signature, with_parameters};
 use quipu_spec::block::{Column, RowState, Values};
 use quipu_spec::job::{ColumnType, DependentDistribution, DrawFamily, Scalar};
 
-/// After this many consecutive rows with equal parameters, probabilities are cached.
+/// Cumulative probabilities are cached once this many consecutive rows have had the same distribution parameters.
 const REPEATS_MIN: usize = 32;
-/// The cost in nanoseconds of a draw in closed form, and of a draw by numerical inversion.
+/// The estimated nanoseconds per draw if the quantile function has a closed form, and if it must be computed
+/// numerically.
 const CLOSED_FORM_NS: f64 = 15.0;
 const INVERSION_NS: f64 = 500.0;
 
@@ -21,19 +22,20 @@ pub struct DependentSampler {
     /// Whether the distribution has a lower bound, and whether it has an upper bound. The bounds' values come after the
     /// parameters' values.
     has_bounds: [bool; 2],
-    /// One entry per formula: its value if it is constant, and otherwise a placeholder.
+    /// The value of each parameter or bound whose formula is constant. The entries of the other formulas are
+    /// placeholders.
     constants: Vec<DrawNumber>,
     /// The indexes of the formulas that are not constant.
     varying: Vec<usize>,
-    /// The precomputed inversion, if all formulas are constant.
+    /// The validated distribution, built once for all rows. It is `None` unless all parameters and bounds are constant.
     folded: Option<Inversion>,
     /// Whether the random words are bitwise complemented before they are transformed into draws.
     is_reversed: bool,
 }
 
 impl DependentSampler {
-    /// Creates a sampler. `constants` has the value of each of [`DependentDistribution::formulas`] that is the same for
-    /// all rows. `label` names the draw in an error.
+    /// Creates a sampler. `constants` has one entry for each of [`DependentDistribution::formulas`]: the formula's
+    /// value if it is the same in all rows, and otherwise `None`. `label` names the draw in error messages.
     ///
     /// # Errors
     /// If the number of parameters is wrong, a constant is not a number, or all are constant and out of range.
@@ -52,8 +54,9 @@ impl DependentSampler {
             constants: constants.iter().map(number).collect::<Result<_, _>>().map_err(fail)?,
             varying: (0..constants.len()).filter(|index| constants[*index].is_none()).collect(),
             folded: None,
-            // A copula needs draws that increase with their random word. An independent Bernoulli draw is true for the
-            // smallest words, and must stay so to keep seeded samples unchanged.
+            // Reverse only correlated Bernoulli draws, because the copula needs draws that increase with their random
+            // word. An independent Bernoulli draw is true for the smallest words, and changing that would change
+            // existing seeded samples.
             is_reversed: is_correlated && dependent.family == DrawFamily::Bernoulli,
         };
         if sampler.varying.is_empty() {
@@ -62,7 +65,7 @@ impl DependentSampler {
         Ok(sampler)
     }
 
-    /// Returns the estimated nanoseconds per row, without the formulas.
+    /// Returns the estimated nanoseconds per row, excluding the evaluation of the parameter formulas.
     pub fn cost_ns(&self) -> f64 {
         use DrawFamily::{Beta, Binomial, Gamma, Pert, Poisson, Student};
         match self.family {
@@ -135,7 +138,8 @@ impl DependentSampler {
                 Column::Int(ints) => DrawNumber::Int(ints[row]),
                 column => DrawNumber::new(&column.get(row))?,
             };
-            // Compare bits, so that the sign of a zero does not depend on the previous row.
+            // Compare the bits, so that a change between -0 and +0 is detected. Otherwise a draw could depend on the
+            // previous row's parameters.
             has_changed |= match (std::mem::replace(&mut numbers[*index], number), number) {
                 (DrawNumber::Float(old), DrawNumber::Float(new)) => old.to_bits() != new.to_bits(),
                 (old, new) => old != new,

@@ -8,7 +8,7 @@ use quipu_formula::{Formula, FormulaLimits, parse_literal};
 use quipu_kernel::syntax::split_with_blanks;
 use quipu_spec::job::{DependentDistribution, Distribution, Draw, DrawFamily, Scalar};
 
-/// How distributions are written.
+/// The syntax of each supported distribution, for use in error messages.
 const KNOWN: &str = "uniform(a,b) normal(mean,sd) lognormal(mean,sd) exponential(rate) triangular(lo,mode,hi) \
                      pert(lo,mode,hi) beta(a,b) gamma(shape,scale) weibull(shape,scale) student(df) bernoulli(p) \
                      integer(lo,hi) poisson(mean) binomial(n,p) geometric(p) choice(a,b,..) discrete(w0,w1,..) \
@@ -35,7 +35,8 @@ fn call(text: &str) -> Option<(&str, &str)> {
     Some((name.trim(), arguments))
 }
 
-/// Splits `truncated(inner,lo,hi)`. Any other text is the inner distribution, without bounds.
+/// Splits `truncated(inner,lo,hi)` into the inner distribution and its bounds. Any other text is returned unchanged,
+/// with no bounds.
 fn truncation(text: &str) -> Result<(&str, [Option<&str>; 2]), String> {
     let Some(("truncated", arguments)) = call(text) else { return Ok((text, [None; 2])) };
     match split_with_blanks(arguments).map_err(|error| error.to_string())?[..] {
@@ -125,7 +126,7 @@ pub(super) fn distribution_text(distribution: &Distribution, values_max: usize) 
         Scalar::Float(x) => format!("{x:?}"),
         Scalar::Boolean(x) => x.to_string(),
         Scalar::String(text) => format!("{text:?}"),
-        // Lists contain no other types.
+        // This arm is only a fallback: a validated list holds only ints, floats, booleans or strings.
         _ => "()".into(),
     };
     let floats = |name: &str, values: &[f64]| listed(name, values, values_max, f64::to_string);

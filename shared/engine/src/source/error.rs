@@ -2,7 +2,7 @@
 
 use super::text::{LIST_BYTES_MAX, LIST_LEN_MAX};
 
-/// Why axes or draws are refused.
+/// An error in the axes of a sweep or the draws of a sample.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SourceError {
     /// An axis that cannot be parsed, or has no valid points.
@@ -21,7 +21,7 @@ pub enum SourceError {
         /// A description of the problem, and how to fix it.
         problem: String,
     },
-    /// A correlation that cannot be parsed, or does not fit the draws.
+    /// A correlation that cannot be parsed, or is invalid for the sample's draws.
     #[error("correlation {input:?}: {problem}")]
     Correlation {
         /// The text of the correlation.

@@ -11,19 +11,20 @@ use quipu_spec::job::{ColumnType, Distribution};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The value that replaces a probability of 0, because the quantile of 0 may be infinite.
+/// The probability that is used instead of 0, because the quantile at probability 0 may be infinite.
 const PROBABILITY_MIN: f64 = SPACING_53 / 2.0;
-/// The maximum number of integers that a 53-bit random fraction can choose among.
+/// The maximum size of an integer range that a random fraction with 53 bits can be mapped onto.
 const SPAN_MAX: u64 = 1 << 53;
-/// The range of interval widths whose squares are far from overflow and underflow.
+/// The widths `hi - lo` of a triangular or PERT distribution for which squaring the width is far from overflow and
+/// underflow.
 const WIDTHS: std::ops::Range<f64> = 1e-140..1e140;
 /// The cache covers the counts within `CACHED_SIGMAS` standard deviations plus `CACHED_MARGIN` of the mean.
 const CACHED_SIGMAS: f64 = 7.0;
 const CACHED_MARGIN: f64 = 16.0;
-/// Marks a probability that is not computed yet. These are the bits of a NaN.
+/// The value of a cache entry whose probability has not been computed yet. It is the bit pattern of a NaN.
 const UNKNOWN: u64 = u64::MAX;
 
-/// The randomness of one draw.
+/// The random input from which one draw is computed.
 #[derive(Clone, Copy)]
 pub(super) enum Variate {
     Word(u64),
@@ -31,7 +32,7 @@ pub(super) enum Variate {
     Score(f64),
 }
 
-/// A distribution whose parameters and bounds are checked.
+/// A distribution with validated parameters and bounds, ready for inverse transform sampling.
 #[derive(Debug)]
 pub(super) struct Inversion {
     distribution: Distribution,
@@ -48,11 +49,12 @@ enum Method {
         kept: f64,
         bounds: Bounds,
     },
-    /// The sampler used for literal parameters. It is slower to set up, but stays precise in far tails and wide ranges.
+    /// Falls back to the sampler for distributions with literal parameters. That sampler is slower to set up, but stays
+    /// precise in far tails and over wide ranges.
     Literal(Box<Sampler>),
 }
 
-/// The cumulative probabilities of the counts from `first` on, each computed when it is first needed.
+/// A lazily filled cache of the cumulative probabilities of consecutive counts, starting at the count `first`.
 #[derive(Debug)]
 struct CountCache {
     first: f64,
@@ -60,7 +62,7 @@ struct CountCache {
 }
 
 impl Inversion {
-    /// Validates the parameters and bounds, with the same errors as for literals.
+    /// Validates the parameters and bounds. The errors are the same as for a distribution with literal parameters.
     #[inline(always)]
     pub(super) fn new(
         distribution: Distribution,
@@ -116,7 +118,8 @@ impl Inversion {
         }
     }
 
-    /// Transforms a standard normal, exponential or uniform value, whichever the distribution is derived from.
+    /// Transforms `x` into a draw. Depending on the distribution, `x` must be a standard normal, standard exponential
+    /// or uniform value.
     #[inline(always)]
     fn transform(&self, x: f64, is_reused: bool) -> DrawNumber {
         use {Distribution as D, DistributionFamily as F};
@@ -177,7 +180,8 @@ impl Method {
                 ColumnType::Int => (lo.map(f64::ceil), hi.map(f64::floor), 1.0),
                 _ => (lo, hi, 0.0),
             };
-            // If `range` is `None`, the bounds exclude nothing, even if a bound equals a value that has probability 1.
+            // `range` is `None` if the bounds exclude no value. Use the whole probability interval then, because the
+            // CDF could wrongly exclude a value that has probability 1 and equals a bound.
             let (below, at_most) = if range.is_some() {
                 (lo.map_or(0.0, |lo| cdf(distribution, lo - step)), hi.map_or(1.0, |hi| cdf(distribution, hi)))
             } else {

@@ -38,12 +38,13 @@ use std::sync::Arc;
 
 /// The maximum number of rows in one job. At 10^9 rows per second, that many rows take one executor eleven days.
 pub const ROWS_MAX: u64 = 1_000_000_000_000_000;
-/// Most axes of a sweep. A block has a column for each.
+/// The maximum number of axes of a sweep. Each axis adds a column to every block.
 const AXES_MAX: usize = 64;
-/// Most draws of a sample: the number of dimensions in our table for the Sobol sequence.
+/// The maximum number of random variables in a sample. It is the number of dimensions in the table of Sobol direction
+/// numbers.
 const DRAWS_MAX: usize = 1000;
 
-/// A source that generates any range of rows from their numbers.
+/// A source of generated rows, which can compute any range of rows directly from the row numbers.
 pub trait RowSource: Send + Sync {
     /// Returns the names of the columns, in order.
     fn variables(&self) -> &[String];
@@ -51,7 +52,7 @@ pub trait RowSource: Send + Sync {
     fn column_types(&self) -> &[ColumnType];
     /// Returns the number of rows.
     fn rows(&self) -> u64;
-    /// Returns the most bytes that the strings of one row can take.
+    /// Returns the maximum total size in bytes of the strings in one row.
     fn text_bytes_max(&self) -> u64;
     /// Fills `block` with `len` rows from `first_row` on, reusing its buffers. The rows must be within
     /// [`RowSource::rows`].

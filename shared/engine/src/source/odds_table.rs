@@ -4,13 +4,15 @@ use super::quantile::Tail;
 use quipu_kernel::math::odds::LogOdds;
 use std::sync::{Arc, OnceLock};
 
-/// The number of octaves (powers of two) that a table needs to reach the smallest probability of a draw.
+/// The number of octaves that a quantile table needs in order to cover the smallest tail probability that a draw can
+/// have. An octave is a range of probabilities between two consecutive powers of two.
 pub(super) const OCTAVES: usize = 52;
-/// The number of octaves that a table needs to reach the smallest probability of a truncated distribution.
+/// The number of octaves that a quantile table needs for a truncated distribution, whose tail probabilities can be far
+/// smaller.
 pub(super) const OCTAVES_MAX: usize = 970;
-/// Intervals per octave, each with its own polynomial.
+/// The number of intervals into which each octave of probabilities is divided. Each interval has its own polynomial.
 const PARTS: usize = 8;
-/// The biased exponent of 1/4, where the first octave begins.
+/// The biased float exponent of 1/4. The first octave covers the probabilities from 1/4 to 1/2.
 const FIRST_EXPONENT: u64 = 1021;
 const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
 
@@ -30,7 +32,8 @@ const NODES: [f64; 9] = [
 /// The polynomials of an octave, in Newton form.
 type Octave = [[f64; NODES.len()]; PARTS];
 
-/// Polynomial approximations of the quantiles of log-odds, built on first use.
+/// A piecewise polynomial approximation of the quantile function of a `LogOdds` distribution. The polynomials are built
+/// on first use.
 #[derive(Clone, Debug)]
 pub(super) struct OddsTable {
     pub(super) log_odds: LogOdds,

@@ -8,10 +8,10 @@ use quipu_kernel::decimal::to_float;
 use quipu_kernel::math::{COUNT_VARIANCE_MAX, TRIALS_MAX, TWO_63, is_shape};
 use quipu_spec::job::{ColumnType, DependentDistribution, Distribution, DrawFamily, Scalar};
 
-/// Most values of a list that an error shows.
+/// The maximum number of values of a list that an error message shows.
 const VALUES_SHOWN_MAX: usize = 8;
-/// The minimum success probability of a geometric distribution. The greatest draw is 37 divided by this probability,
-/// which a float holds exactly.
+/// The minimum success probability p of a geometric distribution. The largest possible draw is about 37 / p, so this
+/// limit keeps every draw exact as a float.
 const GEOMETRIC_MIN: f64 = 1e-14;
 /// Below this scale, no gamma or Weibull draw with a shape of at least 0.05 overflows.
 const SAFE_SCALE_MAX: f64 = 1e270;
@@ -63,7 +63,8 @@ impl DrawNumber {
         }
     }
 
-    /// Returns both bounds of a truncation. `values` holds only the `given` ones. Infinity means no bound.
+    /// Returns the lower and upper bound of a truncated distribution. `given` says which of the two bounds were
+    /// specified, and `values` holds only those. An infinite bound is returned as `None`.
     #[inline(always)]
     pub(super) fn bounds(values: &[Self], given: [bool; 2]) -> Result<[Option<f64>; 2], DistributionError> {
         let bound =
@@ -74,7 +75,8 @@ impl DrawNumber {
     }
 }
 
-/// Returns the number of a family's parameters (`None` for a list), and their description.
+/// Returns how many parameters a distribution family takes (`None` if it takes a list of any length), and a description
+/// of the parameters.
 fn signature(family: DrawFamily) -> (Option<usize>, &'static str) {
     use DrawFamily as F;
     match family {
@@ -146,7 +148,8 @@ pub(super) fn with_parameters(
     })
 }
 
-/// Returns the range of a truncated distribution and its support, or `None` if the bounds exclude no value.
+/// Returns two ranges: the values that remain after truncating `distribution` to the bounds, and the distribution's
+/// full support. Returns `None` if the bounds exclude no value.
 pub(super) fn bounds(
     distribution: &Distribution,
     [lo, hi]: [Option<f64>; 2],
@@ -221,7 +224,8 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, Distribut
         let text = || distribution_text(distribution, VALUES_SHOWN_MAX);
         if is_wrong { Err(DistributionError::OutOfRange { distribution: text(), problem }) } else { Ok(()) }
     };
-    // `is_safe` lets most rows skip computing the quantiles of both tails.
+    // Rejects a distribution whose extreme quantiles overflow. `is_safe` is a cheap sufficient condition, which spares
+    // most rows the computation of those quantiles.
     let within_range = |is_safe: bool| {
         refuse(!is_safe && overflows(distribution), "its greatest values overflow a float")?;
         Ok(ColumnType::Float)
@@ -237,7 +241,8 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, Distribut
             Ok(ColumnType::Float)
         }
         Distribution::Normal(mean, sd) => {
-            // No draw is more than 8.3 standard deviations from the mean.
+            // A normal draw is at most 8.3 standard deviations from the mean, so it is finite if the value at 9
+            // standard deviations is.
             if !(*sd >= 0.0 && (mean.abs() + 9.0 * sd).is_finite()) {
                 let problem = "the standard deviation must be 0 or more, and both within range";
                 return Err(DistributionError::OutOfRange { distribution: format!("normal({mean},{sd})"), problem });
@@ -245,7 +250,7 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, Distribut
             Ok(ColumnType::Float)
         }
         Distribution::Exponential(rate) => {
-            // No draw is greater than 36.8 / rate.
+            // An exponential draw is at most 36.8 / rate, so it is finite if 40 / rate is.
             if !(*rate > 0.0 && rate.is_finite() && (40.0 / rate).is_finite()) {
                 let problem = "the rate must be above 0, and within range";
                 return Err(DistributionError::OutOfRange { distribution: format!("exponential({rate})"), problem });

@@ -27,7 +27,8 @@ impl Stream {
         Self { keys: keys([u32::from_le_bytes(words[0]), u32::from_le_bytes(words[1])]) }
     }
 
-    /// Returns the random word for `attempt` of draw `i`: half of the block at counter (i / 2, attempt).
+    /// Returns the random `u64` for the given `attempt` of draw `i`. Philox yields 128 bits for the counter (i / 2,
+    /// attempt); even draws use one half, and odd draws the other.
     pub(super) fn word(&self, i: u64, attempt: u32) -> u64 {
         let [low, high] = self.pair(i / 2, attempt);
         if i.is_multiple_of(2) { low } else { high }
@@ -35,7 +36,8 @@ impl Stream {
 
     /// Writes the random word of attempt 0 for each draw, starting at draw `first`.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
-        // A range with an odd start begins with the second half of a block.
+        // Each Philox output supplies two draws. If `first` is odd, its draw uses the second half of an output, so
+        // compute it separately.
         let odd = usize::from(!first.is_multiple_of(2)).min(out.len());
         let (head, out) = out.split_at_mut(odd);
         head.fill_with(|| self.word(first, 0));
@@ -53,10 +55,12 @@ impl Stream {
     }
 }
 
-/// Counters processed together: four times the widest vector, to hide latency.
+/// The number of counters that are processed together. It is four times the widest SIMD vector, to hide instruction
+/// latency.
 const LANES: usize = 32;
 
-/// Writes the words of consecutive counters. `rest` is the upper half of each 128-bit counter.
+/// Writes the two random words of each of a run of consecutive counters. `counter` is the lower 64 bits of the first
+/// 128-bit counter, and `rest` is the upper 64 bits of all of them.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]) {
     let mut counter = counter;
@@ -109,7 +113,8 @@ fn high(x: u64) -> u64 {
     x >> 32
 }
 
-/// Runs the ten rounds. Each 32-bit word is held in 64 bits, which is how vector units multiply them.
+/// Runs the ten Philox rounds. Each 32-bit word is held in a `u64`, because SIMD multiplication takes its 32-bit
+/// operands from 64-bit lanes.
 #[inline(always)]
 fn philox([mut a, mut b, mut c, mut d]: [u64; 4], keys: &Keys) -> [u64; 4] {
     for key in keys {

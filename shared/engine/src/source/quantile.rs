@@ -12,7 +12,8 @@ use quipu_spec::job::Distribution;
 /// 2^-52: the spacing of the probabilities of draws.
 const SPACING: f64 = 1.0 / 4_503_599_627_370_496.0;
 
-/// The probability below or above a quantile, whichever is at most 1/2.
+/// A probability, represented by its smaller tail: the probability below a quantile or above it, whichever is at most
+/// 1/2.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tail {
     pub(super) p: f64,
@@ -24,7 +25,7 @@ impl Tail {
     pub(super) const ENDS: [Self; 2] =
         [Self { p: SPACING / 4.0, above: false }, Self { p: SPACING / 4.0, above: true }];
 
-    /// Converts the upper 52 bits of a word to the probability at the midpoint of their interval.
+    /// Converts a random word to the probability (k + 1/2) / 2^52, where k is the word's upper 52 bits.
     #[inline(always)]
     pub(super) fn from_word(word: u64) -> Self {
         let below = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
@@ -81,22 +82,25 @@ impl Bounds {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Truncation {
     bounds: Bounds,
-    /// The probabilities below, above and between the bounds.
+    /// The probabilities of a value below the lower bound, above the upper bound, and between the bounds.
     below: f64,
     above: f64,
     between: f64,
 }
 
-/// The smallest tail probability that can be drawn from. Smaller ones would lose precision.
+/// Truncation is rejected if the bounds lie in a tail whose probability is at most this value, because the draws would
+/// lose precision.
 const BETWEEN_MIN: f64 = 1e-290;
-/// The smallest fraction of a tail's probability that a truncated range may cover. Such a range still has enough
-/// distinct draws for rounding to be unnoticeable.
+/// A truncated range within a tail must cover more than this fraction of the tail's probability. The range then has
+/// enough distinct draws that rounding is not noticeable.
 const PART_MIN: f64 = 1e-7;
-/// The smallest difference of two cumulative probabilities that has enough significant digits anywhere between 0 and 1.
+/// If two cumulative probabilities differ by at least this much, their difference has enough significant digits,
+/// wherever they lie between 0 and 1.
 pub(super) const DIFFERENCE_MIN: f64 = 1e-9;
 
 impl Truncation {
-    /// Truncates the distribution of `quantile` to `bounds`, which must include part of its `support` but not all.
+    /// Truncates the distribution with the quantile function `quantile` to `bounds`. The bounds must include some, but
+    /// not all, of the distribution's `support`.
     pub(super) fn new(quantile: &Quantile, support: Bounds, bounds: Bounds) -> Result<Self, DistributionError> {
         let lo = if bounds.lo > support.lo { quantile.tails_at(bounds.lo, false) } else { [0.0, 1.0] };
         let hi = if bounds.hi < support.hi { quantile.tails_at(bounds.hi, true) } else { [1.0, 0.0] };
@@ -116,14 +120,15 @@ impl Truncation {
         Ok(Self { bounds, below: lo[0], above: hi[1], between })
     }
 
-    /// Maps a word into the truncated range, using the midpoint of its interval as [`Tail::from_word`] does.
+    /// Maps a random word to a probability within the truncated range. The word is first converted to a fraction as in
+    /// [`Tail::from_word`].
     #[inline(always)]
     fn tail(&self, word: u64) -> Tail {
         let u = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
         Tail::shorter([self.below + u * self.between, self.above + (1.0 - u) * self.between])
     }
 
-    /// Writes the draw of each random word.
+    /// Converts each random word in `words` to a draw from the truncated distribution, and writes it to `out`.
     pub(super) fn over(&self, quantile: &Quantile, words: &[u64], out: &mut [f64]) {
         let mut tails = [Tail::ENDS[0]; BATCH];
         for (words, out) in words.chunks(BATCH).zip(out.chunks_mut(BATCH)) {
@@ -145,7 +150,7 @@ pub(super) enum Quantile {
     Exponential {
         rate: f64,
     },
-    /// `mean` and `sd` are those of the logarithm.
+    /// The lognormal distribution. `mean` and `sd` describe the logarithm of the variable.
     LogNormal {
         mean: f64,
         sd: f64,
@@ -159,23 +164,24 @@ pub(super) enum Quantile {
         shape: f64,
         scale: f64,
     },
-    /// `rate` is -ln(1 - p).
+    /// The geometric distribution with success probability p. `rate` is -ln(1 - p).
     Geometric {
         rate: f64,
     },
-    /// A standard gamma variable divided by its shape, times `mean`.
+    /// The gamma distribution. A draw is a standard gamma variable, divided by its shape and multiplied by `mean`.
     Gamma {
         mean: f64,
         table: OddsTable,
     },
-    /// A beta variable, scaled from 0..1 to `lo`..`hi`. `odds` is the ratio of the shapes.
+    /// The beta distribution, scaled to the range from `lo` to `hi`. `odds` is the ratio of the two shape parameters.
     Beta {
         odds: f64,
         lo: f64,
         hi: f64,
         table: OddsTable,
     },
-    /// The variable's square divided by `df` is the odds of a beta variable with shapes 1/2 and df/2.
+    /// Student's t distribution with df degrees of freedom. It is computed from a beta distribution: t^2 / df is the
+    /// odds of a beta variable with shapes 1/2 and df/2.
     Student {
         table: OddsTable,
     },
@@ -183,8 +189,9 @@ pub(super) enum Quantile {
 }
 
 impl Quantile {
-    /// Returns the quantile function of a distribution with valid parameters, or `None` if this type has no variant for
-    /// it. A table of counts covers only the counts within `bounds`.
+    /// Returns the quantile function of a distribution, whose parameters must be valid. Returns `None` if `Quantile`
+    /// has no variant for the distribution. For a tabulated discrete distribution, the table covers only the values
+    /// within `bounds`.
     pub(super) fn new(distribution: &Distribution, bounds: Bounds) -> Option<Self> {
         // A truncated distribution needs tables that reach further into the tails.
         Self::with_octaves(distribution, bounds, if bounds == Bounds::NONE { OCTAVES } else { OCTAVES_MAX })
@@ -226,21 +233,23 @@ impl Quantile {
         })
     }
 
-    /// Returns whether this is a table of counts, which holds only the values within the bounds.
+    /// Returns whether this is a tabulated discrete distribution. Its table holds only the values within the truncation
+    /// bounds.
     pub(super) fn is_table(&self) -> bool {
         matches!(self, Self::Steps(_))
     }
 
-    /// Returns the number of values in the table of counts, or 0 if there is none.
+    /// Returns the number of entries in the table of a tabulated discrete distribution, or 0 for other distributions.
     pub(super) fn table_len(&self) -> usize {
         if let Self::Steps(steps) = self { steps.len() } else { 0 }
     }
 
-    /// Returns the probabilities below and above `x`, which must be within the support. For a discrete distribution,
-    /// `x` itself counts as below an upper bound, and as above a lower bound.
+    /// Returns the probabilities below and above the bound `x`, which must be within the support. In a discrete
+    /// distribution, the probability of `x` itself is included in the first result if `is_upper` is true, and in the
+    /// second otherwise.
     fn tails_at(&self, x: f64, is_upper: bool) -> [f64; 2] {
         let normal = |z: f64| [z, -z].map(|z| Function1::NormCdf.apply(z));
-        // The tails of an exponential variable of rate 1.
+        // Returns the probabilities below and above `x` for an exponential distribution with rate 1.
         let exponential = |x: f64| [-Function1::Expm1.apply(-x), Function1::Exp.apply(-x)];
         let ln = |x: f64| Function1::Ln.apply(x);
         match self {
@@ -262,7 +271,8 @@ impl Quantile {
             Self::Gamma { mean, table } => table.log_odds.tails(ln(x) - ln(*mean)),
             Self::Beta { odds, lo, hi, table } => table.log_odds.tails(ln((x - lo) / (hi - x)) - ln(*odds)),
             Self::Student { table } => {
-                // Compute the tails of the variable's square, whose upper tail covers both tails of the variable.
+                // The table describes t^2, where t is the Student variable. The upper tail of t^2 at x^2 is the sum of
+                // the two equal tails of t beyond |x|.
                 let [within, beyond] = table.log_odds.tails(2.0 * ln(x.abs()));
                 let (longer, shorter) = (0.5 + 0.5 * within, 0.5 * beyond);
                 if x < 0.0 { [shorter, longer] } else { [longer, shorter] }
@@ -271,8 +281,8 @@ impl Quantile {
         }
     }
 
-    /// Writes the quantile of each tail, which is an integer for a discrete distribution. `out` must be as long as
-    /// `tails`.
+    /// Writes the quantile at each probability in `tails` to `out`, which must have the same length. The quantiles of a
+    /// discrete distribution are integers.
     pub(super) fn over(&self, tails: &[Tail], out: &mut [f64]) {
         match self {
             Self::Normal { mean, sd } => normal::quantiles(tails, out, *mean, *sd),
@@ -295,7 +305,8 @@ impl Quantile {
             }
             Self::Weibull { shape, scale } => {
                 exponentials(tails, out);
-                // Compute the power through its logarithm. The relative error of 1e-13 is undetectable in draws.
+                // Raise each value to the power 1 / shape as exp(ln(x) / shape). The relative error of 1e-13 is too
+                // small to be detected in random draws.
                 apply(Function1::Ln, out);
                 out.iter_mut().for_each(|ln| *ln /= shape);
                 apply(Function1::Exp, out);
@@ -318,8 +329,8 @@ impl Quantile {
             }
             Self::Student { table } => {
                 each(tails, out, |tail| {
-                    // By symmetry, the variable's magnitude exceeds that of the quantile with twice the tail
-                    // probability.
+                    // The t distribution is symmetric. So if one tail of t has probability p, the corresponding upper
+                    // tail of |t| has probability 2p. Look up the quantile of |t|, and apply the sign afterwards.
                     let (beyond, within) = (2.0 * tail.p, 1.0 - 2.0 * tail.p);
                     let above = beyond <= 0.5;
                     0.5 * table.quantile(Tail { p: if above { beyond } else { within }, above })
@@ -341,7 +352,7 @@ fn each(tails: &[Tail], out: &mut [f64], value: impl Fn(Tail) -> f64) {
     }
 }
 
-/// Values computed in one batch, few enough to stay in the L1 cache.
+/// The number of values that are computed in one batch. A batch fits in the L1 cache.
 const BATCH: usize = 512;
 
 /// Applies `function` to each value in place.
@@ -364,7 +375,7 @@ fn exponentials(tails: &[Tail], out: &mut [f64]) {
         each(tails, out, |tail| -tail.p);
         apply(Function1::Log1p, out);
         for ((log, near), tail) in out.iter_mut().zip(logs).zip(tails) {
-            // Subtract from 0, so that no value is -0.
+            // Negate by subtracting from 0, because unary minus would turn 0 into -0.
             *log = 0.0 - if tail.above { *near } else { *log };
         }
     }

@@ -28,11 +28,12 @@ use quipu_kernel::math::{Function1, normal};
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{ColumnType, Correlation, Distribution, Draw, DrawFamily, SampleMethod};
 
-/// Random words generated in one batch, few enough to stay in the L1 cache.
+/// The number of random words that are generated in one batch. A batch fits in the L1 cache.
 const CHUNK: usize = 512;
 /// 2^-53: the spacing of uniform fractions.
 pub(super) const SPACING_53: f64 = 1.0 / 9_007_199_254_740_992.0;
-/// The maximum total number of entries in a sample's tables of counts and weights: 64 lists of the maximum length.
+/// The maximum total number of entries in the probability tables of a sample's discrete distributions. It allows 64
+/// lists of the maximum length.
 const TABLED_MAX: usize = 64 * LIST_LEN_MAX;
 
 /// The draws of a sample.
@@ -41,7 +42,7 @@ pub struct SampleSource {
     variables: Vec<String>,
     types: Vec<ColumnType>,
     draws: Vec<Variable>,
-    /// The word generator of each variable, indexed by rank.
+    /// The generator of random words for each variable, in alphabetical order of the variables' names.
     spreads: Vec<Spread>,
     mixture: Mixture,
     rows: u64,
@@ -49,7 +50,8 @@ pub struct SampleSource {
 
 #[derive(Clone, Debug)]
 struct Variable {
-    /// The variable's index in alphabetical order, which makes its values independent of the order of declaration.
+    /// The variable's position when the names are sorted alphabetically. Using this position keeps the variable's
+    /// values independent of the order of declaration.
     rank: usize,
     stream: Stream,
     sampler: Sampler,
@@ -72,7 +74,7 @@ pub(super) enum Sampler {
     Bernoulli {
         p: f64,
     },
-    /// `span` is the number of values; 0 stands for 2^64.
+    /// A uniform distribution over `span` consecutive integers, starting at `lo`. A `span` of 0 means 2^64.
     Integer {
         lo: i64,
         span: u64,
@@ -89,7 +91,8 @@ impl Sampler {
         let ty = check(&draw.distribution)?;
         match &draw.distribution {
             Distribution::Dependent(_) if (draw.lo, draw.hi) != (None, None) => Err(DistributionError::LiteralBounds),
-            // A correlated normal draw is its latent variable, which is never rounded to a word.
+            // Supply standard normal floats rather than random words for these families. A correlated draw can then use
+            // its latent normal value directly, without rounding it to a word.
             Distribution::Dependent(dependent)
                 if matches!(dependent.family, DrawFamily::Normal | DrawFamily::LogNormal)
                     && !dependent.is_truncated() =>
@@ -107,7 +110,8 @@ impl Sampler {
         }
     }
 
-    /// Returns the sampler of a distribution that has passed [`check`], with the result of [`bounds`].
+    /// Returns the sampler of a distribution that has passed [`check`]. `kept` is the result of [`bounds`] for the
+    /// distribution.
     pub(super) fn from_parts(
         distribution: &Distribution,
         ty: ColumnType,
@@ -118,7 +122,8 @@ impl Sampler {
             (Distribution::Uniform(a, b), None) => Self::Uniform { a: *a, b: *b },
             (Distribution::Uniform(..), Some((kept, _))) => Self::Uniform { a: kept.lo, b: kept.hi },
             (Distribution::Integer(lo, hi), kept) => {
-                // Clamp to the distribution's own bounds, which a float may not represent exactly.
+                // `kept` holds floats, which may not represent large ints exactly, so clamp its ends to the
+                // distribution's int range.
                 let least = kept.map_or(*lo, |(kept, _)| (kept.lo as i64).max(*lo));
                 let greatest = kept.map_or(*hi, |(kept, _)| (kept.hi as i64).min(*hi));
                 Self::Integer { lo: least, span: least.abs_diff(greatest).wrapping_add(1) }
@@ -140,7 +145,8 @@ impl Sampler {
         })
     }
 
-    /// Returns the draw of one word, for a truncated distribution or one that has a [`Quantile`].
+    /// Converts one random word to a draw. Supports only truncated distributions and distributions that have a
+    /// [`Quantile`].
     pub(super) fn draw_one(&self, word: u64) -> DrawNumber {
         let mut out = [0.0];
         match self {
@@ -149,7 +155,8 @@ impl Sampler {
                 quantiles(&[word], &mut out, quantile, truncation);
             }
             Self::Integer { lo, span } => {
-                // After a rejection, the random word replaces the row number as the counter of the next attempts.
+                // `below` may reject the word and need further random words, which it normally derives from the row
+                // number. No row number is available here, so pass the word itself instead.
                 return DrawNumber::Int(lo.wrapping_add(below(Stream::new(0, ""), *span, word, word) as i64));
             }
             Self::Normal { .. } | Self::Exponential { .. } | Self::Bernoulli { .. } | Self::Choice(_) => {
@@ -214,7 +221,8 @@ impl SampleSource {
         Ok(self)
     }
 
-    /// Returns the variables that the copula computes from several independent variables, in alphabetical order.
+    /// Returns the names of the variables whose latent values the copula computes as a combination of several
+    /// independent normal variables. The names are in alphabetical order.
     pub fn mixed_variables(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.variables.iter().map(String::as_str).collect();
         names.sort_unstable();
@@ -264,7 +272,7 @@ impl RowSource for SampleSource {
 #[derive(Clone, Copy)]
 struct Words<'a> {
     spread: &'a Spread,
-    /// The latent normal values, if the variable depends on others.
+    /// The variable's latent normal values from the copula, if they depend on other variables.
     scores: Option<&'a [f64]>,
     first_row: u64,
 }
@@ -324,14 +332,15 @@ pub(super) fn fraction(word: u64) -> f64 {
     (word >> 11) as i64 as f64 * SPACING_53
 }
 
-/// Returns a uniform integer below `span` (0 stands for 2^64) from the word of draw `i`. A rejected word is replaced by
-/// that of the draw's next attempt.
+/// Maps `word`, the random word of draw `i`, to a uniform integer below `span` (0 means 2^64). A word that would bias
+/// the result is rejected, and replaced with the word of the draw's next attempt.
 #[inline(always)]
 fn below(stream: Stream, span: u64, i: u64, word: u64) -> u64 {
     if span == 0 {
         return word;
     }
-    // A product of two 64-bit words cannot overflow 128 bits, and a check would cost more than the product.
+    // Use `wrapping_mul` to avoid an overflow check, which would cost more than the multiplication. The product of two
+    // 64-bit values always fits in 128 bits.
     let product = |word: u64| u128::from(word).wrapping_mul(u128::from(span));
     let mut scaled = product(word);
     if (scaled as u64) < span {
@@ -407,7 +416,7 @@ fn exponential(words: Words<'_>, len: usize, rate: f64, out: &mut Vec<f64>) {
         let logs = &mut logs[..chunk.len()];
         Function1::Ln.over(chunk, logs);
         for (slot, log) in chunk.iter_mut().zip(logs) {
-            // Subtract from 0, so that ln 1 gives +0.
+            // Negate by subtracting from 0, because unary minus would give -0 for ln 1.
             *slot = (0.0 - *log) / rate;
         }
     }

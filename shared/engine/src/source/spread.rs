@@ -7,8 +7,8 @@ use super::ROWS_MAX;
 use super::philox::Stream;
 use quipu_spec::job::SampleMethod;
 
-/// The attempt number reserved for random words that set up the permutation or scrambling, and are never used for
-/// draws.
+/// The attempt number of the random words that initialise a Latin hypercube's permutation or a Sobol sequence's
+/// scrambling. Draws never use this attempt number.
 const SETUP: u32 = u32::MAX;
 
 /// The generator of one variable's random words.
@@ -42,18 +42,20 @@ impl Spread {
     }
 }
 
-/// Rounds of the permutation: more than enough for each bit to depend on all others.
+/// The number of mixing rounds in the Latin hypercube's permutation. It is more than enough for each output bit to
+/// depend on all input bits.
 const ROUNDS: usize = 6;
 
-/// A Latin hypercube dimension: one equal interval per row, in random order, with one word in each.
+/// One dimension of a Latin hypercube. The range of random words is divided into one equal interval per row. The
+/// intervals are assigned to the rows in random order, and each row draws a word from its interval.
 #[derive(Clone, Debug)]
 pub(super) struct Latin {
     stream: Stream,
-    /// The number of rows, but at least 2.
+    /// The number of intervals, which is the number of rows but at least 2.
     intervals: u64,
     /// 2^128 divided by the number of intervals, rounded up.
     width: u128,
-    /// A multiplier and an addend for each round.
+    /// A multiplier and an addend for each round of the permutation.
     keys: [[u64; 2]; ROUNDS],
 }
 
@@ -95,11 +97,11 @@ impl Latin {
     }
 }
 
-/// Bits of a row number.
+/// The maximum number of bits in a row number.
 const ROW_BITS: usize = 50;
 const _: () = assert!(ROWS_MAX < 1 << ROW_BITS, "every row has a point");
 
-/// The direction numbers: the value that each bit of a point's index XORs into the point.
+/// The direction numbers of one Sobol dimension. Entry i is XORed into a point if bit i of the point's index is set.
 type Directions = [u64; ROW_BITS];
 
 /// One dimension of Sobol's sequence, scrambled.
@@ -116,7 +118,8 @@ pub(super) struct Sobol {
 
 impl Sobol {
     fn new(stream: &Stream, directions: Directions) -> Self {
-        // Each bit is XORed with a random subset of the bits above it.
+        // Build the scrambling matrix, which XORs each bit of a value with a random subset of the more significant
+        // bits.
         let rows: [u64; 64] = std::array::from_fn(|row| {
             let own = 1 << 63 >> row;
             own | stream.word(row as u64, SETUP) & !(u64::MAX >> row)
@@ -135,7 +138,8 @@ impl Sobol {
         let mut point = bits.fold(self.shift, |point, (_, direction)| point ^ direction);
         for (next, word) in (first + 1..).zip(out) {
             *word = point;
-            // Incrementing the row number clears its trailing ones and sets the next bit.
+            // Advance to the next row's point. Incrementing the row number flips its bits from 0 up to the lowest set
+            // bit of `next`, and `steps` holds the combined effect of those bits.
             point ^= self.steps[next.trailing_zeros() as usize];
         }
     }

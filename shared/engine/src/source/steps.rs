@@ -2,16 +2,17 @@
 
 use super::quantile::{Bounds, Tail};
 
-/// A weight below this fraction of the greatest weight is too small for any random word to select.
+/// If a weight is less than this fraction of the largest weight, its value is too unlikely for any random word to
+/// select it.
 const WEIGHT_MIN: f64 = 1e-20;
 
 /// A distribution over consecutive integers.
 #[derive(Clone, Debug)]
 pub(super) struct Steps {
     first: f64,
-    /// The probability of a value up to each integer.
+    /// For each integer k in the table, the probability of a value of at most k.
     at_most: Vec<f64>,
-    /// The probability of a value above each integer.
+    /// For each integer k in the table, the probability of a value greater than k.
     above: Vec<f64>,
 }
 
@@ -30,7 +31,7 @@ impl Steps {
         Self { first, at_most, above }
     }
 
-    /// Builds the distribution of 0, 1 and so on with the given relative weights, restricted to `bounds`.
+    /// Builds the distribution in which the integer i has the relative weight `weights[i]`, truncated to `bounds`.
     pub(super) fn discrete(weights: &[f64], bounds: Bounds) -> Self {
         let first = bounds.lo.max(0.0);
         let kept = weights.iter().enumerate().skip(first as usize).take_while(|(k, _)| *k as f64 <= bounds.hi);

@@ -89,7 +89,8 @@ impl RowSource for SweepSource {
                         _ => (start + i as f64 * step) / divisor,
                     };
                     walk.fill(first_row, len, floats(column), at, |i, out| {
-                        // Indexes stay below 2^53, so adding them as floats is exact, and 32-bit conversions are fast.
+                        // Compute each index as the float `base` plus a 32-bit offset, because 32-bit ints convert to
+                        // floats quickly. The sum is exact, because indexes stay below 2^53.
                         for (number, chunk) in out.chunks_mut(BLOCK_ROWS as usize).enumerate() {
                             let base = (i + number as u64 * BLOCK_ROWS) as f64;
                             write_floats(chunk, start, base, step);
@@ -130,7 +131,8 @@ fn write_floats(out: &mut [f64], start: f64, base: f64, step: f64) {
     }
 }
 
-/// Divides each value. This is a separate pass over cached values, because most float axes need no division.
+/// Divides each value by `divisor`. Most float axes need no division, so it is a separate pass, made while the values
+/// are still in cache.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn divide(out: &mut [f64], divisor: f64) {
     for slot in out {
@@ -149,7 +151,8 @@ fn write_ints(out: &mut [i64], first: i64, step: i64) {
 }
 
 impl Walk {
-    /// Writes the point of each row. `at` returns one point, and `run` writes consecutive points from an index on.
+    /// Writes this axis's value for each row. `at(i)` returns the axis's point i, and `run(i, out)` fills `out` with
+    /// consecutive points starting at point i.
     fn fill<T: Copy + Default>(
         &self,
         first_row: u64,
@@ -160,7 +163,8 @@ impl Walk {
     ) {
         out.resize(rows, T::default());
         let len = self.points.len;
-        // Values that repeat within the block are computed once and then copied.
+        // The axis's values repeat with a fixed period. Compute the first period of the block, and copy it to the
+        // remaining rows.
         let period = usize::try_from(len.saturating_mul(self.stride)).map_or(rows, |period| period.min(rows));
         let mut left = &mut out[..period];
         let mut index = first_row / self.stride % len;

@@ -6,9 +6,10 @@ use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 use quipu_spec::job::{ColumnType, Division, Scalar, SymbolPolicy};
 use std::collections::HashSet;
 
-/// Most values in one variable's list, which is stored in the job's record.
+/// The maximum number of values in one variable's list. The list is stored in the job's record, so it must stay small.
 pub(super) const LIST_LEN_MAX: usize = 100_000;
-/// Most bytes of all strings in one list, which is stored in the job's record.
+/// The maximum total size in bytes of the strings in one list. The list is stored in the job's record, so it must stay
+/// small.
 pub(super) const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// Splits `name=rest`, and trims both parts.
@@ -45,7 +46,8 @@ pub(super) fn constant_float(text: &str) -> Option<Scalar> {
     Evaluator::new(&formula, &[], &[], &limits).evaluate_once().ok().filter(|value| matches!(value, Scalar::Float(_)))
 }
 
-/// Parses a list of literals of one type. Integers among floats become floats, if that is exact.
+/// Parses a list of literals that all have one type. If ints and floats are mixed, the ints are converted to floats,
+/// provided that the conversion is exact.
 pub(super) fn list(parts: &[&str]) -> Result<Vec<Scalar>, ValueListError> {
     if let Some(i) = parts.iter().position(|part| part.is_empty()) {
         return Err(ValueListError::EmptyValue { position: i + 1 });

@@ -1,5 +1,5 @@
-//! The column kernels of string functions. Each kernel computes the same value as the function's body, or leaves the
-//! row to the tree evaluator.
+//! The column kernels of string functions. For each row, a kernel either computes the same value as the function's
+//! row-by-row implementation, or leaves the row to the tree-walking evaluator.
 
 use super::{CallArgument, CallRows, Target, TextLanes, watch};
 use crate::lanes::Lanes;
@@ -75,10 +75,11 @@ fn like(texts: TextLanes<'_>, patterns: TextLanes<'_>, rows: &mut CallRows<'_>, 
     };
     let pattern = LikePattern::new(source);
     match (texts, pattern.required()) {
-        // Searching the whole buffer once is faster than searching each row, and finds the few rows that can match.
+        // Every match contains a fixed literal. Search the column's whole buffer for that literal, which is faster than
+        // searching row by row, and match the pattern only against the few rows that contain it.
         (TextLanes::Each(all @ Texts::Plain(list)), Some(finder)) if is_paid(all.longest(), source) => {
             let (buffer, spans) = list.parts();
-            // No occurrence of the literal starts in this range.
+            // `free` is a byte range of the buffer in which no occurrence of the pattern's literal starts.
             let mut free = 0..0;
             rows.values(out, |row| {
                 let (start, end) = spans[row];

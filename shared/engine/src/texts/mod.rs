@@ -14,7 +14,8 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 use std::sync::Arc;
 
-/// Most bytes of strings that one formula may build for a block. Rows beyond the limit are marked as failed.
+/// The maximum total size in bytes of the strings that one formula may build for a block. Once the limit is reached,
+/// further rows are marked as failed.
 pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
 /// Rows between two checks for cancellation or a passed deadline. A row takes at most a millisecond.
 const ROWS_UNCHECKED: usize = 64;
@@ -84,11 +85,11 @@ pub(super) enum Target<'a> {
 /// The resource limits of a call.
 #[derive(Clone, Copy)]
 pub(super) struct TextLimits<'a> {
-    /// The fuel of the call in one row.
+    /// The fuel that the call may use in each row.
     pub(super) fuel: u64,
-    /// Bytes of the longest string that the call may build.
+    /// The maximum length in bytes of one string that the call builds.
     pub(super) text_bytes: usize,
-    /// Bytes of all strings that the call may build.
+    /// The maximum total size in bytes of all strings that the call builds for the block.
     pub(super) block_bytes: usize,
     pub(super) control: Option<&'a RunControl>,
 }
@@ -131,8 +132,8 @@ impl CallRows<'_> {
     }
 }
 
-/// Returns a closure that reports whether the run was cancelled or has passed its deadline. It polls only every few
-/// calls. The values of such a run are discarded.
+/// Returns a closure that reports whether the run is cancelled or past its deadline. The closure checks `control` only
+/// on every `ROWS_UNCHECKED`th call. The values of an interrupted run are discarded.
 fn watch(control: Option<&RunControl>) -> impl FnMut() -> bool {
     let (mut calls, mut is_over) = (0_usize, false);
     move || {
@@ -184,7 +185,7 @@ pub(super) fn call(
     failed
 }
 
-/// Every combination of the dictionary entries of a call's arguments.
+/// The Cartesian product of the dictionaries of a call's dictionary-encoded arguments.
 struct Combinations {
     count: usize,
     /// For each non-constant argument, a column with that argument's string in each combination.

@@ -1,4 +1,4 @@
-//! Calls the body of a built-in function that has no instruction or kernel of its own.
+//! Calls the row-by-row implementation ("body") of a built-in function that has no dedicated instruction or kernel.
 
 use crate::evaluate::into_scalar;
 use crate::meter::Meter;

@@ -4,8 +4,9 @@
 use super::{BinaryOperation as B, Instruction, Operation, Register, TypedFormula, UnaryOperation as U};
 
 impl TypedFormula {
-    /// Returns the formula for columns without nulls, or `None` if it reads no null flags. The result has the same
-    /// values and failures on such columns, but no null mask.
+    /// Returns a simplified formula for blocks without nulls, or `None` if this formula reads no null flags. On those
+    /// blocks, the simplified formula gives the same values and fails in the same rows. It does not compute which rows
+    /// are null.
     pub fn without_null_flags(&self) -> Option<Self> {
         self.inputs.iter().find(|input| input.nulls)?;
         let (mut inputs, mut instructions) = (Vec::new(), Vec::<Instruction>::new());

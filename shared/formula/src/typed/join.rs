@@ -14,8 +14,8 @@ pub enum JoinSource {
     Value(Register),
 }
 
-/// Formulas that are being joined. Nothing is rewritten: each value keeps its formula's operations, and a row fails if
-/// it fails in any of the formulas.
+/// Merges several formulas into one. Each formula keeps its operations unchanged. A row of the merged formula fails if
+/// it fails in any of the original formulas.
 #[derive(Debug, Default)]
 pub struct Join {
     inputs: Vec<Input>,
@@ -25,8 +25,8 @@ pub struct Join {
 }
 
 impl Join {
-    /// Adds a formula whose columns come from `sources`, and returns the register of its value. The values of other
-    /// formulas are treated as never null.
+    /// Adds a formula, and returns the register of its result. `sources` gives the source of each column that the
+    /// formula reads. A source that is the result of an earlier formula is assumed never to be null.
     pub fn add(&mut self, typed: &TypedFormula, sources: &[JoinSource]) -> Register {
         if self.decimals.is_empty() {
             self.decimals.extend(&typed.decimals[..PLACEHOLDERS]);

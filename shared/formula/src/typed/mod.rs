@@ -53,11 +53,11 @@ pub enum RegisterType {
     Timestamp,
     /// A decimal. It is wider than 64 bits, so only `quipu-engine`'s interpreter has registers for it.
     Decimal,
-    /// A string. Like decimals, strings are only interpreted.
+    /// A string. Only the interpreter supports string registers; the JIT does not.
     Text,
 }
 
-/// An instruction's value, by the index of the instruction.
+/// Identifies the result of an instruction. A register's number is the index of the instruction that computes it.
 pub type Register = u32;
 
 /// One instruction. Its operands are earlier registers.
@@ -72,7 +72,7 @@ pub struct Instruction {
 /// The operation of an instruction, with its operands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// A column: its index among [`TypedFormula::inputs`].
+    /// Reads an input column. The number is an index into [`TypedFormula::inputs`].
     Input(u32),
     /// A constant: an i64's or f64's bits, 0 and 1 for false and true, or an index into [`TypedFormula::decimals`] or
     /// [`TypedFormula::texts`].
@@ -95,7 +95,7 @@ pub enum UnaryOperation {
     NegateFloat,
     /// Negates a boolean.
     Not,
-    /// An int as a float, rounded to nearest.
+    /// Converts an int to the nearest float.
     IntToFloat,
     /// Truncates a float to an int; fails on overflow and for NaN.
     FloatToInt,
@@ -123,13 +123,14 @@ pub enum UnaryOperation {
     IsNormal,
     /// Bitwise complement of an int.
     BitNot,
-    /// [`quipu_kernel::math::factorial`]; fails if that returns `None`.
+    /// Computes [`quipu_kernel::math::factorial`]; fails if that function returns `None`.
     Factorial,
     /// A function of a date or timestamp.
     Date(Precision, DateFunction),
-    /// An int as a decimal.
+    /// Converts an int to a decimal.
     IntToDecimal,
-    /// [`quipu_kernel::decimal::from_rounded_float`]; fails if that returns `None`.
+    /// Converts a float to a decimal with [`quipu_kernel::decimal::from_rounded_float`]; fails if that function returns
+    /// `None`.
     FloatToDecimal,
     /// Truncates a decimal to an int; fails on overflow.
     DecimalToInt,
@@ -178,13 +179,13 @@ pub enum BinaryOperation {
     And,
     /// Logical or.
     Or,
-    /// The lower int.
+    /// The minimum of two ints.
     MinInt,
-    /// The higher int.
+    /// The maximum of two ints.
     MaxInt,
-    /// [`quipu_kernel::math::lower`].
+    /// The minimum of two floats, as [`quipu_kernel::math::lower`] defines it.
     MinFloat,
-    /// [`quipu_kernel::math::higher`].
+    /// The maximum of two floats, as [`quipu_kernel::math::higher`] defines it.
     MaxFloat,
     /// Bitwise and.
     BitAnd,
@@ -204,10 +205,12 @@ pub enum BinaryOperation {
     CompareDecimal(Comparison),
     /// A function of two decimals; may fail.
     Decimal(DecimalPair),
-    /// Appends the second operand to an argument list. It has no value: a call reads the argument registers directly.
+    /// Builds the argument list of a `Call`: appends the right operand to the list in the left operand. This
+    /// instruction computes no value, because the call reads the argument registers directly.
     Argument,
-    /// Calls a function with an argument list, in the rows where the second operand is true. Fails if the function
-    /// fails or needs more than its share of the row's fuel.
+    /// Calls a function. The left operand is the argument list, and the right operand is a boolean that selects the
+    /// rows in which the call is made. A row fails if the function fails, or if the call needs more fuel than is
+    /// allotted to it. Each call in a formula is allotted an equal part of the row's fuel.
     Call(ExpensiveFunction),
 }
 
@@ -220,7 +223,7 @@ pub enum ExpensiveFunction {
     Distribution(DistributionFunction),
     /// A string function that has a column kernel.
     Text(TextKernel),
-    /// Any other built-in function, by its index in [`crate::FUNCTIONS`]. [`BodyCall`] calls it.
+    /// Any other built-in function, identified by its index in [`crate::FUNCTIONS`]. [`BodyCall`] calls it row by row.
     Body(u16),
 }
 
@@ -233,10 +236,10 @@ pub struct Input {
     pub ty: RegisterType,
     /// Whether the input is the column's null flags rather than its values.
     pub nulls: bool,
-    /// For a text column, the index in [`TypedFormula::tests`] of the predicate that gives this input.
+    /// If the input is the result of a predicate on a text column, the predicate's index in [`TypedFormula::tests`].
     pub test: Option<usize>,
-    /// The scale of a decimal column, if its type specifies one. An int input with a scale reads the decimals as scaled
-    /// ints.
+    /// The scale of a decimal column, if the column's type specifies one. If `ty` is `Int` and a scale is set, the
+    /// input reads each decimal as an int: its value times 10^scale.
     pub scale: Option<u8>,
 }
 
@@ -272,7 +275,7 @@ pub struct TypedFormula {
     tests: Vec<TextTest>,
     /// The result registers: one, or several if formulas were joined.
     results: Vec<Register>,
-    /// In a [`Self::scaled`] formula, the scale of each result that stands for decimals.
+    /// For a formula that [`Self::scaled`] produced, the scale of each result that holds decimals as scaled ints.
     result_scales: Vec<Option<u8>>,
     places: Option<u8>,
     reads: Vec<ReadColumn>,
@@ -296,8 +299,8 @@ impl TypedFormula {
         &self.inputs
     }
 
-    /// Returns the instructions, operands before their users. Each instruction is used by another, is a result, or can
-    /// fail.
+    /// Returns the instructions, ordered so that each operand is computed before it is used. There is no dead code:
+    /// each instruction is used by another, is a result, or can fail.
     pub fn instructions(&self) -> &[Instruction] {
         &self.instructions
     }
@@ -322,7 +325,7 @@ impl TypedFormula {
         self.type_of(self.result())
     }
 
-    /// Returns the value of a formula that is only `true` or `false`.
+    /// Returns the formula's value if the whole formula is the constant `true` or `false`.
     pub fn constant_boolean(&self) -> Option<bool> {
         match (self.instructions(), self.result_type()) {
             ([Instruction { operation: Operation::Constant(bits), .. }], RegisterType::Boolean) => Some(*bits != 0),
@@ -353,7 +356,8 @@ impl TypedFormula {
         &self.texts
     }
 
-    /// Returns whether the formula has string values or calls a function's body. If so, it consumes fuel for strings.
+    /// Returns whether the formula has string values, or calls the row-by-row implementation of a function. In both
+    /// cases it consumes fuel for strings.
     pub fn has_texts(&self) -> bool {
         self.has_texts
     }
@@ -374,8 +378,9 @@ impl TypedFormula {
             || self.nulls().is_some_and(Self::has_decimals)
     }
 
-    /// Returns a boolean formula that is true for the rows that are null although no strict column is null, or `None`
-    /// if there can be no such rows. Failures of that formula are ignored.
+    /// Returns a boolean formula that is true in the rows whose result is null. It does not cover rows with a null in a
+    /// strict column, which are always null. Returns `None` if no other row can be null. Failures of the returned
+    /// formula are ignored.
     pub fn nulls(&self) -> Option<&Self> {
         self.nulls.as_deref()
     }
@@ -390,8 +395,8 @@ impl TypedFormula {
         self.calls
     }
 
-    /// Returns whether a row that fails here may still succeed on the tree-walking evaluator, because `try` catches the
-    /// failure or a call needs more than its share of fuel.
+    /// Returns whether a row that fails in this representation may still succeed on the tree-walking evaluator. That
+    /// happens if `try` catches the failure, or if a call needs more fuel than is allotted to it here.
     pub fn defers(&self) -> bool {
         self.defers
     }
@@ -433,7 +438,8 @@ impl TypedFormula {
 }
 
 impl Operation {
-    /// Returns whether this is a multi-step int or date function, or a call. These operations are not compiled.
+    /// Returns whether this operation is a factorial, another iterative int function, a date function or a call. The
+    /// JIT does not compile these operations.
     pub fn is_int_function(self) -> bool {
         matches!(
             self,
@@ -442,7 +448,7 @@ impl Operation {
         )
     }
 
-    /// Whether a row can fail here.
+    /// Returns whether this operation can fail for some operands.
     pub fn can_fail(self) -> bool {
         match self {
             Self::Unary(UnaryOperation::Date(precision, function), _) => function.can_fail(precision),

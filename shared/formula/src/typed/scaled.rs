@@ -12,7 +12,8 @@ use quipu_kernel::decimal::{DecimalFunction, DecimalPair, Rounding};
 use quipu_spec::decimal::DIGITS_MAX;
 use std::collections::HashMap;
 
-/// Multiplying by this factor overflows if an int has more bits than a float's mantissa.
+/// The factor for checking that an int converts to a float exactly: multiplying by it overflows if the int has more
+/// bits than a float's mantissa.
 const MANTISSA_CHECK: i64 = 1 << (63 - f64::MANTISSA_DIGITS);
 
 /// The replacement for a register of the original formula.
@@ -39,8 +40,9 @@ struct Rewriter {
 }
 
 impl TypedFormula {
-    /// Returns the formula over ints. `None` if it has no decimals, a scale is unknown or depends on the row, or a call
-    /// takes a decimal. The result has no null mask.
+    /// Returns an equivalent formula that computes decimals as scaled ints. Returns `None` if this formula has no
+    /// decimals, if a scale is unknown or depends on the row, or if a call takes a decimal. The returned formula does
+    /// not compute which rows are null.
     pub fn scaled(&self) -> Option<Self> {
         let is_decimal = |instruction: &Instruction| instruction.ty == RegisterType::Decimal;
         if !self.instructions.iter().any(is_decimal) {
@@ -184,7 +186,8 @@ impl Rewriter {
         let (taken, signs) = (self.binary(B::MulInt, whole, b), self.binary(B::BitXor, a, b));
         let rest = self.binary(B::SubInt, a, taken);
         let (rest, is_negative) = (self.unary(U::AbsInt, rest), self.compare(Comparison::Less, signs, zero));
-        // The magnitude grows by one if the remainder is above a threshold.
+        // Round the truncated quotient away from zero if the remainder exceeds `threshold`. The other two values are
+        // the adjustments for a negative and for a positive quotient.
         let (threshold, if_negative, if_positive) = match rounding {
             Rounding::Down | Rounding::Floor => (zero, minus_one, zero),
             Rounding::Ceil => (zero, zero, one),

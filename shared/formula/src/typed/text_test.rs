@@ -29,7 +29,7 @@ impl TextTest {
         }
     }
 
-    /// Returns the total length of its constants in bytes.
+    /// Returns the total length in bytes of the predicate's constant strings.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Compare(_, text) | Self::StartsWith(text) | Self::EndsWith(text) => text.len(),

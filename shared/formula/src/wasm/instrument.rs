@@ -14,44 +14,46 @@ use wasm_encoder::{
 };
 use wasmparser::{BinaryReader, Operator};
 
-/// The exported function `(first row, end row, fuel per row)`. Rows are given as byte offsets into a column.
+/// The name of the exported function that computes a batch. Its parameters are the first row, the end row and the fuel
+/// per row. Rows are given as byte offsets into a column.
 pub(super) const BATCH: &str = "batch";
-/// The exported second memory.
+/// The export name of the scratch memory that instrumentation adds to the module.
 pub(super) const SCRATCH: &str = "scratch";
-/// Rows per column in the second memory. Each takes 8 bytes.
+/// The number of rows in each column of the scratch memory. Each value takes 8 bytes.
 pub(super) const BATCH_ROWS: usize = 1024;
 
-/// The address of the row's remaining fuel, which is negative once exhausted.
+/// The scratch-memory address of the row's remaining fuel. The value becomes negative when the fuel runs out.
 pub(super) const FUEL: usize = 0;
-/// The address of the number of stack slots that active calls use.
+/// The scratch-memory address of the call-depth counter, which counts the stack slots of all active calls.
 pub(super) const DEPTH: usize = 8;
-/// The address of the offset of the first unfinished row.
+/// The scratch-memory address of the batch's progress: the byte offset of the first unfinished row.
 pub(super) const ROW: usize = 16;
-/// The address of the number of bytes in the log.
+/// The scratch-memory address of the undo log's current length in bytes.
 pub(super) const LOGGED: usize = 24;
-/// The address of the undo log. An entry holds an address in the module's memory, and the 8 bytes that were there.
+/// The scratch-memory address of the undo log. Each entry holds an address in the module's own memory, and the 8 bytes
+/// at that address before they were overwritten.
 const LOG: usize = 64;
 const ENTRY_BYTES: i32 = 16;
 /// Capacity of the undo log. Logging this many stores is already slower than creating a new instance.
 pub(super) const LOG_BYTES: i32 = 65_536 * ENTRY_BYTES;
-/// The address of the column that marks skipped rows.
+/// The scratch-memory address of the column that flags the rows to skip.
 pub(super) const SKIPPED: usize = LOG + LOG_BYTES as usize;
-/// The address of the column of values.
+/// The scratch-memory address of the result column.
 pub(super) const RESULTS: usize = SKIPPED + 8 * BATCH_ROWS;
 
 /// Maximum total stack slots of all active calls.
 pub(super) const DEPTH_MAX: i32 = 16_384;
-/// Base stack slots of a call. Each local adds one, as does every `INSTRUCTIONS_PER_SLOT` instructions, whose values a
-/// compiler may spill.
+/// The fixed number of stack slots that each call is charged. A call is charged one more slot for each local, and one
+/// for every `INSTRUCTIONS_PER_SLOT` instructions, because a compiler may spill intermediate values to the stack.
 const FRAME_SLOTS: u32 = 12;
 const INSTRUCTIONS_PER_SLOT: usize = 8;
-/// Fuel for an instruction whose effect the undo log cannot reverse. It covers the cost of the new instance that the
-/// next row needs.
+/// The fuel that is charged for an instruction whose effect the undo log cannot reverse. After such an instruction the
+/// next row needs a new instance, and this fuel covers the cost of creating it.
 const NEW_INSTANCE_UNITS: i64 = 10_000;
 /// Locals that each function gets, to hold operands while a write is recorded in the undo log.
 const TEMPORARIES: [ValType; 6] = [I32, I32, I64, F32, F64, V128];
 
-/// The address of the column of an argument.
+/// Returns the scratch-memory address of the column that holds the argument at `index`.
 pub(super) fn argument_column(index: usize) -> usize {
     RESULTS + 8 * BATCH_ROWS * (index + 1)
 }
@@ -74,8 +76,8 @@ pub(super) fn instrumented(
     ];
     let mut exports = ExportSection::new();
     exports.export(BATCH, ExportKind::Func, first + 2).export(SCRATCH, ExportKind::Memory, scratch);
-    // Export each referenced function. A reference is valid only if its function is declared, and one of the module's
-    // original exports may have been that declaration.
+    // Export every function that an instruction takes a reference to. WebAssembly allows references only to declared
+    // functions, and the original exports, which are replaced here, may have been the only declarations.
     for function in &survey.referenced {
         exports.export(&function.to_string(), ExportKind::Func, *function);
     }
@@ -119,7 +121,8 @@ fn function_type(takes: &[ValType], gives: &[ValType]) -> Vec<u8> {
     [vec![0x60], encoded(takes), encoded(gives)].concat()
 }
 
-/// Appends items to a vector in the binary format, which begins with its item count.
+/// Appends `more` items to a vector that is encoded in WebAssembly's binary format, and updates the item count at its
+/// start.
 pub(super) fn appended(vector: Option<&[u8]>, more: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     let (vector, more) = (vector.unwrap_or(&[0]), Vec::from_iter(more));
     let mut reader = BinaryReader::new(vector, 0);
@@ -132,8 +135,9 @@ fn with_locals(declarations: Option<&[u8]>, types: &[ValType]) -> Vec<u8> {
     appended(declarations, types.iter().map(|ty| [vec![1], encoded(ty)].concat()))
 }
 
-/// Returns the fuel for entering a function, followed by the fuel per iteration of each of its loops. Each instruction
-/// outside an inner loop costs one unit, whether it is reached or not.
+/// Returns the fuel costs of a function: first the cost of entering it, then the cost of one iteration of each of its
+/// loops. Each instruction adds one unit to its innermost loop, or to the function if it is in no loop, whether or not
+/// it is executed.
 fn units(function: &FunctionSurvey<'_>) -> Vec<i64> {
     // For each open block, the index in `units` that its instructions are charged to.
     let (mut units, mut open) = (vec![i64::from(function.locals)], vec![0]);
@@ -178,9 +182,9 @@ const OWN: MemArg = MemArg { offset: 0, align: 0, memory_index: 0 };
 
 struct Instrumenter<'a> {
     survey: &'a ModuleSurvey<'a>,
-    /// The index of the second memory.
+    /// The index of the scratch memory among the module's memories.
     scratch: u32,
-    /// The indices of the functions that write the log.
+    /// The indices of the added functions that append to the undo log.
     log_word: u32,
     log_range: u32,
 }
@@ -210,7 +214,8 @@ impl Instrumenter<'_> {
         body
     }
 
-    /// Emits the code that precedes an instruction. `locals` and `slots` are the counts of the enclosing function.
+    /// Emits the instrumentation that runs before `operator`. `locals` and `slots` are the numbers of locals and stack
+    /// slots of the enclosing function.
     fn before(&self, code: &mut InstructionSink<'_>, operator: &Operator<'_>, locals: u32, slots: i32) {
         use Operator as O;
         if let Some((ty, offset)) = stored(operator) {
@@ -263,13 +268,14 @@ impl Instrumenter<'_> {
         code.i32_const(0).i32_const(0).i32_load(self.at(DEPTH)).i32_const(slots).i32_add().i32_store(self.at(DEPTH));
     }
 
-    /// Returns the address of the last 8 bytes of the initial memory. A store beyond them traps, unless the memory
-    /// grew.
+    /// Returns the address of the last 8 bytes of the module's initial memory. A store to a higher address traps,
+    /// unless the memory has grown.
     fn last_word(&self) -> Option<i32> {
         self.survey.memory_bytes?.checked_sub(8).map(|address| address as i32)
     }
 
-    /// Returns the body of `(address, offset) -> address`, which logs 8 bytes.
+    /// Returns the code of a helper function `(address, offset) -> address`, which saves the 8 bytes at
+    /// `address + offset` in the undo log.
     fn log_word(&self) -> Vec<u8> {
         let [address, offset, word, logged] = [0, 1, 2, 3];
         let mut body = with_locals(None, &[I32, I32]);
@@ -287,8 +293,9 @@ impl Instrumenter<'_> {
         body
     }
 
-    /// Returns the body of `(address, bytes) -> address`, which logs a range for one unit of fuel per 8 bytes. It skips
-    /// a range longer than the memory, whose write will trap.
+    /// Returns the code of a helper function `(address, bytes) -> address`, which saves a memory range in the undo log
+    /// and charges one unit of fuel per 8 bytes. A range that is longer than the memory is not saved, because writing
+    /// to it will trap.
     fn log_range(&self) -> Vec<u8> {
         let [address, bytes, done] = [0, 1, 2];
         let mut body = with_locals(None, &[I32]);
@@ -301,7 +308,8 @@ impl Instrumenter<'_> {
         body
     }
 
-    /// Emits code that replays the log in reverse, or returns if the log is full.
+    /// Emits code that restores the module's memory by replaying the undo log in reverse. If the log has overflowed,
+    /// the emitted code returns instead.
     fn undo(&self, code: &mut InstructionSink<'_>, logged: u32) {
         code.i32_const(0).i32_load(self.at(LOGGED)).local_tee(logged).if_(Empty);
         code.local_get(logged).i32_const(LOG_BYTES).i32_eq().if_(Empty).return_().end();
@@ -310,7 +318,8 @@ impl Instrumenter<'_> {
         code.i32_const(0).i32_const(0).i32_store(self.at(LOGGED)).end();
     }
 
-    /// Returns the body of [`BATCH`]. Each row starts with the reset, so that writes before a trap are undone too.
+    /// Returns the code of the exported function [`BATCH`]. It resets memory and globals before each row rather than
+    /// after it, so that the writes of a row that trapped are undone too.
     fn batch(&self, function: u32, parameters: &[ColumnType], result: ColumnType) -> Vec<u8> {
         let [row, end, fuel, logged] = [0, 1, 2, 3];
         let mut body = with_locals(None, &[I32]);

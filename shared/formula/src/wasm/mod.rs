@@ -65,7 +65,8 @@ impl WasmFunction {
         self.module.memory_bytes()
     }
 
-    /// Returns whether the module is compiled. Starts compilation for `owner` and waits for at most `time_limit`.
+    /// Returns whether the module is compiled. If not, starts compiling it on behalf of the namespace `owner`, and
+    /// waits for at most `time_limit`.
     pub(crate) fn is_compiled(&self, owner: &str, time_limit: Duration) -> bool {
         self.module.compiled_within(owner, time_limit).is_some()
     }
@@ -96,9 +97,9 @@ impl WasmFunction {
         called.unwrap_or_else(|failure| (Err(failure), 0))
     }
 
-    /// Calls the function for each row of `out`, at most [`BATCH_ROWS`], with `units_max` fuel per row. `argument`
-    /// fills the column of each argument. Rows whose word in `skipped` is not 0 are skipped. `failed` is called with
-    /// each row that fails.
+    /// Calls the function once for each row of `out`, which has at most [`BATCH_ROWS`] rows, with `units_max` fuel per
+    /// row. The callback `argument` fills the column of each argument. A row is skipped if its entry in `skipped` is
+    /// nonzero. `failed` is called with each row that fails.
     pub fn call_rows(
         &self,
         argument: impl Fn(usize, &mut [u64]),
@@ -135,7 +136,8 @@ impl WasmFunction {
         for (index, ty) in self.parameters.iter().enumerate() {
             let column = instance.words(argument_column(index), rows);
             argument(index, column);
-            // Canonicalise NaNs, because a function can observe their bits, which differ between tiers.
+            // Canonicalise NaN arguments. The bits of a NaN can differ between evaluation tiers, and a WebAssembly
+            // function could observe them.
             if *ty == ColumnType::Float {
                 column.iter_mut().for_each(|bits| *bits = math::canonical(f64::from_bits(*bits)).to_bits());
             }

@@ -1,7 +1,8 @@
 //! Compiles instrumented modules with wasmtime, once per process, and caches instances per thread.
 //!
-//! Each module is compiled on its own thread, so a waiting caller can be cancelled and never waits for another owner's
-//! modules. One more thread advances wasmtime's epoch, at which running code checks whether it must stop.
+//! Each module is compiled on its own thread, so a waiting caller can be cancelled and never waits for the modules of
+//! another owner (namespace). One more thread periodically increments wasmtime's epoch, which makes running code check
+//! whether it must stop.
 
 use super::CallFailure;
 use super::error::WasmError;
@@ -23,7 +24,8 @@ use wasmtime::{
 
 /// Interval at which a running call, or a caller that waits for the compiler, checks for cancellation.
 const TICK: Duration = Duration::from_millis(20);
-/// Stack bytes for the calls of a row: four times what [`DEPTH_MAX`] slots of the widest values take.
+/// The stack size for the WebAssembly calls of one row. It is four times the size of [`DEPTH_MAX`] slots of 16 bytes,
+/// the size of the widest value.
 const STACK_BYTES: usize = 4 * 16 * DEPTH_MAX as usize;
 /// Additional stack bytes for wasmtime itself.
 const HOST_STACK_BYTES: usize = 128 * 1024;
@@ -34,13 +36,13 @@ const CODE_BYTES_MIN: usize = 32 * 1024;
 const KEPT_BYTES_MAX: usize = 32 << 20;
 /// Maximum cached instances per thread; each has at most 6 MiB.
 const INSTANCES_MAX: usize = 8;
-/// Maximum concurrent compilations, each for a different owner.
+/// The maximum number of modules that are compiled concurrently. Each belongs to a different namespace.
 const COMPILERS_MAX: usize = 2;
 
 /// Unmapped bytes around a memory whose accesses are bounds-checked.
 const GUARD_BYTES: u64 = 64 * 1024;
 
-/// Whether `ulimit -v` applies, as it does under many batch systems.
+/// Whether the process has an address-space limit (`ulimit -v`), as is common under batch schedulers.
 static IS_ADDRESS_SPACE_LIMITED: LazyLock<bool> = LazyLock::new(|| {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let limit = limits.lines().find_map(|line| line.strip_prefix("Max address space"));
@@ -61,7 +63,7 @@ enum Compilation {
     Done(Result<Module, WasmError>),
 }
 
-/// An owner's permit to compile one module.
+/// A permit for one namespace to compile one module.
 pub(super) struct CompilerPermit(String);
 
 pub(super) struct ModuleInstance {
@@ -79,7 +81,7 @@ struct HostState {
 /// The module cache, most recently used last.
 static KEPT: Mutex<VecDeque<Arc<PreparedModule>>> = Mutex::new(VecDeque::new());
 
-/// The owners that have a [`CompilerPermit`].
+/// The namespaces that currently hold a [`CompilerPermit`].
 static COMPILING: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 impl CompilerPermit {
@@ -121,9 +123,10 @@ fn config() -> Config {
         .epoch_interruption(true)
         .max_wasm_stack(STACK_BYTES)
         .wasm_backtrace_max_frames(None)
-        // Copy-on-write initialisation would keep a file open for each module.
+        // Disable copy-on-write memory initialisation, because it would keep a file open for each module.
         .memory_init_cow(false);
-    // By default a memory reserves 4 GiB, which makes bounds checks unnecessary. Results are the same either way.
+    // By default, wasmtime reserves 4 GiB of address space per memory to avoid bounds checks. Reserve less if the
+    // address space is limited. This does not affect results.
     if *IS_ADDRESS_SPACE_LIMITED {
         config.memory_reservation(MEMORY_BYTES_MAX).memory_may_move(false).memory_guard_size(GUARD_BYTES);
     }
@@ -141,14 +144,14 @@ pub(super) fn engine() -> Result<&'static Engine, WasmError> {
     ENGINE.as_ref().map_err(|error| WasmError::NoExecutableMemory(format!("{error:#}")))
 }
 
-/// Fails if the address space cannot hold an instance for each core. This must be checked early: during evaluation, it
-/// cannot be reported as an error of the job.
+/// Fails if the address space is too small for one instance per core. Call this before evaluation starts, because a
+/// later allocation failure cannot be reported as a job error.
 pub(super) fn check_address_space(engine: &Engine) -> Result<(), WasmError> {
     if !*IS_ADDRESS_SPACE_LIMITED {
         return Ok(());
     }
     let mut store = Store::new(engine, ());
-    // An instance has two memories.
+    // Allocate two memories per core, because each instance has its own memory and a scratch memory.
     for _ in 0..2 * thread::available_parallelism().map_or(1, usize::from) {
         Memory::new(&mut store, MemoryType::new(0, None))
             .map_err(|error| WasmError::NoAddressSpace(format!("{error:#}")))?;
@@ -184,7 +187,7 @@ impl PreparedModule {
     }
 
     fn compile(&self, engine: &Engine, permit: CompilerPermit) {
-        // Waiters must be notified even if the module makes the compiler panic.
+        // Catch compiler panics, so that the threads that wait for this module are always notified.
         let compiled = match panic::catch_unwind(AssertUnwindSafe(|| Module::new(engine, &self.wasm))) {
             Ok(compiled) => compiled.map_err(|error| WasmError::Compile(format!("{error:#}"))),
             Err(_) => Err(WasmError::CompilerPanic),
@@ -194,8 +197,8 @@ impl PreparedModule {
         self.is_compiled.notify_all();
     }
 
-    /// Starts compilation if `owner` gets a permit, and waits for at most `time_limit`. Nothing is queued, so no module
-    /// is compiled for a caller that has given up.
+    /// Starts compiling the module if the namespace `owner` can get a compiler permit, and waits for the result for at
+    /// most `time_limit`. Requests are not queued, so compilation never starts for a caller that has stopped waiting.
     pub(super) fn compiled_within(
         self: &Arc<Self>,
         owner: &str,
@@ -286,7 +289,7 @@ impl ModuleInstance {
         Ok(Self { store, batch, scratch, is_interrupted: false })
     }
 
-    /// Returns `count` words of the second memory, starting at `address`.
+    /// Returns `count` 64-bit values of the scratch memory, starting at `address`.
     pub(super) fn words(&mut self, address: usize, count: usize) -> &mut [u64] {
         bytemuck::cast_slice_mut(&mut self.scratch.data_mut(&mut self.store)[address..address + 8 * count])
     }
@@ -296,8 +299,8 @@ impl ModuleInstance {
         !self.is_interrupted && self.words(LOGGED, 1)[0] < LOG_BYTES as u64
     }
 
-    /// Computes rows until one fails or leaves the instance unusable. Returns the first unfinished row, and its
-    /// failure.
+    /// Computes rows until one fails or leaves the instance unusable. Returns the index of the first unfinished row,
+    /// and that row's error if it failed.
     pub(super) fn run(&mut self, rows: Range<usize>, units_max: u64) -> (usize, Option<CallFailure>) {
         self.words(ROW, 1)[0] = 8 * rows.start as u64;
         let called = self.batch.call(&mut self.store, (8 * rows.start as u32, 8 * rows.end as u32, units_max));

@@ -16,16 +16,17 @@ const MODULE_BYTES_MAX: u64 = 256 * 1024;
 pub(super) const MEMORY_BYTES_MAX: u64 = 4 << 20;
 /// Maximum number of elements in an instance's table.
 pub(super) const TABLE_ELEMENTS_MAX: u64 = 10_000;
-/// Maximum number each of functions, types, globals and segments in a module.
+/// The maximum number of functions in a module. The same limit applies separately to types, globals and segments.
 const ITEMS_MAX: u64 = 2_000;
-/// Maximum number each of parameters and results of a function.
+/// The maximum number of parameters of a function. The same limit applies to its results.
 const VALUES_MAX: u64 = 64;
-/// Maximum number of branches in a function. Compile time grows superlinearly with them.
+/// The maximum number of branches in a function. Compile time grows superlinearly with the number of branches.
 const BRANCHES_MAX: u64 = 10_000;
-/// Maximum of locals times branches, summed over all functions. The compiler may keep state for each such pair.
+/// The limit on a module's complexity, which is the number of locals times the number of branches, summed over all
+/// functions. The compiler may keep state for each pair of a local and a branch.
 const COMPLEXITY_MAX: u64 = 4_000_000;
 
-/// WebAssembly 2.0 without references to the host, with tail calls and extended constants.
+/// The allowed features: WebAssembly 2.0 without host references, plus tail calls and extended constant expressions.
 const FEATURES: WasmFeatures = WasmFeatures::WASM2
     .union(WasmFeatures::TAIL_CALL)
     .union(WasmFeatures::EXTENDED_CONST)
@@ -33,7 +34,7 @@ const FEATURES: WasmFeatures = WasmFeatures::WASM2
 
 type Surveyed<T> = Result<T, Box<dyn Error>>;
 
-/// What [`super::instrument`] needs to know of a valid module.
+/// The information about a validated module that [`super::instrument`] needs.
 #[derive(Default)]
 pub(super) struct ModuleSurvey<'a> {
     /// The id and the contents of each section.
@@ -128,7 +129,8 @@ impl<'a> ModuleSurvey<'a> {
             }
             Payload::ElementSection(segments) => {
                 at_most(segments.count().into(), ITEMS_MAX, "segments of elements")?;
-                // A function index is encoded in at most two bytes.
+                // Limit the section's size to two bytes per table element, because a function index is encoded in at
+                // most two bytes.
                 at_most(segments.range().len() as u64, 2 * TABLE_ELEMENTS_MAX, "bytes of elements for its table")?;
             }
             Payload::DataSection(segments) => {
@@ -174,8 +176,8 @@ impl<'a> ModuleSurvey<'a> {
         Ok(())
     }
 
-    /// Estimates the basic blocks that an instruction compiles to. The parameters and results of a multi-value block
-    /// add to the estimate.
+    /// Estimates the number of basic blocks that an instruction compiles to. A multi-value block counts extra for each
+    /// of its parameters and results.
     fn branches_of(&self, operator: &Operator<'_>) -> u64 {
         use Operator as O;
         let values = |block: &BlockType| match block {

@@ -1,4 +1,4 @@
-//! The single definition of formula operations on dates and timestamps.
+//! Date and timestamp operations. All evaluation tiers share these definitions.
 //!
 //! [`quipu_spec::calendar`] defines their representation. Values outside [`DATES`] and [`TIMESTAMPS`] are invalid.
 
@@ -73,29 +73,30 @@ pub enum DateUnit {
     Year,
 }
 
-/// Functions of one date or timestamp. With a time zone, some fail at the ends of [`TIMESTAMPS`].
+/// Functions of one date or timestamp. In a time zone, some of them fail for values near the limits of [`TIMESTAMPS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DateFunction {
     /// Extracts a field.
     Field(DateField),
     /// Truncates to the start of a unit.
     Truncate(DateUnit),
-    /// Converts a date to the timestamp of its start in UTC, or a timestamp to its date.
+    /// Converts a date to the timestamp of its midnight in UTC, or converts a timestamp to its date.
     Convert,
-    /// Converts a date to the timestamp of its start in a time zone.
+    /// Converts a date to the timestamp at which that day begins in the given time zone.
     BeginIn(Zone),
 }
 
 /// Date and timestamp functions with two operands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DatePair {
-    /// Adds a number of units. Fails outside the years 1 to 9999. A day beyond the month's end becomes its last day.
+    /// Adds a number of units to a date or timestamp. Fails if the result is outside the years 1 to 9999. If the
+    /// resulting month is too short for the day, the month's last day is used.
     Add(DateUnit),
     /// Counts the whole units that can be added to the first value without passing the second. Never fails.
     Difference(DateUnit),
-    /// The first day of a month, from two ints: the year and the month. Fails if they are out of range.
+    /// Builds the date of a month's first day from two ints, the year and the month. Fails if either is out of range.
     FirstOfMonth,
-    /// A day of a month, from the month's first day and an int. Fails if the month has no such day.
+    /// Builds a date from the first day of a month and a day number. Fails if the month does not have that day.
     DayOfMonth,
 }
 
@@ -146,7 +147,8 @@ impl DateUnit {
     }
 }
 
-/// The length of a unit. Months and days have no common measure.
+/// The length of a [`DateUnit`], in microseconds, days or months. Months vary in length, so they cannot be expressed in
+/// days.
 enum Length {
     Microseconds(i64),
     Days(i64),
@@ -167,8 +169,8 @@ impl Precision {
         value.clamp(*self.range().start(), *self.range().end())
     }
 
-    /// Splits a value into its day and the microseconds since midnight. In a time zone, the day can be one beyond
-    /// [`DATES`].
+    /// Splits a value into its day number and the microseconds since midnight. In a time zone, the local day can be one
+    /// day outside the range [`DATES`].
     #[inline(always)]
     fn split(self, value: i64) -> (i64, i64) {
         let value = self.nearest(value);
@@ -205,18 +207,18 @@ impl fmt::Display for Precision {
 /// Returns 1 for Monday to 7 for Sunday.
 #[inline(always)]
 fn weekday(days: i64) -> i64 {
-    // The day 7 * 150,000 + 3 days before 1970-01-01 is a Monday.
+    // Count the days from a distant Monday, which is 7 * 150,000 + 3 days before 1970-01-01.
     i64::from((days + 1_050_003) as u32 % 7) + 1
 }
 
-/// Days from 0000-03-01 to 1970-01-01, plus 400 years, so that all of [`DATES`] and its neighbours shift to positive
-/// numbers.
+/// The offset that makes the day numbers in [`DATES`], and the days just outside that range, positive. It is the number
+/// of days from 0000-03-01 to 1970-01-01, plus 400 years.
 const SHIFT_DAYS: i64 = 719_468 + 146_097;
 const SHIFT_YEARS: u32 = 400;
 
-/// Returns year, month and day, like [`quipu_spec::calendar::civil`], but only for [`DATES`] and the adjacent days, so
-/// that 32-bit arithmetic suffices and vectorises. The algorithm is that of Neri and Schneider (Euclidean affine
-/// functions and their application to calendar algorithms, 2022).
+/// Converts a day number to year, month and day, like [`quipu_spec::calendar::civil`]. This version supports only
+/// [`DATES`] and the adjacent days, so it can use 32-bit arithmetic, which vectorises. The algorithm is by Neri and
+/// Schneider (Euclidean affine functions and their application to calendar algorithms, 2022).
 #[inline(always)]
 fn civil(days: i64) -> [i64; 3] {
     let [year, day_of_year] = year_from_march(days);
@@ -227,7 +229,8 @@ fn civil(days: i64) -> [i64; 3] {
     [i64::from(year + u32::from(is_next)) - i64::from(SHIFT_YEARS), month.into(), day.into()]
 }
 
-/// Returns the shifted year, counted from March, and the days elapsed in it.
+/// Converts a day number to its year plus `SHIFT_YEARS`, and the days elapsed in that year. Years start on 1 March
+/// here.
 #[inline(always)]
 fn year_from_march(days: i64) -> [u32; 2] {
     let days = 4 * (days + SHIFT_DAYS) as u32 + 3;
@@ -262,10 +265,12 @@ impl DateFunction {
             },
             Self::BeginIn(zone) => Precision::Zoned(zone).join(days, 0),
             Self::Truncate(unit) => match unit.length() {
-                // The time elapsed within the unit is subtracted from the instant, whatever the zone.
+                // For units shorter than a day, subtract the time elapsed within the unit directly from the timestamp.
+                // This works in every time zone.
                 Length::Microseconds(length) => Some(precision.nearest(value) - rest % length),
                 Length::Days(1) => precision.join(days, 0),
-                // 0001-01-01 is a Monday, so no week starts out of range.
+                // 0001-01-01 is a Monday, so truncating to the start of a week never gives a date before the supported
+                // range.
                 Length::Days(_) => precision.join(days - (weekday(days) - 1), 0),
                 Length::Months(length) => {
                     let [year, month, _] = civil(days);
@@ -336,7 +341,8 @@ impl DatePair {
 #[inline(always)]
 fn add(precision: Precision, value: i64, count: i64, unit: DateUnit) -> Option<i64> {
     let value = precision.nearest(value);
-    // Return early for 0, which must not move an ambiguous local time to the other instant with that local time.
+    // Adding 0 must return the value unchanged. A round trip through local time could change it, because a local time
+    // occurs twice when the clocks go back.
     if count == 0 {
         return Some(value);
     }
@@ -366,7 +372,7 @@ fn add(precision: Precision, value: i64, count: i64, unit: DateUnit) -> Option<i
 fn difference(precision: Precision, from: i64, to: i64, unit: DateUnit) -> i64 {
     let ((from_days, from_rest), (to_days, to_rest)) = (precision.split(from), precision.split(to));
     match unit.length() {
-        // Elapsed time is the same in every zone.
+        // Units shorter than a day measure elapsed time, which does not depend on the time zone.
         Length::Microseconds(length) => (precision.nearest(to) - precision.nearest(from)) / length,
         Length::Days(length) if precision == Precision::Day => (to_days - from_days) / length,
         Length::Days(length) => {
@@ -375,7 +381,8 @@ fn difference(precision: Precision, from: i64, to: i64, unit: DateUnit) -> i64 {
         Length::Months(length) => {
             let [[from_year, from_month, from_day], [to_year, to_month, to_day]] = [civil(from_days), civil(to_days)];
             let months = 12 * (to_year - from_year) + to_month - from_month;
-            // The day and time in the target month at which the last month is complete.
+            // The last month counts only if `to` reaches the day of the month and the time of day of `from`. That day
+            // is clamped to the length of the month of `to`.
             let due = (from_day.min(month_length(to_year, to_month)), from_rest);
             let is_short = match months.signum() {
                 1 => (to_day, to_rest) < due,

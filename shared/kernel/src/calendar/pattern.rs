@@ -7,7 +7,7 @@ use jiff::fmt::strtime::{self, BrokenDownTime};
 use jiff::tz::Offset;
 use quipu_spec::calendar::{MICROSECONDS_PER_DAY, TIMESTAMPS, civil, date_of};
 
-/// Longest pattern, in bytes. Each byte can expand to about 20 bytes of output.
+/// The maximum length of a pattern in bytes. Each byte of a pattern can expand to about 20 bytes of output.
 const PATTERN_BYTES_MAX: usize = 256;
 
 /// An error in formatting or parsing with a pattern.
@@ -89,10 +89,10 @@ fn days_of(date: Date) -> Result<i64, DatePatternError> {
 
 fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, DatePatternError> {
     check(pattern)?;
-    // The error may contain the whole text, so truncate it.
+    // The parser's error message may quote the whole input text, so truncate the message.
     let parts = strtime::parse(pattern, text)
         .map_err(|error| DatePatternError::Invalid(format!("{:.300}", error.to_string())))?;
-    // `%Y` would parse "24" as the year 24.
+    // Detect years written with fewer than four digits, because `%Y` would parse "24" as the year 24.
     let is_short = parts.year().is_some_and(|year| (0..1000).contains(&year) && !text.contains(&format!("{year:04}")));
     if is_short && pattern.contains("%Y") {
         return Err(DatePatternError::ShortYear);

@@ -5,7 +5,7 @@ use jiff::civil::Time;
 use jiff::fmt::temporal::Pieces;
 use quipu_spec::calendar::{self, MICROSECONDS_PER_DAY, TIMESTAMPS, write_date, write_timestamp};
 
-/// Longest timestamp text that is parsed, in bytes.
+/// The maximum length in bytes of a text that is parsed as a timestamp.
 const TEXT_BYTES_MAX: usize = 64;
 
 /// Appends a date as `2024-02-29`, clamped to the supported range.

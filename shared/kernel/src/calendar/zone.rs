@@ -9,7 +9,7 @@ use quipu_spec::calendar::{ERA_DAYS, MICROSECONDS_PER_DAY, TIMESTAMPS};
 use std::fmt;
 use std::sync::{LazyLock, OnceLock};
 
-/// 2100-01-01, from which every zone follows rules that repeat with the 400-year calendar cycle.
+/// The timestamp of 2100-01-01. From then on, the transitions of every zone repeat with the 400-year calendar cycle.
 const RULES_FROM: i64 = 47_482 * MICROSECONDS_PER_DAY;
 const ERA: i64 = ERA_DAYS * MICROSECONDS_PER_DAY;
 
@@ -22,7 +22,7 @@ struct Entry {
     changes: OnceLock<Changes>,
 }
 
-/// All zones, by name.
+/// All time zones, sorted by name.
 static ZONES: LazyLock<Vec<Entry>> = LazyLock::new(|| {
     let database = TimeZoneDatabase::bundled();
     let mut names: Vec<String> = database.available().map(|name| name.as_str().to_owned()).collect();
@@ -36,7 +36,7 @@ struct Changes {
     at: Timeline,
     /// The transition times in local time. An ambiguous or skipped local time uses the offset before the transition.
     local: Timeline,
-    /// The offset before the first transition, and after each one.
+    /// The UTC offset before the first transition, followed by the offset after each transition.
     offsets: Vec<i64>,
 }
 
@@ -65,7 +65,8 @@ impl Changes {
     }
 }
 
-/// Sorted times, indexed by how many precede each span of 2^[`SPAN_BITS`] microseconds (about 100 days).
+/// The sorted transition times of a zone, with an index for fast lookup. The index divides time into spans of
+/// 2^[`SPAN_BITS`] microseconds (about 100 days), and stores the number of transitions before each span.
 struct Timeline {
     times: Vec<i64>,
     before: Vec<u16>,
@@ -82,7 +83,8 @@ impl Timeline {
         Self { times, before }
     }
 
-    /// Returns how many of the times are at or before `time`. Beyond the table, transitions repeat every 400 years.
+    /// Returns the number of transitions at or before `time`. A time after the end of the table is first moved back by
+    /// a multiple of 400 years, because the transitions repeat with that period.
     #[inline]
     fn passed(&self, time: i64) -> usize {
         let eras = ((time - RULES_FROM) / ERA).max(0);
@@ -102,7 +104,7 @@ impl Zone {
         ZONES.binary_search_by(|entry| entry.name.as_str().cmp(name)).ok().map(|at| Self(at as u16))
     }
 
-    /// Suggests a zone name for a near miss: `Europe/Berlin` for `berlin`.
+    /// Suggests a zone name for an inexact `name`, such as `Europe/Berlin` for `berlin`.
     pub fn like(name: &str) -> Option<&'static str> {
         let is_meant = |known: &str| {
             let city = known.rsplit('/').next().unwrap_or_default();

@@ -14,8 +14,8 @@ pub(super) type Batch = [f64; BATCH_ROWS];
 #[repr(align(64))]
 struct StageBuffers([Batch; 3]);
 
-/// Returns a negative number if `x` is NaN or greater than `limit`, provided that neither is negative. Or-ing such numbers
-/// checks a batch with fewer instructions than comparing floats.
+/// Returns a negative number if `x` is NaN or greater than `limit`. Neither argument may be negative. Callers combine
+/// the results with bitwise OR, which checks a batch in fewer instructions than float comparisons would.
 #[inline(always)]
 pub(super) fn exceeds(x: f64, limit: f64) -> i64 {
     limit.to_bits().wrapping_sub(x.to_bits()).cast_signed()
@@ -40,8 +40,8 @@ pub(super) trait Kernel1 {
         Self::fast(x)
     }
 
-    /// Computes a batch of ordinary arguments in several short loops, which a processor pipelines better than one long
-    /// dependency chain. Returns false if any argument is not ordinary.
+    /// Computes a batch in several short loops, which a processor pipelines better than one long dependency chain.
+    /// Returns false if any argument is outside the range that these loops support.
     #[inline(always)]
     fn in_stages(_x: &Batch, _out: &mut Batch, _scratch: &mut [Batch; 3]) -> bool {
         false
@@ -118,7 +118,7 @@ pub(super) fn each2<K: Kernel2>(x: &[f64], y: &[f64], out: &mut [f64]) {
     }
 }
 
-/// Applies `K` to each of `x`, with the same second argument for all rows.
+/// Applies the kernel `K` to each element of `x`, with the constant `y` as the second argument.
 #[multiversion(targets("x86_64+avx512f+avx512dq+avx512vl+avx512bw+avx2+avx", "x86_64+avx2+avx"))]
 pub(super) fn each_first<K: Kernel2>(x: &[f64], y: f64, out: &mut [f64]) {
     for (x, out) in x.chunks(CHUNK_ROWS).zip(out.chunks_mut(CHUNK_ROWS)) {

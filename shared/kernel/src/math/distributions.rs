@@ -1,18 +1,22 @@
-//! The beta function and the distributions built on it, for parameters that vary by row.
+//! The beta function, and the probability distributions that are computed from it. Their parameters may differ in each
+//! row.
 
 use super::exp::exp;
 use super::log::ln;
 use super::normal;
 use super::odds::LogOdds;
 
-/// The range of beta and gamma shapes within which quantiles have their documented accuracy.
+/// The range of the shape parameters of the beta and gamma distributions. Within this range, quantiles have their
+/// documented accuracy.
 const SHAPE_MIN: f64 = 0.05;
 const SHAPE_MAX: f64 = 1e9;
-/// Largest variance of a count distribution. Samples tabulate the probabilities over about 17 standard deviations.
+/// The maximum variance of a Poisson or binomial distribution. Sampling from one builds a table of probabilities that
+/// spans about 17 standard deviations.
 pub const COUNT_VARIANCE_MAX: f64 = 1e6;
-/// Most trials of a binomial distribution.
+/// The maximum number of trials of a binomial distribution.
 pub const TRIALS_MAX: u64 = 1_000_000_000_000;
-/// A call costs `CALL_UNITS + UNITS_A_ROOT * sqrt(smaller shape)`, since continued fractions grow with that root.
+/// The fuel cost of a call is `CALL_UNITS + UNITS_A_ROOT * sqrt(smaller shape)`, because the number of terms of the
+/// continued fraction grows with the square root of the smaller shape parameter.
 const CALL_UNITS: f64 = 1_000.0;
 const UNITS_A_ROOT: f64 = 8.0;
 /// A bound in ulps on the relative error of a discrete distribution's tail probability. The error grows with the
@@ -45,9 +49,10 @@ pub enum DistributionFamily {
 pub enum DistributionFunction {
     /// Euler's beta function.
     Beta,
-    /// The cumulative probability at the first argument. The other arguments are parameters.
+    /// The cumulative distribution function, evaluated at the first argument. The other arguments are the
+    /// distribution's parameters.
     Cdf(DistributionFamily),
-    /// The least value whose cumulative probability reaches the first argument.
+    /// The quantile function: the smallest value whose cumulative probability is at least the first argument.
     Quantile(DistributionFamily),
 }
 
@@ -63,7 +68,7 @@ impl DistributionFunction {
         matches!(self, Self::Quantile(DistributionFamily::Poisson | DistributionFamily::Binomial))
     }
 
-    /// Returns the work units of a call, or `None` if the arguments are outside the domain.
+    /// Returns the fuel that a call costs, or `None` if the arguments are outside the function's domain.
     pub fn units(self, [x, a, b]: [f64; 3]) -> Option<u64> {
         let size = match self {
             Self::Beta => [x, a].iter().all(|shape| (1e-100..=1e100).contains(shape)).then_some(0.0),
@@ -104,7 +109,8 @@ impl DistributionFunction {
 }
 
 impl DistributionFamily {
-    /// Returns roughly the smaller shape of the underlying beta distribution, or `None` for invalid parameters.
+    /// Estimates the smaller shape parameter of the underlying beta distribution, which determines the cost of a call.
+    /// Returns `None` if the parameters are invalid.
     fn size(self, a: f64, b: f64) -> Option<f64> {
         let variance = |variance: f64| (0.0..=COUNT_VARIANCE_MAX).contains(&variance).then_some(variance);
         match self {
@@ -122,20 +128,22 @@ impl DistributionFamily {
     fn cdf(self, x: f64, a: f64, b: f64) -> f64 {
         match self {
             Self::Student => {
-                // The variable's square is the odds of a beta variable, divided by the ratio of its shapes.
+                // The square of a Student's t variable equals the odds of a beta variable with shapes 1/2 and `a / 2`,
+                // divided by the ratio of those shapes.
                 let beyond = LogOdds::beta(0.5, a / 2.0).tails(2.0 * ln(x.abs()))[1] / 2.0;
                 if x < 0.0 { beyond } else { 1.0 - beyond }
             }
             Self::Poisson | Self::Binomial => self.count_tails(x.floor(), a, b)[0],
             _ if x < 0.0 => 0.0,
             Self::Beta => beta_tails(x.min(1.0), a, b)[0],
-            // This far in the upper tail, the beta variable no longer approximates the gamma variable.
+            // Gamma probabilities are computed through a beta distribution. That approximation fails this far into the
+            // upper tail, so return 1 directly.
             Self::Gamma if x > a * SHAPE_MAX => 1.0,
             Self::Gamma => LogOdds::gamma(a).tails(ln(x / a))[0],
         }
     }
 
-    /// Returns the probabilities that a Poisson or binomial variable is at most `count`, and above it.
+    /// Returns `[P(X <= count), P(X > count)]` for a Poisson or binomial variable X.
     fn count_tails(self, count: f64, a: f64, b: f64) -> [f64; 2] {
         let [above, at_most] = match self {
             _ if count < 0.0 => [1.0, 0.0],
@@ -172,8 +180,9 @@ impl DistributionFamily {
                 exp(log_odds(LogOdds::beta(0.5, a / 2.0), 1.0 - beyond, beyond) / 2.0).copysign(p - 0.5)
             }
             Self::Poisson | Self::Binomial => {
-                // `p` may equal a step of the CDF exactly, so a count qualifies if its cumulative probability is within
-                // the smaller tail's rounding error of `p`.
+                // `p` may be exactly the cumulative probability of a count, but that probability is computed with
+                // rounding error. So also accept a count that falls short of `p` by at most `slack`, the rounding error
+                // of the smaller tail probability.
                 let tail = p.min(1.0 - p);
                 let ulps = STEP_ULPS + STEP_ULPS_GROWTH * (self.count_moments(a, b)[1].sqrt() - ln(tail));
                 let slack = tail * ulps * f64::EPSILON;
@@ -186,18 +195,19 @@ impl DistributionFamily {
     }
 }
 
-/// Returns the probabilities that a beta variable is below `x`, and above it.
+/// Returns `[P(X < x), P(X > x)]` for a beta variable X with shapes `a` and `b`.
 fn beta_tails(x: f64, a: f64, b: f64) -> [f64; 2] {
     LogOdds::beta(a, b).tails(ln(x / (1.0 - x) * (b / a)))
 }
 
-/// Returns the quantile with these tail probabilities, computed from the smaller one, which is more precise.
+/// Returns the quantile of `distribution` that has the probability `below` below it and `above` above it. The
+/// computation uses the smaller of the two probabilities, which is more precise.
 fn log_odds(distribution: LogOdds, below: f64, above: f64) -> f64 {
     let tail = below.min(above);
     if tail == 0.0 { f64::INFINITY.copysign(below - above) } else { distribution.quantile(tail, above < below) }
 }
 
-/// Returns the least integer that is not `is_low`, by exponential search from `guess` and then bisection.
+/// Returns the smallest integer for which `is_low` is false. Uses exponential search from `guess`, and then bisection.
 fn search_count(guess: f64, is_low: impl Fn(f64) -> bool) -> f64 {
     let mut near = guess.round().max(0.0);
     let goes_up = is_low(near);

@@ -13,12 +13,12 @@ pub(super) const LN_2_LOWER: f64 = 5.497_923_018_708_371e-14;
 /// ln 2 minus [`LN_2`].
 const LN_2_REST: f64 = 2.319_046_813_846_299_6e-17;
 
-/// Beyond these arguments the result is infinite or 0.
+/// e^x overflows to infinity above `EXP_MAX`, and underflows to 0 below `EXP_MIN`.
 const EXP_MAX: f64 = 710.0;
 const EXP_MIN: f64 = -746.0;
 const EXP2_MAX: f64 = 1025.0;
 const EXP2_MIN: f64 = -1076.0;
-/// Up to this magnitude the result is a normal number.
+/// If |x| is at most this value, e^x is a normal float: neither subnormal nor infinite.
 const EXP_NORMAL_MAX: f64 = 700.0;
 
 /// Minimax polynomial for (e^r - 1 - r) / r^2 on |r| <= ln 2 / 2. The relative error of e^r is 2^-57.
@@ -42,7 +42,7 @@ fn near_one(r: Pair) -> Pair {
     one.plus(r.lo + r.hi * r.hi * polynomial(r.hi, &EXP))
 }
 
-/// Splits x into k ln 2 + r, for |x| below 800. Returns r, and k in the lowest bits of a word.
+/// Reduces x to k ln 2 + r, for |x| below 800. Returns r, and a `u64` that holds k in its lowest bits.
 #[inline(always)]
 fn reduce(x: Pair) -> (Pair, u64) {
     let (k, bits) = nearest(x.hi * LOG2_E);
@@ -54,7 +54,7 @@ pub(super) fn exp(x: f64) -> f64 {
     exp_of_pair(Pair { hi: x, lo: 0.0 })
 }
 
-/// Computes [`exp`] of a batch. Returns false if a value is near the ends of the range.
+/// Computes [`exp`] of a batch. Returns false if any argument's magnitude exceeds `EXP_NORMAL_MAX`.
 #[inline(always)]
 pub(super) fn exp_in_stages(x: &Batch, out: &mut Batch, [highs, lows, scales]: &mut [Batch; 3]) -> bool {
     let mut excess = 0;
@@ -72,7 +72,7 @@ pub(super) fn exp_in_stages(x: &Batch, out: &mut Batch, [highs, lows, scales]: &
     }
     for row in 0..BATCH_ROWS {
         let power = Pair::sum_ordered(1.0, highs[row]).plus(lows[row]).rounded();
-        // The result is a normal number, so adding k to the exponent multiplies by 2^k.
+        // The result is a normal float, so it can be multiplied by 2^k by adding k to its exponent bits.
         out[row] = f64::from_bits(power.to_bits().wrapping_add(scales[row].to_bits()));
     }
     true
@@ -87,7 +87,7 @@ pub(super) fn exp_of_pair(x: Pair) -> f64 {
     canonicalize_nan(scale(near_one(r).rounded(), k))
 }
 
-/// Returns e^x / 2^k as two floats, and k in the lowest bits of a word, for |x| below 800.
+/// Returns e^x / 2^k as the sum of two floats, and a `u64` that holds k in its lowest bits. |x| must be below 800.
 #[inline(always)]
 pub(super) fn exp_unscaled(x: f64) -> (Pair, u64) {
     let (r, k) = reduce(Pair { hi: x, lo: 0.0 });

@@ -1,4 +1,4 @@
-//! Hyperbolic functions and their inverses: polynomials near 0, exponentials and logarithms beyond.
+//! Hyperbolic functions and their inverses. They use polynomials near 0, and exponentials or logarithms elsewhere.
 
 use super::exp::{EXP, exp_unscaled};
 use super::inverse::root;
@@ -9,19 +9,19 @@ use super::parts::{Pair, canonicalize_nan, flip_sign, polynomial, power_of_two, 
 const SINH_MAX: f64 = 711.0;
 /// Beyond this argument the hyperbolic tangent rounds to 1.
 const TANH_MAX: f64 = 22.0;
-/// Beyond these arguments e^x - 1 is infinite, or rounds to -1.
+/// e^x - 1 overflows to infinity above `EXPM1_MAX`, and rounds to -1 below `EXPM1_MIN`.
 const EXPM1_MAX: f64 = 710.0;
 const EXPM1_MIN: f64 = -40.0;
-/// The argument magnitudes up to which each function uses its polynomial.
+/// Each function uses its polynomial approximation for arguments up to the magnitude in its `_NEAR` constant.
 const EXPM1_NEAR: f64 = 0.34;
 const SINH_NEAR: f64 = 1.0;
 const TANH_NEAR: f64 = 0.55;
 const ASINH_NEAR: f64 = 0.5;
 const ACOSH_NEAR: f64 = 1.5;
 const ATANH_NEAR: f64 = 0.5;
-/// From this argument on, x + sqrt(x^2 +- 1) rounds to 2 x.
+/// For x of at least this value, both x + sqrt(x^2 + 1) and x + sqrt(x^2 - 1) round to 2x.
 const ROOT_IS_X: f64 = 268_435_456.0;
-/// From this exponent k on, 2^-k is too small to affect the last bit.
+/// For exponents k of at least this value, 2^-k is too small to affect the last bit of a result.
 const NEGLIGIBLE: u64 = 100;
 
 /// Minimax polynomial in x^2 for (sinh(x) / x - 1) / x^2, for x up to 1. The relative error of sinh is 2^-62.
@@ -93,12 +93,13 @@ fn exp_both(x: f64) -> (Pair, f64, u64) {
     (up, down, k)
 }
 
-/// Returns e^x - 1, from the series x + x^2/2 + .. near 0, and elsewhere from e^x with its rounding error.
+/// Returns e^x - 1. Uses the series x + x^2/2 + .. near 0. Elsewhere it subtracts 1 from e^x, which is computed as the
+/// sum of two floats.
 #[inline(always)]
 pub(super) fn expm1(x: f64) -> f64 {
     let bounded = select(x > EXPM1_MAX, EXPM1_MAX, select(x < EXPM1_MIN, EXPM1_MIN, x));
     let (up, k) = exp_unscaled(bounded);
-    // k may be negative, so compare it as an i64, whose limits it is far from.
+    // `k` may hold a negative number, so compare it as an `i64`. Its magnitude is far too small to overflow.
     let k_down = if (k as i64) < NEGLIGIBLE as i64 { k } else { NEGLIGIBLE };
     let sum = Pair::sum(up.hi, -power_of_two(k_down.wrapping_neg()));
     let far = scale(sum.hi + (sum.lo + up.lo), k);
@@ -133,7 +134,7 @@ pub(super) fn tanh(x: f64) -> f64 {
     let size = select(size > TANH_MAX, TANH_MAX, size);
     let (up, k) = exp_unscaled(size + size);
     let unit = power_of_two(k);
-    // 1 - 2 / (e^2x + 1)
+    // For larger arguments, use tanh(x) = 1 - 2 / (e^(2x) + 1).
     let below = Pair::sum_ordered(up.hi * unit, 1.0).plus(up.lo * unit);
     let inverse = 1.0 / below.hi;
     let part = 2.0 * inverse;
@@ -167,7 +168,7 @@ pub(super) fn asinh(x: f64) -> f64 {
 
 #[inline(always)]
 pub(super) fn acosh(x: f64) -> f64 {
-    // acosh(x) = 2 asinh(sqrt((x - 1) / 2))
+    // Near 1, use acosh(x) = 2 asinh(sqrt((x - 1) / 2)).
     let z = 0.5 * (x - 1.0);
     let s = root(Pair { hi: z, lo: 0.0 });
     let near = 2.0 * (s.hi + (s.lo + s.hi * z * polynomial(z, &ASINH)));

@@ -3,19 +3,20 @@
 use super::parts::{Pair, canonicalize_nan, flip_sign, polynomial, select, sign_bit};
 use std::f64::consts::{FRAC_PI_2, FRAC_PI_4, PI};
 
-/// Pi/2 minus the float [`FRAC_PI_2`]; the other fractions of pi have the same error in proportion.
+/// The rounding error of [`FRAC_PI_2`]: the exact pi/2 minus that float. The rounding errors of pi and pi/4 are
+/// proportional to it.
 const FRAC_PI_2_REST: f64 = 6.123_233_995_736_766e-17;
 /// The tangents of pi/8 and 3 pi/8.
 const TAN_PI_8: f64 = 0.414_213_562_373_095_03;
 const TAN_3_PI_8: f64 = 2.414_213_562_373_095;
 /// Arguments of atan are clamped to this value, at which the result is pi/2 to within the last bits.
 const TAN_MAX: f64 = 1e300;
-/// Below this ratio an angle and its tangent are the same float.
+/// If a tangent is below this value, its angle rounds to the same float as the tangent itself.
 const SAME_AS_TANGENT: f64 = 3.725_290_298_461_914e-9;
 /// Added to a divisor to avoid 0 / 0. It is too small to change a larger divisor.
 pub(super) const NOT_ZERO: f64 = f64::MIN_POSITIVE;
-/// The factors 2^-600 and 2^600, and the magnitudes beyond which they rescale a value so that its square and inverse
-/// stay normal.
+/// Very large values are multiplied by `SHRINK` (2^-600), and very small values by `GROW` (2^600), so that their
+/// squares and reciprocals stay normal floats. `LARGE` and `SMALL` are the thresholds.
 pub(super) const SHRINK: f64 = f64::from_bits((1023 - 600) << 52);
 pub(super) const GROW: f64 = f64::from_bits((1023 + 600) << 52);
 pub(super) const LARGE: f64 = 1e140;
@@ -54,7 +55,7 @@ const ATAN: [f64; 12] = [
     0.015_127_265_063_025_006,
 ];
 
-/// Returns the square root of `square`, with its rounding error.
+/// Returns the square root of `square` as a pair: the rounded root and its rounding error.
 #[inline(always)]
 pub(super) fn root(square: Pair) -> Pair {
     let hi = square.hi.sqrt();
@@ -122,7 +123,8 @@ pub(super) fn atan(x: f64) -> f64 {
 pub(super) fn atan2(y: f64, x: f64) -> f64 {
     let (a, b) = (y.abs(), x.abs());
     let infinite = a == f64::INFINITY || b == f64::INFINITY;
-    // Two infinities count as equal, and a finite value beside an infinity counts as 0.
+    // If either argument is infinite, replace each infinite argument with 1 and a finite argument with 0. This gives
+    // the same angle.
     let a = select(infinite, select(a == f64::INFINITY, 1.0, 0.0), a);
     let b = select(infinite, select(b == f64::INFINITY, 1.0, 0.0), b);
     let b = select(a == 0.0 && b == 0.0, 1.0, b);

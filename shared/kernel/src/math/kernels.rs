@@ -66,7 +66,8 @@ macro_rules! plain2 {
     )+};
 }
 
-/// Defines kernels of two floats that build on their exact remainder, for which processors have no instruction.
+/// Defines two-argument kernels that are computed from the exact remainder `x % y`. Processors have no instruction for
+/// that remainder.
 macro_rules! with_remainder {
     ($($name:ident = $function:path),+ $(,)?) => {$(
         pub(super) struct $name;

@@ -43,7 +43,7 @@ const ATANH_TAIL: [f64; 8] = [
     0.059_420_005_403_768_57,
 ];
 
-/// Below this magnitude x and ln(1 + x) are the same float, or neighbours.
+/// If |x| is below this value, ln(1 + x) rounds to x or to an adjacent float.
 const SAME_AS_LOG1P: f64 = 1e-17;
 
 /// 1/3 and its rounding error.
@@ -75,7 +75,7 @@ fn split_normal(x: f64) -> (f64, f64) {
     (e, m)
 }
 
-/// Replaces `log` with the special result if x is 0, infinite, negative or NaN.
+/// Returns the IEEE 754 value of the logarithm if `x` is 0, infinite, negative or NaN. Otherwise returns `log`.
 #[inline(always)]
 fn at_the_edges(x: f64, log: f64) -> f64 {
     let log = select(x == 0.0, f64::NEG_INFINITY, log);
@@ -95,7 +95,7 @@ fn log_parts(m: f64) -> (f64, f64, f64) {
 
 #[inline(always)]
 pub(super) fn ln(x: f64) -> f64 {
-    // Adding -0 changes nothing, so the compiler removes the additions.
+    // Pass -0 rather than 0: adding -0 never changes a float, so the compiler can remove the additions in `ln_plus`.
     ln_plus(x, -0.0, -0.0)
 }
 
@@ -104,7 +104,7 @@ pub(super) fn ln(x: f64) -> f64 {
 pub(super) fn ln_in_stages(x: &Batch, out: &mut Batch, [e, f, s]: &mut [Batch; 3]) -> bool {
     let mut excess = 0;
     for row in 0..BATCH_ROWS {
-        // For a negative argument, one of the two results of `exceeds` is negative too.
+        // This also rejects negative arguments, for which one of the two calls of `exceeds` returns a negative number.
         excess |= exceeds(f64::MIN_POSITIVE, x[row]) | exceeds(x[row], f64::MAX);
         let (exponent, m) = split_normal(x[row]);
         (e[row], f[row]) = (exponent, m - 1.0);
@@ -144,7 +144,7 @@ pub(super) fn ln_plus(x: f64, k: f64, small: f64) -> f64 {
     at_the_edges(x, sum.hi + (sum.lo - (half_square - (rest + (e * LN_2_LOWER + small)))))
 }
 
-/// Returns ln m, split into its upper half and the rest.
+/// Returns ln m as the sum of two floats: the upper half of its significand, and the rest.
 #[inline(always)]
 fn log_halves(m: f64) -> (f64, f64) {
     let (f, half_square, rest) = log_parts(m);

@@ -1,4 +1,4 @@
-//! The single definition of each math function, versioned by [`NUMERICS_VERSION`].
+//! The math functions that all evaluation tiers share. [`NUMERICS_VERSION`] identifies their definitions.
 //!
 //! Every tier computes its functions here: the row interpreter through its function table, and the engine a block at a
 //! time. A block's results are bit-identical to those of single values, whatever the machine's vector width.
@@ -137,27 +137,27 @@ pub enum Function1 {
 /// Functions of two floats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Function2 {
-    /// First to the power of the second.
+    /// Raises the first argument to the power of the second.
     Pow,
-    /// Logarithm of the first to the base of the second.
+    /// The logarithm of the first argument, with the second argument as the base.
     Log,
-    /// Angle of the point (second, first).
+    /// The angle of the point whose y coordinate is the first argument and whose x coordinate is the second.
     Atan2,
-    /// Square root of the sum of both squares.
+    /// The square root of the sum of the squares of the two arguments.
     Hypot,
-    /// Remainder with the sign of the first.
+    /// The remainder of a division, with the sign of the dividend.
     Rem,
-    /// Remainder with the sign of the second.
+    /// The remainder of a division, with the sign of the divisor.
     Mod,
-    /// Greatest whole number not above the quotient.
+    /// The quotient, rounded down to an integer.
     FloorDiv,
-    /// Rounds the first argument to as many decimal places as the second, with halves away from 0.
+    /// Rounds the first argument to the number of decimal places in the second argument, with ties away from 0.
     RoundTo,
-    /// Like [`Self::RoundTo`], with halves to the even digit.
+    /// Like [`Self::RoundTo`], but rounds ties to the even digit.
     RoundEven,
 }
 
-/// An argument over a block of rows.
+/// The values of one function argument for a block of rows.
 #[derive(Clone, Copy, Debug)]
 pub enum Argument<'a> {
     /// One value per row.
@@ -200,8 +200,8 @@ impl Function1 {
         Self::Radians,
     ];
 
-    /// Returns the function's error bound in ulps. It exceeds 1 for some functions from libm, and for Wichura's
-    /// algorithm.
+    /// Returns the function's maximum error in ulps. The bound exceeds 1 for some functions that libm computes, and for
+    /// the normal quantile, which uses Wichura's algorithm.
     pub fn ulps_max(self) -> f64 {
         match self {
             Self::Gamma => 12.0,
@@ -221,7 +221,7 @@ impl Function1 {
         self.over_prefetching(x, out, &mut BlockPrefetcher::default());
     }
 
-    /// Like [`Self::over`], and meanwhile advances `prefetcher`.
+    /// Like [`Self::over`], but also prefetches part of the next block through `prefetcher`.
     pub fn over_prefetching(self, x: &[f64], out: &mut [f64], prefetcher: &mut BlockPrefetcher) {
         with_kernel1!(self, K => blocks::each1::<K>(x, out, prefetcher));
     }
@@ -259,7 +259,8 @@ impl Function2 {
         }
     }
 
-    /// Applies the function with a constant second argument. Some powers then take a single operation.
+    /// Applies the function to each element of `x`, with the constant `y` as the second argument. `Pow` has faster
+    /// kernels for the exponents 2, 0.5 and -1.
     fn over_firsts(self, x: &[f64], y: f64, out: &mut [f64]) {
         match self {
             Self::Pow if y == 2.0 => blocks::each1::<kernels::Square>(x, out, &mut BlockPrefetcher::default()),
@@ -270,7 +271,7 @@ impl Function2 {
     }
 }
 
-/// Returns the smaller float. A number wins over NaN, and -0 is below +0.
+/// Returns the smaller of two floats. If only one is NaN, returns the other. -0 counts as less than +0.
 #[inline(always)]
 pub fn lower(a: f64, b: f64) -> f64 {
     if a.is_nan() {
@@ -282,7 +283,7 @@ pub fn lower(a: f64, b: f64) -> f64 {
     }
 }
 
-/// Returns the larger float. A number wins over NaN, and +0 is above -0.
+/// Returns the larger of two floats. If only one is NaN, returns the other. +0 counts as greater than -0.
 #[inline(always)]
 pub fn higher(a: f64, b: f64) -> f64 {
     if a.is_nan() {
@@ -297,11 +298,13 @@ pub fn higher(a: f64, b: f64) -> f64 {
 /// Compares an int with a float exactly: 2^53 + 1 is above the float 2^53. Returns `None` for NaN.
 pub fn order(int: i64, float: f64) -> Option<Ordering> {
     let nearest = int as f64;
-    // Rounding can make two numbers equal but never reverses their order, and a float equal to `nearest` is an integer.
+    // Rounding the int to a float never reverses the order, so the float comparison is right unless it finds the two
+    // equal. In that case `float` is an integer, so compare both as integers.
     if nearest == float { Some(i128::from(int).cmp(&(float as i128))) } else { nearest.partial_cmp(&float) }
 }
 
-/// The bits of the only NaN in tables and results, so that its sign and payload never depend on the platform.
+/// The bit pattern of every NaN in tables and results. Using one pattern keeps the sign and payload of NaNs independent
+/// of the platform.
 pub const CANONICAL_NAN: u64 = 0x7ff8_0000_0000_0000;
 
 /// Returns `x`, or [`CANONICAL_NAN`] if it is NaN.

@@ -4,14 +4,15 @@
 //! central 85 % needs no other function. The tails need a square root, which IEEE 754 defines exactly, and a logarithm
 //! from `libm`, which is the same code on every machine.
 
-// The digits are those published, though a float keeps fewer.
+// The coefficients are copied with all their published digits, although an `f64` holds fewer.
 #![allow(clippy::excessive_precision)]
 
 use super::log::ln;
 use super::parts::polynomial;
 use multiversion::multiversion;
 
-/// Numerator and denominator for |u - 1/2| <= 0.425, highest power first.
+/// The coefficients of the numerator and the denominator for probabilities u with |u - 1/2| <= 0.425, highest power
+/// first.
 const MIDDLE: [[f64; 8]; 2] = [
     [
         2_509.080_928_730_122_672_7,
@@ -81,10 +82,10 @@ const FAR_TAIL: [[f64; 8]; 2] = [
     ],
 ];
 
-/// The half-width of the central region around 1/2.
+/// Probabilities within this distance of 1/2 use the approximation for the central region.
 const MIDDLE_MAX: f64 = 0.425;
 
-/// Returns the z with probability `u` below it, for 0 < u < 1.
+/// Returns the quantile of the standard normal distribution at probability `u`, for 0 < u < 1.
 pub(crate) fn quantile(u: f64) -> f64 {
     let q = u - 0.5;
     if q.abs() <= MIDDLE_MAX {
@@ -113,17 +114,17 @@ pub trait Probability: Copy {
     }
 }
 
-/// A random word, whose upper 52 bits stand for the midpoint of their interval.
+/// Interprets a random `u64` as the probability (k + 1/2) / 2^52, where k is its upper 52 bits.
 impl Probability for u64 {
     #[inline(always)]
     fn above_half(self) -> f64 {
-        // Use the bits as the fraction of a float in [1, 2), since only the widest vectors can convert ints. This is
-        // exact.
+        // Convert the bits by using them as the significand of a float in [1, 2), which is exact. A cast would be
+        // slower, because only the widest SIMD instruction sets can convert ints to floats.
         (f64::from_bits(1.0_f64.to_bits() | self >> 12) - 1.5) + STEP / 2.0
     }
 }
 
-/// 2^-52.
+/// 2^-52, the spacing of the probabilities that a random `u64` can represent.
 const STEP: f64 = 1.0 / 4_503_599_627_370_496.0;
 
 /// Writes the quantiles of a normal distribution at these cumulative probabilities.
@@ -139,7 +140,7 @@ pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64
         for (tail, index) in tails.iter_mut().zip(indexes) {
             *tail = probability(index).tail();
         }
-        // Round up to whole vectors. The extra values are ignored.
+        // Round the length up to a multiple of the SIMD width. The extra results are ignored.
         near_tails(&mut tails[..indexes.len().next_multiple_of(LANES)]);
         for (z, index) in tails.iter().zip(indexes) {
             let probability = probability(index);
@@ -150,14 +151,15 @@ pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64
     }
 }
 
-/// Values computed in one batch.
+/// The number of values that are computed in one batch.
 const BATCH: usize = 512;
-/// Floats in the widest vector.
+/// The number of floats in the widest SIMD vector.
 const LANES: usize = 8;
-/// The half-width of the central region of [`quantiles`].
+/// [`quantiles`] uses its central approximation for probabilities within this distance of 1/2.
 const WIDE_MAX: f64 = 0.48;
-/// Numerator and denominator of z / q as polynomials in [`WIDE_MAX`]^2 - q^2, lowest power first. A rational
-/// least-squares fit on Chebyshev nodes, accurate to 2.01e-12.
+/// The coefficients of the numerator and the denominator of z / q, where z is the quantile and q is the probability
+/// minus 1/2. Both are polynomials in [`WIDE_MAX`]^2 - q^2, lowest power first. They come from a rational least-squares
+/// fit on Chebyshev nodes, which is accurate to 2.01e-12.
 const WIDE: [[f64; 8]; 2] = [
     [
         2.737_271_028_336_653e-6,
@@ -198,8 +200,8 @@ fn tail_indexes<'a, P: Probability>(probabilities: &[P], indexes: &'a mut [u16; 
     let mut count = 0;
     for (first, marks) in (0..).step_by(8).zip(marks.as_chunks::<8>().0) {
         let mut marks = u64::from_le_bytes(*marks);
-        // For each group of eight flags, the first index is written unconditionally, because a branch would be
-        // unpredictable.
+        // Write one index even if none of the eight flags is set, because a branch on the flags would be unpredictable.
+        // `count` advances only for a set flag.
         loop {
             indexes[count] = first + (marks.trailing_zeros() / 8) as u16;
             count += usize::from(marks != 0);
@@ -219,10 +221,12 @@ fn mark_tails<P: Probability>(probabilities: &[P], marks: &mut [u8; BATCH]) {
     }
 }
 
-/// A little above exp(-25), where [`FAR_TAIL`] begins.
+/// Tail probabilities up to this value may need the coefficients [`FAR_TAIL`]. It is slightly above exp(-25), their
+/// exact threshold.
 const FAR_TAIL_MAX: f64 = 1.4e-11;
 
-/// Converts lower-tail probabilities to standard normal values in place. The results are wrong in the far tail.
+/// Converts lower-tail probabilities to standard normal quantiles in place. The results are invalid for probabilities
+/// below `FAR_TAIL_MAX`.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn near_tails(values: &mut [f64]) {
     for value in values {

@@ -19,14 +19,16 @@ const GAMMA: f64 = 1.267_650_600_228_229_4e30;
 const HALF_LN_TAU: f64 = 0.918_938_533_204_672_7;
 /// From this argument on, Stirling's series is accurate to the last bit.
 const STIRLING_MIN: f64 = 16.0;
-/// The tolerance of the continued fraction, below which no term changes the last bit.
+/// The convergence tolerance of the continued fraction. A term with a smaller relative effect does not change the last
+/// bit of the result.
 const FRACTION_END: f64 = 2.5e-16;
-/// Iteration limits. No known shapes reach them.
+/// Upper bounds on the number of iterations. No shape parameters are known that reach these bounds.
 const TERMS_MAX: u32 = 100_000;
 const STEPS_MAX: u32 = 200;
-/// Newton's method squares its error, so it stops after a step this small, relative to the tail's length scale.
+/// Newton's method stops after a step of at most this size, relative to the length scale of the tail. Convergence is
+/// quadratic, so the remaining error is about the square of that step.
 const LAST_STEP: f64 = 1e-8;
-/// A log-odds magnitude beyond which both tails follow a power law, whatever the shapes.
+/// If the magnitude of the log-odds exceeds this value, both tails follow a power law for all shape parameters.
 const FAR: f64 = 100.0;
 /// Below this shape the density is not bell-shaped, so the normal approximation is a poor starting point.
 const BELL_MIN: f64 = 0.5;
@@ -36,7 +38,7 @@ const BELL_MIN: f64 = 0.5;
 pub struct LogOdds {
     a: f64,
     b: f64,
-    /// a / (a + b) and b / (a + b).
+    /// `x` is a / (a + b), and `y` is b / (a + b).
     x: f64,
     y: f64,
     /// The logarithm of the density at 0.
@@ -52,23 +54,24 @@ impl LogOdds {
         Self { a, b, x, y, top }
     }
 
-    /// Returns the distribution of the logarithm of a gamma variable divided by its shape.
+    /// Returns the distribution of ln(X / shape), where X is a gamma variable with this `shape`.
     pub fn gamma(shape: f64) -> Self {
         Self::beta(shape, GAMMA)
     }
 
-    /// Returns the logarithm of the beta function of the shapes.
+    /// Returns ln B(a, b), the logarithm of the beta function at the two shape parameters.
     pub(super) fn ln_beta(self) -> f64 {
         -self.a * log1p(self.b / self.a) - self.b * log1p(self.a / self.b) - self.top
     }
 
-    /// Returns the distribution of -d, which swaps the shapes.
+    /// Returns the distribution of the negated log-odds, which is this distribution with `a` and `b` swapped.
     fn mirrored(self) -> Self {
         Self { a: self.b, b: self.a, x: self.y, y: self.x, top: self.top }
     }
 
-    /// Returns the logarithm of the density at `d`. The formula based on the smaller shape stays precise when the other
-    /// shape is huge. Far in the tails, only one of the two formulas stays finite.
+    /// Returns the logarithm of the density at `d`. There are two equivalent formulas, one based on each shape
+    /// parameter. Normally the formula of the smaller shape is used, because it stays precise when the other shape is
+    /// huge. Far in the tails, the sign of `d` selects the formula that does not overflow.
     fn ln_density(self, d: f64) -> f64 {
         let n = self.a + self.b;
         let by_a = if d.abs() < FAR { self.a <= self.b } else { d < 0.0 };
@@ -88,8 +91,8 @@ impl LogOdds {
         let scale = 1.0 / (1.0 + self.x * e);
         let (x, y) = (self.x * exp(d) * scale, self.y * scale);
         let left = -self.a * self.y * e * scale;
-        // The continued fraction converges for one tail, and the other is its complement. For precision, the choice
-        // between them is based on the smaller shape.
+        // The continued fraction converges for only one of the two tails, so the other tail is computed as its
+        // complement. The test for which tail converges uses the smaller shape, because that is more precise.
         let n = self.a + self.b + 2.0;
         let is_left = if self.a <= self.b { x * n < self.a + 1.0 } else { y * n > self.b + 1.0 };
         let tail = if is_left { fraction(self.a, self.b, x, left) } else { fraction(self.b, self.a, y, -left) };
@@ -112,7 +115,7 @@ impl LogOdds {
         }
     }
 
-    /// Returns the d with probability `p` below it.
+    /// Returns the log-odds value whose lower-tail probability is `p`.
     fn lower_quantile(self, p: f64) -> f64 {
         let ln_p = ln(p);
         let mut d = if self.a < BELL_MIN {
@@ -134,7 +137,8 @@ impl LogOdds {
         d
     }
 
-    /// Returns the d with probability `p` below it, or above it if `above`.
+    /// Returns the log-odds value whose lower-tail probability is `p`. If `above` is true, `p` is the upper-tail
+    /// probability.
     pub fn quantile(self, p: f64, above: bool) -> f64 {
         if above { -self.mirrored().lower_quantile(p) } else { self.lower_quantile(p) }
     }
@@ -143,7 +147,8 @@ impl LogOdds {
 /// Returns the beta variable's lower tail at `x`, divided by the density of its log-odds. `left` is a - (a + b) x.
 fn fraction(a: f64, b: f64, x: f64, left: f64) -> f64 {
     let mut value = a * (left + 1.0) / (a + 1.0);
-    // `value` is a divisor below, and is 0 where the tails meet. Any negligible number can replace it (Lentz).
+    // The loop divides by `value`, which is 0 at the point where the two tails meet. As in Lentz's method, replace 0
+    // with a negligibly small number.
     if value == 0.0 {
         value = 1e-150;
     }

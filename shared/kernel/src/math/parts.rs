@@ -5,7 +5,7 @@
 
 /// 1.5 * 2^52. Adding it to a float below 2^51 rounds that to an integer, which ends up in the lowest bits.
 const SHIFTER: f64 = 6_755_399_441_055_744.0;
-/// Masks the upper 26 bits of a significand. The product of two such numbers is exact.
+/// A bit mask that keeps the upper 26 bits of a float's significand. The product of two masked floats is exact.
 const UPPER_HALF: u64 = !0x7ff_ffff;
 const FRACTION_BITS: u32 = 52;
 const EXPONENT_BIAS: u64 = 1023;
@@ -35,8 +35,8 @@ pub(super) fn polynomial<const N: usize>(x: f64, coefficients: &[f64; N]) -> f64
     sums[0] + sums[1] * x
 }
 
-/// Rounds a float below 2^51 to the nearest integer. Returns that as a float, and modulo 2^51 in the lowest bits of a
-/// word.
+/// Rounds a float below 2^51 to the nearest integer. Returns the integer twice: as a float, and modulo 2^51 in the
+/// lowest bits of a `u64`.
 #[inline(always)]
 pub(super) fn nearest(x: f64) -> (f64, u64) {
     let shifted = x + SHIFTER;
@@ -55,10 +55,12 @@ pub(super) fn sign_bit(x: f64) -> u64 {
     x.to_bits() >> 63
 }
 
-/// Returns x * 2^k, for |k| up to 2044. Two steps keep results near the ends of the range correct.
+/// Returns x * 2^k, for |k| up to 2044. It multiplies by two factors of about 2^(k/2), so that results near overflow or
+/// underflow are correct.
 #[inline(always)]
 pub(super) fn scale(x: f64, k: u64) -> f64 {
-    // Bias k to be positive, since not every processor has a signed 64-bit shift.
+    // Halve k with an unsigned shift, after adding a bias that makes k positive. Not every processor has a signed
+    // 64-bit shift.
     let half = (k.wrapping_add(4096) >> 1).wrapping_sub(2048);
     x * power_of_two(half) * power_of_two(k.wrapping_sub(half))
 }
@@ -76,7 +78,8 @@ pub(super) fn halves(x: f64) -> (f64, f64) {
     (upper, x - upper)
 }
 
-/// A number as the sum of two floats, the second at most about the rounding error of the first.
+/// A number that is represented as the unevaluated sum of two floats. The low part is at most about the rounding error
+/// of the high part.
 #[derive(Clone, Copy)]
 pub(super) struct Pair {
     pub(super) hi: f64,

@@ -4,19 +4,19 @@ use super::exp::exp_of_pair;
 use super::log::{ln, ln_pair};
 use super::parts::{Pair, canonicalize_nan, flip_sign, select, sign_bit};
 
-/// 2^52, from which on all floats are integers, and 2^53, from which on all floats are even.
+/// Every float of at least 2^52 is an integer, and every float of at least 2^53 is an even integer.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
 const EVEN: f64 = 9_007_199_254_740_992.0;
 /// 2^65. Exponents are clamped to this, since a larger one gives 0 or infinity for every base but 1.
 const EXPONENT_MAX: f64 = 36_893_488_147_419_103_232.0;
 
-/// Returns whether x^y is defined as a single IEEE 754 operation for this exponent.
+/// Returns whether `y` is 2, 0.5 or -1, the exponents for which x^y is computed by a single IEEE 754 operation.
 #[inline(always)]
 pub(super) fn is_plain(y: f64) -> bool {
     y == 2.0 || y == 0.5 || y == -1.0
 }
 
-/// Returns x^y for an exponent that [`is_plain`].
+/// Returns x^y for an exponent that [`is_plain`] accepts.
 #[inline(always)]
 pub(super) fn pow_plain(x: f64, y: f64) -> f64 {
     if y == 2.0 {
@@ -33,7 +33,7 @@ pub(super) fn square(x: f64) -> f64 {
     canonicalize_nan(x * x)
 }
 
-/// Returns x^0.5. Unlike a square root, it is +0 for -0, and infinity for minus infinity.
+/// Returns x^0.5. Unlike `sqrt`, this function returns +0 for -0, and positive infinity for negative infinity.
 #[inline(always)]
 pub(super) fn root(x: f64) -> f64 {
     canonicalize_nan(select(x == f64::NEG_INFINITY, f64::INFINITY, (x + 0.0).sqrt()))
@@ -44,7 +44,8 @@ pub(super) fn inverse(x: f64) -> f64 {
     canonicalize_nan(1.0 / x)
 }
 
-/// Returns x^y for all other exponents, as e^(y ln |x|), with the logarithm and the product accurate to 65 bits.
+/// Returns x^y for the exponents that `is_plain` rejects. Computes e^(y ln |x|), with the logarithm and the product
+/// accurate to 65 bits.
 #[inline(always)]
 pub(super) fn pow(x: f64, y: f64) -> f64 {
     let base = x.abs();

@@ -29,11 +29,12 @@ pub(super) fn cbrt(x: f64) -> f64 {
     let subnormal = size < f64::MIN_POSITIVE;
     let bits = select(subnormal, size * LIFT, size).to_bits();
     let e = f64::from_bits((bits >> 52) | TWO_52) - TWO_52_BIASED;
-    // size = 2^(3 thirds) m with m in [1/2, 4).
+    // Decompose `size` into m * 2^(3 * thirds), with m in [1/2, 4).
     let (thirds, shift) = nearest(e * THIRD);
     let (_, rest) = nearest(e - 3.0 * thirds);
     let m = f64::from_bits((bits & FRACTION) | 1.0_f64.to_bits()) * power_of_two(rest);
-    // Take two third-order steps towards the inverse root, then one towards the root itself, using its exact cube.
+    // Refine the inverse cube root of `m` with two third-order iterations. Then derive the cube root, and refine it
+    // once more using its exactly computed cube.
     let mut y = polynomial(m, &INVERSE_CUBE_ROOT);
     for _ in 0..2 {
         let miss = 1.0 - m * y * y * y;

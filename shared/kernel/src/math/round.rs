@@ -1,21 +1,22 @@
-//! Rounding to decimal places, and division that rounds down.
+//! Rounding to decimal places, and floor division.
 
 use super::parts::{Pair, canonicalize_nan, select};
 
-/// Most decimal places before or after the point: the powers of ten up to this one are exact.
+/// The maximum number of decimal places, before or after the point, that a float can be rounded to. Powers of ten up to
+/// 10^22 are exact as floats.
 pub const PLACES_MAX: i64 = 22;
 pub(crate) const FLOAT_POWERS_OF_TEN: [f64; PLACES_MAX as usize + 1] = [
     1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
     1e21, 1e22,
 ];
-/// 2^52, from which all floats are integers.
+/// 2^52. Every float of at least this magnitude is an integer.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
 /// 2^25. [`Pair::product`] is exact if one factor is an integer up to this value.
 const QUOTIENT_MAX: f64 = 33_554_432.0;
 
-/// Rounds `x` to `places` after the point, or before it if `places` is negative. A float stands for the shortest
-/// decimal number that parses as it, so 2.675 becomes 2.68 although the float is slightly less: `x` is a tie if the
-/// decimal midpoint parses as `x`.
+/// Rounds `x` to `places` digits after the decimal point, or before the point if `places` is negative. `x` is treated
+/// as the shortest decimal number that parses as `x`, so it is a tie whenever the decimal midpoint parses as `x`. For
+/// example, 2.675 becomes 2.68, although the float is slightly below 2.675.
 #[inline(always)]
 fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
     // If `places` is NaN, the cast turns it into 0.
@@ -48,8 +49,8 @@ pub(super) fn are_near(x: f64, y: f64) -> bool {
     (y.abs() > 1e-100) & (y.abs() < 1e100) & (x.abs() < y.abs() * QUOTIENT_MAX)
 }
 
-/// Returns `x % y` without a loop. The rounded quotient is correct or 1 too large, and `x` minus its exact product with
-/// `y` is representable.
+/// Returns `x % y` without a loop. The floor of the float quotient is either correct or too large by 1. In both cases,
+/// subtracting the exact product of that quotient and `y` from `x` gives a value that a float represents exactly.
 #[inline(always)]
 pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
     let taken = Pair::product((x / y).abs().floor(), y.abs());

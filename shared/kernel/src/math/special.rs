@@ -26,8 +26,8 @@ pub(super) fn ln_gamma(x: f64) -> f64 {
     canonicalize_nan(libm::lgamma(x))
 }
 
-/// Returns erfc(-x / sqrt(2)) / 2. In the tail, the function amplifies its argument's rounding error up to 1400 times,
-/// so the derivative is used to correct for it.
+/// Returns the standard normal CDF, erfc(-x / sqrt(2)) / 2. In the tail, erfc amplifies the rounding error of its
+/// argument up to 1400 times, so the result is corrected with the derivative of erfc.
 pub(super) fn norm_cdf(x: f64) -> f64 {
     let x = select(x > NORMAL_MAX, NORMAL_MAX, select(x < -NORMAL_MAX, -NORMAL_MAX, x));
     let z = Pair::product(-x, FRAC_1_SQRT_2).plus(-x * FRAC_1_SQRT_2_REST);

@@ -1,15 +1,17 @@
 //! Sine, cosine and tangent.
 //!
-//! x = n pi/2 + r with |r| <= pi/4 and r as two floats (Cody and Waite's reduction); polynomials for sine and cosine
-//! of r. Arguments beyond [`REDUCED_MAX`] are left to libm, one at a time.
+//! The argument is reduced to x = n pi/2 + r, where |r| <= pi/4 and r is the sum of two floats (Cody and Waite's
+//! reduction). Polynomials then give the sine and cosine of r. libm computes arguments beyond [`REDUCED_MAX`], one at a
+//! time.
 
 use super::blocks::{BATCH_ROWS, Batch, exceeds};
 use super::parts::{Pair, canonicalize_nan, flip_sign, nearest, polynomial, select, sign_bit};
 use std::f64::consts::{FRAC_2_PI, PI};
 
-/// The largest magnitude that is reduced here: n stays below 2^24. Every product of n with the first three parts of
-/// pi/2, of 29 bits each, is then exact, and the sum has 116 bits after the point: even the float nearest a multiple of
-/// pi/2 in this range (about 2^-57 away, as 2^57 floats are) keeps all its digits.
+/// The largest |x| that this module reduces to n pi/2 + r. It keeps n below 2^24, so the products of n with the first
+/// three parts of pi/2 (29 bits each) are exact, and r has 116 bits after the point. So r is accurate to the last bit
+/// even for the float in this range that is closest to a multiple of pi/2. That float is about 2^-57 away, because the
+/// range has about 2^57 floats.
 pub(super) const REDUCED_MAX: f64 = 26_000_000.0;
 
 const FRAC_PI_2: [f64; 4] =
@@ -35,17 +37,19 @@ const COS: [f64; 6] = [
     -1.136_798_188_149_192_6e-11,
 ];
 
-/// Returns |x| modulo pi/2, and the number of quarter turns in the lowest bits of a word.
+/// Returns |x| modulo pi/2, and a `u64` that holds the number of quarter turns in its lowest bits.
 #[inline(always)]
 fn reduce(x: f64) -> (Pair, u64) {
     let (n, turns) = nearest(x * FRAC_2_PI);
     (subtract_lower_parts(x - n * FRAC_PI_2[0], n), turns)
 }
 
-/// Subtracts `n` times all parts of pi/2 except the first.
+/// Continues the argument reduction. `FRAC_PI_2` holds pi/2 as a sum of four floats; this function subtracts `n` times
+/// the last three from `first`.
 #[inline(always)]
 fn subtract_lower_parts(first: f64, n: f64) -> Pair {
-    // Each difference is a multiple of the next product's ulp, so Dekker's sum gives its error exactly.
+    // In each subtraction, the left operand is a multiple of the ulp of the product that is subtracted. So
+    // `sum_ordered` (Dekker's algorithm) returns the exact rounding error.
     let second = Pair::sum_ordered(first, -(n * FRAC_PI_2[1]));
     let third = Pair::sum_ordered(second.hi, -(n * FRAC_PI_2[2]));
     Pair { hi: third.hi, lo: (second.lo + third.lo) - n * FRAC_PI_2[3] }
@@ -57,7 +61,7 @@ fn series_tail(r: f64, turns: u64) -> f64 {
     select(turns & 1 != 0, polynomial(r * r, &COS), polynomial(r * r, &SIN))
 }
 
-/// Returns the sine of r plus `turns` quarter turns.
+/// Returns sin(r + turns * pi/2).
 #[inline(always)]
 fn sin_reduced(r: Pair, turns: u64) -> f64 {
     sin_from_tail(r, turns, series_tail(r.hi, turns))
@@ -95,7 +99,8 @@ pub(super) fn in_stages<const IS_COS: bool>(x: &Batch, out: &mut Batch, [highs, 
     for row in 0..BATCH_ROWS {
         excess |= exceeds(x[row].abs(), REDUCED_MAX);
         let (n, quarters) = nearest(x[row].abs() * FRAC_2_PI);
-        // Half a turn flips the sign.
+        // Add one quarter turn to compute the cosine. For the sine of a negative argument, add two quarter turns, which
+        // negates the result.
         let offset = if IS_COS { 1 } else { sign_bit(x[row]) << 1 };
         turns[row] = f64::from_bits(quarters.wrapping_add(offset));
         (highs[row], lows[row]) = (x[row].abs() - n * FRAC_PI_2[0], n);
@@ -129,7 +134,7 @@ pub(super) fn tan(x: f64) -> f64 {
     canonicalize_nan(flip_sign(flip_sign(quotient, turns), sign_bit(x)))
 }
 
-/// Returns whether an argument is left to libm.
+/// Returns whether `x` is too large for this module's argument reduction, so that libm must compute the function.
 #[inline(always)]
 pub(super) fn is_far(x: f64) -> bool {
     x.abs() > REDUCED_MAX

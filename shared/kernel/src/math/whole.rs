@@ -1,6 +1,6 @@
 //! Integer functions. Each takes at most about 100 steps.
 
-/// 2^63, the least float above every int.
+/// 2^63, the smallest float that is greater than every `i64`.
 pub const TWO_63: f64 = 9_223_372_036_854_775_808.0;
 
 /// Functions of two ints.

@@ -12,9 +12,10 @@ use quipu_kernel::decimal::{DecimalFunction, DecimalPair};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use std::collections::HashMap;
 
-/// The number of placeholder decimal constants, which are 0 and 1. They are used only where their value cannot affect a
-/// result: for nulls, and as the safe operands that guards substitute. The bits of a safe operand therefore mean the
-/// same for every type.
+/// The number of placeholder entries at the start of the table of decimal constants. The placeholders are the decimals
+/// 0 and 1, at indexes 0 and 1, so the constant bits 0 and 1 have the same meaning for decimals as for ints.
+/// Placeholders are used only where their value cannot affect a result: in null rows, and as the safe operands that
+/// guards substitute.
 pub(in crate::typed) const PLACEHOLDERS: usize = 2;
 
 /// The instructions emitted so far, and the tables that they index.
@@ -25,7 +26,7 @@ pub(super) struct Builder {
     known: HashMap<Instruction, Register>,
     /// Decimal constants, which do not fit in the 64 bits of an instruction.
     decimals: Vec<Decimal>,
-    /// String constants. The first one is empty, and stands for nulls.
+    /// The string constants. The first is the empty string, which is the placeholder value in null rows.
     texts: Vec<String>,
     tests: Vec<TextTest>,
 }

@@ -1,4 +1,4 @@
-//! Lowers calls that consume fuel. `quipu_engine::calls` runs them.
+//! Lowers the function calls that consume fuel. `quipu_engine::calls` executes the resulting instructions.
 
 use super::{Lowered, Lowerer, untyped};
 use crate::typed::{BinaryOperation, ExpensiveFunction, Operation, Register, RegisterType};
@@ -23,7 +23,7 @@ impl Lowerer<'_> {
         Some(arguments.and_then(|arguments| self.emit_call(function, &arguments, RegisterType::from_column(result))))
     }
 
-    /// Emits a call for the rows that evaluate it.
+    /// Emits a function call. The call is made only in the rows that take the current branch.
     pub(super) fn emit_call(
         &mut self,
         function: ExpensiveFunction,

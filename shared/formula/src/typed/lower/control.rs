@@ -24,7 +24,7 @@ impl Lowerer<'_> {
         Ok(Term { null: self.any_null(&[condition, chosen])?, ..chosen })
     }
 
-    /// Lowers `&&` and `||`, which skip their right side where the left one decides.
+    /// Lowers `&&` and `||`. The right operand is skipped in rows where the left operand determines the result.
     pub(super) fn logic(&mut self, operator: &Operator, a: Term, right: &Node) -> Lowered<Term> {
         let is_and = *operator == Operator::And;
         let left = self.null_as(a, is_and)?;
@@ -45,7 +45,7 @@ impl Lowerer<'_> {
         Ok(Term { register, null: Some(self.both(undecided, has_null)?) })
     }
 
-    /// Returns an operand of `&&` with true in place of null, or one of `||` with false.
+    /// Replaces the nulls in a boolean operand with the operator's identity: true for `&&`, and false for `||`.
     fn null_as(&mut self, operand: Term, is_and: bool) -> Lowered<Register> {
         self.all(&[operand.register], RegisterType::Boolean, if is_and { "&&" } else { "||" })?;
         match operand.null {
@@ -67,8 +67,9 @@ impl Lowerer<'_> {
         let (value, assigned) = self.branch(always, value)?;
         let mut fails = std::mem::replace(&mut self.guards.caught, outer).unwrap_or(never);
         if self.effects.defers && fails == never {
-            // The tree-walking evaluator may still evaluate the fallback, so the fallback's type must count towards the
-            // result type.
+            // No failure is predicted here, but a row may still fail and be re-evaluated by the tree-walking evaluator,
+            // which then uses the fallback. Keep the fallback from being folded away, so that its type contributes to
+            // the result type.
             fails = self.unfolded_false()?;
         }
         let works = self.not(fails)?;
@@ -79,7 +80,8 @@ impl Lowerer<'_> {
         self.choose(fails, otherwise, value)
     }
 
-    /// Returns a register that is always false but is not folded, so that a `Select` on it keeps both values.
+    /// Returns a register that is always false but is hidden from constant folding. A `Select` with this condition
+    /// therefore keeps both of its alternatives.
     fn unfolded_false(&mut self) -> Lowered<Register> {
         let never = self.constant(0, RegisterType::Boolean)?;
         self.emit(Operation::Binary(BinaryOperation::And, never, never), RegisterType::Boolean)
@@ -114,7 +116,8 @@ impl Lowerer<'_> {
         Ok((value, assignments))
     }
 
-    /// Merges the assignments of two branches by `condition`.
+    /// Merges the variable assignments of two branches. Each variable gets its value from `yes` where `condition` is
+    /// true, and from `no` elsewhere.
     pub(super) fn join(&mut self, condition: Term, yes: &BranchAssignments, no: &BranchAssignments) -> Lowered<()> {
         let names: BTreeSet<&String> = yes.keys().chain(no.keys()).collect();
         for name in names {

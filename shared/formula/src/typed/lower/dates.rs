@@ -12,8 +12,8 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 
 impl Lowerer<'_> {
-    /// Returns the constant string that a node evaluates to: a literal or a binding. Units, time zones and dates are
-    /// given this way.
+    /// Returns the string that a node evaluates to, if the node is a string literal or a string constant. Date units,
+    /// time zones and date literals must be passed as such constants.
     pub(super) fn text(&self, node: &Node) -> Option<String> {
         match unwrapped(node).operator() {
             Operator::Const { value: Value::String(text) } => Some(text.clone()),
@@ -160,7 +160,8 @@ impl Lowerer<'_> {
         let one = self.constant(1, RegisterType::Int)?;
         let mut date = [one; 3];
         date[..parts.len()].copy_from_slice(parts);
-        // In a branch that is not taken, replace all parts with 1, since an invalid year fails with any month.
+        // In rows that do not take the current branch, replace the year, month and day with 1. The usual guard replaces
+        // only one operand, which is not enough, because an invalid year fails with any month.
         let guard = self.guards.active.take();
         if let Some(guard) = guard {
             for part in &mut date {
@@ -236,7 +237,8 @@ impl Lowerer<'_> {
         Ok(None)
     }
 
-    /// Lowers a constant string. It is parsed as a date or timestamp if `other` is one.
+    /// Lowers a constant string that is compared with `other`. If `other` is a date or timestamp, the string is parsed
+    /// as that type.
     fn like(&mut self, other: Term, text: &str) -> Lowered<Term> {
         let ty = self.ty(other.register);
         let found = match ty {
@@ -251,7 +253,7 @@ impl Lowerer<'_> {
     }
 }
 
-/// A call whose constant strings have been parsed.
+/// A call of a date function whose constant string arguments, such as a unit or a time zone, have been parsed.
 enum Call {
     Constant(i64, RegisterType),
     Decimal(Decimal),

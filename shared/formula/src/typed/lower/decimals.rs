@@ -13,7 +13,7 @@ impl Lowerer<'_> {
         self.ty(register) == RegisterType::Decimal
     }
 
-    /// Emits a decimal constant. Its bits are its index in the table of decimals.
+    /// Emits a decimal constant. The instruction stores the constant's index in the table of decimals.
     pub(super) fn decimal(&mut self, value: Decimal) -> Lowered<Register> {
         let index = self.builder.intern_decimal(value);
         self.constant(index as u64, RegisterType::Decimal)
@@ -119,8 +119,8 @@ impl Lowerer<'_> {
         }))
     }
 
-    /// Lowers a function that has a decimal argument. Returns `None` if there is none, or if the function needs no
-    /// special case for decimals.
+    /// Lowers a function call that has a decimal argument. Returns `None` if no argument is a decimal, or if the
+    /// function needs no special case for decimals.
     pub(super) fn decimal_function(
         &mut self,
         lowering: Lowering,
@@ -225,7 +225,8 @@ impl Lowerer<'_> {
     /// Lowers a quotient or remainder of decimals.
     fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
         let (mut a, mut b) = (self.as_decimal(a, "divide")?, self.as_decimal(b, "divide")?);
-        // In a branch that is not taken, divide 0 by 1, since any divisor overflows for some dividend.
+        // In rows that do not take the current branch, divide 0 by 1. Replacing only the divisor is not enough, because
+        // every divisor overflows for some dividend.
         let guard = self.guards.active.take();
         if let Some(guard) = guard {
             let (zero, one) = (self.constant(0, RegisterType::Decimal)?, self.constant(1, RegisterType::Decimal)?);

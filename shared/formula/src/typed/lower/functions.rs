@@ -110,17 +110,19 @@ impl Lowerer<'_> {
             L::Date => self.date_from(arguments),
             L::Timestamp => exactly(name, arguments).and_then(|[a]| self.timestamp_from(name, a)),
             L::DateField(field) => exactly(name, arguments).and_then(|[a]| self.utc_field(field, name, a)),
-            // These functions are lowered only with constant strings or inline tables, and `call` found none.
+            // These functions can be lowered only if their arguments are constant strings or inline tables. `call`
+            // handles those cases before this point.
             L::DateAdd | L::DateDiff => unsupported(name),
             L::Contains | L::Lookup | L::Step | L::Interpolate => unsupported(name),
-            // `value` lowers special forms, and `expensive_call` lowers distributions.
+            // These cases are handled earlier: special forms in `value`, and distribution functions in
+            // `expensive_call`.
             L::Special(_) | L::Distribution(_) => unsupported(name),
-            // `text_function` lowers string kernels and calls of bodies.
+            // These cases are handled earlier, in `text_function`.
             L::Body | L::Text(_) => unsupported(name),
         }
     }
 
-    /// Lowers one instruction of type `ty` on one number, which is converted to a float.
+    /// Converts a number to a float, and emits a unary operation on it whose result has type `ty`.
     fn float_unary(
         &mut self,
         operation: UnaryOperation,
@@ -146,7 +148,8 @@ impl Lowerer<'_> {
     }
 }
 
-/// Returns the arguments if there are `N`. A call with further, optional arguments is not lowered.
+/// Returns the arguments as an array if there are exactly `N`. Otherwise, as when optional arguments are given, returns
+/// the error that the call cannot be lowered.
 fn exactly<const N: usize>(name: &str, arguments: &[Register]) -> Lowered<[Register; N]> {
     arguments.try_into().or_else(|_| unsupported(name))
 }

@@ -8,18 +8,20 @@ use super::{Lowered, Lowerer};
 use crate::typed::{BinaryOperation, Comparison, Instruction, Operation, Register, RegisterType, UnaryOperation};
 use quipu_kernel::math::IntFunction;
 
-/// The conditions that apply to the operation being lowered.
+/// The conditions under which the operation that is being lowered is evaluated and may fail.
 #[derive(Default)]
 pub(super) struct Guards {
-    /// True in the rows that evaluate the operation; in other rows it must not fail. `None` means every row.
+    /// A register that is true in the rows that evaluate the current operation. The operation must not fail in other
+    /// rows. `None` means that every row evaluates it.
     pub(super) active: Option<Register>,
-    /// Inside `try`: true in the rows where an operation has failed so far.
+    /// Inside `try`, a register that is true in the rows where an earlier operation has failed.
     pub(super) caught: Option<Register>,
 }
 
 impl Lowerer<'_> {
-    /// Returns the condition under which an operation gets its real operand instead of a safe substitute, or `None` if
-    /// it needs no guard. Inside `try`, also records the rows in which it would fail.
+    /// Returns the guard of `operation`: a register that is true in the rows that use the real operand. Other rows use
+    /// a substitute that cannot fail. Returns `None` if no guard is needed. Inside `try`, also records the rows in
+    /// which the operation would fail.
     pub(super) fn guard_of(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Option<Register>> {
         let is_harmless = match operation {
             Operation::Binary(BinaryOperation::DivInt | BinaryOperation::RemInt, _, by) => {
@@ -36,7 +38,8 @@ impl Lowerer<'_> {
             return Ok(None);
         }
         let Some(caught) = self.guards.caught.take() else { return Ok(self.guards.active) };
-        // The instructions that predict the failure cannot fail, so they need no guard.
+        // Suspend the active guard while emitting the instructions that predict whether `operation` fails. Those
+        // instructions cannot fail themselves.
         let guard = self.guards.active.take();
         let fails = self.fails(operation)?;
         self.guards.active = guard;
@@ -87,8 +90,8 @@ impl Lowerer<'_> {
                     (self.both(is_minus, is_least)?, self.comparison(Comparison::Equal, b, zero)?);
                 self.either(overflows, by_zero)
             }
-            // Compute the range of `a` for which the result fits. `b` is split by sign, so that computing the bounds
-            // cannot overflow.
+            // Compute the range of `a` for which the sum or difference does not overflow. The negative and the positive
+            // part of `b` are used separately, so that computing the bounds cannot overflow either.
             Operation::Binary(sum @ (B::AddInt | B::SubInt), a, b) => {
                 let (below, above) = (self.binary(B::MinInt, b, zero, Int)?, self.binary(B::MaxInt, b, zero, Int)?);
                 let (inverse, for_least, for_greatest) =
@@ -102,7 +105,8 @@ impl Lowerer<'_> {
                 let (is_minus, is_least) =
                     (self.comparison(Comparison::Equal, b, minus_one)?, self.comparison(Comparison::Equal, a, least)?);
                 let overflows = self.both(is_minus, is_least)?;
-                // Avoid dividing by 0 or -1. Multiplying by those factors needs no range check.
+                // The valid range of `a` is found by dividing the int limits by `b`. If `b` is 0 or -1, divide by 1
+                // instead; those two factors need no range check.
                 let is_other = self.is_outside(b, minus_one, zero)?;
                 let by = self.select(is_other, b, one)?;
                 let (from_least, from_greatest) =
@@ -117,7 +121,8 @@ impl Lowerer<'_> {
         fails.map(Some)
     }
 
-    /// Makes every row fail in which `condition` holds, by emitting a shift whose count is out of range in those rows.
+    /// Makes the rows in which `condition` is true fail. It does so by emitting a shift whose count is out of range in
+    /// those rows.
     pub(super) fn fail_where(&mut self, condition: Register) -> Lowered<()> {
         let (zero, far) = (self.constant(0, RegisterType::Int)?, self.constant(64, RegisterType::Int)?);
         let by = self.select(condition, far, zero)?;
@@ -140,7 +145,7 @@ impl Lowerer<'_> {
     }
 }
 
-/// Returns a right operand with which an integer operation cannot fail for any left operand.
+/// Returns a value for the right operand with which the int `operation` succeeds for every left operand.
 pub(in crate::typed) fn harmless(operation: BinaryOperation) -> u64 {
     let is_one = matches!(
         operation,

@@ -1,23 +1,26 @@
 //! Mixed numbers: an int in some rows and a float in others, such as `max(x, 0)` for a float column `x`. A decimal may
 //! take the place of the float, as in `if(paid, price, 0)`.
 //!
-//! During lowering, a mixed number is a `Select` between an int and a float. The finished representation has no such
-//! instruction: each consumer is lowered once per type, as if it stood in both branches of an `if`.
+//! During lowering, a mixed number is a `Select` between an int and a float. The finished representation never selects
+//! between different types. Instead, each operation on a mixed number is lowered once per type, as if it appeared in
+//! both branches of an `if`.
 
 use super::{Lowered, Lowerer, untyped};
 use crate::lowering::Lowering;
 use crate::typed::{Comparison, Operation, Register, RegisterType};
 
-/// Maximum number of mixed operands of one operation. Each doubles the number of cases.
+/// The maximum number of operands of one operation that may be mixed numbers (int or float, depending on the row). Each
+/// of them doubles the number of cases to lower.
 const MIXED_OPERANDS_MAX: usize = 4;
-/// Maximum number of operands of an operation that has a mixed operand.
+/// The maximum total number of operands of an operation, if any operand is a mixed number.
 const OPERANDS_MAX: usize = 64;
 
-/// Lowers an operation for operands that each have one type.
+/// A callback that lowers an operation whose operands each have a single type.
 pub(super) type LowerOperation<'f, 'a> = &'f dyn Fn(&mut Lowerer<'a>, &[Register]) -> Lowered<Register>;
 
 impl<'a> Lowerer<'a> {
-    /// For a mixed number, returns its registers: whether it is the int, the int, and the float.
+    /// If `register` is a mixed number (int or float, depending on the row), returns three registers: the flag that is
+    /// true in the int rows, the int value, and the float value.
     pub(super) fn cases(&self, register: Register) -> Option<[Register; 3]> {
         match self.builder.operation(register) {
             Operation::Select(is_int, int, float) if self.ty(int) != self.ty(float) => Some([is_int, int, float]),
@@ -60,7 +63,8 @@ impl<'a> Lowerer<'a> {
         }
     }
 
-    /// Splits any number like [`Self::cases`], with `None` for a type that the number never has.
+    /// Like [`Self::cases`], but also accepts a plain int or float. The register for the type that the number never has
+    /// is `None`.
     fn parts(&mut self, number: Register) -> Lowered<[Option<Register>; 3]> {
         let is_int = self.ty(number) == RegisterType::Int;
         let always = self.constant(is_int.into(), RegisterType::Boolean)?;
@@ -68,7 +72,7 @@ impl<'a> Lowerer<'a> {
         Ok(self.cases(number).map_or(plain, |cases| cases.map(Some)))
     }
 
-    /// Lowers an operation for each type that its operands can have.
+    /// Lowers an operation once for each combination of types that its operands can have.
     pub(super) fn by_cases(&mut self, operands: &[Register], operation: LowerOperation<'_, 'a>) -> Lowered<Register> {
         let mut mixed = operands.iter().filter_map(|operand| Some((*operand, self.cases(*operand)?)));
         let Some((first, [is_int, int, float])) = mixed.next() else { return operation(self, operands) };
@@ -89,7 +93,8 @@ impl<'a> Lowerer<'a> {
         self.select(is_int, int_result, float_result)
     }
 
-    /// Lowers `min` or `max` of ints and floats. The float wins a tie with the int, and NaN loses.
+    /// Lowers `min` or `max` over a mix of ints and floats. If the best int equals the best float, the result is the
+    /// float. If the float is NaN, the result is the int.
     pub(super) fn mixed_extreme(
         &mut self,
         lowering: Lowering,

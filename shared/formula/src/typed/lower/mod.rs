@@ -65,8 +65,8 @@ impl TypedFormula {
         Self::lower(formula, variables, bindings, false)
     }
 
-    /// Returns the decimal places of a formula's result, ignoring the conditions of its `if` calls. This serves
-    /// formulas that [`Self::new`] refuses only because of those conditions.
+    /// Returns the number of decimal places of a formula's result, without lowering the conditions of its `if` calls.
+    /// Use this when [`Self::new`] fails only because a condition cannot be lowered.
     pub fn places_of_branches(
         formula: &Formula,
         variables: &[(String, ColumnType)],
@@ -93,10 +93,12 @@ impl TypedFormula {
             effects: Effects::default(),
         };
         let tree = formula.tree();
-        // A level of lowering takes up to 5 KiB of stack without optimisation.
+        // Reserve twice the usual stack for each level of the tree, because lowering one level takes up to 5 KiB in an
+        // unoptimised build.
         let result = with_levels(2 * tree.depth(), || lowerer.value(tree.root()))?;
         if lowerer.effects.has_texts && lowerer.effects.has_try && formula.assigns() {
-            // Each `try` copies the assigned variables, which costs fuel that the engine does not count.
+            // In the tree-walking evaluator, each `try` copies the assigned variables. Copying strings consumes fuel
+            // that the engine would not count, so this formula is not lowered.
             return untyped("it has strings, assignments and try");
         }
         let nulls = result.null.map(|null| Box::new(lowerer.finish(null, false, None)));
@@ -117,22 +119,23 @@ struct Lowerer<'a> {
     guards: Guards,
     locals: Locals,
     effects: Effects,
-    /// Whether conditions are skipped, because only the result's type is needed. The instructions must then not be run.
+    /// Whether the conditions of `if` calls are left out, because only the result's type is needed. If so, the emitted
+    /// instructions must not be run.
     skips_conditions: bool,
 }
 
 /// Properties of the whole formula that are collected during lowering.
 #[derive(Default)]
 struct Effects {
-    /// See [`TypedFormula::makes_nulls`].
+    /// Whether a row can be null although none of its inputs is. See [`TypedFormula::makes_nulls`].
     makes_nulls: bool,
-    /// See [`TypedFormula::calls`].
+    /// The number of expensive calls per row. See [`TypedFormula::calls`].
     calls: u64,
-    /// See [`TypedFormula::defers`].
+    /// Whether a failed row may still succeed on the tree-walking evaluator. See [`TypedFormula::defers`].
     defers: bool,
-    /// See [`TypedFormula::has_texts`].
+    /// Whether the formula consumes fuel for strings. See [`TypedFormula::has_texts`].
     has_texts: bool,
-    /// See [`TypedFormula::mixes_decimals`].
+    /// Whether a value is an int in some rows and a decimal in others. See [`TypedFormula::mixes_decimals`].
     mixes_decimals: bool,
     has_try: bool,
 }
@@ -141,7 +144,8 @@ struct Effects {
 #[derive(Clone, Copy, PartialEq)]
 struct Term {
     register: Register,
-    /// The register that is true where the value is null. `None` if the value is null only when the whole row is null.
+    /// The register that is true in the rows where the value is null. `None` if no flag is needed, because the value
+    /// can be null only in rows whose result is null anyway.
     null: Option<Register>,
 }
 

@@ -6,7 +6,8 @@ use evalexpr::{Node, Operator};
 use std::collections::BTreeMap;
 
 impl Lowerer<'_> {
-    /// Lowers an operation that is null if any operand is null. It cannot fail in those rows.
+    /// Lowers an operation whose result is null if any operand is null. The operation is guarded, so that it cannot
+    /// fail in those null rows.
     pub(super) fn strictly(
         &mut self,
         operands: &[Term],
@@ -51,7 +52,7 @@ impl Lowerer<'_> {
     }
 
     pub(super) fn is_null(&mut self, node: &Node) -> Lowered<Term> {
-        // Only the column's null flag is read, so this also works for text columns.
+        // If the argument is a column, read only its null flag and not its values. This also works for text columns.
         let column = match node.operator() {
             Operator::VariableIdentifierRead { identifier } if !self.locals.contains(identifier) => {
                 self.variables.iter().position(|(known, _)| known == identifier)
@@ -75,7 +76,7 @@ impl Lowerer<'_> {
     pub(super) fn coalesce(&mut self, nodes: &[Node]) -> Lowered<Term> {
         let always = self.constant(1, RegisterType::Boolean)?;
         let never = self.constant(0, RegisterType::Boolean)?;
-        // Whether all values so far are null.
+        // `null` is true in the rows where all arguments so far are null.
         let mut null = always;
         let mut found: Option<Term> = None;
         for node in nodes {

@@ -78,8 +78,9 @@ impl Lowerer<'_> {
         Ok(sign)
     }
 
-    /// Returns the truncated remainder of two ints, and a correction: `when` if the remainder is non-zero and differs
-    /// in sign from the divisor, else 0.
+    /// Returns two registers: the truncated remainder `a % b`, and a correction that converts truncating division to
+    /// floor division. The correction is `when` if the remainder is nonzero and differs in sign from `b`, and 0
+    /// otherwise.
     fn remainder(&mut self, a: Register, b: Register, when: Register) -> Lowered<(Register, Register)> {
         use RegisterType::{Boolean, Int};
         let zero = self.constant(0, Int)?;
@@ -95,7 +96,7 @@ impl Lowerer<'_> {
         if (self.ty(a), self.ty(b)) != (RegisterType::Int, RegisterType::Int) {
             return self.pair(Function2::Mod, "mod", a, b);
         }
-        // The addends differ in sign, so the sum never overflows.
+        // Adding `more` to `rest` cannot overflow, because `more` is 0 or has the opposite sign.
         let (rest, more) = self.remainder(a, b, b)?;
         self.binary(BinaryOperation::AddInt, rest, more, RegisterType::Int)
     }

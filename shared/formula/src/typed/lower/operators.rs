@@ -78,7 +78,8 @@ impl Lowerer<'_> {
         self.binary(operation, a, b, Boolean)
     }
 
-    /// Compares an int with a float exactly. If either is constant, this is one comparison in the type of the other.
+    /// Emits an exact comparison of an int with a float. If one operand is a constant, it is converted to the other
+    /// operand's type where possible, so that an ordinary comparison suffices.
     fn mixed(&mut self, comparison: Comparison, int: Register, float: Register) -> Lowered<Register> {
         use RegisterType::{Boolean, Float, Int};
         if let Some(constant) = self.bits(int).map(u64::cast_signed)
@@ -90,7 +91,8 @@ impl Lowerer<'_> {
         let Some(constant) = self.bits(float).map(f64::from_bits) else {
             return self.binary(BinaryOperation::CompareMixed(comparison), int, float, Boolean);
         };
-        // Round to the integer at which the comparison flips. No int equals a fractional float.
+        // Replace the float constant with the int bound that gives the same result for every int. For `==` and `!=`
+        // with a fractional constant, use NaN, because no int equals it.
         let bound = match comparison {
             Comparison::Less | Comparison::GreaterEqual => constant.ceil(),
             Comparison::LessEqual | Comparison::Greater => constant.floor(),

@@ -53,7 +53,8 @@ impl Lowerer<'_> {
         Ok(Term { register, null: self.any_null(&[x, found])? })
     }
 
-    /// Lowers pairs. Returns for each whether its key satisfies `comparison` with `x`, and its value.
+    /// Lowers the key-value pairs of an inline table. For each pair, returns a register that is true where the key
+    /// matches `x` under `comparison`, and the pair's value.
     fn entries(
         &mut self,
         name: &str,
@@ -89,7 +90,8 @@ impl Lowerer<'_> {
         Ok(Term { null: self.any_null(&[x, found])?, ..found })
     }
 
-    /// Lowers `interpolate`. A null `y` is replaced with 0, and makes the result null strictly between its neighbours.
+    /// Lowers `interpolate`. If a point's `y` is null, 0 is substituted for it, and the result is null wherever `x` is
+    /// strictly between the two neighbouring points.
     fn interpolate_with_nulls(&mut self, x: &Node, nodes: &[Node]) -> Lowered<Term> {
         let x = self.value(x)?;
         let mut operands = vec![x];

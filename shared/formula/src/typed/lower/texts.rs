@@ -15,7 +15,7 @@ impl Lowerer<'_> {
         self.ty(register) == RegisterType::Text
     }
 
-    /// Emits a string constant. Its bits are its index in the table of strings.
+    /// Emits a string constant. The instruction stores the constant's index in the table of strings.
     pub(super) fn text_constant(&mut self, text: &str) -> Lowered<Register> {
         self.effects.has_texts = true;
         let index = self.builder.intern_text(text);
@@ -31,7 +31,8 @@ impl Lowerer<'_> {
         self.emit_call(ExpensiveFunction::Text(kernel), &[a, b], ty)
     }
 
-    /// Lowers a function as a column kernel if it has one for these types, and otherwise as a call of its body.
+    /// Lowers a function call to the function's column kernel, if it has a kernel for these argument types. Otherwise
+    /// lowers it to a call of the function's row-by-row implementation.
     pub(super) fn text_function(&mut self, info: &FunctionInfo, arguments: &[Register]) -> Lowered<Register> {
         let is_tuple = info.arguments == Arguments::Any && arguments.len() != 1;
         let index = if is_tuple { None } else { functions::index_of(info.name) };
@@ -60,7 +61,8 @@ impl Lowerer<'_> {
     /// Lowers a predicate on a text column as a boolean input.
     fn test(&mut self, column: usize, test: TextTest) -> Lowered<Term> {
         let name = &self.variables[column].0;
-        // A binding may replace the column's nulls.
+        // If a constant replaces the column's nulls, the predicate's result in null rows is its result for that
+        // constant.
         let null_result = match self.binding(name) {
             None => None,
             Some(Scalar::String(text)) => Some(test.holds(text)),
@@ -89,7 +91,7 @@ impl Lowerer<'_> {
         Some(self.test(column, test))
     }
 
-    /// Consumes the token of a node that is not lowered.
+    /// Advances the token cursor past a node for which no instruction is emitted.
     fn skip(&mut self, node: &Node) {
         self.cursor.take(unwrapped(node).operator());
     }
@@ -135,7 +137,8 @@ impl Lowerer<'_> {
             self.skip(key);
             let is_match = self.test(column, TextTest::Compare(Comparison::Equal, text.clone()))?;
             entries.push((is_match.register, self.optional(value)?));
-            // All predicates on the column share the column's null flag, so any of them can supply it.
+            // `pick` needs the null flag of the searched column. Every predicate on that column has this flag, so keep
+            // any one of them.
             subject = Some(is_match);
         }
         let otherwise = self.optional(otherwise)?;

@@ -20,7 +20,8 @@ pub(super) type BranchAssignments = BTreeMap<String, Assigned>;
 pub(super) struct Locals {
     assigned: HashMap<String, Assigned>,
     open_branches: usize,
-    /// The previous value of the variable for each assignment in an open branch, oldest first.
+    /// The undo log. For each assignment inside an unfinished branch, it holds the variable's name and previous value,
+    /// oldest first.
     undo: Vec<(String, Option<Assigned>)>,
 }
 
@@ -142,8 +143,8 @@ impl<'a> Lowerer<'a> {
                 Some(ty) => Ok(Some(RegisterType::from_column(ty))),
                 None => untyped("it reads a tuple"),
             },
-            // A name refers to a built-in constant only if the formula reads it before assigning it. Otherwise it is an
-            // ordinary variable.
+            // A name such as `pi` refers to the built-in constant only if the formula reads it before assigning it.
+            // Otherwise it is an ordinary variable.
             None if functions::constant(name).is_some() && self.formula.variables().iter().any(|read| read == name) => {
                 Ok(Some(RegisterType::Float))
             }
