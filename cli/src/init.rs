@@ -1,7 +1,8 @@
 //! The init process (PID 1) of a container.
 //!
-//! PID 1 inherits every orphaned process and must reap it, and signals that it does not handle are lost. A node that
-//! starts as PID 1 therefore runs in a child, which only has to wait for its own children.
+//! PID 1 inherits every orphaned process and must reap it, and signals that it does not handle are lost. If a node is
+//! started as PID 1, that process therefore acts as init and runs the node in a child process. The node then has to
+//! wait only for its own children.
 
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::SignalFd;
@@ -13,9 +14,10 @@ use std::process::{Command, ExitCode};
 /// Signals that are forwarded to the child.
 const FORWARDED: [Signal; 6] =
     [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
-/// `si_code` of a signal from the kernel, such as Ctrl-C. The terminal's whole process group receives such a signal.
+/// The `si_code` of a signal that the kernel sent, for example for Ctrl-C. Such a signal reaches the terminal's whole
+/// process group, so it is not forwarded to the child.
 const SI_KERNEL: i32 = 0x80;
-/// The offset that shells add to a signal's number for the exit code of the process that it ended.
+/// Shells report a process that was killed by a signal with an exit code of this offset plus the signal's number.
 const SIGNALLED: i32 = 128;
 
 pub(crate) fn is_first_process() -> bool {
@@ -40,7 +42,7 @@ pub(crate) fn run_in_child() -> io::Result<ExitCode> {
         if let Some(forwarded) =
             number.filter(|forwarded| FORWARDED.contains(forwarded) && signal.ssi_code != SI_KERNEL)
         {
-            // The child may have ended just now.
+            // Ignore an error, because the child may have just exited.
             let _ = kill(child, forwarded);
         }
     }

@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .btree_map(".")
         .bytes(".quipu.v1.ResultChunk.data")
-        // Clients read the descriptors at run time, through reflection.
+        // Write the protobuf descriptors to a file, so that the server can offer them through gRPC reflection.
         .file_descriptor_set_path(PathBuf::from(std::env::var("OUT_DIR")?).join("quipu.bin"))
         .compile_with_config(config, &["../proto/quipu/v1/quipu.proto".into()], &includes)?;
     Ok(())

@@ -159,7 +159,8 @@ async fn introduce(
         if let (Some(dispatcher), Some(agent)) = both {
             let worker = WorkerId(connections.fetch_add(1, Ordering::Relaxed) + 1);
             let link = Arc::new(LocalLink { agent: agent.clone() });
-            // Either actor may already have died. Its successor then appears in its watch channel.
+            // The dispatcher or the agent may already have died. Its replacement then appears in its watch channel, and
+            // the next iteration connects it.
             dispatcher.worker_connected(worker, link);
             let to_master = Arc::new(move |event| dispatcher.handle_worker_event(worker, event));
             let _ = agent.cast(AgentMessage::Connected(to_master));
@@ -180,7 +181,7 @@ struct LocalLink {
 
 impl WorkerConnection for LocalLink {
     fn send(&self, command: WorkerCommand) {
-        // A dead agent is restarted and reconnects.
+        // Ignore a send error: a dead agent is restarted, and then reconnects.
         let _ = self.agent.cast(AgentMessage::Core(CoreEvent::Commanded(command)));
     }
 

@@ -1,7 +1,7 @@
 //! Runs Quipu jobs from Rust, in this process ([`embedded`]) or on a cluster ([`client`]), behind one type: [`Cluster`].
 //!
-//! The crate `quipu` re-exports everything here, and has the examples. Depend on this one to build without the command
-//! line, the HTTP server and Raft, none of which belongs here.
+//! The crate `quipu` re-exports everything here, and has the examples. Depend on `quipu-sdk` instead to build without
+//! the command line, the HTTP server and Raft, none of which belongs in this crate.
 
 #![warn(missing_docs)]
 

@@ -1,4 +1,4 @@
-//! The span of a whole command, following OpenTelemetry's conventions for command line programs.
+//! The trace span of a whole command, which follows OpenTelemetry's conventions for command line programs.
 
 use super::Command;
 use crate::failure::{Exit, Failure};
@@ -6,11 +6,11 @@ use quipu_node::config::Config;
 use quipu_node::telemetry::export::{self, Service};
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 
-/// The variable with the trace context of the program that started this command.
+/// The environment variable that holds the trace context of the program that started this command.
 const TRACEPARENT_VARIABLE: &str = "TRACEPARENT";
 
-/// Begins the span of a command that uses a cluster. Must be called within the runtime. Nodes start their exporter
-/// later, once they know their node ID.
+/// Begins the trace span of a client command that uses a cluster. Must be called within the Tokio runtime. A command
+/// that runs a node gets an empty span: the node starts its trace exporter later, once it knows its node ID.
 pub(super) fn begin(config: &Config, command: &Command) -> Result<TraceSpan, Failure> {
     if command.is_node() || !command.needs_runtime() {
         return Ok(TraceSpan::default());
@@ -20,7 +20,7 @@ pub(super) fn begin(config: &Config, command: &Command) -> Result<TraceSpan, Fai
     let parent = std::env::var(TRACEPARENT_VARIABLE).ok().and_then(|text| text.parse().ok());
     let mut span = TraceSpan::begin(format!("quipu {}", command.name()), SpanKind::Internal, parent);
     span.set("process.executable.name", "quipu");
-    // The arguments are left out, because they contain formulas and paths.
+    // The span does not record the command's arguments, because they contain formulas and paths.
     Ok(span)
 }
 

@@ -48,7 +48,8 @@ impl CompletionsArgs {
 /// Prints the completions and exits, if a completion script started this process. Must be called before any other
 /// thread starts.
 pub(super) fn answer_shell() {
-    // `complete` also checks this variable, but only after setup work that would slow down every command.
+    // Check the variable before calling `CompleteEnv::complete`, which checks it only after setup work that would slow
+    // down every command.
     if std::env::var_os(VARIABLE).is_some() {
         CompleteEnv::with_factory(|| with_candidates(Cli::command(), "")).var(VARIABLE).complete();
     }
@@ -128,7 +129,8 @@ async fn schedules(service: &dyn JobService) -> Words {
     Ok(schedules.into_iter().flat_map(|one| [Some(one.id.to_string()), one.spec.job.name]).flatten().collect())
 }
 
-/// Queries the cluster that the command line being typed would use. Any error silently yields no candidates.
+/// Sends `question` to the cluster that the partly typed command line would use, and returns the completion candidates.
+/// On any error, returns no candidates and prints nothing.
 fn ask(question: impl AsyncFnOnce(&dyn JobService) -> Words) -> Vec<String> {
     let answer = async {
         let cli = Cli::try_parse_from([words(["quipu", "status", "--quiet"]), typed_globals()].concat()).ok()?;

@@ -1,5 +1,5 @@
-//! The files of `docs/`, which a master serves. They are embedded in this crate, so that editing one does not recompile
-//! the master.
+//! The files of `docs/`, which a master serves as its manual. They are embedded in this crate rather than the master's,
+//! so that editing a document does not recompile the master.
 
 use std::borrow::Cow;
 

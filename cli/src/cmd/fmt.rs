@@ -36,7 +36,8 @@ impl FmtArgs {
             Some(text) => text,
             None => {
                 let mut text = String::new();
-                // Read just past the limit, so that the parser rejects a longer formula and names the limit.
+                // Read slightly more than `formula_bytes_max`, so that the parser rejects a longer formula with an
+                // error that states the limit.
                 let mut input = io::stdin().take(limits.formula_bytes_max as u64 + 2);
                 input.read_to_string(&mut text).map_err(|error| Failure::read(&error, &"standard input"))?;
                 text

@@ -105,7 +105,7 @@ pub(super) fn started() {
     serve();
 }
 
-/// Sets the readiness check.
+/// Sets the function that readiness probes call to find out whether this node is ready.
 pub(super) fn follow(is_ready: impl Fn() -> bool + Send + Sync + 'static) {
     IS_READY.get_or_init(|| Box::new(is_ready));
 }

@@ -1,26 +1,30 @@
-//! Decides when freed memory goes back to the system: periodically on a node, and not between the shards of a job.
+//! Controls when the allocator returns freed memory to the operating system. A node returns memory periodically, but
+//! keeps it between the shards of a job.
 //!
 //! glibc keeps freed memory in per-thread arenas that other threads can't use, so the peaks of different tasks would
 //! add up.
 
 use std::time::{Duration, Instant};
 
-/// Polling interval while the resident memory changes. Otherwise it doubles up to [`IDLE_PERIOD`].
+/// The interval at which the resident memory is polled while it changes. While it is stable, the interval doubles up to
+/// [`IDLE_PERIOD`].
 const BUSY_PERIOD: Duration = Duration::from_millis(250);
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
-/// Smallest change between two polls that counts as activity.
+/// Smallest change in resident memory between two polls that counts as activity.
 const CHANGE_BYTES_MIN: u64 = 256 << 10;
 /// Growth of the resident memory after which freed memory is released.
 const GROWTH_BYTES: u64 = 32 << 20;
-/// Interval at which a master releases freed memory even without growth, since the work that needed it may have ended.
+/// Interval at which a master returns freed memory to the system even if its resident memory has not grown, because the
+/// work that used the memory may have ended.
 pub(crate) const MASTER_TRIM_PERIOD: Duration = Duration::from_secs(10);
-/// A worker's interval for releasing memory. It is longer, because the next job usually needs the same buffers.
+/// Interval at which a worker returns freed memory to the system. It is longer than a master's interval, because the
+/// next job usually needs the same buffers.
 pub(crate) const WORKER_TRIM_PERIOD: Duration = Duration::from_secs(60);
 /// Approximate size of the chunks that an upload or a shard's input holds in memory at once.
 const TRANSFER_BYTES: usize = 2 << 20;
 
-/// Makes the allocator keep freed buffers for the next shard, because getting new pages from the system costs more than
-/// computing their contents.
+/// Makes the allocator keep freed buffers for the next shard, because getting new pages from the system takes longer
+/// than computing the values that fill them.
 pub(crate) fn keep_freed_buffers() {
     #[cfg(target_env = "gnu")]
     #[allow(unsafe_code, reason = "a function of the C library")]
@@ -33,8 +37,8 @@ pub(crate) fn keep_freed_buffers() {
 
 /// Starts a thread that returns freed memory to the system for the life of the process.
 pub(crate) fn keep_trimmed(trim_period: Duration) {
-    // Freeing a block raises glibc's dynamic thresholds to that block's size, so glibc then reuses buffers of this size
-    // instead of unmapping them. See mallopt(3).
+    // Allocate and free one block of `TRANSFER_BYTES`. Freeing it raises glibc's dynamic thresholds to that size, so
+    // glibc then reuses such buffers instead of unmapping them. See mallopt(3).
     drop(std::hint::black_box(Vec::<u8>::with_capacity(TRANSFER_BYTES)));
     let work = move || {
         let mut period = BUSY_PERIOD;

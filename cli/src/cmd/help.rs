@@ -1,7 +1,7 @@
-//! Help and manual pages, made from the declarations of the commands.
+//! Help and manual pages, generated from the clap declarations of the commands.
 //!
-//! A nested command without its own examples shows those of its parent that name it. Ordinary runs pay nothing for
-//! this: only a command line that asks for help is parsed a second time.
+//! A nested command that has no examples of its own shows the examples of its parent that mention it. This does not
+//! slow down ordinary runs: only a command line that asks for help is parsed a second time.
 
 use super::Cli;
 use crate::failure::Failure;
@@ -13,7 +13,7 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 const EXAMPLES: &str = "Examples:\n";
-/// Placeholder for a space while clap wraps the help, because clap breaks lines only at ordinary spaces.
+/// Replaces the spaces at which clap must not wrap a line of help. clap breaks lines only at ordinary spaces.
 const UNBREAKABLE: &str = "\u{2007}";
 /// Minimum length at which a line of prose is assumed to be hard-wrapped in the source.
 const WRAPPED_CHARS_MIN: usize = 80;
@@ -104,7 +104,7 @@ fn is_laid_out(line: &str) -> bool {
     line.contains("  ")
 }
 
-/// Joins prose that was wrapped by hand, and keeps the lines of examples and tables whole.
+/// Joins the hard-wrapped lines of prose in `text`, and protects the lines of examples and tables from being wrapped.
 fn reflow(text: &str) -> String {
     let mut flowed = String::new();
     let mut goes_on = false;
@@ -147,7 +147,7 @@ fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
     man.render_name_section(&mut page)?;
     man.render_synopsis_section(&mut page)?;
     man.render_description_section(&mut page)?;
-    // `clap_mangen`'s own section would reflow the examples into one paragraph.
+    // Write the EXAMPLES section here, because `clap_mangen` would reflow the examples into one paragraph.
     let mut roff = Roff::new();
     roff.control("SH", ["EXAMPLES"]);
     let text = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();

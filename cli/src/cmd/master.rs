@@ -230,7 +230,8 @@ impl MasterArgs {
             return Err(Failure::new(Exit::Config, "cluster.strict is set, and no data directory is given".to_owned())
                 .hint("set cluster.data_dir (--data-dir), or choose another profile"));
         }
-        // Kept until the master exits, because dropping it removes the directory.
+        // The temporary data directory is kept in this variable until the master exits, because dropping the value
+        // removes the directory.
         let temporary = match config.cluster.data_dir {
             Some(_) => None,
             None => Some(tempfile::Builder::new().prefix("quipu-").tempdir().map_err(|error| failed(&error))?),
@@ -326,7 +327,7 @@ impl MasterArgs {
             () = shutdown.clone() => {}
         }
         node.run(shutdown).await.map_err(|error| match &error {
-            // This error is temporary: after a restart, this master joins the job log of the other masters.
+            // Exit with `TryAgain`, because after a restart this master joins the job log of the other masters.
             MasterNodeError::OtherStore { contents: None, .. } if config.master.expect.is_some() => {
                 Failure::new(Exit::TryAgain, error.to_string())
             }

@@ -129,7 +129,7 @@ async fn backup(session: &Session, file: &Path) -> Result<(), Failure> {
     let mut out = Destination::open(Some(file))?;
     session.signals.leftover(out.temporary());
     if let Some(temporary) = out.temporary() {
-        // A backup contains the data of every namespace.
+        // Only the owner may read the backup file, because it contains the data of every namespace.
         fs::set_permissions(temporary, fs::Permissions::from_mode(0o600)).map_err(|error| out.failure(&error))?;
     }
     let mut chunks = session.service.backup().await?;

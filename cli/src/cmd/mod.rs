@@ -95,7 +95,8 @@ impl Cli {
     }
 }
 
-// Each command is described on its own type. A doc comment on a variant would replace that text.
+// Each command's help text is the doc comment of its argument type. Do not add doc comments to these variants, because
+// clap would show them instead.
 #[derive(Debug, Subcommand)]
 enum Command {
     Eval(eval::EvalArgs),
@@ -224,7 +225,7 @@ impl Command {
         }
     }
 
-    /// Returns whether the command runs a node. Nodes also log normal events.
+    /// Returns whether the command runs a node. A node logs routine events as well as errors.
     fn is_node(&self) -> bool {
         match self {
             Self::Master(args) => args.manage.is_none(),
@@ -282,11 +283,12 @@ impl Command {
     }
 }
 
-/// The number of runtime threads. They only carry messages, because formulas run on the executors' threads.
+/// The number of Tokio worker threads. They only send and receive messages; formulas run on the executors' threads.
 const RUNTIME_THREADS: usize = 2;
 /// The default log level of client commands: only errors that a person must act on.
 const LOG_LEVEL: &str = "error";
-/// The default log level on a terminal, where object storage warnings explain why a command stalls.
+/// The default log level of client commands on a terminal. It includes the warnings of object storage, which tell the
+/// user why a command stalls.
 const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 
 /// Runs the command line.
@@ -297,7 +299,8 @@ pub(crate) fn main(version: &'static str) -> ExitCode {
         Some((globals, CommonCommand::Map(args))) => return start(Cli { globals, command: Command::Map(args) }),
         None => {}
     }
-    // Building or freeing the command tree takes longer than evaluating a formula, so build it once and leak it.
+    // Building or freeing clap's command tree takes longer than evaluating a formula, so build the tree once and leak
+    // it.
     let commands = Box::leak(Box::new(Cli::command().version(version)));
     let arguments = argv::mark_formulas(std::env::args_os(), commands);
     let matches = commands.try_get_matches_from_mut(&arguments);
@@ -383,8 +386,8 @@ fn log_failure(failure: &Failure) {
     tracing::error!(code, exit_code, error = failure.message.as_str(), "command failed");
 }
 
-// Not inlined: the command's future takes tens of kilobytes of stack, and an `eval` that needs no runtime would pay the
-// page faults for it.
+// This function is not inlined, because the command's future takes tens of kilobytes of stack. Inlining would cause
+// page faults for that stack even in a `quipu eval` that needs no runtime.
 #[inline(never)]
 fn run_async(cli: Cli, mut context: Context, ui: &Terminal) -> Result<(), Failure> {
     if cli.command.may_have_lookups() {
@@ -401,7 +404,8 @@ fn run_async(cli: Cli, mut context: Context, ui: &Terminal) -> Result<(), Failur
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::Internal, format!("start the runtime: {error}")))?;
-    // Nodes start exporting telemetry later, once they know their names.
+    // `command::begin` starts the telemetry export only for client commands. A node starts it later, once the node
+    // knows its ID.
     let mut span = {
         let _within = runtime.enter();
         command::begin(context.config(), &cli.command)?
@@ -412,20 +416,21 @@ fn run_async(cli: Cli, mut context: Context, ui: &Terminal) -> Result<(), Failur
     command::end(&mut span, &result);
     drop(span);
     telemetry::export::stop();
-    // A thread that still reads standard input must not delay the end of the process.
+    // Do not wait for the runtime's threads: one may still be reading standard input, and must not delay the exit.
     runtime.shutdown_background();
     result
 }
 
 fn start_log(loaded: &Loaded, is_node: bool, has_file: bool, ui: &Terminal) -> Result<(), Failure> {
-    // The events of an embedded cluster are not logged, whichever profile is set.
+    // A client command ignores a log level that comes from a profile, so that the events of its embedded cluster are
+    // not logged.
     let source = loaded.source("log.level");
     let chosen = source != "default" && !source.starts_with("profile ");
     let own = if ui.takes_notes() { WATCHED_LOG_LEVEL } else { LOG_LEVEL };
     let level = if chosen || is_node { &loaded.config.log.level } else { own };
     let mut log = loaded.config.log.clone();
-    // Only masters and workers use the log file. Client commands log for their user, and `quipu up` shows its nodes'
-    // logs.
+    // Only masters and workers write to the log file. Client commands log to standard error for their user, and so does
+    // `quipu up`, which shows the logs of its nodes there.
     log.file = log.file.filter(|path| has_file && path != Path::new(serve::STDIN));
     telemetry::init(&log, level).map_err(|error| Failure::new(Exit::Config, error.to_string()))
 }

@@ -24,7 +24,7 @@ impl QueueCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         context.require_cluster()?;
         let session = Session::open(context).await?;
-        // The client already carries the namespace.
+        // Pass `None` as the namespace, because the client is already configured with the namespace.
         Ok(session.service.pause_queue(None, matches!(self, Self::Pause)).await?)
     }
 }

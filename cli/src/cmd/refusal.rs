@@ -1,4 +1,5 @@
-//! Assigns an error code to a command line that clap rejects. The code is the same as for that mistake in a query.
+//! Assigns an error code to a command line that clap rejects. A mistake gets the same error code on the command line as
+//! in a query from another front end.
 
 use super::{log_failure, parse, start_log};
 use crate::failure::Failure;
@@ -10,7 +11,8 @@ use quipu_spec::error::Code;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Logs the event `command failed` if the log format is JSON. An invalid configuration logs nothing.
+/// Logs a command line error from clap as the event `command failed`, if the log format is JSON. Logs nothing if the
+/// configuration is invalid.
 pub(super) fn log(arguments: &[OsString], error: &clap::Error) {
     let text = |option| value_of(arguments, option);
     let options = ClientOptions {
@@ -54,7 +56,8 @@ fn code_of(error: &clap::Error) -> Code {
             cause.map_or(Code::BadReduction, |cause| cause.code())
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => parse::option_code(first),
-        // A missing `--by` is an error of the option that requires `--by`, so it does not get the code of `--by`.
+        // If `--by` is missing, the mistake is in the option that requires `--by`, so the error code of `--by` is not
+        // used.
         ErrorKind::MissingRequiredArgument if !options.iter().any(|option| option == "by") => parse::option_code(first),
         _ => Code::BadField,
     }

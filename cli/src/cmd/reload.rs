@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Polling interval for the files: cheap, yet short enough for an operator who waits.
+/// The interval at which the configuration files are checked for changes. It is long enough to be cheap, and short
+/// enough for an operator who waits for a change to take effect.
 const PERIOD: Duration = Duration::from_secs(2);
 
 /// A file's modification time and size. Saving the file in any editor changes at least one of the two.
@@ -55,12 +56,14 @@ enum ReloadOutcome {
 
 impl ConfigReloader {
     pub(crate) fn new(role: Role, sources: Sources, current: Loaded) -> Self {
-        // Record the files' state now, so that the first poll sees every change since the start.
+        // Record the files' modification times and sizes now, so that the first poll detects every change since the
+        // start.
         let stamps = stamp_all(&current.files);
         Self { role, sources, current, stamps, watched: Vec::new(), in_force: Live::default() }
     }
 
-    /// Keeps the reloadable keys in `in_force` up to date. The other keys keep their values from the node's start.
+    /// Makes each reload update the values of the reloadable configuration keys in `in_force`. The other keys keep the
+    /// values that they had when the node started.
     pub(crate) fn showing(self, in_force: Live<Vec<Shown>>) -> Self {
         Self { in_force, ..self }
     }
@@ -81,8 +84,8 @@ impl ConfigReloader {
         }
     }
 
-    /// Listens for SIGHUP from now on, and follows the configuration until the node ends. `apply` is called with every
-    /// valid new configuration; it must ignore keys that need a restart.
+    /// Spawns a task that reloads the configuration on SIGHUP or when a file changes, until the node stops. `apply` is
+    /// called with every valid new configuration, and must ignore the keys that need a restart.
     pub(crate) fn spawn(mut self, apply: impl Fn(&Config) + Send + 'static) -> std::io::Result<()> {
         let mut hangup: Signal = signal(SignalKind::hangup())?;
         tasks::spawn(async move {

@@ -1,4 +1,5 @@
-//! Shared by `master` and `worker`: the secret, the certificates, the ready line, and the shutdown.
+//! Code that `quipu master` and `quipu worker` share: loading the secret and the certificates, printing the ready line,
+//! and shutting down.
 
 use super::service_manager;
 use super::signals::StopRequests;
@@ -25,7 +26,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-/// The path that means standard input, for a secret or a token.
+/// The file path that stands for standard input, in options that name a secret or a token.
 pub(crate) const STDIN: &str = "-";
 
 /// Timeout for resolving a seed's name. After it, the node starts without that address.
@@ -90,7 +91,8 @@ async fn advertised(config: &Config, bind: SocketAddr) -> Result<Option<SocketAd
     };
     let mut found = None;
     for host_port in config.gossip.seeds.iter().chain(&config.worker.masters) {
-        // A name that does not resolve yet is harmless: the default route is the fallback.
+        // Skip a host name that does not resolve yet. If none resolves, the source address of the default route is
+        // used.
         found = resolved(host_port).await.and_then(source);
         if found.is_some() {
             break;
@@ -139,8 +141,8 @@ pub(crate) async fn until_a_seed_resolves(seeds: &[String]) {
     }
 }
 
-/// Fails if the gossip socket's address can reach none of the seeds. The check is skipped if any seed's name does not
-/// resolve yet.
+/// Fails if no seed is reachable from the gossip socket's bind address. The check is skipped if any seed's name does
+/// not resolve yet.
 pub(crate) async fn check_reach(gossip: &GossipConfig) -> Result<(), Failure> {
     let (bind, mut known) = (gossip.bind, Vec::new());
     for seed in &gossip.seeds {
@@ -199,7 +201,8 @@ fn secret(config: &ClusterConfig) -> Result<ClusterSecret, Failure> {
         }
         None => {
             let dir = state_dir(config)?;
-            // A master's other files in this directory are made private when its store opens.
+            // Make only the secret file private here. A master makes its other files in this directory private when it
+            // opens its store.
             own_dir(&dir, |name| name == SECRET)
                 .map_err(|error| Failure::new(Exit::Config, format!("make the state directory: {error}")))?;
             let path = dir.join(SECRET);
@@ -294,7 +297,7 @@ pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> +
             () = stdin => {}
         }
         service_manager::stopping();
-        // The receiver is gone if the node has already stopped.
+        // Ignore a send error, which means that the node has already stopped.
         let _ = stop.send(());
         requests.next().await;
         tracing::warn!("second signal, stopping immediately");

@@ -6,8 +6,8 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Sends `states` to the service manager. A socket address with a leading `@` is an abstract socket, which
-/// `sd_notify::notify` would mistake for a path.
+/// Sends `states` to the service manager. This does not use `sd_notify::notify`, which would mistake the address of an
+/// abstract socket (with a leading `@`) for a path.
 fn notify(states: &[NotifyState<'_>]) -> io::Result<()> {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let address = match socket.as_encoded_bytes().strip_prefix(b"@") {

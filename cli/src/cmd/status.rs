@@ -52,7 +52,7 @@ struct Status {
     /// Job counts of the namespaces with the most unfinished jobs.
     namespaces: BTreeMap<Namespace, StateCounts>,
     paused: PausedView,
-    /// Jobs that wait for disk space for their results.
+    /// The number of jobs that are waiting for disk space for their results.
     jobs_held: u64,
     /// Free space on the master's disk. `None` if the token is scoped to one namespace.
     disk_free_bytes: Option<u64>,
@@ -60,7 +60,7 @@ struct Status {
     stored_bytes: u64,
     /// Warnings for an operator.
     warnings: Vec<String>,
-    /// Shared paths that workers cannot use. Each is also a warning.
+    /// The shared storage paths that workers cannot use. Each also appears in `warnings`.
     storage_faults: Vec<StorageFaultView>,
 }
 

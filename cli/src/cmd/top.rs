@@ -28,7 +28,8 @@ impl TopArgs {
         }
         let set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let colour = !set("NO_COLOR") && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
-        // Suppress messages, which would garble the screen. The screen itself shows an unreachable master.
+        // Suppress the client's messages, which would garble the screen. If the master is unreachable, `quipu top`
+        // shows that on its screen.
         let cluster =
             cluster::open(context.config(), Terminal { quiet: true, ..context.ui.clone() }, context.trace).await?;
         let url = context.config().client.cluster.clone().unwrap_or_default();

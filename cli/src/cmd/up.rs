@@ -27,9 +27,9 @@ use tokio::sync::watch;
 
 /// Default number of local workers, so that the cluster survives the loss of one.
 const WORKERS: u32 = 2;
-/// Maximum number of masters that share a job log.
+/// Maximum number of masters that replicate one job log.
 const MASTERS_MAX: i64 = quipu_node::config::MASTERS_MAX as i64;
-/// Offset between the ports of consecutive masters.
+/// The difference between the port numbers of consecutive local masters.
 const PORTS_APART: u16 = 10;
 /// Maximum size of a hosts file. Real ones are far smaller.
 const HOSTS_BYTES_MAX: u64 = 1 << 20;
@@ -152,7 +152,8 @@ impl UpArgs {
         let (masters, workers) = (plan.masters.len(), plan.workers.len());
         let spares = plan.spare_workers.len();
         let bounds = ScaleBounds { min: Some(workers as u32), max: Some((workers + spares) as u32) };
-        // Held until the fleet ends, so that the context `local` lasts as long as the cluster.
+        // This guard is held until the nodes have stopped, so that the context `local` exists as long as the cluster
+        // runs.
         let mut local = None;
         let end = fleet::run(plan, interrupts, |up| {
             local = hold_context(context.config(), up, &secret_file);
@@ -288,8 +289,8 @@ fn several(first: MasterPlan, count: u16) -> io::Result<(Vec<MasterPlan>, Option
         None => Some(tempfile::Builder::new().prefix("quipu-").tempdir()?),
     };
     let dir = first.data_dir.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned())).unwrap_or_default();
-    // Each master needs the others' ports before it starts. Keep the sockets bound until all ports are chosen, so that
-    // they differ.
+    // Choose all ports now, because each master needs the other masters' ports before it starts. Keep the sockets bound
+    // until all ports are chosen, so that no port is chosen twice.
     let (mut taken_udp, mut taken_tcp) = (Vec::new(), Vec::new());
     let mut masters = Vec::new();
     for number in 0..count {
@@ -329,7 +330,8 @@ fn several(first: MasterPlan, count: u16) -> io::Result<(Vec<MasterPlan>, Option
     Ok((masters, temporary))
 }
 
-/// Refuses an address that is in use before any node starts, so that the error is not buried in their logs.
+/// Fails if one of the master's listen addresses is already in use. This is checked before any node starts, so that the
+/// error is not buried in the nodes' logs.
 fn check_ports(master: &MasterPlan) -> Result<(), Failure> {
     for (option, address, bound) in [
         ("--http", master.http, TcpListener::bind(master.http).map(drop)),
@@ -368,7 +370,8 @@ async fn address_of(host: &Host, master: IpAddr) -> Result<IpAddr, String> {
         .map_err(|error| format!("look up {}: {error}", host.name))?
         .map(|address| address.ip())
         .collect();
-    // A machine's own name often resolves to its loopback address.
+    // Skip loopback addresses unless the master listens on loopback, because a machine's own name often resolves to its
+    // loopback address.
     let fits = |ip: &&IpAddr| ip.is_ipv4() == master.is_ipv4() && (!ip.is_loopback() || master.is_loopback());
     found.iter().find(fits).copied().ok_or_else(|| {
         let kind = if master.is_ipv4() { "IPv4" } else { "IPv6" };
@@ -446,7 +449,7 @@ fn announce(context: &Context, up: &Up, (masters, workers): (usize, usize), secr
     let _ = writeln!(stdout, "{line}").and_then(|()| stdout.flush());
     let masters = if masters == 1 { "a master".to_owned() } else { format!("{masters} masters") };
     service_manager::ready(&format!("{masters} and {workers} workers are up"));
-    // A reader of JSON logs needs only the line above.
+    // If the log format is JSON, skip the hint for people: the ready line is enough for a program.
     if context.config().log.format == LogFormat::Json {
         return;
     }

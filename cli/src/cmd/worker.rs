@@ -112,7 +112,7 @@ pub(crate) struct WorkerArgs {
     lifeline: Lifeline,
 }
 
-/// The open file limit that a worker requests. It may have two connections to each other worker.
+/// The limit on open files that a worker requests. A worker may have two connections to each other worker.
 const FILES_WANTED: u64 = 10_240;
 
 /// Converts a configured time in milliseconds, where 0 means never.
@@ -222,7 +222,7 @@ impl WorkerArgs {
         .map_err(failure)?;
         let reloader = ConfigReloader::new(Role::Worker, context.sources.clone(), context.loaded.clone());
         let reloader = reloader.watch(certificate_files(config), move || trust.renew());
-        // A running worker can only change its log level.
+        // The callback is empty, because the log level is the only setting that a running worker can reload.
         reloader.spawn(|_| {}).map_err(|error| failed(&error))?;
         let seeds = if config.worker.masters.is_empty() { &config.gossip.seeds[..] } else { &[] };
         service_manager::starting("looking for a master");

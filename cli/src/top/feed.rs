@@ -24,7 +24,7 @@ pub(super) async fn fetch(service: &dyn JobService) -> Result<ClusterSnapshot, S
     Ok(ClusterSnapshot { nodes: nodes?, jobs: jobs.into_values().rev().collect() })
 }
 
-/// Asks for a snapshot each second until the receiver is gone.
+/// Fetches a snapshot of the cluster each second and sends it to `inputs`, until that channel is closed.
 pub(super) async fn follow(service: Arc<dyn JobService>, inputs: mpsc::Sender<AppInput>) {
     loop {
         tokio::time::sleep(PERIOD).await;

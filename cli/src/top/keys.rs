@@ -19,7 +19,7 @@ pub(super) fn read(inputs: mpsc::Sender<AppInput>) {
                         Some(key) => AppInput::Key(key),
                         None => continue,
                     },
-                    // Any input redraws the screen, at its new size.
+                    // Treat a resize as a tick: every input redraws the screen, which then uses the new size.
                     Ok(Event::Resize(..)) => AppInput::Tick,
                     Ok(_) => continue,
                     Err(_) => return,

@@ -26,8 +26,8 @@ impl RateMeter {
             let mut sum = 0.0;
             let mut rates = BTreeMap::new();
             for job in jobs {
-                // A job that is missing from the previous snapshot counts from 0 rows. A job's progress can decrease
-                // when a master restarts.
+                // A job that is missing from the previous snapshot is assumed to have had 0 rows done. The subtraction
+                // below saturates, because a job's progress can decrease when a master restarts.
                 let before = self.rows.get(&job.id).copied().unwrap_or(0);
                 let known = self.rows.contains_key(&job.id);
                 let newest = job.rows_done.saturating_sub(before) as f64 / elapsed_s;

@@ -27,7 +27,8 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// Longest interval between redraws: ages change, and the master may become unreachable.
+/// Longest interval between redraws. The screen is redrawn even without input, because the displayed ages change and
+/// the master may become unreachable.
 const TICK: Duration = Duration::from_millis(250);
 /// Capacity of the input channel.
 const INPUTS_MAX: usize = 64;
@@ -51,7 +52,8 @@ impl Drop for Screen {
 pub(crate) async fn run(service: Arc<dyn JobService>, cluster: String, colour: bool) -> Result<(), Failure> {
     let io_failure =
         |doing: &'static str| move |error: io::Error| Failure::new(Exit::Internal, format!("{doing}: {error}"));
-    // Query before taking over the screen, so that a wrong address or token is reported as in any other command.
+    // Fetch the first snapshot before taking over the screen, so that a wrong address or token is reported as in any
+    // other command.
     let first = feed::fetch(&*service).await?;
     let listen = |kind| signal(kind).map_err(io_failure("listen for signals"));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);

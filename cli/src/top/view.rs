@@ -12,11 +12,12 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Clear, Paragraph, Row, Sparkline, Table, TableState, Wrap};
 
-/// Minimum height for both panes. Below it, only the focused pane is shown.
+/// Minimum terminal height, in lines, at which both the node pane and the job pane are shown. In a smaller terminal,
+/// only the focused pane is shown.
 const BOTH_PANES_LINES_MIN: u16 = 18;
-/// Minimum height for the chart.
+/// Minimum terminal height, in lines, at which the chart is shown.
 const BARS_LINES_MIN: u16 = 14;
-/// Minimum width at which tables include their less important columns.
+/// Minimum terminal width at which tables include their less important columns.
 const WIDE_COLUMNS_MIN: u16 = 72;
 /// The width of the chart's scale.
 const AXIS_COLUMNS: u16 = 17;
@@ -219,7 +220,7 @@ fn progress(job: &JobView, bar: usize) -> String {
         Some((_, 0)) => filled(1.0, bar) + " 100%",
         Some((done, total)) => {
             let part = done as f64 / total as f64;
-            // Rounded down, so that 100 means complete.
+            // The percentage is rounded down, so that only a complete job shows 100%.
             format!("{} {:>3}%", filled(part, bar), (part * 100.0).floor() as u64)
         }
         None => format!("{} rows", rate(job.rows_done as f64)),

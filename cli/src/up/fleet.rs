@@ -1,4 +1,4 @@
-//! The nodes of one `quipu up`: the masters start first and stop last.
+//! Runs the fleet, which is the set of nodes that one `quipu up` starts. The masters start first and stop last.
 
 use crate::up::hosts::Host;
 use crate::up::launch::{Common, Invocation, MasterPlan, QuoteError, WorkerPlan, over_ssh};
@@ -54,7 +54,7 @@ pub(crate) struct FleetPlan {
     pub(crate) workers: Vec<WorkerSpec>,
     /// Additional workers, which run only while autoscaling wants them.
     pub(crate) spare_workers: Vec<WorkerSpec>,
-    /// The wanted total number of workers.
+    /// The total number of workers that autoscaling currently wants.
     pub(crate) wanted: watch::Receiver<usize>,
     /// The cluster's secrets, one on each line.
     pub(crate) secret: Arc<Zeroizing<String>>,
@@ -75,10 +75,10 @@ pub(crate) enum FleetError {
     /// The remote command can't be quoted.
     #[error(transparent)]
     Quote(#[from] QuoteError),
-    /// The master listens on all addresses, and workers would not know which one to use.
+    /// The master listens on all addresses and advertises none, so workers would not know which address to contact.
     #[error("the master gossips on {0}, which is not an address that other nodes can reach; give --advertise IP")]
     NoSeed(SocketAddr),
-    /// A node will not be started again.
+    /// A node has failed, and is not restarted.
     #[error("{node} {why}{}", said(.tail))]
     GaveUp { node: String, why: String, tail: Vec<String> },
     #[error("{node} is not ready after {time_limit:?}{}{}", last_death(.death.as_deref()), said(.tail))]
@@ -113,8 +113,8 @@ pub(crate) enum FleetEnd {
     Killed,
 }
 
-/// Runs a fleet until the counter `interrupts` rises. Calls `on_up` once, when all nodes are ready. No child process
-/// outlives this function, whatever the outcome.
+/// Runs the nodes of `plan` until the number of stop requests in `interrupts` increases. Calls `on_up` once, when all
+/// nodes are ready. No child process outlives this function, whatever the outcome.
 pub(crate) async fn run(
     plan: FleetPlan,
     mut interrupts: watch::Receiver<u32>,
@@ -129,7 +129,7 @@ pub(crate) async fn run(
     outcome.map(|end| if killed { FleetEnd::Killed } else { end })
 }
 
-/// The fleet's view of a node.
+/// The state that `quipu up` tracks for one of its nodes.
 struct FleetNode {
     name: String,
     log: Arc<NodeLog>,
@@ -261,7 +261,7 @@ impl Fleet {
         }
     }
 
-    /// Waits until the first `count` nodes have been ready. Returns `None` after an interrupt.
+    /// Waits until each of the first `count` nodes has become ready at least once. Returns `None` after an interrupt.
     async fn until_ready(
         &mut self,
         count: usize,
@@ -297,7 +297,7 @@ impl Fleet {
                 let FleetNode { name, log, .. } = &self.nodes[node];
                 return Err(FleetError::GaveUp { node: name.clone(), why, tail: log.tail() });
             }
-            // Unreachable, because the fleet itself holds a sender.
+            // The event channel never closes, because the fleet itself holds a sender.
             None => {}
         }
         Ok(())

@@ -10,7 +10,7 @@
 use quipu_node::config::{SLOTS_MAX, parse_ip};
 use std::net::IpAddr;
 
-/// Maximum number of hosts. Each costs an ssh process on this machine, and larger clusters should use a service
+/// Maximum number of hosts. Each host needs an ssh process on this machine, so larger clusters should use a service
 /// manager.
 pub(crate) const HOSTS_MAX: usize = 256;
 /// Maximum length of a DNS name.
@@ -24,7 +24,7 @@ pub(crate) struct Host {
     pub(crate) line: usize,
     /// The ssh user. `None` leaves the choice to ssh.
     pub(crate) user: Option<String>,
-    /// Name, address, or alias of the ssh configuration.
+    /// The host's DNS name, its IP address, or an alias from the ssh configuration.
     pub(crate) name: String,
     /// The ssh port. `None` leaves the choice to ssh.
     pub(crate) port: Option<u16>,
@@ -94,8 +94,8 @@ fn host<'a>(line: usize, target: &str, options: impl Iterator<Item = &'a str>) -
     // ssh takes IPv6 addresses without brackets.
     let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
     let word = |text: &str| {
-        // ssh would parse a word that begins with '-' as an option, and one of its options runs commands on this
-        // machine.
+        // Reject a user or host name that begins with '-'. ssh would parse it as an option, and one ssh option runs
+        // commands on this machine.
         !text.is_empty()
             && !text.starts_with('-')
             && text.len() <= NAME_BYTES_MAX

@@ -59,7 +59,8 @@ pub(crate) struct PeersPlan {
 }
 
 impl MasterPlan {
-    /// Pins the ports of the first start, so that clients and workers find the master again after a restart.
+    /// Replaces each port 0 with the port that the master bound at its first start, so that clients and workers find
+    /// the master again after a restart.
     pub(crate) fn pin(&mut self, ready: &Ready) {
         for (address, port) in [
             (&mut self.http, ready.http_port()),
@@ -153,8 +154,8 @@ impl Args {
     }
 }
 
-/// Returns the listen address of a node that is reached at `advertise`: loopback, or else all addresses, since behind
-/// NAT `advertise` may not be a local address.
+/// Returns the listen address of a node that is reached at `advertise`. This is `advertise` if it is a loopback
+/// address, and otherwise the wildcard address, since behind NAT `advertise` may not be a local address.
 pub(crate) fn bind_for(advertise: IpAddr, port: u16) -> SocketAddr {
     let ip = match advertise {
         ip if ip.is_loopback() => ip,
@@ -222,7 +223,7 @@ pub(crate) fn over_ssh(
 
 /// Derives a worker's node ID from its host's name, replacing the characters that IDs can't contain.
 pub(crate) fn node_id_of(host: &Host, number: usize) -> String {
-    // Two names may differ only in replaced characters, so the number keeps the IDs unique.
+    // Append `number` to keep the IDs unique, because two host names may differ only in characters that are replaced.
     let tail = format!("-{number}");
     let kept: String = host
         .name
@@ -233,7 +234,7 @@ pub(crate) fn node_id_of(host: &Host, number: usize) -> String {
     format!("worker-{kept}{tail}")
 }
 
-/// The limit of [`quipu_spec::ids::NodeId`].
+/// The maximum length of a [`quipu_spec::ids::NodeId`].
 const NODE_ID_BYTES_MAX: usize = 64;
 
 #[cfg(test)]

@@ -74,7 +74,8 @@ impl NodeLog {
         Ok(Self { node: node.to_owned(), target: Target::File(tokio::sync::Mutex::new(file)), tail: Mutex::default() })
     }
 
-    /// Writes a line. An error is ignored: it can't be reported anywhere, and the node must continue.
+    /// Writes a line to the node's log. A write error is ignored, because there is nowhere to report it and the node
+    /// must keep running.
     async fn line(&self, line: String) {
         match &self.target {
             Target::Stderr(stderr, format) => {
@@ -96,7 +97,8 @@ impl NodeLog {
         tail.push_back(line);
     }
 
-    /// Logs a node's output until it ends. `heard` sees each line first, and returns `true` to keep it out of the log.
+    /// Copies a node's output to its log until the output ends. `heard` is called with each line first, and returns
+    /// `true` to keep the line out of the log.
     pub(crate) async fn follow(&self, mut from: impl AsyncBufRead + Unpin, mut heard: impl FnMut(&[u8]) -> bool) {
         let mut line = Vec::new();
         // Treat a read error as the end of the pipe.

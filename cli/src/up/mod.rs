@@ -1,5 +1,5 @@
-//! Everything of `quipu up` except its command line: starts a master and workers as processes, here or over ssh,
-//! restarts those that die, and stops all of them together.
+//! The implementation of `quipu up`, apart from its command line. It starts a master and workers as processes, locally
+//! or over ssh, restarts those that die, and stops all of them together.
 //!
 //! The pure modules are [`policy`] (when to restart and when to give up), [`hosts`] (the hosts file) and [`launch`]
 //! (arguments). The others do I/O: [`node`] owns one process at a time, [`fleet`] owns the nodes, and [`logs`] forwards

@@ -1,6 +1,6 @@
-//! Supervises one node across restarts, with one process at a time. The fleet owns the supervisor, receives its
-//! [`NodeEvent`]s and sends it [`NodeOrder`]s. [`policy`](crate::up::policy) decides whether a dead process is
-//! restarted.
+//! Supervises one node across restarts, with one process at a time. The `fleet` module, which manages all nodes, owns
+//! each supervisor, receives its [`NodeEvent`]s and sends it [`NodeOrder`]s. [`policy`](crate::up::policy) decides
+//! whether a dead process is restarted.
 
 use crate::up::launch::{Common, Invocation, MasterPlan};
 use crate::up::logs::NodeLog;
@@ -83,7 +83,7 @@ pub(crate) struct SupervisedNode {
 struct Process {
     child: Child,
     pid: u32,
-    /// The process's standard input. Closing it makes the process exit; `None` once it is closed.
+    /// The process's standard input, or `None` once it has been closed. Closing standard input makes the process exit.
     stdin: Option<ChildStdin>,
     ready: oneshot::Receiver<Ready>,
     followers: [JoinHandle<()>; 2],
@@ -119,7 +119,7 @@ impl SupervisedNode {
             };
             let verdict = restarts.died(began.elapsed(), rand::random());
             let (event, delay) = self.judge(&death, was_ready, pid, verdict);
-            // If the fleet has stopped receiving events, its order to stop follows immediately.
+            // Ignore a send error: the fleet stops receiving events only just before it orders the nodes to stop.
             let _ = events.send(event).await;
             let Some(delay) = delay else { return };
             tokio::select! {
@@ -206,8 +206,8 @@ impl SupervisedNode {
         let mut stdin = child.stdin.take().ok_or_else(missing)?;
         let stdout = child.stdout.take().ok_or_else(missing)?;
         let stderr = child.stderr.take().ok_or_else(missing)?;
-        // The secret is smaller than a pipe's buffer, so this does not block. `watch` notices if the process has
-        // already exited.
+        // The secret is smaller than a pipe's buffer, so this write does not block. Write errors are ignored, because
+        // `watch` detects a process that has already exited.
         let _ = stdin.write_all(self.secret.as_bytes()).await;
         let _ = stdin.write_all(b"\n").await;
         let _ = stdin.flush().await;
@@ -216,7 +216,8 @@ impl SupervisedNode {
         let log = Arc::clone(&self.log);
         let out = tasks::spawn(async move {
             let hear = |line: &[u8]| match Ready::parse(line) {
-                // Sending fails if the process is already being stopped, because the receiver has then been dropped.
+                // Report the first ready line to the supervisor. Sending fails if the process is already being stopped,
+                // because the receiver has then been dropped.
                 Some(ready) => said.take().is_none_or(|said| said.send(ready).is_ok()),
                 None => false,
             };
@@ -279,11 +280,11 @@ impl SupervisedNode {
     async fn stop(&self, process: &mut Process, orders: &mut watch::Receiver<NodeOrder>) {
         if *orders.borrow() == NodeOrder::Drain {
             if self.over_ssh() {
-                // A signal would end ssh, and with it the connection to the worker; closing standard input drains the
-                // worker as well.
+                // Drain a remote worker by closing its standard input. A signal would only kill ssh, and with it the
+                // connection to the worker.
                 process.stdin = None;
             } else if let Some(pid) = process.child.id().and_then(|pid| i32::try_from(pid).ok()) {
-                // Fails only if the process has ended by itself.
+                // Sending the signal fails only if the process has already exited.
                 let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
             }
             tokio::select! {
@@ -301,7 +302,7 @@ impl SupervisedNode {
 
 impl Process {
     async fn kill(&mut self) {
-        // Fails only if the process has ended by itself.
+        // Killing the process fails only if it has already exited.
         let _ = self.child.start_kill();
         let _ = timeout(KILL_TIMEOUT, self.child.wait()).await;
     }

@@ -23,10 +23,11 @@ impl Default for RestartPolicy {
             // The first delay is short enough to replace a killed node promptly, and long enough that a crash loop does
             // not occupy a core.
             delay_min: Duration::from_millis(100),
-            // A host that was unreachable for an hour rejoins the cluster seconds after it returns.
+            // With this cap on the delay, a host that was unreachable for an hour rejoins the cluster within seconds of
+            // its return.
             delay_max: Duration::from_secs(10),
-            // The delays of ten restarts add up to 25 to 50 s, so a node that always dies immediately exhausts them
-            // within the window.
+            // The delays of ten restarts add up to 25 to 50 s, so a node that always dies immediately reaches
+            // `restarts_max` within `window`.
             restarts_max: 10,
             window: Duration::from_secs(60),
         }
@@ -36,7 +37,8 @@ impl Default for RestartPolicy {
 #[derive(Debug)]
 pub(crate) struct Restarts {
     policy: RestartPolicy,
-    /// The times of the deaths within the window that led to a restart. At most `restarts_max` of them.
+    /// The times at which the node died and was restarted, within the policy's `window`. There are at most
+    /// `restarts_max` entries.
     recent: VecDeque<Duration>,
 }
 
@@ -111,7 +113,7 @@ pub(crate) struct ExitContext {
 pub(crate) enum ExitClass {
     /// A restart may help. Holds a hint for the user, if there is one.
     Transient(Option<&'static str>),
-    /// The node stopped on request (`quipu node drain`, SIGTERM), which a restart would undo.
+    /// The node was asked to stop (`quipu node drain`, SIGTERM), so it must not be restarted.
     Requested,
     /// Every restart would fail in the same way. Holds a hint for the user.
     Fatal(&'static str),
@@ -127,7 +129,7 @@ const NOT_EXECUTABLE: i32 = 126;
 pub(crate) fn classify_exit(death: &Death, context: ExitContext) -> ExitClass {
     let Death::Exited(code) = death else { return ExitClass::Transient(None) };
     match *code {
-        // A cluster needs its master, so it is always restarted.
+        // Only a worker may exit on request. A master is always restarted, because the cluster needs it.
         0 if context.was_ready && context.role == Role::Worker => ExitClass::Requested,
         NOT_FOUND if context.over_ssh => {
             ExitClass::Fatal("there is no such program on that host: give --remote-quipu PATH")
@@ -139,8 +141,9 @@ pub(crate) fn classify_exit(death: &Death, context: ExitContext) -> ExitClass {
         SSH_FAILED if context.over_ssh => {
             ExitClass::Transient(Some("ssh could not connect or log in: try the same ssh command by hand, with -v"))
         }
-        // Wrong options, a port in use or an unwritable directory should be reported now, not after ten restarts. Once
-        // the node has run, the same exit code may be transient.
+        // Do not restart a node that has never been ready: wrong options, a port in use or an unwritable directory
+        // should be reported now, not after ten restarts. Once the node has been ready, the same exit code may be
+        // transient.
         _ if !context.ever_ready => ExitClass::Fatal("it never became ready: see its output"),
         _ => ExitClass::Transient(None),
     }

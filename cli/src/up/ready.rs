@@ -1,4 +1,4 @@
-//! The line of JSON by which a node reports that it is ready.
+//! The ready line: a line of JSON that a node prints to report that it is ready.
 
 use serde::Deserialize;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! `--workers MIN..MAX`: asks the cluster how many workers it wants.
+//! Autoscaling for `--workers MIN..MAX`: polls the cluster for the number of workers that it needs.
 
 use quipu_api::scale::ScaleBounds;
 use quipu_api::service::ClusterService;
@@ -39,8 +39,8 @@ impl FromStr for WorkerRange {
     }
 }
 
-/// Publishes the wanted number of workers until no receiver is left. The number is unchanged while the cluster does not
-/// answer.
+/// Polls the cluster for the number of workers that it needs, and sends that number to `wanted` until no receiver is
+/// left. The number is unchanged while the cluster does not answer.
 pub(crate) async fn poll(client: HttpClient, bounds: ScaleBounds, wanted: watch::Sender<usize>) {
     while !wanted.is_closed() {
         match client.scale(bounds).await {

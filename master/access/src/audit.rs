@@ -32,7 +32,7 @@ pub struct AuditEntry {
     /// Id of the caller's token; null for the cluster's own token.
     pub token: Option<u64>,
     pub role: Option<AccessRole>,
-    /// The namespace that the caller is limited to; null for all.
+    /// The namespace that the caller is limited to; null if the caller may access all namespaces.
     pub namespace: Option<String>,
     pub peer: Option<IpAddr>,
     pub method: String,
@@ -46,7 +46,8 @@ pub struct AuditEntry {
     pub selected: Option<AuditedSelection>,
 }
 
-/// The changes that a request made to selected jobs. The handler adds this to the response's extensions.
+/// The jobs that a bulk request selected, and how many it changed. The handler adds this to the response's extensions,
+/// for the audit log.
 #[derive(Clone, Debug, Serialize)]
 pub struct AuditedSelection {
     pub selection: JobSelection,

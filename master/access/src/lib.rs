@@ -1,5 +1,5 @@
-//! What a master keeps about its callers: tokens, browser sessions, fair shares of limited resources, rates, the audit
-//! log, and the hosts that their webhooks may call.
+//! Access control on a master: tokens, browser sessions, fair sharing of limited resources, rate limits, the audit log,
+//! and the allowlist of webhook hosts.
 //!
 //! Jobs belong in `quipu-master-core`, and HTTP in `quipu-master-server`.
 

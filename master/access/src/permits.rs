@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The maximum number of namespaces that hold a permit at once. Each holder's work uses a CPU, and memory that no
-/// ledger counts.
+/// The maximum number of namespaces that hold a permit at once. The work under each permit uses one CPU, and its memory
+/// is not charged to any memory budget.
 const PERMITS_MAX: usize = 2;
 
 /// The permits for one kind of work.
@@ -42,7 +42,7 @@ impl NamespacePermits {
             own.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
             Arc::clone(own.entry(namespace.cloned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
         };
-        // The semaphores are never closed.
+        // Acquiring cannot fail, because the semaphores are never closed.
         NamespacePermit { _held: [own.acquire_owned().await.ok(), Arc::clone(&self.all).acquire_owned().await.ok()] }
     }
 }

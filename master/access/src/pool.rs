@@ -10,8 +10,8 @@ use std::time::Instant;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// Returns the client that an address belongs to: the address itself for IPv4, and its /64 network for IPv6, where one
-/// machine can have any number of addresses.
+/// Returns the key that identifies the client at `peer`: the address itself for IPv4, and its /64 network for IPv6,
+/// because one machine can have any number of IPv6 addresses.
 pub fn client_of(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) if !address.is_loopback() => {
@@ -58,7 +58,7 @@ impl Occupant for Arc<PermitUsage> {
     }
 }
 
-/// Protects a permit from eviction until it is dropped.
+/// A guard that marks a permit as in use. The permit cannot be evicted while the guard exists.
 pub struct InUse(Arc<PermitUsage>);
 
 impl Drop for InUse {

@@ -14,7 +14,8 @@ pub(crate) trait Occupant {
     fn idle_since_ns(&self, now_ns: u64) -> u64;
 }
 
-/// What a request may evict when the pool is full and no other holder has more permits than the requester would have.
+/// How a request gets a permit from a full pool when it already has its fair share. (A request below its fair share
+/// evicts an idle permit of a larger holder instead.)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
     /// The request evicts no permit, and is refused.
@@ -36,8 +37,8 @@ trait Holding {
     fn next_ns(&self) -> u64;
 }
 
-/// The permits of one client, ordered by recorded time of last use. That time may be stale: eviction refreshes it, so
-/// that using a permit takes no lock.
+/// The permits of one client, ordered by their recorded time of last use. Using a permit does not update the recorded
+/// time, so that it needs no lock. Stale times are refreshed during eviction instead.
 struct Client<P>(BTreeMap<(u64, PermitId), P>);
 
 impl<P> Default for Client<P> {
@@ -125,8 +126,8 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         self.permits.len()
     }
 
-    /// Returns the new permit and the holder evicted for it, if any. Returns `newcomer` as the error if the pool is full
-    /// and no permit can be evicted.
+    /// Acquires a permit that stores `newcomer`. Returns the permit's id and, if another permit was evicted to make
+    /// room, that permit's value. Returns `newcomer` as the error if the pool is full and no permit can be evicted.
     pub(crate) fn acquire(
         &mut self,
         tenant: &T,

@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 const TOKEN_PREFIX: &str = "qp_";
 /// The maximum lifetime in milliseconds of a token that expires.
 const EXPIRES_MAX_MS: u64 = 100 * 365 * 24 * 3_600_000;
-/// A token is charged one request for each such span of thread time that its expensive formulas use. At the default
-/// rate limit, a token can keep one thread busy.
+/// The thread time of expensive formulas that counts as one request against a token's rate limit. At the default rate
+/// limit, a token can keep one thread busy.
 const TIME_OF_REQUEST: Duration = Duration::from_micros(100);
 
 pub struct Token {
@@ -64,7 +64,7 @@ impl Token {
         self.rate.take_one()
     }
 
-    /// Charges one request for each formula after the first in a request.
+    /// Charges `count` requests to the token's rate limit, one for each formula that a request has beyond its first.
     pub fn charge_formulas(&self, count: usize) {
         self.rate.charge(count as u64);
     }
@@ -74,7 +74,8 @@ impl Token {
         self.rate.charge((time.as_nanos() / TIME_OF_REQUEST.as_nanos()) as u64);
     }
 
-    /// Returns a signal that is cancelled when the token is revoked, to end whatever was opened with it.
+    /// Returns a signal that is cancelled when the token is revoked, so that anything opened with the token can be
+    /// closed.
     pub fn revoked(&self) -> &CancellationToken {
         &self.revoked
     }
@@ -147,7 +148,8 @@ impl TokenTable {
         true
     }
 
-    /// Applies the store's committed changes to tokens, whichever master proposed them.
+    /// Updates this table with the token changes that the store has committed, including changes that another master
+    /// proposed.
     pub fn apply(&self, changes: &Changes) {
         for (id, record) in &changes.tokens {
             match record {
@@ -157,8 +159,8 @@ impl TokenTable {
         }
     }
 
-    /// Returns the token with this secret text, unless it has expired. Tokens are found by digest, so the lookup's
-    /// timing reveals nothing about their texts.
+    /// Returns the token whose secret is `text`, unless it has expired. Tokens are looked up by digest, so the time of
+    /// a lookup reveals nothing about their secrets.
     pub fn find(&self, text: &str) -> Option<Arc<Token>> {
         if !text.starts_with(TOKEN_PREFIX) {
             return None;

@@ -32,8 +32,8 @@ impl WebhookHosts {
         self.names.is_empty() && self.networks.is_empty()
     }
 
-    /// Parses a URL, and checks that its host is allowed. The addresses that a name resolves to are checked at each
-    /// call.
+    /// Parses a webhook URL, and checks that its host is allowed. The addresses that a host name resolves to are not
+    /// checked here, but each time that the webhook is called.
     pub fn check(&self, text: &str) -> Result<Url, ServiceError> {
         let bad = |what: &str| {
             ServiceError::new(Code::BadWebhook, format!("the URL to notify {what}; give https://HOST/PATH"))

@@ -1,4 +1,5 @@
-//! Caches of parsed formulas, and of values if the request allows it. Both are limited in bytes.
+//! Two caches, each limited in bytes: one of parsed formulas, and one of formula results for requests that allow
+//! caching.
 //!
 //! Keys are cryptographic digests, so a long formula is stored once and a client cannot construct a collision.
 
@@ -10,13 +11,13 @@ use quipu_calc::formula::{Formula, element_types};
 use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
 use std::sync::Arc;
 
-/// The overhead of an entry in bytes: two copies of its key, and its share of the table.
+/// The overhead of a cache entry in bytes: two copies of its key, and its slot in the hash table.
 const ENTRY_BYTES: usize = 160;
 /// The expected size of an entry in bytes, from which the caches size their shards. A formula of ten nodes takes about
 /// this many bytes.
 const ENTRY_BYTES_GUESS: u64 = 4 << 10;
 
-/// The warnings about a formula. `None` if it has none, which costs nothing to clone.
+/// The warnings about a formula, or `None` if it has no warnings. `None` is free to clone.
 pub(super) type Notes = Option<Arc<[String]>>;
 
 pub(super) struct Caches {
@@ -35,8 +36,8 @@ impl Caches {
     }
 }
 
-/// Identifies a formula, its variables' names and types, and its allowed symbols: parsing and checking depend on
-/// nothing else.
+/// The cache key of a parsed formula. It covers the formula's text, the names and types of its variables, and its
+/// allowed symbols, which are the only inputs of parsing and type checking.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct FormulaKey([u8; 32]);
 
@@ -55,7 +56,8 @@ impl FormulaKey {
     }
 }
 
-/// Identifies a formula with its variables' values: its value depends on nothing else.
+/// The cache key of a formula's result. It covers the formula and the values of its variables, which determine the
+/// result.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct ValueKey([u8; 32]);
 

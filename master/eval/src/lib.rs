@@ -8,11 +8,11 @@
 //!                                                     +---- not done within its slice -------+
 //! ```
 //! A job costs a disk write and a round trip to a worker, which take milliseconds; most formulas take a microsecond. A
-//! formula that cannot cost more than a switch of threads runs inline. Any other runs on the pool, so it never blocks
-//! the threads that serve requests. [`cache`] keeps parsed formulas and, on request, values. [`pool`] has the threads,
-//! and a `FairQueue` decides the order in which they serve tokens. Each formula counts against its token's rate limit
-//! like a request, as does the time of expensive ones. Guards and limits are those of jobs and values are
-//! bit-identical, since both use [`quipu_calc::formula`].
+//! formula that is certain to cost less than a thread switch runs inline. Every other formula runs on the pool, so it
+//! never blocks the threads that serve requests. [`cache`] keeps parsed formulas and, on request, values. [`pool`] has
+//! the threads, and a `FairQueue` decides the order in which they serve tokens. Each formula counts against its token's
+//! rate limit like a request, as does the time of expensive ones. Synchronous evaluation has the same guards and limits
+//! as jobs, and gives bit-identical values, since both use [`quipu_calc::formula`].
 //!
 //! [`library`] holds the user-defined functions of each namespace. Jobs and HTTP do not belong in this crate.
 
@@ -52,7 +52,7 @@ const INLINE_PARSED_BYTES_MAX: usize = 256;
 const INLINE_VARIABLES_MAX: usize = 32;
 /// The maximum bytes of definitions in an inline request, since they are hashed for each evaluation.
 const INLINE_DEFINED_BYTES_MAX: usize = 64 << 10;
-/// How long a request waits for its modules to compile before it yields to other requests.
+/// How long a request waits for its WebAssembly modules to compile before it yields to other requests.
 const COMPILER_TIMEOUT: Duration = Duration::from_millis(1);
 /// How long to wait for an evaluation past its deadline. An evaluation can't be interrupted, and at the default limits
 /// the slowest evaluation takes 35 ms.
@@ -99,20 +99,21 @@ impl Default for EvalConfig {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EvalStats {
-    /// Formulas evaluated, including those whose value was cached.
+    /// The number of formulas evaluated, including those whose value was cached.
     pub evaluations: u64,
     pub failed: u64,
-    /// Requests that were evaluated on the caller's thread.
+    /// The number of requests that were evaluated on the caller's thread.
     pub inline: u64,
     pub pooled: u64,
-    /// Requests that found the queue full, or whose deadline passed in the queue.
+    /// The number of requests that were refused because the queue was full, or whose deadline passed while they were
+    /// queued.
     pub refused: u64,
-    /// Parsed formulas found in the cache.
+    /// The number of times that a parsed formula was found in the cache.
     pub formula_hits: u64,
     pub formula_misses: u64,
-    /// Values found in the cache, for requests that allow caching.
+    /// The number of values found in the cache, for requests that allow caching.
     pub value_hits: u64,
-    /// Values that had to be computed, for requests that allow caching.
+    /// The number of values that had to be computed, for requests that allow caching.
     pub value_misses: u64,
 }
 
@@ -211,8 +212,9 @@ impl EvalEngine {
             .await
     }
 
-    /// Runs work on formulas other than evaluation, with the deadline of an evaluation. The work has no time slices and
-    /// would block the pool, so it runs under a namespace permit instead.
+    /// Runs `work`, which processes formulas without evaluating them, under the same deadline as an evaluation. It
+    /// cannot be split into time slices and would block the pool, so it runs on a blocking thread under a namespace
+    /// permit.
     pub async fn once<T: Send + 'static>(
         &self,
         payer: Payer<'_>,
@@ -282,7 +284,8 @@ impl EvalEngine {
         Ok(())
     }
 
-    /// Evaluates on the caller's thread if that can't cost more than handing the request to the thread pool.
+    /// Evaluates a request on the caller's thread if that is certain to cost no more than handing it to the thread
+    /// pool. Otherwise returns `None`.
     fn evaluate_inline(&self, request: &PreparedRequest) -> Option<Evaluated> {
         let parsed = self.cheap_formulas(request)?;
         if !parsed.iter().flatten().all(|(formula, _)| formula.is_compiled(request.namespace.as_str(), Duration::ZERO))
@@ -431,7 +434,8 @@ impl EvalEngine {
         }
     }
 
-    /// Evaluates one formula, or takes its value from the cache. Returns `None` while its modules are being compiled.
+    /// Evaluates one formula, or takes its value from the cache. Returns `None` while the WebAssembly modules that it
+    /// calls are being compiled.
     fn one(
         &self,
         text: &str,
@@ -564,7 +568,7 @@ where
             }
         };
         if let Some(reply) = self.reply.take() {
-            // The request may have ended in the meantime.
+            // Ignore a send error, because the caller may have stopped waiting.
             let _ = reply.send(done);
         }
         true
@@ -605,7 +609,8 @@ impl<'a> Names<'a> {
     }
 }
 
-/// Returns whether a formula that was type-checked for `a` is certainly valid for `b`.
+/// Returns whether `a` and `b` certainly have the same type, so that a formula that was type-checked for the value `a`
+/// is also valid for `b`.
 fn is_alike(a: &Scalar, b: &Scalar) -> bool {
     a.column_type() == b.column_type() && !matches!((a, b), (Scalar::Tuple(_), _) | (_, Scalar::Tuple(_)))
 }

@@ -1,6 +1,6 @@
 //! The user-defined functions that a namespace shares among its formulas. They are stored in the job log and cached in
-//! memory for admission. Admission copies the definitions that a job calls into its spec, so later changes do not
-//! affect the job.
+//! memory. When a job is admitted, the definitions that it calls are copied into its spec, so later changes to the
+//! functions do not affect the job.
 
 use parking_lot::RwLock;
 use quipu_api::library::{FunctionView, NewFunctions};
@@ -22,8 +22,8 @@ use tokio::sync::Mutex;
 
 /// The maximum length in bytes of a function's note.
 const NOTE_BYTES_MAX: usize = 1024;
-/// The divisor of the limit on functions that gives one namespace's maximum, so that other namespaces can still add
-/// functions.
+/// One namespace may use at most `1 / NAMESPACE_PART` of the cluster's limit on functions, so that other namespaces can
+/// still add functions.
 const NAMESPACE_PART: usize = 2;
 
 /// The functions of each namespace, and the cluster-wide ones.
@@ -32,9 +32,11 @@ pub struct LibraryTable {
     /// The cluster-wide functions from the configuration.
     global: FunctionLibrary,
     namespaces: RwLock<BTreeMap<Namespace, Own>>,
-    /// A lock held from the check of a change until it is recorded, so that no other change invalidates the check.
+    /// Serialises changes to functions. It is held from the validation of a change until the change is recorded, so
+    /// that no other change can invalidate it in between.
     changing: Mutex<()>,
-    /// Permits taken before a change, so that one namespace's changes do not queue up at the `changing` lock.
+    /// A change to functions first takes its namespace's permit, so that each namespace has at most one change waiting
+    /// for the `changing` lock.
     pub permits: NamespacePermits,
 }
 
@@ -53,7 +55,8 @@ impl LibraryTable {
         table
     }
 
-    /// Applies the store's committed changes to functions, whichever master proposed them.
+    /// Updates this table with the function changes that the store has committed, including changes that another master
+    /// proposed.
     pub fn apply(&self, changes: &Changes) {
         if !changes.functions.is_empty() {
             self.change(changes.functions.clone());

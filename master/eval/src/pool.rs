@@ -23,7 +23,8 @@ pub(super) trait PoolTask: Send {
     fn refuse(self: Box<Self>);
 }
 
-/// A task with the token that pays for it; `None` for the cluster's own token, which is not charged.
+/// A task, and the token whose rate limit is charged for it. `token` is `None` for the cluster token, which is not
+/// charged.
 struct Charged {
     token: Option<Arc<Token>>,
     task: Box<dyn PoolTask>,
@@ -70,7 +71,7 @@ impl Pool {
             let shared = Arc::clone(&self.shared);
             let thread = thread::Builder::new().name(format!("eval-{index}")).spawn(move || shared.work());
             if let Err(error) = thread {
-                // If no thread starts, requests time out at their deadline.
+                // The error is only logged. If no thread starts at all, requests time out at their deadline.
                 tracing::error!(%error, "thread for evaluations not started");
             }
         }
@@ -94,7 +95,8 @@ impl Shared {
             };
             drop(state);
             let begun = Instant::now();
-            // The panic's message goes to stderr, and the caller sees its reply channel closed.
+            // Catch a panic of the task, so that this thread survives. The panic's message goes to stderr, and the
+            // task's caller sees its reply channel closed.
             let is_done = catch_unwind(AssertUnwindSafe(|| charged.task.run(begun + SLICE))).unwrap_or_else(|_| {
                 tracing::error!("an evaluation hit an internal error");
                 true

@@ -20,12 +20,12 @@ use tokio_util::sync::CancellationToken;
 
 /// Minimum interval between two snapshots.
 const PERIOD: Duration = Duration::from_millis(500);
-/// The snapshot interval per watcher, which applies when there are many watchers. It caps the writes to all watchers at
-/// a thousand a second.
+/// With many watchers, the interval between snapshots is this duration times the number of watchers. That caps the
+/// writes to all watchers at a thousand a second.
 const PERIOD_PER_WATCHER: Duration = Duration::from_millis(1);
-/// Memory and disk figures are rounded down to a multiple of this.
+/// Memory and disk sizes in a snapshot are rounded down to a multiple of this many bytes.
 const MEMORY_STEP_BYTES: u64 = 512 << 20;
-/// Rates are measured over about this many seconds.
+/// The row rate of a job is averaged over about this many seconds.
 const RATE_SECONDS: f64 = 3.0;
 
 /// One snapshot of the cluster, filtered for one namespace.
@@ -195,7 +195,7 @@ fn coarsen(view: &mut ClusterView) {
     storage.result_bytes -= storage.result_bytes % MEMORY_STEP_BYTES;
 }
 
-/// The rates of jobs, measured between snapshots.
+/// The row rates of jobs, measured between snapshots of the cluster.
 #[derive(Default)]
 struct Rates(BTreeMap<JobId, JobRate>);
 

@@ -17,7 +17,7 @@ pub(crate) struct Appended<T>(pub Option<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Appended<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        // Postcard encodes a tuple of one element exactly like that element.
+        // Decode the field as a tuple of one element, which Postcard encodes exactly like the element itself.
         from.deserialize_tuple(1, AppendedVisitor(PhantomData))
     }
 }
@@ -32,8 +32,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for AppendedVisitor<T> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut tuple: A) -> Result<Self::Value, A::Error> {
-        // Postcard gives no size hint if fewer bytes than elements are left. Its error for the end of the input would
-        // not tell an absent field from a truncated one.
+        // Detect the end of the record through the size hint, which Postcard omits if fewer bytes than elements are
+        // left. Postcard's end-of-input error would not distinguish an absent field from a truncated one.
         if tuple.size_hint().is_none() {
             return Ok(Appended(None));
         }

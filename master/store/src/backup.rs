@@ -23,7 +23,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes of records per commit during an import.
+/// How many bytes of records an import writes in each commit.
 const COMMIT_BYTES: usize = 8 << 20;
 /// Maximum size of the manifest, and of the digests, which may cover millions of files.
 const JSON_BYTES_MAX: u64 = 1 << 30;
@@ -46,7 +46,7 @@ struct Manifest {
 pub struct Transferred {
     pub records: u64,
     pub files: u64,
-    /// Total bytes of the records and files.
+    /// The total size in bytes of the exported or imported records and files.
     pub bytes: u64,
 }
 
@@ -71,8 +71,8 @@ pub fn export(data_dir: &Path, target: &Path) -> Result<Transferred, StoreError>
     Ok(done)
 }
 
-/// A snapshot of a running master's data directory: a view of its tables, and hard links that keep its files even if
-/// their jobs are forgotten. Nothing is copied.
+/// A snapshot of a running master's data directory, which copies no data. It consists of a view of the tables, and of
+/// hard links that keep the result and upload files even if their jobs are forgotten.
 pub struct LiveBackup {
     view: Arc<dyn View>,
     data_dir: PathBuf,
@@ -89,12 +89,13 @@ impl LiveBackup {
     }
 
     pub fn write(self, out: impl Write) -> io::Result<Transferred> {
-        // Link the files again, to include those created after the first linking but before the snapshot of the tables.
+        // Hard-link the result and upload files again, to include files that were created between the first linking and
+        // the snapshot of the tables.
         link_files(&self.data_dir, self.links.path())?;
         write_archive(&*self.view, self.links.path(), out)
     }
 
-    /// Removes the links of backups whose master was killed.
+    /// Removes the directories of hard links that were left behind when a master was killed during a backup.
     pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
         let left = fs::read_dir(data_dir)?
             .flatten()
@@ -210,7 +211,8 @@ fn file_names(data_dir: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Returns whether `name` is a path that a master creates. Rejecting all others prevents path traversal.
+/// Returns whether `name`, an entry of a backup, is a path that a master creates for a result or an upload. Rejecting
+/// all other paths prevents path traversal.
 fn is_file_name(name: &str) -> bool {
     match name.split('/').collect::<Vec<_>>()[..] {
         ["results", job] => blobs::job_of(job).is_some(),
@@ -260,7 +262,7 @@ fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreErr
     let staging = tempfile::Builder::new().prefix(STAGING_PREFIX).tempdir_in(data_dir).map_err(failed)?;
     let imported = import_into(source, staging.path())?;
     for (from, to) in dirs(staging.path()).into_iter().zip(dirs(data_dir)) {
-        // Renaming replaces an empty directory.
+        // The target directory may already exist: `rename` replaces it if it is empty.
         fs::rename(from, to).map_err(failed)?;
     }
     sync_dir(data_dir).map_err(failed)?;

@@ -62,7 +62,8 @@ pub fn wait_for<T: Send + 'static>(
     work: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
 ) -> Result<T, ServiceError> {
     let (sender, done) = std::sync::mpsc::sync_channel(1);
-    // Spawn a task, which ends with its runtime. The timers of a future polled here would panic at shutdown.
+    // Run `work` as a task, which is dropped when the runtime shuts down. If this thread polled `work` itself, its
+    // timers would panic at shutdown.
     tokio::spawn(async move { drop(sender.send(work.await)) });
     done.recv().unwrap_or_else(|_| Err(ServiceError::new(Code::TooFewCopies, "the master is stopping")))
 }

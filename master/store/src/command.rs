@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 /// masters that apply the same entries have the same state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogEntry {
-    /// Unix time of the proposal, by the proposer's clock. The commands take effect at this time, or at that of the
-    /// previous entry if the clock is behind.
+    /// Unix time of the proposal, by the proposer's clock. The commands take effect at this time, or at the previous
+    /// entry's time if that is later.
     pub now_ms: u64,
     pub commands: Vec<Command>,
 }
@@ -79,7 +79,8 @@ pub enum Command {
         schedule: ScheduleId,
         /// The new spec as JSON.
         spec: Bytes,
-        /// Unix time up to which runs count as submitted or skipped. Set if the new pattern has different run times.
+        /// Unix time up to which the schedule's runs count as submitted or skipped. It is set only if the new cron
+        /// pattern has different run times.
         decided_ms: Option<u64>,
     },
     ChangeSchedule {
@@ -185,18 +186,20 @@ pub struct NewJob {
     pub spec: Bytes,
     /// BLAKE3 of the spec. Reusing an idempotency key with a different digest is refused.
     pub digest: [u8; 32],
-    /// When the run was due, if a schedule submits the job.
+    /// If a schedule submits this job, the Unix time for which that run was scheduled.
     pub due_ms: Option<u64>,
     /// Maximum number of dependents of one job.
     pub dependents_max: u32,
     /// Set if this job verifies another job by running its shards again.
     pub recheck: Option<RecheckRecord>,
     pub limits: BTreeMap<String, u32>,
-    /// As in [`JobRecord::opened_by`](super::record::JobRecord::opened_by).
+    /// The token that is charged for opening the job's namespace; see
+    /// [`JobRecord::opened_by`](super::record::JobRecord::opened_by).
     pub opened_by: Option<u64>,
     /// The webhook to call when the job ends.
     pub notify: Option<String>,
-    /// As in [`JobRecord::owner`](super::record::JobRecord::owner). Older entries lack this field.
+    /// The token that submitted the job; see [`JobRecord::owner`](super::record::JobRecord::owner). Older entries lack
+    /// this field.
     #[serde(deserialize_with = "crate::appended::default_at_end")]
     pub owner: Option<TokenId>,
 }
@@ -232,13 +235,14 @@ pub struct Completion {
     pub first_row: u64,
     pub rows: u64,
     pub failed: u64,
-    /// The first failed rows.
+    /// The first rows of the shard that failed, with their errors.
     #[serde(with = "remote::row_errors")]
     pub errors: Vec<RowError>,
     pub output: OutputRecord,
     /// The node that computed the shard.
     pub made_by: Option<NodeId>,
-    /// The output's offset in its job's result file. It is not serialised, since only an unreplicated log has it.
+    /// The output's offset in its job's result file. It is not serialised, because it is set only when the job log is
+    /// not replicated.
     #[serde(skip)]
     pub spool: Option<SpoolRecord>,
 }
@@ -251,11 +255,12 @@ pub struct Conclusion {
     #[serde(with = "remote::StateDef")]
     pub state: JobState,
     pub error: Option<ErrorRecord>,
-    /// The lowest failed row, if only that row is to be reported. If the job succeeded, this row is beyond the job's
-    /// row limit, so no failed row is reported.
+    /// If set, the only failed row to report, which is the lowest row that failed. If the job succeeded, this row is
+    /// beyond the job's row limit, so no failed row is reported.
     pub only_row: Option<u64>,
     pub result: Option<super::record::ResultHead>,
-    /// Counts of verified shards, of this job or of the job that it verifies.
+    /// The counts of verified shards. They belong either to this job or, if this job is a verification, to the job that
+    /// it verifies.
     pub verified: Option<VerifiedCounts>,
     /// The results that are estimates, if any. Older commands lack this field.
     #[serde(deserialize_with = "super::record::default_at_end")]
@@ -299,7 +304,7 @@ pub enum CommandOutcome {
     /// The job, schedule, token or worker does not exist.
     Unknown,
     NotEnded,
-    /// The job has ended.
+    /// The command does not apply, because the job has already ended.
     Ended,
     TooManyDependents(JobId),
     /// A retry is refused, because this dependency did not succeed.

@@ -30,7 +30,8 @@ impl Store {
     }
 }
 
-/// Formats the time of a store's last command, which is 0 in stores of release 7276611.
+/// Formats the time of a store's last command. Returns "unknown" for 0, which is the value in stores written by release
+/// 7276611.
 pub fn time_text(unix_ms: u64) -> String {
     match i64::try_from(unix_ms / 1_000) {
         Ok(seconds @ 1..) => timestamp_text(seconds.saturating_mul(1_000_000)),
@@ -72,7 +73,7 @@ impl DirectoryBefore {
             }
         }
         if self.entries.is_none() {
-            // The directory stays if another program has put a file there.
+            // Ignore the error if the data directory is not empty, because another program has put a file there.
             let _ = fs::remove_dir(data_dir);
         }
         Ok(true)

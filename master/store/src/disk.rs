@@ -21,11 +21,12 @@ use std::thread::JoinHandle;
 const MEMTABLE_BYTES: u64 = 8 << 20;
 /// Maximum size of the journals, which bounds the replay at start-up.
 const JOURNAL_BYTES: u64 = 64 << 20;
-/// Size of the cache for reads.
+/// The size of fjall's read cache.
 const CACHE_BYTES: u64 = 32 << 20;
-/// The file with the format's version.
+/// The name of the file that holds the store's format version.
 const FORMAT_FILE: &str = "format";
-/// The key in [`Table::Member`] that holds the generation of the current state, if the state came from a snapshot.
+/// The key in [`Table::Member`] that holds the generation number of the current keyspaces. It exists only if the state
+/// was installed from a snapshot.
 pub const GENERATION_KEY: &[u8] = b"generation";
 
 pub struct DiskKv {
@@ -39,8 +40,8 @@ pub struct DiskKv {
     collector: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The keyspaces of one generation of the state. A received snapshot is written to new keyspaces beside the current
-/// keyspaces.
+/// The fjall keyspaces that hold one generation of the store's state. A snapshot from another master is written to a
+/// new generation, beside the current one.
 #[derive(Clone)]
 struct Keyspaces {
     generation: u64,
@@ -197,7 +198,7 @@ impl LogKv for DiskKv {
     }
 }
 
-/// A received state, in its own keyspaces.
+/// A snapshot that was received from another master, and written to its own keyspaces.
 struct DiskState {
     kv: Arc<DiskKv>,
     /// The received keyspaces or, after installation, the old keyspaces that they replaced.
@@ -221,7 +222,7 @@ impl Received for DiskState {
 
 impl Drop for DiskState {
     fn drop(&mut self) {
-        // Readers that still use these keyspaces keep their files until they finish.
+        // Remove this generation's keyspaces. If readers still use them, their files remain until those readers finish.
         let over = self.keyspaces.generation;
         if let Err(error) = remove_generations(&self.kv.database, |found| found == over) {
             tracing::warn!(error = %problem(&error), "remove an obsolete state; the next start will retry");
@@ -252,7 +253,7 @@ impl DiskKv {
     /// Waits for a running garbage collection to finish.
     pub(super) fn finish_collecting(&self) {
         let collector = self.collector.lock().take();
-        // A panic of the thread was logged where it happened.
+        // Ignore a panic of the collector thread, which was already logged.
         let _ = collector.map(JoinHandle::join);
     }
 }
@@ -303,7 +304,8 @@ fn remove_generations(database: &Database, is_over: impl Fn(u64) -> bool) -> fja
     Ok(())
 }
 
-/// Syncs the directory entries of the keyspaces. fjall syncs only the contents of those directories.
+/// Syncs the directories that contain the keyspace directories. fjall syncs only the contents of each keyspace
+/// directory, and not its entry in the parent.
 fn sync_names(dir: &Path) -> Result<(), StoreError> {
     for made in [dir.join("tables/keyspaces"), dir.join("tables")] {
         super::files::sync_dir(&made).map_err(|error| StoreError::io("sync a directory of the store", &made, error))?;
@@ -314,7 +316,7 @@ fn sync_names(dir: &Path) -> Result<(), StoreError> {
 fn error_mapper(dir: &Path, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
     let dir = dir.to_owned();
     move |error| match error {
-        // An error that does not come from the system means damaged data.
+        // A storage error without an underlying system error means that the data is corrupt.
         fjall::Error::Storage(ref inner) if inner.source().is_none() => {
             StoreError::Corrupt { table: "all", problem: format!("{inner:?}") }
         }

@@ -1,5 +1,5 @@
-//! Watches the free space under the data directory. Writers ask before they write, and as space shrinks, fewer kinds of
-//! writes are allowed:
+//! Watches the free space under the data directory. Writers check for space before they write, and as space shrinks,
+//! fewer kinds of writes are allowed:
 //!
 //! ```text
 //!   free  |--- results and uploads ---|--- new jobs ---|--- job ends, cancellations, job deletions ---|
@@ -18,8 +18,8 @@ const RECORDS_PART: u64 = 2;
 /// The job log pauses its commits once the free space is below `limits.disk_free_min_bytes / LOG_PART`, because a
 /// commit that hit a full disk would stop the log permanently.
 const LOG_PART: u64 = 16;
-/// A namespace may store at most this multiple of the space that it leaves free, so that some is always left for the
-/// next namespace.
+/// A namespace may store at most this many times the disk space that remains free, so that some space is always left
+/// for other namespaces.
 const NAMESPACE_SHARE: u64 = 16;
 
 #[derive(Clone, Debug, Default)]
@@ -74,7 +74,7 @@ impl DiskWatch {
 
     /// Checks that there is space for the records of new work. Fails with [`Code::DiskFull`] until space is freed.
     pub fn check(&self) -> Result<(), ServiceError> {
-        // If the free space is unknown, writing will show whether the disk is full.
+        // If the free space is unknown, the check passes; a full disk then makes the write itself fail.
         match self.space() {
             Some(space) if space.free_bytes < space.free_min_bytes / RECORDS_PART => Err(full(
                 "the master's free disk space is below the reserve for accepted jobs (limits.disk_free_min_bytes); \

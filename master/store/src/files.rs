@@ -52,9 +52,10 @@ impl<R: Read> Read for Hashing<R> {
 /// slot intact.
 const SLOT_BYTES: u64 = 512;
 
-/// The number of acknowledged commands, written after each commit and before its acknowledgements. fjall drops damaged
-/// data at the end of its journal; the mark shows such a loss. It is not synced, so that it costs nothing: after a
-/// power failure it may be behind the tables, and it is never ahead of them.
+/// The high-water mark: a file with the number of acknowledged commands, written after each commit and before the
+/// commit is acknowledged. It reveals lost commands, since fjall drops damaged data at the end of its journal. The file
+/// is not synced, so that writing it is cheap: after a power failure it may be behind the tables, but never ahead of
+/// them.
 #[derive(Debug)]
 pub struct HighWater {
     file: File,

@@ -1,7 +1,7 @@
 //! Reclaims the space of large deleted values: grouped partials, and results of reductions.
 //!
-//! fjall drops them only when it compacts their level, which may take gigabytes of further writes. Until then, one
-//! tenant's deleted jobs would occupy disk space that all tenants share.
+//! fjall drops a deleted value only when it compacts the LSM level that holds the value, which may take gigabytes of
+//! further writes. Until then, one tenant's deleted jobs would occupy disk space that all tenants share.
 
 use crate::disk_space::DiskWatch;
 use fjall::Keyspace;
@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 const GARBAGE_BYTES_MIN: u64 = 32 << 20;
 /// Upper bound of a record's overhead in a file, beyond its value.
 const RECORD_BYTES: u64 = 64;
-/// Size above which a write looks up the value that it replaces. A smaller value rarely replaces a large value, and
-/// checking would cost each commit a read.
+/// A write of a value larger than this looks up the old value, to count it as garbage. Smaller writes skip the lookup,
+/// because they rarely replace a large value and it would cost each commit a read.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A key that no record has, since no record's key is one byte long.
@@ -68,8 +68,8 @@ fn compact(keyspace: &Keyspace) -> fjall::Result<()> {
     flush(keyspace)
 }
 
-/// Flushes the memtable to a file. fjall then releases obsolete values and files, but only those older than its last
-/// two writes.
+/// Flushes the memtable to a file, so that fjall releases obsolete values and files. fjall releases only those older
+/// than its last two writes, so this first makes two writes that have no effect.
 fn flush(keyspace: &Keyspace) -> fjall::Result<()> {
     keyspace.remove(NO_KEY)?;
     keyspace.remove(NO_KEY)?;

@@ -1,4 +1,5 @@
-//! A histogram of atomics: an observation costs one addition to a bucket and one to the sum, from any thread.
+//! A lock-free histogram of atomic counters. An observation costs one addition to a bucket and one to the sum, from any
+//! thread.
 //!
 //! The histogram of the crate `prometheus-client` takes a lock, for which every shard and every request would have to
 //! wait.
@@ -12,7 +13,8 @@ use std::time::Duration;
 /// Nanoseconds per second; durations are exported in seconds.
 const NS_PER_S: u64 = 1_000_000_000;
 
-/// Upper bounds of buckets in the observed unit, and the number of observed units per exported unit.
+/// The upper bounds of a histogram's buckets, with the factor between the observed unit (such as nanoseconds) and the
+/// exported unit (such as seconds).
 #[derive(Clone, Copy, Debug)]
 pub struct Buckets {
     bounds: &'static [u64],
@@ -72,12 +74,12 @@ impl Buckets {
 #[derive(Debug)]
 struct HistogramCounts {
     buckets: Buckets,
-    /// One count per bound, and one for values above the last.
+    /// One counter for each bucket's upper bound, plus one for values above the last bound.
     counts: Box<[AtomicU64]>,
     sum: AtomicU64,
 }
 
-/// Counts values by size. Clones share their counters.
+/// A histogram that counts observed values in buckets. Clones share their counters.
 #[derive(Clone, Debug)]
 pub struct AtomicHistogram(Arc<HistogramCounts>);
 
@@ -111,7 +113,8 @@ impl EncodeMetric for AtomicHistogram {
         let HistogramCounts { buckets, counts, sum } = &*self.0;
         let per_unit = buckets.per_unit as f64;
         let bounds = buckets.bounds.iter().map(|bound| *bound as f64 / per_unit).chain([f64::INFINITY]);
-        // The total is the sum of the buckets just read, so that the text is consistent while other threads count.
+        // Compute the total count from the bucket counts that are read here, so that the two agree even while other
+        // threads add observations.
         let filled: Vec<(f64, u64)> = bounds.zip(counts.iter().map(|count| count.load(Ordering::Relaxed))).collect();
         let count = filled.iter().map(|(_, count)| count).sum();
         encoder.encode_histogram::<NoLabelSet>(sum.load(Ordering::Relaxed) as f64 / per_unit, count, &filled, None)

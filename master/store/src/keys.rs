@@ -13,9 +13,9 @@ pub enum KeyOwner {
 
 quipu_spec::named!(KeyOwner { Job = "job", Schedule = "schedule" });
 
-/// A client's key with its owner and namespace, so that namespaces do not share keys, nor do jobs and schedules. Its
-/// text is the key in [`super::record::Table::Keys`]: owner, namespace and key with a space between them. Neither an
-/// owner nor a namespace has a space, so that two different keys never have the same text.
+/// A client's idempotency key, qualified by its namespace and by its owner's kind (job or schedule), so that equal keys
+/// in different scopes do not collide. In [`super::record::Table::Keys`] it is stored as owner, namespace and key,
+/// separated by spaces. Neither an owner nor a namespace contains a space, so the stored text is unambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScopedKey<'a> {
     pub owner: KeyOwner,
@@ -43,8 +43,8 @@ impl<'a> ScopedKey<'a> {
         Some(Self { owner, namespace, key })
     }
 
-    /// Returns the text under which earlier versions stored the same key. It is ambiguous, because a key may contain a
-    /// slash: an entry found there belongs to this key only if its owner's record confirms it.
+    /// Returns the text under which earlier versions stored this idempotency key. That text is ambiguous, because a key
+    /// may contain a slash, so a match must be confirmed against the record of the owning job or schedule.
     pub(crate) fn earlier_text(&self) -> String {
         match self.owner {
             KeyOwner::Job if self.namespace != quipu_spec::access::DEFAULT_NAMESPACE => {
@@ -55,9 +55,10 @@ impl<'a> ScopedKey<'a> {
     }
 }
 
-/// Returns whether another version stored this same request. Keys are matched by the digest of a request's JSON, which
-/// changes when a version adds a field with a default. `read` returns the stored JSON, whose size is `stored_bytes`. It
-/// is not called if the request is far smaller.
+/// Returns whether the stored JSON is the same request as `request`, serialised by another version. A repeated request
+/// is normally recognised by the digest of its JSON, but that digest changes when a version adds a field with a
+/// default. `read` returns the stored JSON, whose size is `stored_bytes`. `read` is not called if the request is far
+/// smaller than that.
 pub fn is_from_another_version<T: SpecJson>(
     request: &T,
     stored_bytes: u64,
@@ -68,10 +69,10 @@ pub fn is_from_another_version<T: SpecJson>(
     stored_bytes <= 2 * json.len() as u64 && read().filter(|stored| *stored != json).and_then(as_now) == Some(json)
 }
 
-/// Returns whether the stored job is what a client of an earlier release submits for the same command as `request`. Such a
-/// client records neither its sort and limit, nor declared types, nor the sources of its files. It binds totals itself, and
-/// has other warnings. A stored job that has any of those records does not match. The other arguments are those of
-/// [`is_from_another_version`].
+/// Returns whether the stored job is what a client of an earlier release would submit for the same command as
+/// `request`. The spec from such a client has no sort order, row limit, declared column types or file sources; a stored
+/// job with any of them does not match. Such a client also binds totals itself and has different warnings, so both are
+/// ignored. The other arguments are those of [`is_from_another_version`].
 pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnOnce() -> Option<Bytes>) -> bool {
     let mut older = request.clone();
     (older.client_limit, older.keyed_text) = (None, None);
@@ -88,7 +89,8 @@ pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnO
         return false;
     }
     let Some(mut stored) = read().and_then(|stored| JobSpec::from_json(&stored).ok()) else { return false };
-    // A total's binding is named after the text of its call, such as `sum(x)`.
+    // Ignore the totals that the older client bound itself. Their names are the text of the call, such as `sum(x)`, so
+    // they end with a parenthesis.
     let is_requested = |name: &str| !name.ends_with(')') || request.bindings.iter().any(|(own, _)| own == name);
     stored.bindings.retain(|(name, _)| is_requested(name));
     if let Some(allowed) = &mut stored.symbols.vars_only {

@@ -1,4 +1,4 @@
-//! Ordered tables of bytes under the store: fjall on the disk, a map in memory.
+//! The key-value layer under the store: ordered tables of bytes, kept in fjall on disk or in a map in memory.
 
 use super::StoreError;
 use super::frames::Frame;
@@ -8,10 +8,10 @@ use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Writes of one atomic commit, by table and key; `None` removes.
+/// The writes of one atomic commit, by table and key. A value of `None` removes the key.
 pub type Writes = BTreeMap<(Table, Vec<u8>), Option<Bytes>>;
 
-/// Called with each key and value; `false` ends the scan.
+/// A callback that a scan calls with each key and value. It returns `false` to end the scan.
 pub type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool, StoreError>;
 
 /// Tables of bytes in the order of their keys. Reads see committed data only.
@@ -25,8 +25,8 @@ pub trait Kv: Send + Sync {
     fn commit(&self, writes: Writes) -> Result<(), StoreError>;
 }
 
-/// Tables that hold both a replicated log and the state derived from it. All writes are totally ordered, so a power
-/// failure preserves a prefix of them: no state survives without the entries that produced it.
+/// Tables that hold both a replicated log and the state derived from it. All writes are totally ordered, and a power
+/// failure loses only the latest writes, so the state never survives without the log entries that produced it.
 pub trait LogKv: Kv {
     /// Writes like [`Kv::commit`], but durably only after the next [`Self::sync`].
     fn write(&self, writes: Writes) -> Result<(), StoreError>;
@@ -37,8 +37,8 @@ pub trait LogKv: Kv {
     /// Returns a snapshot of all tables, without copying them.
     fn view(&self) -> Arc<dyn View>;
 
-    /// Writes another state beside the current one. `next` yields its records sorted by table and key, without the
-    /// tables that are local to a master ([`Table::is_own`]).
+    /// Writes a snapshot from another master beside the current state, without installing it. `next` yields the
+    /// snapshot's records sorted by table and key, without the tables that are local to a master ([`Table::is_own`]).
     fn receive(
         self: Arc<Self>,
         next: &mut dyn FnMut() -> Result<Option<Frame>, StoreError>,
@@ -51,13 +51,14 @@ pub trait View: Send + Sync {
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError>;
 }
 
-/// A received state that can replace the current one. Dropping it discards it.
+/// A snapshot from another master that can replace the current state. It is discarded if it is dropped without being
+/// installed.
 pub trait Received: Send {
     /// Replaces the current state atomically and durably, together with `writes`.
     fn install(self: Box<Self>, writes: Writes) -> Result<(), StoreError>;
 }
 
-/// Checks that the records of a received state are sorted, which readers rely on.
+/// Checks that the records of a received snapshot are sorted by table and key, which readers rely on.
 #[derive(Default)]
 pub struct FrameOrder {
     last: Option<(Table, Vec<u8>)>,

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-/// Copies of a record on disk: the job log writes it to its journal and to its tables.
+/// The number of copies of a record on disk: the job log writes each record to its journal and to its tables.
 pub const RECORD_COPIES: u64 = 2;
 
 /// Kinds of stored data that count against a namespace.
@@ -23,12 +23,12 @@ pub enum StoredKind {
     Results,
     /// Uploaded tables, counted once for each namespace that uploaded them.
     Uploads,
-    /// Specs of recurring jobs: they are in the job log, and in memory.
+    /// Specs of schedules, which are kept both in the job log and in memory.
     Schedules,
 }
 
 impl StoredKind {
-    /// Every kind.
+    /// All kinds of stored data.
     pub const ALL: [Self; 3] = [Self::Results, Self::Uploads, Self::Schedules];
 
     pub fn name(self) -> &'static str {
@@ -84,8 +84,8 @@ struct Account {
 }
 
 impl Account {
-    /// Returns whether any charge refers to one of the budgets. Even an empty charge counts, since other charges may be
-    /// merged into it.
+    /// Returns whether any charge still refers to one of this account's budgets. A charge of 0 bytes counts too, since
+    /// other charges may be merged into it.
     fn is_charged(&self) -> bool {
         self.kinds.iter().any(|kind| Arc::strong_count(kind) > 1)
     }
@@ -104,8 +104,8 @@ impl StorageReservation {
         self.charge.is_some()
     }
 
-    /// Releases the disk reservation once the bytes are written. Returns the charge, which keeps counting them against
-    /// their namespace.
+    /// Releases the reserved disk space; call this once the bytes are written. Returns the charge, which keeps counting
+    /// the bytes against their namespace's quota.
     pub fn written(self) -> Option<Charge> {
         self.charge
     }
@@ -236,8 +236,8 @@ impl ByteLedger {
         self.disk.promise((RECORD_COPIES - 1) * bytes, 0).map(drop)
     }
 
-    /// Replaces the charge of a job's records in the job log by `bytes`, until the job is forgotten. Also reserves that
-    /// much disk space for the copy that compaction makes.
+    /// Sets the bytes that are charged for a job's records in the job log, until the job is forgotten. Also reserves
+    /// that much disk space, because compaction makes a copy of the records.
     pub fn document_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
         self.document_removed(job);
         let charge = self.found(namespace, StoredKind::Results, bytes);
@@ -263,7 +263,7 @@ impl ByteLedger {
         self.inner.lock().documents.keys().copied().collect()
     }
 
-    /// Keeps the charge of a recorded schedule until the schedule is removed.
+    /// Keeps a schedule's charge against its namespace's quota until the schedule is removed.
     pub fn schedule_added(&self, schedule: ScheduleId, namespace: Namespace, charge: Charge) {
         self.inner.lock().schedules.entry(schedule).or_insert((namespace, charge));
     }

@@ -63,7 +63,8 @@ use std::sync::{Arc, OnceLock, Weak};
 /// Limit on the bytes of commands waiting to be written. Beyond it, clients must retry.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// Name prefix of the data directories of additional masters, which `quipu up` creates inside the first master's.
+/// Name prefix of the data directories of additional masters. `quipu up` creates them inside the first master's data
+/// directory.
 pub const FURTHER_MASTER: &str = "master-";
 
 /// The paths in a data directory.
@@ -93,7 +94,8 @@ impl Layout {
         self.store().join("acknowledged")
     }
 
-    /// Returns the file that counts this master's promises: the Raft votes and appends that it has synced.
+    /// Returns the path of the file that counts the Raft votes and log appends that this master has synced, which other
+    /// masters rely on.
     pub fn promises(&self) -> PathBuf {
         self.store().join("promised")
     }
@@ -121,13 +123,14 @@ pub struct Store {
     is_alone: bool,
     replicas: OnceLock<Weak<dyn BlobReplicas>>,
     sequencer: Box<dyn Sequencer>,
-    /// Declared last, so that the lock is released after the tables are closed.
+    /// The lock on the data directory. This field is declared last, so that the lock is released after the tables are
+    /// closed.
     _lock: Option<DirLock>,
 }
 
 quipu_spec::impl_send_sync!(Store { kv, disk, id, is_alone, replicas, sequencer, _lock });
 
-/// A store that does not take commands yet; its records can be read.
+/// An open store whose records can be read, but which does not accept commands yet.
 pub struct Opened {
     kv: Arc<dyn Kv>,
     disk: Option<Arc<DiskKv>>,
@@ -194,7 +197,8 @@ impl Opened {
         }
         let disk = Arc::new(DiskKv::open(&layout.store())?);
         let (mark, acknowledged) = HighWater::open(layout.mark())?;
-        // A commit is lost unless the entries of its directories are durable.
+        // Sync the store's directory and its parents, because a crash could lose a commit if their directory entries
+        // were not durable.
         for dir in [&layout.store(), data_dir, data_dir.parent().unwrap_or(data_dir)] {
             let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
             files::sync_dir(dir).map_err(|error| StoreError::io("sync a directory", dir, error))?;
@@ -280,7 +284,8 @@ impl Opened {
 }
 
 impl Store {
-    /// Returns the store's unique id. All masters of one log share it, and a new master adopts it with their state.
+    /// Returns the store's unique id. All masters of a replicated log have the same id: a new master adopts it when it
+    /// receives their state.
     pub fn id(&self) -> uuid::Uuid {
         if self.is_alone { self.id } else { self.meta().ok().flatten().map_or(self.id, |meta| meta.id) }
     }
@@ -306,9 +311,9 @@ impl Store {
         self.replicas.get_or_init(|| replicas);
     }
 
-    /// Waits until a quorum has confirmed that this master still leads, and it has applied every committed command.
-    /// Later reads are then current, and later actions outside the log do not come from an already deposed leader.
-    /// Fails with [`StoreError::NotLeader`].
+    /// Waits until a quorum has confirmed that this master is still the leader, and until this master has applied every
+    /// committed command. Later reads are then current, and later side effects outside the log do not come from a
+    /// leader that was already deposed. Fails with [`StoreError::NotLeader`].
     pub async fn confirm_lead(&self) -> Result<(), StoreError> {
         self.sequencer.confirm_lead().await
     }
@@ -318,11 +323,12 @@ impl Store {
         self.sequencer.limit_features(level);
     }
 
-    /// Returns whether to record a partial as an [`OutputRecord::Run`](record::OutputRecord::Run). `job_bytes` is the
-    /// size of the job's partials so far, since small ones may add up to many groups.
+    /// Returns whether to record a partial as an [`OutputRecord::Run`](record::OutputRecord::Run), which the dispatcher
+    /// merges instead of the store. `job_bytes` is the total size of the job's partials so far; it matters because many
+    /// small partials can add up to many groups.
     pub fn takes_as_run(&self, partial: &[u8], job_bytes: u64) -> bool {
-        /// This exceeds the bytes of partials that a job with few groups accumulates before the dispatcher compacts
-        /// them.
+        /// The total size of a job's partials up to which the store merges them itself. A job with few groups stays
+        /// below this limit, because the dispatcher compacts its partials earlier.
         const MERGED_BYTES_MAX: u64 = 24 << 20;
         (partial.len() > apply::UNMERGED_BYTES_MAX || job_bytes > MERGED_BYTES_MAX)
             && quipu_calc::reduce::JobReducers::has_groups(partial)
@@ -330,7 +336,7 @@ impl Store {
             && self.sequencer.feature_level() >= wire::RUNS_LEVEL
     }
 
-    /// Returns whether a result may be [`ResultHead::Chunks`](record::ResultHead::Chunks).
+    /// Returns whether a long result may be stored in chunks, as [`ResultHead::Chunks`](record::ResultHead::Chunks).
     pub fn takes_chunks(&self) -> bool {
         self.is_durable() && self.sequencer.feature_level() >= wire::CHUNKS_LEVEL
     }
@@ -363,7 +369,7 @@ impl Store {
         self.propose(
             commands,
             Box::new(move |decided| {
-                // The caller may be gone, but the commands remain valid.
+                // Ignore a send error: the commands take effect even if the caller has stopped waiting.
                 let _ = sender.send(decided);
             }),
         );
@@ -377,8 +383,9 @@ impl Store {
         decided.recv().unwrap_or_else(|_| Err(StoreError::Stopped("its thread ended".into())))
     }
 
-    /// Checks that clients may propose more commands. The master's own commands are limited by credits and skip this
-    /// check. Fails with [`StoreError::Busy`], or with the reason why the store has stopped.
+    /// Checks that the store has capacity for more commands from clients. The master's own commands skip this check,
+    /// because the workers' credits already limit them. Fails with [`StoreError::Busy`], or with the reason why the
+    /// store has stopped.
     pub fn check_capacity(&self) -> Result<(), StoreError> {
         if let Some(failure) = self.sequencer.failure() {
             return Err(failure);

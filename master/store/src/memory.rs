@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The divisor of the memory limits for bodies and jobs that gives one namespace's maximum, so that some memory is left
-/// for other namespaces.
+/// One namespace may use at most `1 / NAMESPACE_PART` of the memory limits for bodies and for jobs, so that some memory
+/// is left for other namespaces.
 const NAMESPACE_PART: u64 = 2;
 /// Bytes of output memory per semaphore permit.
 const PERMIT_BYTES: u64 = 1 << 10;
@@ -31,7 +31,7 @@ pub enum HeldKind {
 }
 
 impl HeldKind {
-    /// Every kind.
+    /// All kinds of accounted memory.
     pub const ALL: [Self; 3] = [Self::Bodies, Self::Outputs, Self::Jobs];
 
     pub fn name(self) -> &'static str {
@@ -51,7 +51,7 @@ impl HeldKind {
     }
 }
 
-/// The memory of a namespace, in the order of [`HeldKind::ALL`].
+/// The memory budgets of a namespace, one for each kind in the order of [`HeldKind::ALL`].
 type Account = [Arc<ByteBudget>; HeldKind::ALL.len()];
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub struct MemoryLedger {
     all: Account,
     /// Accounts by namespace. Callers with access to all namespaces share the key `None`.
     accounts: Mutex<BTreeMap<Option<Namespace>, Account>>,
-    /// Grants memory to outputs in the order of their requests.
+    /// The semaphore that grants memory for shard outputs, first come, first served.
     outputs: Arc<Semaphore>,
     output_permits: u32,
 }
@@ -77,8 +77,8 @@ impl MemoryLedger {
         let permits = (max[HeldKind::Outputs as usize] / PERMIT_BYTES)
             .clamp(1, (Semaphore::MAX_PERMITS as u64).min(u32::MAX.into()));
         let all = HeldKind::ALL.map(|kind| match kind {
-            // This budget is unlimited, because the semaphore limits outputs. An output larger than the limit takes all
-            // permits.
+            // The budget for outputs is unlimited, because the `outputs` semaphore enforces their limit. An output
+            // larger than that limit takes all permits.
             HeldKind::Outputs => ByteBudget::new(kind.limit(), u64::MAX),
             kind => ByteBudget::new(kind.limit(), max[kind as usize]),
         });
@@ -119,10 +119,11 @@ impl MemoryLedger {
         self.budget(kind, namespace).charge(bytes)
     }
 
-    /// Reserves memory for an output that is about to be fetched, after all earlier requests.
+    /// Reserves memory for a shard's output that is about to be fetched. Waits until all earlier reservations have been
+    /// granted.
     pub async fn output(&self, namespace: &Namespace, bytes: u64) -> OutputReservation {
         let permits = u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX).min(self.output_permits);
-        // The semaphore is never closed.
+        // Acquiring cannot fail, because the semaphore is never closed.
         let permits = Arc::clone(&self.outputs).acquire_many_owned(permits).await.ok();
         OutputReservation { _permits: permits, _charge: self.charge(HeldKind::Outputs, Some(namespace), bytes).ok() }
     }

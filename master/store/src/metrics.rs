@@ -5,7 +5,7 @@ use prometheus_client::registry::Registry;
 
 #[derive(Clone, Debug)]
 pub struct StoreMetrics {
-    /// Time of a commit, until it is on the disk.
+    /// The duration of each commit, until it is durable on disk.
     pub commit: AtomicHistogram,
     pub commit_commands: AtomicHistogram,
 }

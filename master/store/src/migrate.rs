@@ -14,12 +14,13 @@ use std::path::Path;
 /// The namespaces that own each upload, by digest.
 type Owners = BTreeMap<String, BTreeSet<Namespace>>;
 
-/// Gives owners to the uploads of release 7276611, in which every namespace could read every upload.
+/// Assigns owners to the uploads in a store of release 7276611, in which every namespace could read every upload.
 ///
-/// An upload goes to the namespaces whose jobs or schedules read it, or else to the default namespace. Later stores are
-/// left alone: there, a job may name the digest of bytes that its namespace never sent.
+/// An upload's owners are the namespaces whose jobs or schedules read it, or else the default namespace. Stores of
+/// later releases are not migrated, because there a job may name the digest of an upload that its namespace never sent.
 ///
-/// The first command after this sets `last_ms`, so a crash before it only repeats the migration.
+/// An old store is recognised by `last_ms` being 0. The first command after the migration sets `last_ms`, so a crash
+/// before that command only repeats the migration.
 pub(crate) fn assign_upload_owners(opened: &Opened, layout: &Layout) -> Result<(), StoreError> {
     let is_ownerless = opened.meta.last_applied > 0 && opened.meta.last_ms == 0;
     if !is_ownerless {
@@ -55,7 +56,7 @@ fn read_owners(directory: &Path) -> io::Result<Owners> {
     Ok(owners)
 }
 
-/// Returns the digests that jobs and schedules read, each with their namespace.
+/// Returns the digests of the uploads that jobs and schedules read, each with the reader's namespace.
 fn readers(opened: &Opened) -> Result<BTreeSet<(String, Namespace)>, StoreError> {
     let mut readers = BTreeSet::new();
     // Finished jobs count too, since they can be retried.

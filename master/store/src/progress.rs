@@ -1,5 +1,5 @@
-//! The progress of a job. The store counts completions into its record, the dispatcher into its copy while the job
-//! runs; both use [`Progress::complete`], so that a job looks the same before and after a restart.
+//! The progress of a job. The store records completed shards in its durable record, and the dispatcher in its own copy
+//! while the job runs. Both use [`Progress::complete`], so that a job has the same progress before and after a restart.
 
 use super::command::Completion;
 use super::record::OutputRecord;
@@ -17,28 +17,30 @@ use std::ops::Range;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Completed rows, as disjoint ranges in row order, first row and end; ranges that touch are merged.
+    /// The completed rows, as sorted and disjoint ranges of first row and exclusive end. Adjacent ranges are merged.
     pub ranges: Vec<(u64, u64)>,
     pub shards: u64,
     /// The first shard id that was never used.
     pub next_shard: u64,
     pub failed: u64,
-    /// The first failed rows, in row order.
+    /// The errors of the first rows that failed, in row order.
     #[serde(with = "super::record::remote::row_errors")]
     pub errors: Vec<RowError>,
     /// The result of merging the partials of all completed shards, except the shards that `unmerged` counts.
     pub partial: Option<Bytes>,
-    /// Shards whose partials are in [`Table::Shards`] until they are merged.
+    /// The number of shards whose partials are not merged yet, and are still stored in [`Table::Shards`].
     pub unmerged: u32,
-    /// The job's checkpoints, from the first [`OutputRecord::Run`] of a pass onwards. `None` is not stored.
+    /// The job's checkpoints. This is `None` until the current pass records its first [`OutputRecord::Run`], and `None`
+    /// is omitted from the encoding.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "runs_at_end")]
     pub runs: Option<StoredRuns>,
 }
 
-/// Decodes the end of a [`Progress`] record: nothing, the tag of `Some` with the runs, or one other number.
+/// Decodes the optional last field of a [`Progress`] record. The record ends with nothing, with the tag of `Some`
+/// followed by a [`StoredRuns`], or with a single number that is ignored.
 ///
-/// Release 7276611 ended the record with the length of the job's result file. That is 0 or more than 4,096, so it is
-/// never the tag of `Some`.
+/// That number is the length of the job's result file, which release 7276611 wrote here. It is 0 or more than 4,096, so
+/// it never equals the tag of `Some`.
 fn runs_at_end<'de, D: Deserializer<'de>>(from: D) -> Result<Option<StoredRuns>, D::Error> {
     const SOME: u64 = 1;
     let (Appended(number), Appended(runs)) = <(Appended<u64>, Appended<StoredRuns>)>::deserialize(from)?;
@@ -48,11 +50,12 @@ fn runs_at_end<'de, D: Deserializer<'de>>(from: D) -> Result<Option<StoredRuns>,
     Ok(runs)
 }
 
-/// The state of a job whose partials are too large to merge in the store, where every other command would wait.
+/// The checkpoints of a job whose partials are too large for the store to merge, because the merge would delay every
+/// other command.
 ///
-/// The dispatcher merges them on another thread, and periodically records the result as a *checkpoint*, in chunks that
-/// interleave with other commands. With its last chunk a checkpoint replaces the previous one and the partials of its
-/// rows; until then it is ignored.
+/// The dispatcher merges the partials on another thread, and periodically records the result as a *checkpoint*, in
+/// chunks that interleave with other commands. A checkpoint is ignored until its last chunk is recorded. It then
+/// replaces the previous checkpoint, and the partials of the rows that it covers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredRuns {
     pub present: Checkpoint,
@@ -62,7 +65,8 @@ pub struct StoredRuns {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// Number of rows covered. Rows are only added during a pass, so two checkpoints with the same count are equal.
+    /// The number of rows that the checkpoint covers. Completed rows only accumulate within a pass, so two checkpoints
+    /// with the same count are equal.
     pub rows: u64,
     pub chunks: Range<ChunkId>,
 }
@@ -78,8 +82,8 @@ impl Checkpoint {
 }
 
 impl Progress {
-    /// Returns whether the record of [`Table::Shards`] at this position is a shard, or a chunk of the current
-    /// checkpoint.
+    /// Returns `true` if the record at this position in [`Table::Shards`] is a shard or belongs to the current
+    /// checkpoint, and `false` for a chunk of any other checkpoint.
     pub fn counts(&self, position: u64) -> bool {
         match ShardKey::at(position) {
             ShardKey::Shard { .. } => true,

@@ -1,4 +1,4 @@
-//! Reads of committed state, which wait for no writer.
+//! Reads of the store's committed state. They never wait for a writer.
 
 use super::progress::Progress;
 use super::record::{

@@ -1,5 +1,5 @@
-//! Orders commands and makes them durable. On a single master a thread does that; a replicated log can replace it
-//! without any change to the commands.
+//! The sequencer, which orders commands and makes them durable. On a single master it is a thread. A replicated log can
+//! take its place without any change to the commands.
 
 use super::StoreError;
 use super::apply::{Applied, Changes, apply};
@@ -24,10 +24,11 @@ const GROUP_BYTES_MAX: usize = 16 << 20;
 /// Polling interval for free disk space while a commit waits for it.
 const SPACE_POLL_PERIOD: Duration = Duration::from_millis(200);
 
-/// Called with the outcomes of proposed commands, in their order. It must not propose anything itself.
+/// A callback that receives the outcomes of proposed commands, in the order of the commands. It must not propose
+/// commands itself.
 pub type Decided = Box<dyn FnOnce(Result<Vec<CommandOutcome>, StoreError>) + Send>;
 
-/// Called with changes after they are durable, and before their proposers are notified.
+/// A callback that receives the changes of each commit, after they are durable and before their proposers are notified.
 pub type Observer = Arc<dyn Fn(&Changes) + Send + Sync>;
 
 pub trait Sequencer: Send + Sync {
@@ -151,7 +152,7 @@ impl Drop for GroupCommit {
         self.shared.queue.lock().closed = true;
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread was logged where it happened.
+            // Ignore a panic of the commit thread, which was already logged.
             let _ = thread.join();
         }
     }
@@ -252,8 +253,8 @@ fn next_group(shared: &CommitQueue) -> Option<CommitGroup> {
     Some(group)
 }
 
-/// Maximum bytes counted for one result. A larger result holds a permit of its namespace while it waits, and counting
-/// all of it would block the submissions of every namespace.
+/// The most bytes that one job result adds to the count of bytes waiting for a commit. Counting a larger result in full
+/// would block the submissions of every namespace; such a result is limited by its namespace's permit instead.
 pub const COUNTED_RESULT_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the approximate memory size of a command, in bytes.

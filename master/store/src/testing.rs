@@ -1,5 +1,5 @@
-//! Commands, records and stores for the tests of this crate and of those above it. They are always compiled, so that
-//! tests and the product are built with the same features.
+//! Commands, records and stores for the tests of this crate and of the crates that depend on it. They are always
+//! compiled, so that tests and the product are built with the same features.
 
 use crate::command::{Command, CommandOutcome, Completion, Conclusion, NewJob};
 use crate::record::{JobFacts, JobRecord, OutputRecord, ResultHead};

@@ -12,7 +12,8 @@ pub fn parse_name(name: &str) -> Option<(&str, Option<Namespace>)> {
     is_digest.then_some((digest, owner))
 }
 
-/// Returns the digest in the name of a marker file, which records that a job reads an upload not yet verified.
+/// Parses the name of a marker file, and returns the upload's digest. A marker file records that a job reads an upload
+/// whose digest has not been verified yet.
 pub fn early_digest(name: &str) -> Option<&str> {
     let (digest, job) = name.strip_prefix("early-")?.split_once('-')?;
     (matches!(parse_name(digest), Some((_, None))) && job.parse::<u64>().is_ok()).then_some(digest)

@@ -70,8 +70,8 @@ pub fn stats(data_dir: &Path) -> Result<StoreReport, StoreError> {
 }
 
 /// Reads everything in a data directory that no master is using, including results and uploads, and reports problems.
-/// With `accept_loss`, a store that has lost acknowledged commands is accepted as it is. It gets a new id, since epochs
-/// may be reused.
+/// With `accept_loss`, a store that has lost acknowledged commands is accepted as it is. The store then gets a new id,
+/// because it may reuse the epochs of the lost commands.
 pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreError> {
     let mut opened = Opened::existing(data_dir)?;
     let (acknowledged, promises) = (opened.acknowledged, opened.check_promises(data_dir));
@@ -114,8 +114,8 @@ pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreEr
     Ok(report)
 }
 
-/// Gives the store a new id, and resets its high-water mark to the last existing command. The id changes first, so that
-/// after a crash in between the loss is still detected.
+/// Accepts the loss of acknowledged commands: gives the store a new id, and resets its high-water mark to the last
+/// existing command. The id changes first, so that the loss is still detected after a crash between the two steps.
 fn accept(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
     opened.meta = opened.meta.restored(crate::sequencer::unix_ms());
     let head = Bytes::from(encode(&opened.meta));

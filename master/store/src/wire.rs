@@ -13,7 +13,7 @@ const ENTRY_VERSION: u8 = 1;
 /// The highest feature level that this version can apply. Entries that need more are refused, so that no master
 /// continues with a diverged state. A new kind of command adds a level, which only entries with that command need.
 pub const FEATURE_LEVEL: u32 = 5;
-/// The first feature level that leaves large partials of groups to the dispatcher.
+/// The first feature level at which the dispatcher, instead of the store, merges large partials of grouped reductions.
 pub(super) const RUNS_LEVEL: u32 = 3;
 /// The first feature level that stores long grouped results in chunks.
 pub(super) const CHUNKS_LEVEL: u32 = 4;
@@ -58,7 +58,8 @@ impl LogEntry {
             Some((version, _)) => return Err(StoreError::Entry(format!("it has version {version}"))),
             None => return Err(StoreError::Entry("it is empty".into())),
         };
-        // Check the level first, since the commands of a higher level may not decode.
+        // Check the entry's feature level before decoding its commands, since commands of a higher level may not
+        // decode.
         let (level, _): (u32, _) = postcard::take_from_bytes(rest).map_err(refuse)?;
         if level > FEATURE_LEVEL {
             return Err(StoreError::Entry(format!(

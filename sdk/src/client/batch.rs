@@ -17,8 +17,8 @@ pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 type Answers = Vec<Result<JobId, ServiceError>>;
 
-/// Submits requests one after the other, so that jobs are numbered in the given order. If a request fails as a whole,
-/// so do all its jobs and all later ones; jobs that were accepted before are still reported.
+/// Submits jobs in consecutive HTTP requests, so that they are numbered in the given order. If an HTTP request fails as
+/// a whole, its jobs and all later jobs fail. Jobs that were accepted before are still reported.
 pub(super) async fn submit(
     client: &HttpClient,
     mut requests: Vec<SubmitRequest>,

@@ -1,7 +1,7 @@
 //! Compresses an upload as long as compression makes it faster.
 //!
 //! Each chunk is a separate zstd frame. A chunk is compressed if the time saved on the link exceeds the time spent
-//! compressing, both as measured on earlier chunks. Other chunks use a level that only copies them.
+//! compressing, both as measured on earlier chunks. The other chunks use zstd's fastest level, which only copies them.
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -14,7 +14,7 @@ const PROBE_CHUNKS: u64 = 64;
 /// Decay factor per chunk of the moving averages. It is close to 1 because socket writes are bursty.
 const DECAY: f64 = 0.98;
 
-/// Decaying sums of bytes and seconds.
+/// A throughput estimate: exponentially decaying sums of bytes and of seconds.
 #[derive(Clone, Copy, Default)]
 struct ByteRate {
     bytes: f64,
@@ -32,7 +32,7 @@ struct CompressionPolicy {
     chunks: u64,
     /// Bytes sent, and the time spent waiting for the link.
     link: ByteRate,
-    /// Bytes saved, and the time spent compressing.
+    /// Bytes saved by compression, and the time spent compressing.
     saved: ByteRate,
 }
 

@@ -30,7 +30,8 @@ struct NotedOutcome {
 }
 
 pub(super) async fn evaluate(client: &HttpClient, mut request: EvalRequest) -> Result<Evaluated, ServiceError> {
-    // The type of a column must not depend on where the request is split.
+    // Convert the values to their final types before splitting the request, so that a column's type does not depend on
+    // where the request is split.
     request.declare();
     let mut done = Evaluated::default();
     // The pending requests form a stack: the last element is sent next.

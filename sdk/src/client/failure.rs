@@ -29,7 +29,8 @@ impl RequestFailure {
             None if error.is_dns() => "check the host's name",
             None if error.is_timeout() => "check the address, and that nothing on the way blocks it",
             None if error.is_connect() => "check the address and the network",
-            // A TLS server closes the connection on plain HTTP, or answers with bytes that are not HTTP.
+            // Suggest https, because a TLS server that receives plain HTTP closes the connection, or answers with bytes
+            // that are not HTTP.
             None if base.scheme() == "http" => "if it keeps happening: does the server want https://?",
             None => "the connection was lost; try again",
         };

@@ -115,7 +115,8 @@ impl Master {
             http = http.no_proxy();
         }
         http = match ca_pem {
-            // Plain HTTP needs no CA certificates. Loading those of the system takes time, and fails if it has none.
+            // Plain HTTP needs no CA certificates, so do not load the system's. Loading them takes time, and fails if
+            // the system has none.
             _ if base.scheme() == "http" => http.tls_certs_only([]),
             Some(pem) => http.tls_backend_preconfigured(
                 trust::http_client_config(pem).map_err(|e| ServiceError::new(Code::BadCa, e.to_string()))?,

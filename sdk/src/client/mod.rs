@@ -51,7 +51,8 @@ use zeroize::Zeroizing;
 /// Maximum size of a JSON response. A page of a thousand jobs with their row errors is far smaller.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Failed tries before [`OnAway`] is called. A single lost connection does not mean that the master is unreachable.
+/// The number of failed tries after which [`OnAway`] is called. A single lost connection does not mean that the master
+/// is unreachable.
 const UNREACHABLE_TRIES: u32 = 2;
 
 /// The longest time that a leader election takes. [`OnAway`] is not called before it has passed.
@@ -63,14 +64,14 @@ const BACKOFF_GROWTH_MAX: u32 = 16;
 /// The longest pause between two tries, with jitter.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// A callback for when the client waits for an unreachable master. Its argument is whether a job continues meanwhile.
-/// It may be called many times.
+/// A callback that is called while the client waits for an unreachable master, possibly many times. Its argument is
+/// `true` if the client is following a job, which keeps running in the meantime.
 pub type OnAway = Arc<dyn Fn(bool) + Send + Sync>;
 
 /// The configuration of an [`HttpClient`].
 pub struct ClientConfig {
-    /// `https://host:port`, or `http://` to loopback; a path before `/v1` may follow. Several masters of one cluster are
-    /// separated by commas.
+    /// The master's URL: `https://host:port`, or `http://` for loopback. It may end with a path prefix, which precedes
+    /// `/v1`. The URLs of several masters of one cluster are separated by commas.
     pub url: String,
     /// The bearer token; wiped from memory once it is in the header.
     pub token: Option<String>,
@@ -86,7 +87,7 @@ pub struct ClientConfig {
     pub trace: Option<TraceParent>,
 }
 
-// Implemented by hand, so that the token never reaches a log.
+// `Debug` is implemented by hand, so that the token never appears in a log.
 impl fmt::Debug for ClientConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClientConfig")
@@ -148,7 +149,7 @@ impl Default for ClientTimeouts {
     }
 }
 
-/// Reaction to a master that is over a limit (429).
+/// What the client does when a master answers 429 because a limit is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Busy {
     /// Waits for the master's `Retry-After` delay, within [`ClientTimeouts::retry_within`].
@@ -157,7 +158,7 @@ enum Busy {
     Fail,
 }
 
-/// A cluster over HTTP. Clones share their connections.
+/// A client of a cluster's HTTP API. Clones share their connections.
 #[derive(Clone)]
 pub struct HttpClient {
     masters: Arc<Masters>,
@@ -227,7 +228,7 @@ impl HttpClient {
     /// Fails over to a master that answers, and waits for a leader. Called before a request that can't be retried.
     async fn find_master(&self) -> Result<(), ServiceError> {
         if self.masters.count() > 1 {
-            // This request succeeds only when there is a leader.
+            // Counting jobs serves as a probe, because it succeeds only when there is a leader.
             self.count_jobs(None).await?;
         }
         Ok(())
@@ -288,11 +289,12 @@ impl HttpClient {
             if failure.error.known_code() == Some(Code::NoLeader) {
                 leaderless = Some(failure.error.clone());
             }
-            // Another master may have a valid certificate.
+            // After a TLS error, try the other masters, because one of them may have a valid certificate.
             let is_certificate_of_one = masters > 1 && failure.is_tls && (waits || tries < masters);
             // Every master is tried at least once, however long the first one took to time out.
             if !(failure.may_retry && (waits || tries_on || tries < masters) || is_certificate_of_one) {
-                // A live master's `NoLeader` is more informative than a dead master's connection error.
+                // If the last master was unreachable, report an earlier `NoLeader` error from a live master instead,
+                // because it is more informative.
                 let is_silence = failure.error.known_code() == Some(Code::Unreachable);
                 return Err(if is_silence { leaderless.unwrap_or(failure.error) } else { failure.error });
             }

@@ -1,4 +1,4 @@
-//! Helpers for requests: keys, bodies, queries.
+//! Helpers that build the idempotency keys, bodies and query strings of requests.
 
 use bytes::Bytes;
 use quipu_api::api::{JOBS_PATH, check_idempotency_key};

@@ -11,13 +11,14 @@ use quipu_spec::ids::JobId;
 use reqwest::Method;
 use std::time::Instant;
 
-/// Number of times to query why the results ended early, while the job still appears to run.
+/// How many times the client fetches a job's state to find out why its result stream ended early, as long as the job
+/// still appears to be running.
 const REASON_TRIES: u32 = 3;
 
 type Chunks = BoxStream<'static, reqwest::Result<Bytes>>;
 
-/// A position in a job's results. Every request returns identical bytes, so the stream resumes here after a lost
-/// connection.
+/// A reader of a job's results, with its current offset. Every request for the results returns identical bytes, so
+/// after a lost connection the reader resumes at that offset.
 struct Results {
     client: HttpClient,
     job: JobId,
@@ -107,7 +108,8 @@ impl Results {
                     return ServiceError::new(Code::Cancelled, format!("job {job} was cancelled"));
                 }
                 Ok(view) if view.state.is_final() => break,
-                // The stream may end a moment before the job does.
+                // The job still appears to be running. Wait and ask again, because the result stream may end a moment
+                // before the job does.
                 Ok(_) => self.client.back_off(tries).await,
             }
         }

@@ -6,8 +6,8 @@ use quipu_spec::trace::TraceParent;
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Request, RequestBuilder, Response, Url};
 
-/// Sends a request in the trace that its headers name, or else in `trace`. If traces are exported, the request gets its
-/// own span, which ends with the response's head.
+/// Sends a request as part of a trace: the trace in its `traceparent` header, or else `trace`. If traces are exported,
+/// the request gets its own span, which ends when the response's head arrives.
 pub(super) async fn send(request: RequestBuilder, trace: Option<TraceParent>) -> reqwest::Result<Response> {
     let (client, request) = request.build_split();
     let mut request = request?;

@@ -27,11 +27,11 @@ struct Watch {
     parser: SseParser,
     opened: Instant,
     last_id: String,
-    /// The last state and progress, to distinguish a change from a repeated event.
+    /// The job's last seen state and progress, which distinguish a real change from a repeated event.
     seen: Option<(JobState, u64)>,
-    /// Connections lost since the last change.
+    /// The number of connections lost since the job's state or progress last changed.
     losses: u32,
-    /// The time of the last change.
+    /// When the job's state or progress last changed.
     changed_at: Instant,
     ended: bool,
 }

@@ -53,7 +53,7 @@ impl Map {
         Self::with(String::new(), Query { table: Some(table), ..Query::default() })
     }
 
-    /// Computes one column, which [`Job::column`] names.
+    /// Adds one computed column with this formula. [`Job::column`] sets the column's name.
     pub fn formula(mut self, formula: impl Into<String>) -> Self {
         self.query.formula = Some(formula.into());
         self
@@ -265,7 +265,7 @@ impl<R> Job<R> {
         self
     }
 
-    /// Sets what `/` gives for two ints; by default an int.
+    /// Sets whether `/` on two ints gives an int or a float. The default is an int.
     pub fn division(mut self, division: Division) -> Self {
         self.query.division = Some(division);
         self

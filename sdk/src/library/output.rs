@@ -35,7 +35,8 @@ impl Output {
         document.get_mut("result")?.get_mut(name).map(Value::take)
     }
 
-    /// Returns the rows of a job without reductions as JSON objects. This is the default format of the builders.
+    /// Returns the rows of a job without reductions as JSON objects. The output must be JSON lines, which is the
+    /// builders' default format.
     pub fn rows(&self) -> impl Iterator<Item = Result<Value, Error>> + '_ {
         self.text.lines().map(|line| serde_json::from_str(line).map_err(|error| Error::Results(error.to_string())))
     }

@@ -119,7 +119,7 @@ async fn workbook_returns_only_the_requested_results() {
 }
 
 #[tokio::test]
-async fn requested_intermediate_pass_runs_once() {
+async fn pass_needed_as_both_result_and_input_runs_once() {
     let mut recorder = Recorder::new().await;
     assert_eq!(recorder.run_workbook(shares(&["rows", "reduce"])).await.unwrap(), ["reduce", "rows"]);
     assert_eq!(recorder.calls, ["collect reduce", "deliver reduce", "run rows"]);

@@ -18,11 +18,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 impl Cluster {
-    /// Runs the passes of a workbook, and returns its results by name, in memory. No path in the workbook is opened.
+    /// Runs the passes of a workbook, and returns its results by name, in memory. Files that the workbook names by path
+    /// are not opened.
     pub async fn run_workbook(&self, request: WorkbookRequest) -> Result<BTreeMap<String, Output>, Error> {
         let namespace = request.namespace.clone();
         let library = self.function_library(&namespace).await?;
-        // The cluster applies its own limits to each pass.
+        // Plan with the highest possible limits, because the cluster applies its own limits to each pass.
         let (plan, tables) = request.plan(&FormulaLimits::CEILING, |book| add_functions(book, &library));
         self.run_passes(namespace, &plan, tables).await
     }

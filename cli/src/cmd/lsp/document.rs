@@ -26,7 +26,7 @@ const ERRORS_EACH_MAX: usize = 16;
 pub(super) struct Document {
     text: String,
     snippets: Vec<Snippet>,
-    /// The plan, if the document is a workbook. A workbook has no `snippets`.
+    /// The workbook's plan, if the document is a workbook. In that case `snippets` is empty.
     plan: Option<BookPlan>,
     /// The functions that the document defines, or the error in their definitions.
     definitions: Result<Arc<Definitions>, FormulaError>,
@@ -43,7 +43,7 @@ struct Snippet {
 }
 
 struct Function {
-    /// The whole definition.
+    /// The source text of the function's whole definition.
     text: String,
     /// Byte offset of the definition in the document.
     start: usize,
@@ -119,7 +119,8 @@ impl Document {
         if let Err(error) = &self.definitions
             && found.is_empty()
         {
-            // The error involves several functions, so attach it to one that its message names.
+            // The error in the definitions involves several functions. Report it at a function that the error message
+            // names.
             let named = |function: &&Function| error.message.contains(defined_name(&function.text));
             let function = self.functions().find(named).or_else(|| self.functions().next());
             let at =
@@ -181,7 +182,8 @@ impl Document {
         self.snippets.iter().filter_map(|snippet| snippet.function.as_ref())
     }
 
-    /// Returns the hover text for a position: the meaning of the word there, and the type of its formula.
+    /// Returns the hover text for a position: a description of the word at that position, and the result type of the
+    /// formula that contains it.
     pub(super) fn about(&self, (line, character): (usize, usize)) -> Option<String> {
         let at = self.byte(line, character)?;
         let is_word = |letter: char| letter.is_alphanumeric() || matches!(letter, '_' | ':' | '.');

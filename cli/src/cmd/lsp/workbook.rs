@@ -1,4 +1,5 @@
-//! Analyses a workbook for an editor. Schemas come only from the heads of plain files, so that typing never blocks.
+//! Analyses a workbook for an editor. The schemas of its tables are read only from the first bytes of plain files, so
+//! that the analysis never blocks typing.
 
 use crate::cmd::workbook::WorkbookDir;
 use quipu_calc::table::columnar::Source;

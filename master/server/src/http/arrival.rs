@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout_at};
 /// bytes.
 #[derive(Clone, Debug)]
 pub(super) struct Arrival {
-    /// The deadline for the whole body, with its timeout; `None` for an upload.
+    /// The deadline for receiving the whole body, and the timeout that it was computed from. `None` for an upload,
+    /// which has no deadline.
     deadline: Option<(Instant, Duration)>,
     window: Duration,
     window_bytes_min: u64,

@@ -16,16 +16,16 @@ use futures_util::StreamExt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Prefix of the dashboard's streams, whose events contain HTML.
+/// The path prefix of the dashboard's event streams, whose events contain HTML.
 const LIVE: &str = "/live/";
-/// Prefix of the scripts that contain paths.
+/// The path prefix of the dashboard's scripts, whose source contains URL paths that need the base path.
 const SCRIPTS: &str = "/ui/";
 
 #[derive(Debug)]
 pub(super) struct BasePath {
     /// The prefix, with a leading slash and no trailing slash.
     path: String,
-    /// The first segments of all endpoints' paths.
+    /// The first path segment of every endpoint, such as `v1`.
     segments: BTreeSet<String>,
 }
 
@@ -39,7 +39,8 @@ enum Text {
 }
 
 impl BasePath {
-    /// Returns `None` if `path` begins like an endpoint's path, which would make requests ambiguous.
+    /// Creates a base path. Returns `None` if the first segment of `path` is also the first segment of an endpoint's
+    /// path, which would make requests ambiguous.
     pub(super) fn new(path: &str, endpoints: &Endpoints) -> Option<Self> {
         let segments: BTreeSet<String> = endpoints.paths().map(|path| first_segment(path).to_owned()).collect();
         let is_free = !segments.contains(first_segment(path));
@@ -89,7 +90,7 @@ impl BasePath {
     }
 
     fn moved_bytes(&self, text: &Bytes, kind: Text) -> Bytes {
-        // Binary data has no links.
+        // A body that is not UTF-8 has no links to rewrite, so it is returned unchanged.
         std::str::from_utf8(text).map_or_else(|_| text.clone(), |text| self.moved(text, kind).into())
     }
 

@@ -58,7 +58,8 @@ async fn submit(
     let traceparent = traceparent.filter(|text| is_traceparent(text)).map(str::to_owned);
     let parse_lines = move || {
         let mut requests = Vec::with_capacity(count);
-        // The error of each line; `None` for a valid line, whose response comes from the submission.
+        // The parse error of each line. It is `None` for a valid line, which is answered with the outcome of its
+        // submission.
         let mut refused: Vec<Option<ServiceError>> = Vec::with_capacity(count);
         for (number, line) in lines(&body) {
             match parse(&caller, line, number) {

@@ -1,4 +1,4 @@
-//! Reads bodies within their limits, and parses JSON in them.
+//! Reads request bodies within their size limits, and parses them as JSON.
 
 use super::arrival::Arrival;
 use super::memory::{budget, grow, no_memory, parsed_bytes};
@@ -19,20 +19,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longer bodies are parsed on a blocking thread, since parsing them takes more than a millisecond.
+/// The size of the largest body that is parsed on the request's own task. A larger body takes more than a millisecond
+/// to parse, so it is parsed on a blocking thread.
 const PARSED_AT_ONCE_BYTES_MAX: usize = 100_000;
 
-/// A parsed JSON body with its memory charge. Both last as long as the request.
+/// A parsed JSON body, and the memory that is charged for it to the caller's budget. Both live as long as the request.
 pub(super) struct JsonBody<T>(pub(super) T, pub(super) Charge);
 
 impl<T: DeserializeOwned + Send + 'static> FromRequest<HttpState> for JsonBody<T> {
     type Rejection = Refusal;
 
     async fn from_request(request: Request, state: &HttpState) -> Result<Self, Refusal> {
-        // Any web page can send forms and plain text without a CORS preflight, but not JSON.
+        // Require the JSON media type, to prevent cross-site requests: any web page can send forms and plain text
+        // without a CORS preflight, but cannot send JSON.
         require_media_type(request.headers(), JSON, Code::NotJson)?;
         let (body, memory) = whole(request, &state.api).await?;
-        // The memory charge moves into the parser, which keeps running if the client disconnects.
+        // Move the memory charge into the closure, so that it is held until parsing ends, even if the client
+        // disconnects.
         parse_apart(body.len(), move || Ok(Self(parse_json(&body)?, memory))).await
     }
 }
@@ -55,7 +58,7 @@ async fn whole(request: Request, api: &Api) -> Result<(Bytes, Charge), Refusal> 
         Some(BodyLimit::Request) => api.live.get().request_bytes_max,
         Some(BodyLimit::Eval) => api.limits.eval_bytes_max,
         Some(BodyLimit::Bytes(max)) => max,
-        // A body without a declared limit is not read into memory.
+        // If the endpoint declares no limit for a buffered body, the limit is 0, so no body is read into memory.
         Some(BodyLimit::None | BodyLimit::Upload) | None => 0,
     };
     let (head, body) = request.into_parts();
@@ -125,7 +128,8 @@ pub(super) async fn apart<T: Send + 'static>(
 }
 
 pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
-    // Parsing with positions costs twice as much, so it is done only after an error, to find its position.
+    // Tracking positions doubles the cost of parsing. So parse without them first, and parse again with `located` only
+    // to find the position of an error.
     serde_json::from_slice(body).or_else(|_| located(body).map_err(|fault| fault.refusal("body, ", 1)))
 }
 

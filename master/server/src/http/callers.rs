@@ -40,8 +40,8 @@ pub(super) fn authenticate(api: &Api, method: &Method, headers: &HeaderMap) -> R
     let Some(credential) = cookie(headers).and_then(|id| api.sessions.find(id, unix_ms())) else {
         return refuse(Code::NoToken, "there is no bearer token; `quipu secret token` prints the cluster's");
     };
-    // Browsers send `Origin` with every write. A write without that header does not come from our pages, whatever its
-    // cookies.
+    // Refuse a cookie-authenticated write that has no `Origin` header. Browsers send `Origin` with every write, so such
+    // a request does not come from the dashboard's pages.
     if !matches!(*method, Method::GET | Method::HEAD) {
         let Some(origin) = single(headers, &header::ORIGIN)? else {
             let message =

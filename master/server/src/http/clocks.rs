@@ -115,7 +115,7 @@ impl Drop for Clock {
     }
 }
 
-/// A response body that records since when it has been waiting for the client's flow-control window.
+/// A response body that records when it began to wait for capacity in the client's flow-control window.
 pub(super) struct Clocked {
     body: Body,
     clock: Arc<Clock>,
@@ -133,7 +133,8 @@ impl HttpBody for Clocked {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
-        // The body is polled only when the window has capacity, so the wait for the client starts with each chunk.
+        // The body is polled again only when the client's flow-control window has capacity. So the time from returning
+        // a chunk until the next poll is spent waiting for the client.
         let waits_since_ms = match &frame {
             Poll::Ready(Some(Ok(_))) => self.clock.clocks.ms(Instant::now()),
             _ => 0,

@@ -27,7 +27,8 @@ use utoipa::PartialSchema as _;
 use utoipa::openapi::schema::Type;
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
 
-/// The media type of a backup. Client generators do not support `application/x-tar`.
+/// The media type of a backup. It is not `application/x-tar`, because OpenAPI client generators do not support that
+/// type.
 const TAR: &str = "application/octet-stream";
 const PAUSED: &str = "The namespace; all namespaces if omitted.";
 
@@ -191,7 +192,7 @@ async fn revoke(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, 
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Answers a POST to a node without a known action.
+/// Returns the error response for a POST to a node whose path names no known action, such as `:drain`.
 async fn no_action(PathId(segment): PathId) -> Refusal {
     match segment.split_once(':') {
         Some((_, action)) => {
@@ -283,7 +284,7 @@ pub(super) fn readiness(api: &Api) -> Result<(), ReadinessError> {
         Some(Lead::Elsewhere(_)) if api.relay.as_ref().map(Relay::replica) == Some(ReplicaState::CatchingUp) => {
             return Err(ReadinessError::CatchingUp);
         }
-        // A follower accepts jobs and relays them to the leader.
+        // A follower is ready, because it accepts jobs and relays them to the leader.
         Some(Lead::Elsewhere(_)) if !api.stop.is_cancelled() => return Ok(()),
         Some(Lead::Elsewhere(_)) => return Err(ReadinessError::NotAccepting),
         Some(Lead::Unknown) => {

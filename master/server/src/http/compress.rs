@@ -22,7 +22,8 @@ use tower_http::compression::{Compression, Predicate};
 /// Minimum size of a response that is compressed. Smaller responses fit in one packet anyway.
 const COMPRESSED_FROM_BYTES: u64 = 1024;
 
-/// Runtime threads per concurrent compression, so that some threads stay free for other requests.
+/// Compression may occupy at most `1 / THREADS_PER_COMPRESSED` of the runtime's threads, so that some threads stay free
+/// for other requests.
 const THREADS_PER_COMPRESSED: usize = 2;
 
 /// Media types that are compressed. Columnar results are not: their writers already compress them, or their readers map

@@ -42,7 +42,8 @@ use tokio_util::sync::CancellationToken;
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
-/// Allowance for the headers that a relaying master adds to those of its client, in number and in bytes.
+/// The maximum number of headers that a relaying master adds to a client's request. The next constant bounds their
+/// size.
 const HEADERS_ADDED_MAX: usize = 2;
 const HEADER_BYTES_ADDED_MAX: usize = 1 << 10;
 /// Smallest buffer that hyper accepts.
@@ -50,17 +51,18 @@ const HEAD_BYTES_MIN: usize = 8 << 10;
 /// Maximum number of streams that a client may reset before they are handled. Beyond it, the connection is closed with
 /// ENHANCE_YOUR_CALM.
 const RESETS_PENDING_MAX: usize = 20;
-/// Streams that the server may reset because of client errors before it closes the connection.
+/// Maximum number of streams that the server resets because of client errors before it closes the connection.
 const FAULTS_MAX: usize = 64;
-/// Flow-control windows of one stream and of a whole connection: about what a fast network carries in a round trip.
+/// The HTTP/2 flow-control window of one stream; the next constant is the window of a whole connection. They are about
+/// the bytes that a fast network carries in a round trip.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// Bytes of a response that are buffered for the client.
+/// Maximum bytes of a response that are buffered for sending to the client.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long an idle client may take to close the connection after GOAWAY.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of checks of a connection within its shortest timeout.
+/// How many times a connection is checked for timeouts within the duration of its shortest timeout.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
 #[derive(Clone)]
@@ -74,13 +76,15 @@ pub(super) struct ConnectionContext {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// A plain or an encrypted stream. As a trait object, it lets both kinds share one monomorphised copy of hyper's code.
+/// A plain or an encrypted stream. Both kinds are used through this trait object, so that hyper's generic code is
+/// compiled only once.
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 
 /// Serves a connection until it ends or is evicted for another connection.
-// Not an `async fn`: that would be compiled in the crate that polls it, which is optimised only for size.
+// This is not an `async fn`, because its future would then be compiled in the crate that polls it, and that crate is
+// optimised only for size.
 pub(super) fn serve_connection(
     stream: TcpStream,
     peer: IpAddr,
@@ -106,8 +110,8 @@ async fn serve_stream(
     usage: Arc<PermitUsage>,
     context: ConnectionContext,
 ) {
-    // Small responses should not wait for more data. An error means that the connection is gone, which the next read
-    // reports.
+    // Disable Nagle's algorithm, so that small responses are sent at once. An error means that the connection is
+    // closed, which the next read reports.
     let _ = stream.set_nodelay(true);
     let local = stream.local_addr().ok().map(|address| address.ip());
     let connection = Connection { local, peer: Some(peer), is_overflow, usage: Some(usage), ..Connection::default() };
@@ -191,7 +195,8 @@ async fn serve_http(stream: Box<dyn ByteStream>, info: Connection, context: &Con
     });
     let builder = builder(protocol, is_master);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    // HTTP/2 has no header that announces the last response, so an overflow connection ends as soon as it is idle.
+    // A connection beyond the connection limit is closed as soon as it is idle, because HTTP/2 has no equivalent of the
+    // `Connection: close` header.
     let idle_timeout = if is_overflow { Duration::ZERO } else { protocol.h2_idle_timeout };
     let shortest =
         protocol.head_timeout.min(protocol.h2_idle_timeout).min(protocol.write_stall_timeout).min(GOAWAY_TIMEOUT);
@@ -228,7 +233,8 @@ fn builder(protocol: &ProtocolLimits, is_master: bool) -> auto::Builder<TokioExe
     let (mut streams_max, mut window_bytes, mut head_bytes_max) =
         (protocol.h2_streams_max, CONNECTION_WINDOW_BYTES, protocol.head_bytes_max);
     if is_master {
-        // A relaying master multiplexes many clients, none of which may block the others.
+        // Another master relays many clients over this connection. Size the connection's window for all its streams, so
+        // that one client cannot block the others.
         (streams_max, window_bytes) = (leader_pool::STREAMS_MAX, leader_pool::STREAMS_MAX * STREAM_WINDOW_BYTES);
         head_bytes_max += HEADER_BYTES_ADDED_MAX;
     }

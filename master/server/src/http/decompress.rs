@@ -36,7 +36,7 @@ impl UploadDecoder {
         Ok(Some(Self { decoder, input: Bytes::new(), is_within_frame: false }))
     }
 
-    /// Takes the next chunk of the body, after [`Self::step`] has returned `None`.
+    /// Gives the decoder the next chunk of the body. Call this only after [`Self::step`] has returned `None`.
     pub(super) fn push(&mut self, input: Bytes) {
         self.input = input;
     }
@@ -44,7 +44,8 @@ impl UploadDecoder {
     /// Returns the next decoded bytes, or `None` if more input is needed.
     pub(super) fn step(&mut self) -> Result<Option<Bytes>, Refusal> {
         let mut decoded = Vec::with_capacity(STEP_BYTES);
-        // zstd keeps the last byte of a frame unread until it has returned all of that frame.
+        // Empty input means that no output is pending, because zstd does not consume the last byte of a frame until it
+        // has returned all of that frame's output.
         while !self.input.is_empty() && decoded.len() < decoded.capacity() {
             let mut input = InBuffer::around(&self.input);
             let filled = decoded.len();

@@ -81,7 +81,8 @@ async fn evaluate(
     Ok(([(header::CONTENT_TYPE, JSON)], out).into_response())
 }
 
-/// Writes the same objects as `quipu eval -O json`. In a batch of formulas, each also has its own warnings.
+/// Writes the `results` array, with the same objects as `quipu eval -O json`. If the request has several formulas, each
+/// object also has the warnings of its formula.
 fn write_results(out: &mut Vec<u8>, done: &Evaluated, has_many_formulas: bool) {
     out.extend_from_slice(b"\"results\":[");
     for (index, outcome) in done.outcomes.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The stream of the cluster's events.
+//! The endpoint that streams snapshots of the cluster as server-sent events.
 
 use super::{ApiState, HttpState, tags};
 use crate::web::endpoint::{Access, Endpoint, text};

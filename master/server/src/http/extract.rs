@@ -16,7 +16,7 @@ use quipu_spec::ids::JobId;
 /// The parameters of a query string, in order. Some may occur more than once.
 pub(super) type ListQuery = Result<Query<Vec<(String, String)>>, QueryRejection>;
 
-/// The path's last id, without the name of an action.
+/// The id in the last segment of a request's path, without an action suffix such as `:cancel`.
 pub(super) struct PathId(pub(super) String);
 
 impl FromRequestParts<HttpState> for PathId {
@@ -49,7 +49,7 @@ impl FromRequestParts<HttpState> for VisibleJob {
     }
 }
 
-/// Returns the caller that the guard has identified.
+/// Returns the caller that the `guard` middleware has authenticated.
 fn caller(parts: &Parts) -> Result<&Caller, Refusal> {
     let unknown = || Refusal::new(Code::NoCaller, "the request has no caller");
     parts.extensions.get().ok_or_else(unknown)

@@ -74,13 +74,14 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
                     }
                 };
                 let answer = answer.unwrap_or_else(|_| {
-                    // The panic's message is already on stderr. It may contain details that clients must not see.
+                    // Send a generic message, because the panic's own message may contain details that clients must not
+                    // see. That message is already on stderr.
                     let message = "the request hit an internal error; see the master's log";
                     Refusal::new(Code::Panic, message).into_response()
                 });
                 in_use_until_sent(answer, in_use)
             }
-            // The router may have a route here, but no endpoint is declared for it, so the request is refused.
+            // Refuse a request that matches no declared endpoint, even if the router has a route for it.
             Lookup::OtherMethod { allow, message, .. } => not_allowed(&allow, message),
             Lookup::Nothing => no_such_route(path).into_response(),
         },
@@ -96,7 +97,8 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
         response = hide_paths(response, data_dir);
     }
     let is_passed_on = response.extensions().get::<PassedOn>().is_some();
-    // The request's permits have been released, so the delay blocks no other request.
+    // Delay the response if the caller has had too many refusals. The request's permits have already been released, so
+    // the delay blocks no other request.
     match api.pacing.delay(caller.as_ref(), &response) {
         _ if is_passed_on => {}
         Duration::ZERO => {}
@@ -116,7 +118,8 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
         headers.insert(name, value);
     }
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // Dashboard pages and fragments set their own policy. Any other HTML may load nothing.
+    // Dashboard pages and fragments set their own Content Security Policy. Any other HTML gets a policy that forbids
+    // loading anything.
     let is_html = headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
     if is_html && !headers.contains_key(header::CONTENT_SECURITY_POLICY) {
         headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'"));
@@ -204,7 +207,7 @@ impl Drop for ClientPermit<'_> {
 enum RequestPermits<'a> {
     /// A probe, which is answered immediately and needs no permit.
     None,
-    /// A request without a token, whose permit a later anonymous request may evict.
+    /// A request without a token. Its permit may be evicted by a later request without a token.
     Anonymous(Permit<Option<IpAddr>, ()>),
     /// An authenticated request, counted among those in flight.
     InFlight { _total: tokio::sync::SemaphorePermit<'a>, _client: Option<ClientPermit<'a>> },
@@ -219,8 +222,9 @@ fn admit<'a>(
     caller: &mut Option<Caller>,
 ) -> Result<RequestPermits<'a>, Refusal> {
     let host = request_host(request)?;
-    // Check both the request's host and the forwarded host: with DNS rebinding, another site's page could forge the
-    // proxy's headers. A relaying master has already checked the host against its own names.
+    // Check both the request's own host and the host that a proxy reports, because with DNS rebinding another site's
+    // page could forge the proxy's headers. Skip the check for a relayed request, which the relaying master has already
+    // checked against its own host names.
     let mut hosts = [Some(&host), connection.outer_host.as_ref()].into_iter().flatten();
     if !connection.is_master
         && let Some(host) = hosts.find(|host| !host_allowed(host, connection.local, &api.allowed_hosts))
@@ -314,8 +318,9 @@ fn take_shared(api: &Api, peer: Option<IpAddr>) -> Result<RequestPermits<'_>, Re
     }
 }
 
-/// Returns whether a client may call the master by this host. A page of another site that makes its own name resolve to
-/// this address (DNS rebinding) still sends its own name.
+/// Returns whether `host`, from a request's `Host` header, is an allowed name or address of this master. This prevents
+/// DNS rebinding: if another site makes its domain resolve to this master, the `Host` header still contains that
+/// domain.
 fn host_allowed(host: &Authority, local: Option<IpAddr>, allowed: &[String]) -> bool {
     let name = host.host();
     let bare = name.strip_prefix('[').and_then(|n| n.strip_suffix(']')).unwrap_or(name);

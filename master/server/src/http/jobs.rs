@@ -410,7 +410,7 @@ async fn verify(
     accepted(api.service.verify(view.id, permille, key).await?)
 }
 
-/// Answers a POST to a job without a known action.
+/// Returns the error response for a POST to a job whose path names no known action, such as `:cancel`.
 async fn no_action(PathId(segment): PathId) -> Response {
     match segment.split_once(':') {
         Some((_, action)) => {

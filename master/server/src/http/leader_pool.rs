@@ -14,7 +14,8 @@ use tokio::time::{Instant, timeout};
 
 /// Maximum number of streams on one connection to the leader. Further streams open another connection.
 pub(super) const STREAMS_MAX: u32 = 100;
-/// Bytes of a response that are buffered for a client that does not read.
+/// The flow-control window of one relayed stream, which bounds the bytes buffered for a client that does not read its
+/// response.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a failed dial is remembered. Requests that waited for the dial, or that arrive in this time, fail with its
@@ -39,7 +40,7 @@ struct Connections {
 struct LeaderConnection {
     address: SocketAddr,
     requests: SendRequest<Body>,
-    /// Each stream holds a clone, so the reference count gives the number of streams.
+    /// Counts the connection's open streams: each stream holds a clone of this `Arc`.
     streams: Arc<()>,
 }
 
@@ -51,7 +52,8 @@ impl LeaderPool {
     /// Returns a connection to the leader with capacity for another stream.
     pub(super) async fn get(&self, leader: SocketAddr) -> io::Result<(SendRequest<Body>, Arc<()>)> {
         let mut connections = self.connections.lock().await;
-        // Connections to earlier leaders close with their last stream.
+        // Drop closed connections and connections to earlier leaders from the pool. A dropped connection closes when
+        // its last stream ends.
         connections.open.retain(|open| open.address == leader && !open.requests.is_closed());
         let has_capacity = |open: &&LeaderConnection| Arc::strong_count(&open.streams) <= STREAMS_MAX as usize;
         if let Some(open) = connections.open.iter().find(has_capacity) {
@@ -86,7 +88,8 @@ impl LeaderPool {
         builder
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            // The connection's window covers all streams, so a client that does not read blocks no other client.
+            // The connection's window is the sum of all stream windows, so a client that does not read blocks no other
+            // client.
             .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT);

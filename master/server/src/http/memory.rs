@@ -1,5 +1,6 @@
 //! Charges the memory of requests and responses to the caller's namespace: request bodies before they are read, and
-//! responses until they are sent. A client that never reads its responses is therefore refused in time.
+//! responses until they are sent. A client that never reads its responses therefore exhausts its budget, and its
+//! further requests are refused.
 
 use super::{Api, NextStage};
 use crate::web::headers::BUSY_RETRY_AFTER_S;
@@ -17,9 +18,10 @@ use std::sync::Arc;
 
 /// Memory of parsed data, as a multiple of the size of its text.
 const PARSED_FACTOR: u64 = 4;
-/// Additional memory of each element of a list.
+/// The memory that each element of a parsed list takes in addition to its text.
 const ELEMENT_BYTES: u64 = 48;
-/// Stream chunks above this size are charged. Rows arrive in smaller chunks, but a document is one chunk.
+/// A chunk of a streamed response is charged to the caller's memory budget if it is larger than this. Rows are streamed
+/// in smaller chunks, but a result document is sent as one chunk.
 const LONG_CHUNK_BYTES: u64 = 256 << 10;
 
 /// Returns the memory budget of a request's caller. Anonymous callers share one budget with callers that have no
@@ -55,7 +57,8 @@ pub(super) fn parsed_bytes(part: &[u8]) -> u64 {
     part.len() as u64 * PARSED_FACTOR + elements as u64 * ELEMENT_BYTES
 }
 
-/// Charges a large response until it is sent. This precedes compression, which also holds the whole response.
+/// Middleware that charges a large response to the caller's memory budget until it is sent. The charge is made before
+/// compression, which also holds the whole response in memory.
 pub(super) async fn charge_answer(api: &Api, request: Request, next: impl NextStage) -> Response {
     let caller = request.extensions().get::<Caller>().cloned();
     let response = next.run(request).await;

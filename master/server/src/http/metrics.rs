@@ -37,7 +37,7 @@ async fn scrape(
     }
     let exposition = exposition(&headers);
     let metrics = Arc::clone(&api.metrics);
-    // Collectors read the disk and /proc.
+    // Encode the metrics on a blocking thread, because collectors read the disk and /proc.
     let encoded = tasks::spawn_blocking(move || metrics.encode(exposition)).await;
     match encoded.ok().flatten() {
         Some(text) => Ok(([(header::CONTENT_TYPE, exposition.media_type())], text).into_response()),
@@ -69,7 +69,8 @@ fn takes_openmetrics(range: &str) -> bool {
         })
 }
 
-/// Counts a request by its route, which is a pattern and never the client's text.
+/// Middleware that counts and times a request. The metric's label is the route's pattern, never the path that the
+/// client sent.
 pub(super) async fn measure(api: &Api, request: Request, next: impl NextStage) -> Response {
     let begun = Instant::now();
     let metrics = &api.metrics.http;

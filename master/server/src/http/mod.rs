@@ -91,9 +91,11 @@ use tokio_rustls::rustls;
 use tokio_util::sync::CancellationToken;
 use tower_http::cors::CorsLayer;
 
-/// Returns whether a bearer token is one of the cluster's. It must take constant time for wrong tokens.
+/// A function that returns whether a bearer token is a valid cluster token. It must take constant time for wrong
+/// tokens.
 pub type TokenVerifier = Arc<dyn Fn(&str) -> bool + Send + Sync>;
-/// Returns this cluster's id if a bearer token was derived from the right secret, but for a different cluster id.
+/// A function that detects a bearer token that was derived from this cluster's secret, but for a different cluster id.
+/// For such a token, it returns this cluster's id.
 pub type RelativeToken = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 /// Returns whether the master currently accepts jobs, for `/readyz`.
 pub type ReadyProbe = Arc<dyn Fn() -> bool + Send + Sync>;
@@ -135,7 +137,8 @@ pub struct HttpConfig {
     pub protocol: ProtocolLimits,
     /// The metrics that `/metrics` exports, in which requests are counted.
     pub metrics: Arc<Metrics>,
-    /// The limits that can be reloaded at run time (`LIVE_KEYS` of the configuration). If `None`, all are fixed.
+    /// The limits that can be reloaded at run time (`LIVE_KEYS` of the configuration). If `None`, no limit can be
+    /// reloaded.
     pub live: Option<Live<LimitsConfig>>,
     /// The memory ledger of the whole master. If `None`, the server creates its own.
     pub memory: Option<Arc<MemoryLedger>>,
@@ -190,9 +193,9 @@ pub struct ProtocolLimits {
     pub head_timeout: Duration,
     /// Timeout for a client that does not read its response. It is long, because a person may page through results.
     pub write_stall_timeout: Duration,
-    /// How long to wait for the first results of an unfinished job before its stream begins. A failure in this time is
-    /// returned as an error response. Most small jobs finish within it. The timeout is short, because the request keeps
-    /// its permit.
+    /// How long a request for the results of an unfinished job waits for the first chunk before the response begins. If
+    /// the job fails within this time, the client gets an error response instead of a broken stream. Most small jobs
+    /// finish within it. It is short, because the waiting request holds a permit.
     pub small_job_timeout: Duration,
     /// How long requests in flight may continue after shutdown begins.
     pub drain_timeout: Duration,
@@ -233,7 +236,7 @@ struct Api {
     data_dir: Option<String>,
     audit: Option<AuditLog>,
     pacing: Pacing,
-    /// Limits the rate at which denials are audited.
+    /// Limits the rate at which denied requests are written to the audit log.
     denials_audited: DefaultDirectRateLimiter,
     ready: ReadyProbe,
     allowed_hosts: Vec<String>,
@@ -319,7 +322,8 @@ impl Api {
 
 type ApiState = State<Arc<Api>>;
 
-/// An endpoint of this server. The guard adds it to the extensions of a request that it admits.
+/// An endpoint of this server. When the `guard` middleware admits a request, it adds the endpoint to the request's
+/// extensions.
 type Declared = Arc<Endpoint<HttpState>>;
 
 /// The router's state: `api` for the handlers of the API, and `ui` for the pages of the dashboard.
@@ -351,7 +355,7 @@ fn router(state: HttpState) -> Router {
     let api = Arc::clone(&state.api);
     let router = guarded(api.endpoints.router().with_state(state).merge(grpc::router(&api)), &api);
     match &api.base {
-        // A layer on the inner router would run after routing, too late to strip the prefix.
+        // Strip the base path in an outer router, because a layer on the inner router would run only after routing.
         Some(base) => Router::new()
             .fallback_service(router)
             .layer(middleware::from_fn_with_state(Arc::clone(base), base_path::serve_under)),
@@ -370,12 +374,13 @@ impl<F: FnOnce(Request) -> A + Send, A: Future<Output = Response> + Send> NextSt
     }
 }
 
-/// Runs the middleware stages of a request, which are listed from the handler outward. They form one layer of the
-/// router, because each layer clones all its inner layers for every request.
+/// Runs all middleware stages of a request; the code lists them from the innermost to the outermost. They are combined
+/// into one router layer, because each separate layer would clone all its inner layers for every request.
 async fn stages(State(api): ApiState, request: Request, handler: Next) -> Response {
     let api = &api;
     let relayed = async move |request| match api.relay {
-        // The relay's future is large. Boxing it keeps the future of an unreplicated master small.
+        // Box the large future of the relay stage, so that requests to a master without replication have a small
+        // future.
         Some(_) => Box::pin(relay::pass_on(State(Arc::clone(api)), request, handler)).await,
         None => handler.run(request).await,
     };

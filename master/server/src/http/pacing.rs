@@ -1,5 +1,6 @@
-//! Throttles logins and refusals. A burst is answered immediately, and further responses are delayed. A flood of
-//! failing requests then gets one response per second and connection, which leaves CPU time for other clients.
+//! Throttles logins and refusals. A burst is answered immediately, and further responses are delayed. A client that
+//! floods the master with failing requests then gets one response per second on each connection, which leaves CPU time
+//! for other clients.
 
 use crate::web::refusal::{Refusal, Refused};
 use axum::http::StatusCode;
@@ -14,7 +15,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// The delay of a refusal beyond the rate limit.
+/// How long an error response is delayed once its caller has exceeded the rate limit for refusals.
 const DELAY: Duration = Duration::from_secs(1);
 /// When the login rate limiter tracks more addresses and tokens than this, it drops the keys whose quota has recovered.
 const LOGIN_KEYS_MAX: usize = 10_000;

@@ -49,10 +49,12 @@ const HOPS_HEADER: &str = "quipu-hops";
 const HOPS_MAX: u64 = 2;
 /// Maximum attempts to send a request over connections that turn out to be closed.
 const TRIES_MAX: u32 = 3;
-/// How long a deposed leader may take to finish a response, such as its response to the request that deposed it.
+/// How long a master that has lost the leadership may take to finish a response, such as the response to the request
+/// that transferred the leadership.
 const LAST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Headers that are not relayed: hop-by-hop headers, and those of proxies, since this master names the client itself.
+/// Headers that are not relayed to the leader: hop-by-hop headers, and the forwarding headers of proxies, since this
+/// master adds its own `Forwarded` header.
 const NOT_PASSED_ON: [&str; 12] = [
     "connection",
     "keep-alive",
@@ -90,7 +92,7 @@ pub(super) struct Relay {
     /// leader.
     leaderless: Mutex<Option<(Instant, Instant)>>,
     permits: Arc<PermitPool<Option<IpAddr>, ()>>,
-    /// Whether this master serves clients over TLS, in which case the others do too.
+    /// Whether this master serves clients over TLS. If it does, the other masters do too.
     is_secure: bool,
 }
 
@@ -119,8 +121,8 @@ fn answerer(lead: &Lead, endpoint: &Declared, uri: &Uri, has_caller: bool) -> An
         _ if is_anyones && is_admitted => Answerer::Anyone,
         Lead::Here { .. } if is_admitted => Answerer::Us,
         Lead::Elsewhere(leader) => Answerer::Leader(leader.clone()),
-        // `Lead::Here` means that this master became the leader after its guard deferred an unknown token to the
-        // leader.
+        // `Lead::Here` is reached only if this master became the leader after it had decided to let the leader check a
+        // token that it did not know.
         Lead::Here { .. } | Lead::Unknown => Answerer::NoLeader,
     }
 }
@@ -175,10 +177,10 @@ pub(super) async fn pass_on(State(api): ApiState, request: Request, next: Next) 
     }
 }
 
-/// Returns whether this master may answer from its tables. Another master may have been elected leader without this
-/// master's knowledge.
+/// Returns whether this master is still the leader, and so may answer from its own tables. Another master may have been
+/// elected without its knowledge.
 async fn is_current(store: Option<&Store>, endpoint: &Declared) -> bool {
-    // The log itself refuses the submissions of a deposed leader.
+    // A submission needs no leadership check here, because the job log refuses to commit for a deposed leader.
     let is_submission =
         endpoint.method == Method::POST && [JOBS_PATH, QUERIES_PATH, BATCH_PATH].contains(&endpoint.path.as_str());
     match store {
@@ -263,8 +265,8 @@ impl Relay {
         !has_leader && now - since < time_limit
     }
 
-    /// Answers as the leader, and gives up when deposed. A partitioned leader would otherwise wait for the log until
-    /// the network heals.
+    /// Handles a request as the leader, and returns an error if this master loses the leadership first. Otherwise a
+    /// leader that is cut off by a network partition would wait for the job log until the network heals.
     async fn answer(&self, lead: Lead, request: Request, next: Next) -> Response {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let deposed = self.peers.leadership.over(&lead).then(|()| sleep(LAST_ANSWER_TIMEOUT));
@@ -313,7 +315,7 @@ impl Relay {
         let connection = request.extensions().get::<Connection>().cloned().unwrap_or_default();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if request.extensions().get::<Declared>().is_some_and(|endpoint| endpoint.path == streams::RESULTS_PATH) {
-            // Check here, because the leader sees HTTP/2 and not the client's version.
+            // Check the client's HTTP version here, because the relayed request always reaches the leader as HTTP/2.
             streams::check_version(request.version())?;
         }
         let Some(permit) = self.permits.acquire(&connection.peer.map(client_of), &(), Claim::Share) else {
@@ -425,15 +427,16 @@ fn forwarded(connection: &Connection, is_secure: bool) -> String {
     format!("for={client};proto={}{host}", if is_secure { "https" } else { "http" })
 }
 
-/// Returns whether to let the leader check a token that this master has refused, because the token may be newer than
-/// this master's copy of the log.
+/// Returns whether a token that this master does not know should be checked by the leader. The token may have been
+/// created after the last log entry that this master has applied.
 pub(super) fn may_be_newer(relay: Option<&Relay>, refusal: &Refusal) -> bool {
     let is_behind =
         |relay: &Relay| matches!(relay.lead(), Lead::Elsewhere(_)) || relay.replica() != ReplicaState::Current;
     refusal.code() == Some(Code::WrongToken) && relay.is_some_and(is_behind)
 }
 
-/// Refuses a stored token until this master has caught up: after a crash, its tables may lack the token's revocation.
+/// Refuses an API token until this master has caught up with the job log, because after a crash its tables may not yet
+/// contain the token's revocation.
 pub(super) fn check_current(relay: Option<&Relay>, caller: Caller) -> Result<Caller, Refusal> {
     if caller.token.is_some() && relay.is_some_and(|relay| relay.replica() != ReplicaState::Current) {
         return Err(Refusal::new(

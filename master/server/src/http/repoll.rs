@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Other tasks get a turn after this many polls.
+/// Maximum number of consecutive polls of a future before its task yields to other tasks.
 const POLLS_MAX: usize = 32;
 const IDLE: u8 = 0;
 const POLLING: u8 = 1;

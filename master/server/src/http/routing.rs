@@ -53,7 +53,8 @@ impl Endpoints {
 
     /// Finds the endpoint of a request that the router has matched to a pattern.
     pub(super) fn find(&self, method: &Method, path: &str, matched: Option<&str>) -> Lookup<'_> {
-        // gRPC calls are declared with their full paths, but their router has a wildcard.
+        // Fall back to the request's full path for gRPC calls. They are declared with their full paths, but the router
+        // matches them with a wildcard pattern.
         let pattern = matched.and_then(|pattern| self.0.get(pattern)).or_else(|| self.0.get(path));
         let Some(pattern) = pattern else { return Lookup::Nothing };
         let position_in = |list: &'_ [Declared]| list.iter().position(|endpoint| endpoint.takes(method));
@@ -93,10 +94,10 @@ impl Endpoints {
     }
 }
 
-/// Returns the action after an id in a path's last segment.
+/// Returns the action in a path's last segment: `cancel` for `/v1/jobs/17:cancel`.
 fn action_of(path: &str) -> Option<&str> {
     let (_, segment) = path.rsplit_once('/')?;
-    // Some clients escape the colon.
+    // Some clients percent-encode the colon before the action.
     let named = [":", "%3A", "%3a"].into_iter().find_map(|colon| segment.split_once(colon))?;
     Some(named.1)
 }
@@ -120,7 +121,7 @@ async fn answer(State(state): State<HttpState>, request: Request) -> Response {
     memory::charge_answer(&api, request, |request| run(state, request)).await
 }
 
-/// Runs the endpoint that the guard has found.
+/// Runs the handler of the endpoint that the `guard` middleware has matched to the request.
 async fn run(state: HttpState, mut request: Request) -> Response {
     let endpoint = request.extensions().get::<Declared>().cloned();
     let Some((endpoint, handler)) = endpoint.as_ref().and_then(|endpoint| Some((endpoint, endpoint.handler.as_ref()?)))

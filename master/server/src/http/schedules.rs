@@ -151,7 +151,7 @@ async fn change(api: &Api, caller: &Caller, schedule: &str, change: ScheduleChan
     Ok(Json(api.service.change_schedule(schedule, change).await?))
 }
 
-/// Answers a POST to a schedule without a known action.
+/// Returns the error response for a POST to a schedule whose path names no known action.
 async fn no_action(PathId(segment): PathId) -> Response {
     match segment.split_once(':') {
         Some((_, action)) => {

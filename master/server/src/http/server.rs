@@ -43,8 +43,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const DENIALS_AUDITED_PER_S: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
 /// The listen backlog. If it is full, a client in a burst has to retry, which takes a second.
 const BACKLOG: u32 = 4096;
-/// Maximum number of connections beyond the limit, which are accepted only to receive a retry delay. Further
-/// connections wait in the listen backlog.
+/// Maximum number of connections that are accepted beyond the connection limit, only to tell their clients when to
+/// retry. Further connections wait in the listen backlog.
 const OVERFLOW_MAX: usize = 256;
 /// Protocols for TLS clients, the preferred one first.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -259,7 +259,8 @@ impl ConnectionLimiter {
             tokio::select! {
                 () = self.usual.freed() => {}
                 () = self.overflow.freed() => {}
-                // Poll as well, because a connection that becomes idle sends no notification.
+                // Also retry after a delay, because no notification is sent when a connection becomes idle and so can
+                // be evicted.
                 () = tokio::time::sleep(ACCEPT_BACKOFF) => {}
             }
         }

@@ -1,4 +1,5 @@
-//! Logs browsers in: the form that takes a token, and the cookie that replaces it.
+//! Browser login: the form that accepts a token, and the session cookie that the browser then sends instead of the
+//! token.
 
 use super::body::{read_within, require_media_type};
 use super::callers::{SESSION_COOKIE, cookie, holder_of};

@@ -33,7 +33,8 @@ impl<S> StallTimeout<S> {
         Self { io, stall_timeout, stalled: None, lingering: None }
     }
 
-    /// Starts the clock when a write has to wait, and stops it when a write is done.
+    /// Passes on the result of a write, and turns it into a timeout error once writes have been pending for
+    /// `stall_timeout`.
     fn watch<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.stalled = None;

@@ -40,10 +40,12 @@ pub(super) const RESULTS_PATH: &str = "/v1/jobs/{job}/results";
 /// broken stream.
 const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Bytes of results that are compressed before yielding to other tasks. They take a fraction of a millisecond.
+/// How many bytes of results are compressed before the task yields. Compressing this many takes a fraction of a
+/// millisecond.
 const TURN_BYTES: usize = 16 << 10;
 
-/// Marks the id of the last event, so that the server can stop an `EventSource`, which always reconnects.
+/// The suffix of the id of a job's last event. An `EventSource` always reconnects and sends the last id back, so the
+/// suffix lets the server tell it to stop.
 const FINAL_EVENT_SUFFIX: &str = "-final";
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
@@ -211,7 +213,8 @@ async fn results(
     // Wait briefly for the first chunk, so that a job that fails immediately gets a problem document and not a broken
     // stream.
     let time_limit = if view.state.is_final() { FIRST_CHUNK_TIMEOUT } else { api.protocol.small_job_timeout };
-    // A zero timeout polls once without a timer, because timers have a resolution of a millisecond.
+    // With a zero timeout, poll the stream once instead of starting a timer, because timers have a resolution of a
+    // millisecond.
     let first = match time_limit {
         Duration::ZERO => rows.next().now_or_never(),
         time_limit => timeout(time_limit, rows.next()).await.ok(),
@@ -235,7 +238,8 @@ async fn results(
     } else {
         streamed(media_type, rows)
     };
-    // Warn instead of refusing, because the client that submitted the job reads its rows here.
+    // Send the warning as a header instead of refusing the request, because the client that submitted the job also
+    // reads its rows through this endpoint.
     if let Some(warning) = warning.and_then(|text| HeaderValue::from_str(&text).ok()) {
         response.headers_mut().insert(HeaderName::from_static("quipu-warning"), warning);
     }
@@ -318,7 +322,8 @@ async fn upload(
         }
     });
     match (api.service.upload_announced(&namespace, digest.as_deref(), chunks.boxed()).await, fault.take()) {
-        // Prefer the handler's refusal, which has the reason; the service only knows that its input ended early.
+        // If reading the request body failed, report that error. The job service's error only says that its input ended
+        // early.
         (_, Some(refusal)) => Err(refusal),
         (taken, None) => Ok(Json(taken?)),
     }
@@ -332,7 +337,8 @@ fn upload_too_large(api: &Api) -> Refusal {
     Refusal::new(Code::UploadTooLarge, message)
 }
 
-/// The reason why an upload ended early, for the handler that waits for the service.
+/// Passes the error that ended an upload's body from the body stream to the handler, which is waiting for the job
+/// service.
 #[derive(Clone, Default)]
 struct UploadFault(Arc<Mutex<Option<Refusal>>>);
 

@@ -18,13 +18,13 @@ enum Phase {
     Begin(usize),
     /// In a request head.
     Head,
-    /// After a request head. A body may have any line ends.
+    /// After a request head. Line ends are not checked here, because a body may contain any bytes.
     Rest,
     /// The connection uses HTTP/2, and is not checked.
     Http2,
 }
 
-/// Finds line feeds without a carriage return in heads.
+/// A scanner that finds line feeds without a preceding carriage return in request heads.
 #[derive(Debug)]
 struct HeadLines {
     phase: Phase,
@@ -72,7 +72,7 @@ impl HeadLines {
                 self.phase = Phase::Rest;
                 return;
             }
-            // A blank line has only the carriage return.
+            // A blank line has a length of 1, because the length includes its carriage return.
             if self.line + length > 1 {
                 self.begun = true;
             } else if self.begun {
@@ -87,7 +87,8 @@ impl HeadLines {
 pub(super) struct StrictLines<S> {
     io: S,
     lines: HeadLines,
-    /// The number of requests whose response has not begun. Bytes that arrive meanwhile belong to their bodies.
+    /// The number of requests whose response has not begun. While it is not zero, the bytes after a request head are
+    /// taken as its body, and are not checked.
     under_way: Arc<AtomicUsize>,
 }
 

@@ -38,7 +38,7 @@ pub(super) async fn trace(mut request: Request, next: impl NextStage) -> Respons
         span.fail(status.as_str(), status.canonical_reason().unwrap_or_default());
     }
     note_grpc_status(&mut span, response.headers());
-    // The span of a stream ends with its body.
+    // Move the span into the response body, so that the span lasts until the whole body is sent.
     if span.is_recording() { response.map(|body| Body::new(Traced { body, span })) } else { response }
 }
 

@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc;
 
 const TAG: &str = "Jobs";
-/// Memory of a cell in a plan and in the job of a pass, excluding its formula's text.
+/// The memory that a workbook cell takes in the plan and in the job of its pass, excluding its formula's text.
 const CELL_BYTES: usize = 512;
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
@@ -159,7 +159,8 @@ impl ReportedPasses {
 
 impl PassRunner for ReportedPasses {
     type Output = JobId;
-    /// The job and the memory charge of its output, which is held until the driver has stored the output.
+    /// A pass's job and the memory charge of its output. The charge is held until the workbook driver has stored the
+    /// output.
     type Collected = (JobId, Charge);
     type Error = ServiceError;
 

@@ -28,8 +28,9 @@ pub(crate) const FREQUENCY_HZ_MAX: u32 = 1_000;
 /// Default number of samples per second. The rate must not be a divisor of the frequency of periodic work.
 pub(crate) const FREQUENCY_HZ_DEFAULT: u32 = 99;
 
-/// Code in which no sample is taken: the unwinder itself, and code that may hold a lock that it needs. The C library is
-/// not in the list, because system calls are made there: since glibc 2.35 the unwinder finds its tables without a lock.
+/// Libraries in which no sample is taken: the unwinder itself, and code that may hold a lock that the unwinder needs.
+/// The C library is sampled, because system calls are made there. That is safe, because since glibc 2.35 the unwinder
+/// finds its tables without a lock.
 const NOT_SAMPLED: [&str; 4] = ["libgcc", "ld-linux", "pthread", "vdso"];
 
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +52,7 @@ pub(crate) struct Profiler {
 impl From<pprof::Error> for ProfileError {
     fn from(error: pprof::Error) -> Self {
         match error {
-            // A process has only one sampler.
+            // Another profile is running, and a process can have only one sampler.
             pprof::Error::Running => Self::Busy,
             error => Self::Sample(error),
         }
@@ -69,7 +70,7 @@ impl Profiler {
             .blocklist(&NOT_SAMPLED)
             .build()?;
         tokio::time::sleep(length).await;
-        // Resolving symbols in the binary is slow.
+        // Build the report on a blocking thread, because resolving symbols in the binary is slow.
         let made = tasks::spawn_blocking(move || {
             let _busy = busy;
             let report = sampler.report().build()?;

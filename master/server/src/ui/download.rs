@@ -1,4 +1,5 @@
-//! The download of results in CSV. A browser opens it in a spreadsheet, so cells that would run as formulas are escaped.
+//! Downloads of results in CSV. Users open the file in a spreadsheet program, so cells that the program would run as
+//! formulas are escaped.
 
 use super::{UiState, Who};
 use crate::web::events::streamed;
@@ -22,7 +23,7 @@ pub(super) fn path(view: &JobView) -> String {
     }
 }
 
-/// Escapes the cells that would run as formulas in a small comma-separated document.
+/// Returns a small CSV document with those cells escaped that a spreadsheet program would run as formulas.
 pub(super) fn escaped(csv: &str) -> String {
     String::from_utf8_lossy(&rewrite_csv(csv.as_bytes(), b',', b',', FormulaCells::Escape)).into_owned()
 }
@@ -54,6 +55,7 @@ pub(super) async fn csv(
         };
         Ok(out.into())
     });
-    // The results of an ended job are sent to their end, even while the master stops.
+    // The stream is never interrupted (`pending()`), because the results of a finished job are sent in full even while
+    // the master stops.
     Ok(streamed(result_media_type(view.format), permit.hold(escaped.boxed(), pending().boxed(), |error| error)))
 }

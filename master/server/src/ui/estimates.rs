@@ -1,4 +1,4 @@
-//! Marks and rounds the reductions of a result that are estimates.
+//! Rounds the values of a result that are estimates, and marks them as approximate.
 
 use super::format;
 use maud::{Markup, html};
@@ -10,7 +10,8 @@ use quipu_spec::job::ResultEstimates;
 const QUANTILE_DIGITS: usize = 4;
 /// Significant digits shown for an estimated distinct count, whose standard error is 0.41 %.
 const DISTINCT_DIGITS: usize = 3;
-/// A quantile whose text has at most this length is not rounded, because the quantile of a small group is exact.
+/// A quantile whose text has at most this many characters is shown unrounded, because the quantiles of a small group
+/// are exact.
 const UNROUNDED_LETTERS_MAX: usize = 10;
 
 /// The names of the results that are estimates.

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use quipu_api::detail::{ShardCell, ShardMap};
 use quipu_api::service::{JobView, ShardCounts};
 
-/// Levels of a cell's shading.
+/// The number of shades that show a grid cell's progress.
 const STEPS: u64 = 8;
 
 pub(super) fn grid(view: &JobView, map: &ShardMap) -> Markup {
@@ -39,7 +39,7 @@ fn legend(counts: &ShardCounts, has_corners: bool) -> Markup {
             li { i.cell.queued {} (format::count(counts.queued)) " requeued" }
             li {
                 i.cell.d8.retried {}
-                // The record of a finished job does not keep the number of retries.
+                // Show no count for a finished job that had retries, because its record does not keep their number.
                 @if has_corners && counts.retried == 0 { "retried" } @else { (format::counted(counts.retried, "extra attempt")) }
             }
             @if counts.speculative > 0 { li { (format::count(counts.speculative)) " of them speculative" } }

@@ -108,7 +108,8 @@ fn render(markdown: &str) -> (String, Vec<Passage>) {
             Event::Start(Tag::Link { dest_url, .. }) if !dest_url.contains("://") => {
                 *dest_url = dest_url.replace(".md", ".html").into();
             }
-            // Alignments become `style` attributes, which the Content Security Policy forbids.
+            // Remove the column alignments, because they would become `style` attributes, which the Content Security
+            // Policy forbids.
             Event::Start(Tag::Table(alignments)) => alignments.clear(),
             Event::Html(_) => return false,
             Event::InlineHtml(text) => *event = Event::Text(text.clone()),

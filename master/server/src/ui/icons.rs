@@ -5,7 +5,7 @@ use maud::{Markup, PreEscaped, html};
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{BreakerState, JobState, JobView, NodeState, NodeView};
 
-/// Renders a 16 by 16 icon. It is hidden from screen readers, because it always has a word beside it.
+/// Renders a 16 by 16 icon. It is hidden from screen readers, because every icon has a text label beside it.
 fn icon(shapes: &'static str) -> Markup {
     html! {
         svg class="icon" viewBox="0 0 16 16" width="16" height="16" aria-hidden="true" focusable="false" {

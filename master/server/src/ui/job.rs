@@ -171,7 +171,7 @@ fn progress(view: &JobView, rows_per_s: f64) -> Markup {
 }
 
 fn errors(view: &JobView) -> Markup {
-    // The banner already shows the row that failed the job.
+    // Omit the list of failed rows if the error banner already shows the only failed row.
     let is_shown = view.state == JobState::Failed
         && !view.has_results()
         && view.row_errors.len() == 1

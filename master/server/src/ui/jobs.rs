@@ -23,7 +23,7 @@ const SEARCHED_MAX: usize = 1_000;
 #[serde(default)]
 pub(super) struct Asked {
     state: String,
-    /// Words that a job's number, name or labels must have.
+    /// Search words, which must occur in a job's id, name or labels.
     q: String,
     name: String,
     /// A label filter, as `KEY=VALUE`.

@@ -1,4 +1,4 @@
-//! The frame of every page.
+//! The layout that all pages of the dashboard share.
 
 use super::{assets, icons, words};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};

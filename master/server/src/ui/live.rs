@@ -132,8 +132,8 @@ struct JobWatch {
     views: BoxStream<'static, JobView>,
     sent: SentParts,
     rate: Option<JobRate>,
-    /// The cached explanation of the job's state, with the time of the query and the state that it explains. The cache
-    /// limits queries to the dispatcher.
+    /// The cached explanation of the job's state: when it was fetched, the state that it explains, and its lines.
+    /// Caching it limits the number of queries to the dispatcher.
     explained: Option<(Instant, JobState, Vec<String>)>,
     ended: bool,
 }
@@ -153,7 +153,7 @@ impl JobWatch {
             }
             let view = match timeout(JOB_REFRESH, self.views.next()).await {
                 Ok(view) => view?,
-                // The stream also ends if the job was removed.
+                // No update has arrived, so fetch the job's current view. If the job was removed, this ends the stream.
                 Err(_) => self.ui.service.job(self.job).await.ok()?,
             };
             self.ended = view.state.is_final();

@@ -59,7 +59,7 @@ pub(crate) struct Ui {
     pub(crate) audit: Option<AuditLog>,
     /// The chapters of the manual, rendered on the first request for a chapter.
     pub(crate) chapters: OnceLock<Vec<handbook::Chapter>>,
-    /// Permits for searches, and for previews of results with their charts.
+    /// Permits that limit concurrent searches, and concurrent previews of results with their charts.
     pub(crate) permits: NamespacePermits,
     pub(crate) keep_alive: Duration,
     pub(crate) stop: CancellationToken,

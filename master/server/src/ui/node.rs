@@ -71,7 +71,8 @@ pub(super) async fn parts(
     Ok((node, parts))
 }
 
-/// Returns whether the caller may drain nodes. That affects all namespaces, so a scoped caller may not.
+/// Returns whether the caller may drain nodes. Draining affects all namespaces, so a caller that is limited to one
+/// namespace may not.
 pub(super) fn may_drain(caller: &Caller) -> bool {
     caller.role >= AccessRole::Operate && caller.namespace.is_none()
 }

@@ -1,4 +1,4 @@
-//! The first page: the cluster's nodes, and the running jobs.
+//! The dashboard's overview page, which shows the cluster's nodes and the running jobs.
 
 use super::layout::{self, Frame, Section};
 use super::words::{done, state, title};
@@ -338,7 +338,7 @@ pub(super) fn progress(view: &JobView) -> Markup {
     const STEPS: u64 = 1000;
     let part = view.completion().map(|(done, total)| match total {
         0 => STEPS,
-        // The result is at most `STEPS`.
+        // The cast to `u64` is lossless, because the quotient is at most `STEPS`.
         _ => (u128::from(done.min(total)) * u128::from(STEPS) / u128::from(total)) as u64,
     });
     let label = format!("Progress of job {}", view.id);

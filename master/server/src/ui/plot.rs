@@ -1,4 +1,4 @@
-//! Charts on a page. Their colours come from the styles, and `page.js` saves them.
+//! Embeds charts in a page. Their colours come from the style sheet, and `page.js` lets the user save them.
 
 use maud::{Markup, html};
 use quipu_chart::Chart;

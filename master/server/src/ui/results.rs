@@ -84,7 +84,7 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
     if !view.has_results() {
         return html! { p.note { "There are no results: the job is " (view.state.name()) "." } };
     }
-    // An eval job has neither charts nor reductions, and its spec can be large.
+    // Do not fetch the spec of an eval job: the spec can be large, and such a job has neither charts nor reductions.
     let detail = if view.kind == "eval" { None } else { ui.service.job_detail(view.id).await.ok() };
     if detail.is_none() && view.kind != "eval" {
         return html! { p.note { "The preview is unavailable. Reload the page to try again." } };
@@ -110,7 +110,7 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
     drawn.unwrap_or_else(|error| html! { p.error { (error.message) } })
 }
 
-/// Renders the first bytes of a result as rows, and adds charts if they are the whole result.
+/// Renders `bytes`, the beginning of a result, as rows. Adds charts if `whole` says that `bytes` is the entire result.
 fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, plan: &PreviewPlan) -> Markup {
     let converted = plan.delimiter.map(|delimiter| with_commas(bytes, delimiter));
     let bytes = converted.as_deref().unwrap_or(bytes);
@@ -174,7 +174,7 @@ fn files(text: &str, whole: bool, directory: &str) -> Option<Markup> {
     })
 }
 
-/// Returns the complete records of CSV, separated by commas.
+/// Converts the complete CSV records in `bytes` from `delimiter` to commas.
 fn with_commas(bytes: &[u8], delimiter: u8) -> Vec<u8> {
     let mut out = Vec::new();
     // Writing into a Vec does not fail.

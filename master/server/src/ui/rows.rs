@@ -1,4 +1,5 @@
-//! Rows of results as a table. Text carries no types, so each column has the type that its shown cells agree on.
+//! Renders result rows as an HTML table. The text of a result has no types, so each column's type is inferred from its
+//! displayed cells.
 
 use super::estimates::Estimates;
 use maud::{Markup, html};

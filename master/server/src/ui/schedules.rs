@@ -1,4 +1,4 @@
-//! The page of schedules: the outcome of each one's last run, and its next run.
+//! The page that lists schedules, each with the outcome of its last run and the time of its next run.
 
 use super::{UiState, Who, icons, job, jobs, layout, words};
 use axum::extract::State;

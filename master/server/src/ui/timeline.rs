@@ -1,4 +1,4 @@
-//! A job's attempts: a line for each worker with a bar for each attempt, and the same as a table.
+//! Renders a job's attempts as a timeline, with a line for each worker and a bar for each attempt, and as a table.
 
 use super::{format, icons};
 use maud::{Markup, html};
@@ -26,7 +26,8 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
             }
         };
     }
-    // Older failures appear only in the table. Drawing them would compress the time axis of the recent attempts.
+    // Draw only the most recent attempts. Older failed attempts appear only in the table, because drawing them would
+    // compress the time axis.
     let drawn_max = if list.stage_attempts.is_empty() { DRAWN_MAX } else { DRAWN_WITH_STAGES_MAX };
     let drawn = &all[all.len().saturating_sub(drawn_max)..];
     let first = drawn.iter().map(|attempt| attempt.started_at_ms).min().unwrap_or(now_ms);

@@ -33,13 +33,14 @@ const PROBLEMS_OF_BODIES: [u16; 4] = [408, 413, 415, 422];
 /// endpoints of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Access {
-    /// Needs no token: probes are always answered.
+    /// A health probe, which needs no token and is always answered.
     Probe,
-    /// Needs no token, but a permit for anonymous requests. Used to log in.
+    /// The request needs no token, but takes a permit for anonymous requests. The login endpoint uses this.
     Anonymous,
-    /// Needs a token of this role, and a permit.
+    /// The request needs a token with this role, and takes a request permit.
     Role(AccessRole),
-    /// Needs the role `operate`, but accepts a token that is scoped to a namespace. The handler enforces the scope.
+    /// The request needs a token with the role `operate`, which may be scoped to a namespace. The handler enforces the
+    /// scope.
     OperateNamespace,
 }
 
@@ -84,7 +85,7 @@ pub(crate) struct Endpoint<S> {
     /// Whether a follower answers the endpoint itself, because it concerns only that master or is the same on all
     /// masters.
     pub(crate) is_anywhere: bool,
-    /// Whether a client may ask for the contacted master's own response, which may lag behind the leader.
+    /// Whether a client may ask a follower to answer from its own state, which may lag behind the leader's.
     pub(crate) may_be_stale: bool,
     /// The handler; `None` for gRPC calls, which have their own router.
     pub(crate) handler: Option<BoxedHandler<S>>,
@@ -144,7 +145,7 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// Marks a route that always answers with an error naming the correct request.
+    /// Marks an endpoint that always responds with an error, which tells the client what request to send instead.
     pub(crate) fn refusal(mut self) -> Self {
         self.is_refusal = true;
         self
@@ -234,7 +235,8 @@ impl<S> Endpoint<S> {
     }
 
     pub(crate) fn traced(self) -> Self {
-        // No pattern: the W3C recommendation requires an invalid `traceparent` to be ignored, not refused.
+        // The header's schema has no pattern, because the W3C recommendation requires an invalid `traceparent` to be
+        // ignored, not refused.
         self.header("traceparent", "W3C trace context; one that is not valid is ignored.", string())
     }
 

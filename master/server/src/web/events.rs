@@ -53,8 +53,8 @@ pub(crate) fn streamed(
     let chunks = chunks.then(|chunk| async move {
         if let Err(error) = &chunk {
             tracing::debug!(code = error.code.as_str(), %error, "stream interrupted");
-            // An error discards the connection's unsent bytes, so yield first to let the connection send them. With a
-            // compressor, the first yield flushes the compressor's remaining bytes.
+            // Passing on the error discards the connection's unsent bytes, so yield first to let the connection send
+            // them. Yield twice, because with compression the first yield only flushes the compressor.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         }

@@ -16,7 +16,7 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
 const FORWARDED_HOST: &str = "x-forwarded-host";
 
-/// One proxy's report of the request that it got.
+/// What one proxy reports about the request that it received: the client's address, the scheme and the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Hop {
     client: Option<IpAddr>,
@@ -32,7 +32,8 @@ pub(crate) fn resolve_client_address(
     headers: &HeaderMap,
 ) -> Result<(), Refusal> {
     if connection.is_master {
-        // The relaying master has already resolved its own proxies, and names the client.
+        // The relaying master has already resolved the client behind its own proxies, so use the address that it
+        // reports.
         let Some(hop) = hops(headers)?.into_iter().next() else { return Ok(()) };
         let client = hop.client.or(connection.peer);
         return set_client(connection, client, hop);
@@ -74,7 +75,8 @@ fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
     let [standard, clients, schemes, hosts] =
         [FORWARDED, FORWARDED_FOR, FORWARDED_PROTO, FORWARDED_HOST].map(|name| list(headers, name));
     if standard.is_empty() {
-        // Many proxies replace scheme and host but append the address, so the lists are aligned at their ends.
+        // Many proxies append to `X-Forwarded-For` but overwrite the scheme and host headers. The lists may therefore
+        // differ in length, and are aligned at the entry of the nearest proxy.
         let element = |list: &[String], at: usize| list.get(at).or(list.last()).cloned();
         let count = clients.len().max(usize::from(!schemes.is_empty() || !hosts.is_empty()));
         let hop = |at: usize| Hop {
@@ -85,8 +87,8 @@ fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
         return Ok((0..count).map(hop).collect());
     }
     if !(clients.is_empty() && schemes.is_empty() && hosts.is_empty()) {
-        // A proxy that writes either `Forwarded` or `X-Forwarded-*` passes the other header on unchanged, so the client
-        // could forge that header.
+        // Refuse a request with both `Forwarded` and `X-Forwarded-*`. A proxy writes only one of the two kinds and
+        // passes the other on unchanged, so the client could have forged it.
         let message = "the request has both Forwarded and X-Forwarded headers, and one kind may be the client's own; have \
                        the proxy remove the kind that it does not write";
         return Err(bad(message.into()));

@@ -60,7 +60,7 @@ pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     !has_accept || best.is_some_and(|(_, taken)| taken)
 }
 
-/// Returns whether a media range of an `Accept` header has the weight `q=0`.
+/// Returns whether a media range of an `Accept` header has the weight `q=0`, which marks it as not acceptable.
 fn is_refused(range: &str) -> bool {
     let weight = range.split(';').skip(1).find_map(|parameter| {
         let (name, value) = parameter.split_once('=')?;

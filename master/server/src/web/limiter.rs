@@ -28,7 +28,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// A busy stream checks for cancellation after this many items.
+/// A stream whose items are always ready checks for cancellation once per this many items.
 const CANCEL_CHECK_INTERVAL: u32 = 64;
 
 /// Describes a connection. Each of its requests carries this as an extension.
@@ -94,9 +94,9 @@ impl<T: Unpin> HttpBody for HeldBody<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamKind {
     Events,
-    /// Results of a job, or of formulas.
+    /// A stream of the results of a job, of a workbook, or of synchronous evaluations.
     Results,
-    /// Changes of the cluster state.
+    /// A stream of changes to the cluster state.
     Watch,
 }
 
@@ -145,7 +145,7 @@ impl StreamLimiter {
         self.pool(kind).0.count()
     }
 
-    /// Returns the permits of a kind, with the error code and the configuration key of its limit.
+    /// Returns the permit pool for a kind of stream, with the error code and the configuration key of its limit.
     fn pool(&self, kind: StreamKind) -> (&TenantPermits, Code, &'static str) {
         match kind {
             StreamKind::Events => (&self.events, Code::TooManyStreams, "limits.event_streams_max"),
@@ -172,7 +172,7 @@ impl StreamLimiter {
         };
         let mut revoked = None;
         if let Some(id) = caller.token {
-            // The token may have been revoked since the request was admitted.
+            // Look the token up again, because it may have been revoked since the request was admitted.
             let Some(token) = self.token_table.get(id) else { return Err(Refusal::from(token_ended())) };
             revoked = Some((token.revoked().clone(), token.expires_in()));
         }

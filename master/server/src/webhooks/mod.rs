@@ -34,7 +34,7 @@ use tokio::time::{MissedTickBehavior, interval};
 /// The polling interval for ended jobs.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Returns the key that signs a namespace's calls.
+/// A function that returns the key that signs a namespace's webhook calls.
 pub type KeyOf = Arc<dyn Fn(&Namespace) -> WebhookKey + Send + Sync>;
 /// Returns whether a job has ended, or `None` if it was forgotten.
 pub type HasEnded = Box<dyn Fn(JobId) -> Option<bool> + Send + Sync>;
@@ -59,7 +59,7 @@ pub struct NoticeCounts {
     given_up: AtomicU64,
 }
 
-/// The body of a call.
+/// The JSON body of a webhook call.
 #[derive(Serialize)]
 struct JobEnded<'a> {
     event: &'static str,
@@ -70,7 +70,7 @@ struct JobEnded<'a> {
     term: Option<u64>,
 }
 
-/// The outcome of a call.
+/// The outcome of a webhook call.
 #[derive(Debug)]
 enum Called {
     Delivered,
@@ -169,7 +169,7 @@ impl Notifier {
             Ok(None) => return Called::Gone,
             Err(error) => return failed(error.to_string()),
         };
-        // Check again, because the allowlist may have changed since the job was submitted.
+        // Check the URL against the allowed hosts again, because they may have changed since the job was submitted.
         let url = match self.hosts.check(&url) {
             Ok(url) => url,
             Err(error) => return Called::Refused(error.message),
@@ -179,7 +179,8 @@ impl Notifier {
             Ok(body) => body,
             Err(error) => return failed(error.to_string()),
         };
-        // A leader that was suspended may not know yet that it was deposed, and that its successor calls this webhook.
+        // Confirm the leadership first. A leader that was suspended may not know yet that it was deposed, and that the
+        // new leader also calls this webhook.
         if let Err(error) = self.store.confirm_lead().await {
             return failed(error.to_string());
         }

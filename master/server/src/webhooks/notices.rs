@@ -16,7 +16,7 @@ pub(super) struct Notices {
     newest: JobId,
     /// The jobs that had not ended when they were last checked.
     waiting: BTreeSet<JobId>,
-    /// The last job that was checked.
+    /// The last job in `waiting` that was checked. The next poll continues after it.
     cursor: JobId,
     /// The pending calls, as due time, job and number of tries so far.
     due: BTreeSet<(u64, JobId, u32)>,
@@ -41,8 +41,8 @@ impl Notices {
         self.waiting.insert(job);
     }
 
-    /// Checks the next waiting jobs, and schedules the webhook of each job that has ended. Returns the jobs that were
-    /// forgotten.
+    /// Checks whether the next jobs in `waiting` have ended, and schedules the webhook call of each that has. Returns
+    /// the jobs that no longer exist.
     pub(super) fn find_ended(&mut self, has_ended: impl Fn(JobId) -> Option<bool>, now_ms: u64) -> Vec<JobId> {
         let next: Vec<JobId> =
             self.waiting.range((Excluded(self.cursor), Unbounded)).take(SCANNED_MAX).copied().collect();

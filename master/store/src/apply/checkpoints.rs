@@ -45,8 +45,8 @@ pub(super) fn add_chunk(applier: &mut Applier<'_>, chunk: CheckpointChunk) -> Re
                 progress.unmerged = progress.unmerged.saturating_sub(1);
             }
         }
-        // The checkpoint already includes the partials that were merged before the first sorted run, so drop their rows
-        // from the merged partial.
+        // Reset `progress.partial` to a partial without rows, because the new checkpoint already includes the rows that
+        // were merged into it before the first `OutputRecord::Run`.
         progress.partial = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
     }
     applier.draft.put(Table::Progress, &job_key(job), encode(&progress));

@@ -8,7 +8,8 @@ use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::DependencyEnd;
 
-/// Finds ended jobs that still have dependents waiting, because the previous leader died before settling them.
+/// Finds ended jobs whose dependents are still waiting, because the previous leader died before it queued or failed
+/// them.
 pub(super) fn find_unsettled(applier: &mut Applier<'_>) -> Result<(), StoreError> {
     let mut last = None;
     for key in applier.draft.pairs(Table::Waits, &[], &[0xff; 17])?.keys() {

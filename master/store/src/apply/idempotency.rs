@@ -25,7 +25,8 @@ pub(super) fn earlier_outcome(
     }))
 }
 
-/// Looks `key` up in its legacy format. That format does not identify the namespace, so the owner's record is checked.
+/// Looks up an idempotency key in the format of earlier versions. That format does not identify the namespace, so a
+/// match is confirmed against the record of the job or schedule that owns the key.
 fn find_legacy_key(applier: &Applier<'_>, key: &str) -> Result<Option<KeyRecord>, StoreError> {
     let Some(scoped) = ScopedKey::parse(key) else { return Ok(None) };
     let earlier = scoped.earlier_text();

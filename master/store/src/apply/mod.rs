@@ -33,8 +33,8 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, TokenId};
 use serde::de::DeserializeOwned;
 
-/// How far a master's clock may lag the log's time before the log's time is considered wrong. Without this limit, jobs
-/// whose recorded end is far in the future would never expire.
+/// How far a master's clock may be behind the time of the last log entry before that entry's time is considered wrong.
+/// Without this limit, jobs whose recorded end is far in the future would never expire.
 const BEHIND_MAX_MS: u64 = 3_600_000;
 
 /// The effects of an entry.
@@ -85,8 +85,8 @@ pub fn apply(entry: LogEntry, kv: &dyn Kv, meta: Meta) -> Result<Applied, StoreE
     Ok(Applied { outcomes, writes: draft.into_writes(), meta, changes, to_settle })
 }
 
-/// Returns the time of the next entry. Clocks differ between masters and can be set back; the log's time then stands
-/// still until the clock catches up.
+/// Returns the timestamp of the next log entry. If this master's clock is behind the last entry, the timestamp stays at
+/// `last_ms` until the clock catches up, unless the clock is more than [`BEHIND_MAX_MS`] behind.
 fn next_ms(last_ms: u64, now_ms: u64) -> u64 {
     if last_ms.saturating_sub(now_ms) > BEHIND_MAX_MS { now_ms } else { now_ms.max(last_ms) }
 }

@@ -13,8 +13,8 @@ use quipu_spec::ids::{Epoch, JobId};
 const UNMERGED_MAX: u32 = 64;
 /// Size above which a partial is merged immediately, because a merge holds all unmerged partials in memory.
 pub const UNMERGED_BYTES_MAX: usize = 256 << 10;
-/// Grouped partials grow when merged, so large grouped partials stay unmerged until they total about this many bytes.
-/// Such partials occur only in an in-memory store, or while a master does not support
+/// Large partials of grouped reductions stay unmerged until they total about this many bytes, because their merged
+/// result keeps growing. The store merges such partials only if it is in memory, or while some master does not support
 /// [`StoredRuns`](crate::progress::StoredRuns).
 const UNMERGED_GROUP_BYTES_MAX: usize = 64 << 20;
 
@@ -45,7 +45,7 @@ pub(super) fn complete(applier: &mut Applier<'_>, done: Completion) -> Result<Co
         let record = ShardRecord { shard: done.shard, rows: done.rows, output: done.output, made_by: done.made_by };
         put_output(applier, done.job, done.first_row, &record, done.spool);
     }
-    // Merge at the start of a pass too, because the merged partial records the pass number.
+    // Also merge the partials when a new pass begins, because the pass number is stored in the merged partial.
     if progress.runs.is_none() && (progress.unmerged >= UNMERGED_MAX || is_large || begins_pass) {
         merge_partials(applier, done.job, &mut progress)?;
     }
@@ -64,7 +64,8 @@ pub(super) fn put_output(
     let shard = ShardKey::Shard { first_row }.encode(job);
     match spool {
         Some(spool) => applier.draft.put(Table::SpoolOffsets, &shard, encode(&spool)),
-        // The output is a blob. Remove any stale offset of a lost shard that began at the same row.
+        // The output is stored in its own blob file and has no offset. Remove any offset left by a lost shard that
+        // began at the same row.
         None if matches!(record.output, OutputRecord::Filed { .. }) => {
             applier.draft.remove(Table::SpoolOffsets, &shard);
         }
@@ -85,7 +86,8 @@ pub(super) fn run_again(
     let key = job_key(job);
     let mut progress: Progress = applier.read(Table::Progress, &key)?.unwrap_or_default();
     if progress.failed > 0 {
-        // Failed rows are not recorded per shard, so every shard runs again.
+        // The job has failed rows, and the store does not record which shards they belong to. So every shard must run
+        // again, not only the lost shards.
         remove_shards(applier, job)?;
         progress = Progress { next_shard: progress.next_shard, ..Progress::default() };
     }
@@ -108,7 +110,8 @@ fn merge_partials(applier: &mut Applier<'_>, job: JobId, progress: &mut Progress
         _ => None,
     });
     let mut merged = None;
-    // A bad partial from a worker must not stop the store. The dispatcher gets the same error, and fails the job.
+    // If a worker's partial is invalid, skip the merge instead of stopping the store. The dispatcher gets the same
+    // error, and fails the job.
     if progress.partial.iter().chain(unmerged).try_for_each(|bytes| merge_partial(&mut merged, bytes)).is_err() {
         return Ok(());
     }
@@ -117,7 +120,8 @@ fn merge_partials(applier: &mut Applier<'_>, job: JobId, progress: &mut Progress
     }
     progress.partial = merged.map(|merged| merged.to_bytes().into());
     progress.unmerged = 0;
-    // The progress record is rewritten for every shard, so a large grouped partial stays in a shard's record.
+    // Store a large merged partial with groups in a shard's record instead of the progress record, because the progress
+    // record is rewritten whenever a shard completes.
     if let Some((key, record)) = shards.pop()
         && let Some(bytes) =
             progress.partial.take_if(|bytes| JobReducers::has_groups(bytes) && bytes.len() > UNMERGED_BYTES_MAX)

@@ -60,11 +60,12 @@ pub struct Usage {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobCounts {
-    /// Current jobs by durable state, in the order of [`JobState::ALL`].
+    /// The current number of jobs in each durable state, in the order of [`JobState::ALL`].
     pub states: [u64; JobState::ALL.len()],
-    /// Jobs that were submitted since counting began.
+    /// The number of jobs that were submitted since [`Index::begin_counting`].
     pub submitted: u64,
-    /// Jobs that have ended since counting began, by state in the same order.
+    /// The number of jobs that have ended since [`Index::begin_counting`], by final state in the order of
+    /// [`JobState::ALL`].
     pub ended: [u64; JobState::ALL.len()],
 }
 
@@ -84,17 +85,17 @@ impl JobCounts {
     }
 }
 
-/// A namespace that has jobs, or is about to.
+/// The index's state for a namespace that has jobs, or whose first jobs are being submitted.
 #[derive(Debug, Default)]
 struct IndexedNamespace {
     name: Namespace,
     usage: Usage,
     counts: JobCounts,
     queue: NamespaceQueue,
-    /// Jobs that are being submitted.
+    /// The number of jobs that are being submitted, and are not in the index yet.
     arriving: usize,
-    /// The token that opened this namespace, if any. The namespace counts against that token's limit on open
-    /// namespaces.
+    /// The token whose submission opened this namespace, if any. While the namespace has unfinished jobs, it counts
+    /// against that token's limit on open namespaces.
     opened_by: Option<Opener>,
 }
 
@@ -104,7 +105,8 @@ impl IndexedNamespace {
     }
 }
 
-/// The token that is charged for opening a namespace that the configuration does not name.
+/// The token that opened a namespace, by submitting a job to it when it had no unfinished jobs. A namespace that is not
+/// in the configuration counts against its opener's limit on open namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Opener {
     /// The cluster token, schedules and retries, which share one limit on open namespaces.
@@ -134,7 +136,7 @@ struct NamespaceQueue {
     /// Number of active jobs per priority key.
     active_by_priority: BTreeMap<i16, usize>,
     active: usize,
-    /// Number of paused active jobs. Other jobs may be activated in their place, but they stay in memory.
+    /// Number of active jobs that are paused. They stay in memory, but other jobs may be activated in their place.
     paused: usize,
     /// Bytes of the specs of all active jobs, paused or not.
     active_bytes: u64,
@@ -156,9 +158,10 @@ impl NamespaceQueue {
         self.active_bytes = if is_there { self.active_bytes + bytes } else { self.active_bytes.saturating_sub(bytes) };
     }
 
-    /// Returns how many active jobs compete with the next queued job. Only jobs of the same or a higher priority count,
-    /// so that a flood of low-priority jobs does not block it. The result is at least a quarter of all active jobs, so
-    /// that rising priorities cannot activate jobs without bound.
+    /// Returns the namespace's rank: the number of its active jobs that compete with its next queued job. Only jobs of
+    /// the same or a higher priority count, so that a flood of low-priority jobs does not block the queued job. The
+    /// rank is at least a quarter of all the namespace's active jobs, so that ever higher priorities cannot activate an
+    /// unbounded number of jobs.
     fn rank(&self) -> Option<usize> {
         let &(key, _) = self.queued.first()?;
         let as_important: usize = self.active_by_priority.range(..=key).map(|(_, count)| count).sum();
@@ -171,8 +174,8 @@ const ACTIVE_FACTOR: usize = 4;
 /// Limit on the spec bytes of all active jobs. Namespaces have equal shares, and each may always activate one job. In
 /// memory, a spec of many short formulas takes 14 times its text.
 const ACTIVE_BYTES_MAX: u64 = 32 << 20;
-/// Limit on a namespace's paused active jobs, unless its share of `limits.jobs_active_max` is larger. At the limit, no
-/// further job is activated.
+/// A namespace may have this many paused active jobs, or its share of `limits.jobs_active_max` if that is larger. At
+/// that limit, no further job of the namespace is activated.
 const ACTIVE_PAUSED_MIN: usize = 16;
 
 /// A summary of every job, with indexes by priority, due time, deadline and retention.
@@ -183,7 +186,7 @@ pub struct Index {
     active: BTreeMap<JobId, ActiveJob>,
     /// Namespaces with a queued job, by rank: the namespace with the fewest active jobs comes first.
     next: BTreeSet<(usize, u32)>,
-    /// How many namespaces have a queued or an active job.
+    /// The number of namespaces that have a queued or an active job.
     sharing: usize,
     scheduled: BTreeSet<(u64, JobId)>,
     deadlines: BTreeSet<(u64, JobId)>,
@@ -195,7 +198,7 @@ pub struct Index {
     free_numbers: Vec<u32>,
     /// Number of open namespaces charged to each opener.
     opened: BTreeMap<Opener, usize>,
-    /// Jobs that are being submitted.
+    /// The number of jobs of all namespaces that are being submitted, and are not in the index yet.
     arriving: usize,
     uploads: BTreeMap<JobId, Arc<str>>,
     /// Jobs whose record has an [`OutputState`].
@@ -281,8 +284,8 @@ impl Index {
             }
             self.uploads.insert(job, upload);
         }
-        // A verification also sets `retry_of`, but it is not a retry: dependents of the verified job must not wait for
-        // it.
+        // Do not record a verification job as a retry, although it also sets `retry_of`: dependents of the verified job
+        // must not wait for the verification.
         if let Some(earlier) = record.fixed.retry_of
             && record.recheck().is_none()
         {
@@ -302,7 +305,8 @@ impl Index {
             is_paused: record.paused,
             is_stage: matches!(record.totals, Some(TotalsLink::ComputesFor(_))),
         };
-        // After a restart, each unfinished job charges its namespace to the recorded opener again.
+        // An unfinished job counts its namespace against the token that opened it. This restores the counts of open
+        // namespaces after a restart.
         let opener = if indexed.state.is_final() { None } else { record.opened_by.map(Opener::from_number) };
         self.open_namespace(indexed.namespace, opener);
         let counts = &mut self.namespaces[indexed.namespace as usize].counts;
@@ -441,8 +445,8 @@ impl Index {
     }
 
     /// Activates and returns the next job: the first queued job of the namespace with the fewest active jobs.
-    /// Namespaces with jobs have equal shares of `active_max`, regardless of priorities, and at least one job each.
-    /// Jobs beyond a share that has since shrunk run to their end.
+    /// Namespaces with jobs have equal shares of `active_max`, regardless of priorities, and at least one job each. If
+    /// a namespace's share shrinks, the jobs that are already active still run to their end.
     pub fn activate_next(&mut self, active_max: usize) -> Option<JobId> {
         if self.is_queue_paused {
             return None;
@@ -532,7 +536,7 @@ impl Index {
         self.jobs.get(&job).map_or(0, |indexed| u64::from(indexed.spec_bytes))
     }
 
-    /// Changes a namespace's queue, and with it `sharing` and `next`.
+    /// Applies `change` to a namespace's queue, and updates `self.sharing` and `self.next` to match.
     fn change_queue(&mut self, namespace: u32, change: impl FnOnce(&mut NamespaceQueue)) {
         let queue = &mut self.namespaces[namespace as usize].queue;
         let shares = |queue: &NamespaceQueue| usize::from(queue.active > 0 || !queue.queued.is_empty());
@@ -664,8 +668,9 @@ impl Index {
         after.retain(|other| self.jobs.contains_key(&other.job));
     }
 
-    /// Returns the original job and the latest retry of each job with dependencies that was submitted after `job` in
-    /// the same namespace. The pairs are sorted by original job, so a job follows its dependencies.
+    /// Returns the jobs of the same namespace that were submitted after `job` and have dependencies. Each is a pair of
+    /// the original job and its latest retry. The pairs are sorted by original job, so every job comes after its
+    /// dependencies.
     pub fn waiters_after(&self, job: JobId) -> Vec<(JobId, JobId)> {
         let (first, namespace) = (self.first_try(job), self.jobs.get(&job).map(|indexed| indexed.namespace));
         let later = self
@@ -756,8 +761,8 @@ impl Index {
         passed.filter(|job| !self.is_active(*job)).take(most).collect()
     }
 
-    /// Returns up to `most` ended jobs that may be removed: those past their retention, and the earliest to expire
-    /// beyond `kept_max`.
+    /// Returns up to `most` ended jobs that may be removed: jobs whose retention has passed and, while more than
+    /// `kept_max` jobs are kept, the jobs that would expire first.
     pub fn outdated(&self, now_ms: u64, kept_max: usize, most: usize) -> Vec<JobId> {
         let over = self.kept.len().saturating_sub(kept_max);
         let passed = |(at, (until_ms, _)): &(usize, &(u64, JobId))| *at < over || *until_ms <= now_ms;

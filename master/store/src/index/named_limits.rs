@@ -1,5 +1,5 @@
 //! Named concurrency limits (`--limit license=5`): how many of a namespace's jobs with that limit name may be active at
-//! a time. The newest unfinished job sets the number.
+//! a time. If jobs give different maximums for one name, the newest unfinished job's maximum applies.
 
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,9 +30,10 @@ type LimitKey = (u32, Arc<str>);
 #[derive(Debug, Default)]
 pub(super) struct NamedLimits {
     limits: BTreeMap<LimitKey, NamedLimit>,
-    /// The limits of each job that has any and has not ended.
+    /// The named limits of each unfinished job. Jobs without limits have no entry.
     by_job: BTreeMap<JobId, Vec<LimitKey>>,
-    /// Jobs that count against their limits although they are not active.
+    /// Jobs that count against their limits although they are not active, because they have started and wait for their
+    /// totals.
     reserved: BTreeSet<JobId>,
 }
 
@@ -82,8 +83,8 @@ impl NamedLimits {
         }
     }
 
-    /// Holds back the next job of the queue if one of its limits is reached, until [`Self::next_for`] returns it.
-    /// Returns whether the job is now held.
+    /// If one of the limits of `job` is reached, holds the job back until [`Self::next_for`] returns it. Returns
+    /// whether the job is now held.
     pub(super) fn hold(&mut self, job: JobId, order: i16) -> bool {
         if self.reserved.contains(&job) {
             return false;
@@ -103,8 +104,8 @@ impl NamedLimits {
         }
     }
 
-    /// Removes and returns the next held job of each of this job's limits that has capacity. One job per limit is
-    /// enough: when that job starts, ends or is held by another limit, the next job is released.
+    /// For each limit of `job` that has capacity, removes and returns the first job that the limit holds back. One job
+    /// per limit is enough, because the next is released when that job starts, ends or is held by another limit.
     pub(super) fn next_for(&mut self, job: JobId) -> Vec<JobId> {
         let keys = self.by_job.get(&job).map_or(&[][..], Vec::as_slice);
         let mut next = Vec::new();

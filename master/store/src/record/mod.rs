@@ -1,5 +1,5 @@
-//! The stored records. Their format belongs to the store: types that clients also see have a separate stored
-//! representation in [`remote`], so a change to such a type does not compile until that is updated. Ids are stored as
+//! The records that the store writes. A type that clients also see has a separate stored representation in [`remote`],
+//! so changing the type causes a compile error instead of silently changing the stored format. Ids are stored as
 //! numbers and namespaces as names. Each record starts with its format version; `tests/golden.txt` pins the bytes.
 
 pub(super) mod remote;
@@ -51,7 +51,7 @@ pub struct Meta {
     pub id: uuid::Uuid,
     /// Number of the last command that was applied.
     pub last_applied: u64,
-    /// Number of the current leader's first command.
+    /// The current leader's epoch, which is the sequence number of its first command.
     pub epoch: u64,
     pub last_job: u64,
     pub last_schedule: u64,
@@ -62,12 +62,13 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// Returns the metadata for a restored copy of this store, which may lack later commands. The copy has a new id,
-    /// and its counters skip more ids than the original can have issued since its last command.
+    /// Returns the metadata for a copy of this store that is restored from a backup. The copy gets a new store id. Its
+    /// job, schedule and token counters skip ahead, past every id that the original store can have issued after the
+    /// backup.
     pub fn restored(self, now_ms: u64) -> Self {
         const SKIPPED_MIN: u64 = 1_000_000;
-        /// Ids skipped per elapsed millisecond, which is more than a master can issue. Ids still stay exact in JSON for
-        /// 2,800 years.
+        /// The number of ids skipped for each millisecond since the last command, which is more than a master can
+        /// issue. At this rate, ids remain exactly representable as JSON numbers for 2,800 years.
         const SKIPPED_PER_MS: u64 = 100;
         let skipped = SKIPPED_MIN + now_ms.saturating_sub(self.last_ms) * SKIPPED_PER_MS;
         let skip = |last: u64| (last + skipped).next_multiple_of(1_000);
@@ -90,12 +91,12 @@ pub struct JobRecord {
     pub fixed: JobFacts,
     /// Unix time before which the job does not run. Each retry sets a new time.
     pub not_before_ms: Option<u64>,
-    /// Retries so far.
+    /// The number of times that the job has been retried.
     pub retries: u32,
     /// The reason why the job failed, or is being retried.
     pub error: Option<ErrorRecord>,
     pub ended_at_ms: Option<u64>,
-    /// Total rows, once known.
+    /// The job's total number of rows, once it is known.
     pub rows_total: Option<u64>,
     /// Completed rows. This count and the counts below are set when the job ends.
     pub rows_done: u64,
@@ -111,8 +112,8 @@ pub struct JobRecord {
     /// Concurrency limits by name, shared with other jobs that use the name. Fixed at submission.
     #[serde(deserialize_with = "default_at_end")]
     pub limits: BTreeMap<String, u32>,
-    /// The token charged for opening the job's namespace, unless an operator configured the namespace. 0 is the cluster
-    /// token.
+    /// The token whose limit on open namespaces the job's namespace counts against, unless an operator configured the
+    /// namespace. 0 is the cluster token.
     #[serde(deserialize_with = "default_at_end")]
     pub opened_by: Option<u64>,
     /// The token that submitted the job; `None` for the cluster token and for a schedule.
@@ -121,7 +122,8 @@ pub struct JobRecord {
     /// The results that are estimates, if any.
     #[serde(deserialize_with = "default_at_end")]
     pub estimates: Option<ResultEstimates>,
-    /// Set while workers may have written files that are neither committed nor removed, also after the job's end.
+    /// The state of the job's output files. It is set while workers may have written files that are neither committed
+    /// nor removed, even after the job has ended.
     #[serde(deserialize_with = "default_at_end")]
     pub output: Option<OutputState>,
     #[serde(deserialize_with = "default_at_end")]
@@ -133,7 +135,7 @@ pub struct JobRecord {
 pub enum TotalsLink {
     /// This job waits for the given job, whose totals are not yet bound in this job's spec.
     Awaits(JobId),
-    /// This job is a stage of the given job, and is not listed.
+    /// This job computes totals for the given job, and does not appear in job lists.
     ComputesFor(JobId),
 }
 
@@ -144,7 +146,8 @@ pub enum OutputState {
     Staged,
     /// The commit stage may have been leased to a worker.
     Committing,
-    /// The job ends with `error`, unless the abort finds that its run was already committed.
+    /// The output files are being removed. The job then ends with `error`, unless the abort finds that the files were
+    /// already committed.
     Aborting { error: ErrorRecord, may_be_committed: bool },
 }
 
@@ -171,12 +174,13 @@ pub struct VerifiedRecord {
     pub recheck: Option<RecheckRecord>,
 }
 
-/// Which shards are executed again.
+/// The parameters of a verification job, which select the shards of another job that it executes again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecheckRecord {
     /// The job being verified.
     pub job: JobId,
-    /// Shards per thousand. `None` selects all shards of a small job, and a sample of a large one.
+    /// How many of every thousand shards run again. `None` selects all shards of a small job, and a sample of a large
+    /// one.
     pub permille: Option<u32>,
     /// Seed that selects the shards to run again.
     pub key: u64,
@@ -202,18 +206,18 @@ pub struct JobFacts {
     pub priority: i8,
     #[serde(with = "remote::dependencies")]
     pub after: Vec<Dependency>,
-    /// Retries allowed.
+    /// The maximum number of retries.
     pub retries_max: u32,
     /// How long the job is kept after its end.
     pub retention_ms: Option<u64>,
     pub idempotency_key: Option<String>,
-    /// Size of the spec, plus that of the planned spec once there is one.
+    /// The size of the submitted spec, plus the size of the planned spec once the job has been planned.
     pub spec_bytes: u64,
-    /// Total rows, where that is known from the start.
+    /// The job's total number of rows, if it is known at submission.
     pub rows_total: Option<u64>,
     /// Digests of the uploads that the job reads, separated by spaces.
     pub upload: Option<String>,
-    /// The job whose spec this one repeats.
+    /// If this job is a retry or a verification, the earlier job whose spec it repeats.
     pub retry_of: Option<JobId>,
     pub schedule: Option<ScheduleId>,
 }
@@ -246,7 +250,7 @@ pub enum OutputRecord {
     None,
     /// The serialised state of the shard's reductions, to be merged with other partials.
     Partial(Bytes),
-    /// A few rendered rows.
+    /// A few rendered rows, stored in the record itself.
     Inline(Bytes),
     /// Rendered rows in the job's file of results, as earlier versions recorded them.
     Spooled {
@@ -298,23 +302,24 @@ pub struct SpoolRecord {
     pub offset: u64,
 }
 
-/// The first part of a job's results, or all of them.
+/// The record of a job's result. It holds either the whole result, or the part that is not in the shards' records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ResultHead {
-    /// Rows, which are in the shards' records.
+    /// A result of rows. This holds only the header and the row count; the rows are in the shards' records.
     Rows {
         header: Bytes,
         rows: u64,
     },
     Document(Bytes),
-    /// A long document. Its chunks are stored like the outputs of shards, as rows 0, 1 and so on.
+    /// A long result document, stored in chunks. Each chunk is stored like the output of a shard, with its index as the
+    /// first row.
     Chunks(Vec<ResultChunkRecord>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResultChunkRecord {
     pub output: OutputRecord,
-    /// As in [`Completion::spool`](super::command::Completion::spool).
+    /// The chunk's offset in its job's result file; see [`Completion::spool`](super::command::Completion::spool).
     #[serde(skip)]
     pub spool: Option<SpoolRecord>,
 }
@@ -331,7 +336,7 @@ pub struct ScheduleRecord {
     pub last_at_ms: Option<u64>,
     pub last_job: Option<JobId>,
     pub runs: u64,
-    /// Runs skipped.
+    /// The number of runs that were skipped.
     pub missed: u64,
     pub idempotency_key: Option<String>,
     /// The due time and error of the last refused run, until a later run is submitted. Older records lack this field.
@@ -348,8 +353,9 @@ const CLOCK_OFF_MS: u64 = 86_400_000;
 const DECIDED_WITHIN_MS: u64 = 60_000;
 
 impl ScheduleRecord {
-    /// Returns the time up to which runs are decided, as of `now_ms`. A time far in the future came from a wrong clock,
-    /// and the schedule does not wait for it.
+    /// Returns the time up to which the schedule's runs have been submitted or skipped. If `decided_ms` is far ahead of
+    /// `now_ms`, a wrong clock set it, and a time shortly before `now_ms` is returned so that the schedule does not
+    /// stall.
     pub fn decided_at(&self, now_ms: u64) -> u64 {
         if self.decided_ms > now_ms.saturating_add(CLOCK_OFF_MS) {
             now_ms.saturating_sub(DECIDED_WITHIN_MS)
@@ -359,17 +365,17 @@ impl ScheduleRecord {
     }
 }
 
-/// The outcomes of a schedule's runs. Their jobs may be forgotten.
+/// The outcomes of a schedule's past runs, which are kept even after their jobs are forgotten.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunHistory {
     pub succeeded: u64,
     pub failed: u64,
     pub cancelled: u64,
-    /// Runs that could not be submitted.
+    /// The number of runs that could not be submitted.
     pub refused: u64,
-    /// Runs skipped because an earlier one had not ended.
+    /// The number of runs that were skipped because an earlier run had not ended.
     pub overlapped: u64,
-    /// Failed and refused runs since the last success.
+    /// The number of runs that have failed or were refused since the last successful run.
     pub failures_in_a_row: u64,
     pub last_end: Option<RunEnd>,
 }
@@ -444,7 +450,7 @@ impl FunctionRecord {
 pub struct SessionId {
     /// The token that opened the session; `None` for the cluster token.
     pub token: Option<TokenId>,
-    /// A random number.
+    /// A random number that distinguishes the sessions of one token.
     pub number: [u8; 16],
 }
 
@@ -506,7 +512,7 @@ pub struct ErrorRecord {
     pub kind: ErrorKind,
     pub code: String,
     pub message: String,
-    /// Formula, line and column.
+    /// The error's position: the formula's text, the line and the column.
     pub position: Option<(String, u32, u32)>,
 }
 

@@ -4,41 +4,43 @@ use quipu_spec::ids::JobId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
-    /// One record under [`META_KEY`]: [`Meta`](super::Meta).
+    /// Holds a single [`Meta`](super::Meta) record, under [`META_KEY`].
     Meta,
-    /// [`JobRecord`](super::JobRecord) by job.
+    /// Maps a job id to its [`JobRecord`](super::JobRecord).
     Jobs,
-    /// The spec as JSON, by job, and the planned spec by [`planned_spec_key`]. JSON outlives changes of the spec's
-    /// type.
+    /// Maps a job id to its submitted spec, and [`planned_spec_key`] to its planned spec. Specs are stored as JSON,
+    /// which stays readable when the spec's type changes.
     Specs,
-    /// [`KeyRecord`](super::KeyRecord) by idempotency key.
+    /// Maps an idempotency key to its [`KeyRecord`](super::KeyRecord).
     Keys,
-    /// [`Progress`](crate::progress::Progress) by job, from its first completed shard to its end.
+    /// Maps a job id to its [`Progress`](crate::progress::Progress), from the job's first completed shard until its
+    /// end.
     Progress,
-    /// [`ShardRecord`](super::ShardRecord) by job and [`ShardKey`](crate::shard_key::ShardKey).
+    /// Maps a job id and a [`ShardKey`](crate::shard_key::ShardKey) to a [`ShardRecord`](super::ShardRecord).
     Shards,
-    /// [`ResultHead`](super::ResultHead) by job.
+    /// Maps a job id to its [`ResultHead`](super::ResultHead).
     Results,
     /// Dependencies between jobs. The key is a job and a job that waits for it; the value is empty.
     Waits,
-    /// [`ScheduleRecord`](super::ScheduleRecord) by schedule.
+    /// Maps a schedule id to its [`ScheduleRecord`](super::ScheduleRecord).
     Schedules,
-    /// [`TokenRecord`](super::TokenRecord) by token.
+    /// Maps a token id to its [`TokenRecord`](super::TokenRecord).
     Tokens,
-    /// [`JoinTokenRecord`](super::JoinTokenRecord) by token. Join tokens and client tokens share one counter.
+    /// Maps a token id to its [`JoinTokenRecord`](super::JoinTokenRecord). Join tokens and client tokens get their ids
+    /// from one counter.
     JoinTokens,
-    /// [`JoinedRecord`](super::JoinedRecord) by the worker's node id.
+    /// Maps a worker's node id to its [`JoinedRecord`](super::JoinedRecord).
     JoinedWorkers,
     /// Pauses: the key is the name of a paused namespace or [`PAUSED_QUEUE_KEY`], and the value is empty. The table
     /// also holds [`MOUNTS_KEY`].
     Pauses,
-    /// [`NoticeRecord`](super::NoticeRecord) by job, until its webhook was delivered.
+    /// Maps a job id to its [`NoticeRecord`](super::NoticeRecord), until the job's webhook is delivered.
     Notices,
-    /// [`LogoutRecord`](super::LogoutRecord) by [`SessionId::key`](super::SessionId::key).
+    /// Maps a [`SessionId::key`](super::SessionId::key) to its [`LogoutRecord`](super::LogoutRecord).
     Logouts,
-    /// [`SpoolRecord`](super::SpoolRecord) by job and first row.
+    /// Maps a job id and a shard's first row to a [`SpoolRecord`](super::SpoolRecord).
     SpoolOffsets,
-    /// [`FunctionRecord`](super::FunctionRecord) by [`FunctionRecord::key`](super::FunctionRecord::key).
+    /// Maps a [`FunctionRecord::key`](super::FunctionRecord::key) to its [`FunctionRecord`](super::FunctionRecord).
     Functions,
     /// Entries of the replicated log, by index.
     Log,
@@ -86,8 +88,9 @@ pub const META_KEY: &[u8] = b"meta";
 /// The key of [`Table::Pauses`] under which the whole queue is paused; no namespace can have this name.
 pub(crate) const PAUSED_QUEUE_KEY: &[u8] = b"*";
 
-/// The key of [`Table::Pauses`] that holds all [`MountRecord`](super::MountRecord)s. Older masters skip this key,
-/// which names no namespace, but would refuse a snapshot or a backup with another table.
+/// The key of [`Table::Pauses`] that holds all [`MountRecord`](super::MountRecord)s. They have no table of their own,
+/// because older masters would refuse a snapshot or a backup with an unknown table. Older masters skip this key,
+/// because it is not a namespace's name.
 pub(crate) const MOUNTS_KEY: &[u8] = b"*mounts";
 
 pub fn job_key(job: JobId) -> [u8; 8] {

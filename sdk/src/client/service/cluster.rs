@@ -1,4 +1,4 @@
-//! The requests for the health, nodes and masters of a cluster.
+//! The client's methods for the health, nodes and masters of a cluster.
 
 use crate::client::failure::RequestFailure;
 use crate::client::{Busy, HttpClient};

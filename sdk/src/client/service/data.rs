@@ -1,4 +1,4 @@
-//! The requests for the tables that jobs read, and their results.
+//! The client's methods that upload tables and read the results of jobs.
 
 use crate::client::{HttpClient, results};
 use async_trait::async_trait;
@@ -23,7 +23,7 @@ impl DataService for HttpClient {
         results::results(self.clone(), job, offset).await
     }
 
-    /// Never retries, because the stream of bytes can't be read twice.
+    /// Uploads a table. The request is never retried, because the stream `bytes` can't be read twice.
     async fn upload_announced(
         &self,
         namespace: &Namespace,

@@ -1,4 +1,4 @@
-//! The requests for formulas and workbooks, without a job.
+//! The client's methods that evaluate and check formulas synchronously, without a job.
 
 use crate::client::requests::json;
 use crate::client::{Busy, HttpClient, eval};

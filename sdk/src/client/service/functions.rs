@@ -1,4 +1,4 @@
-//! The requests for the functions that formulas may call.
+//! The client's methods that manage user-defined functions.
 
 use crate::client::requests::json;
 use crate::client::{Busy, HttpClient};

@@ -1,4 +1,4 @@
-//! The client's implementation of [`JobService`], one file for each part.
+//! The client's implementation of [`JobService`], with one file for each of its supertraits.
 
 mod cluster;
 mod data;
@@ -15,8 +15,8 @@ use std::ops::Deref;
 
 impl JobService for HttpClient {}
 
-/// Makes the methods of every part of [`JobService`] callable without importing that part. Programs that import only
-/// `JobService` depend on this.
+/// Lets callers use the methods of every supertrait of [`JobService`] without importing those traits. Programs that
+/// import only `JobService` depend on this.
 impl Deref for HttpClient {
     type Target = dyn JobService;
 

@@ -1,4 +1,4 @@
-//! The requests for submissions of jobs, and changes to them.
+//! The client's methods that submit jobs and change submitted jobs.
 
 use crate::client::requests::{chosen, json};
 use crate::client::{Busy, HttpClient, batch};

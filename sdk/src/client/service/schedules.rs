@@ -1,4 +1,4 @@
-//! The requests for recurring jobs.
+//! The client's methods that manage schedules.
 
 use crate::client::requests::{chosen, json};
 use crate::client::{Busy, HttpClient};

@@ -1,4 +1,4 @@
-//! The requests for the state and progress of jobs.
+//! The client's methods that read the state and progress of jobs.
 
 use crate::client::requests::list_path;
 use crate::client::{HttpClient, watch};
@@ -26,7 +26,7 @@ impl StatusService for HttpClient {
             let page: JobPage = self.get(&(list_path(&query, page_limit) + &cursor)).await?;
             jobs.extend(page.jobs.into_iter().take(page_limit));
             match page.next {
-                // A cursor that does not advance would make an endless loop.
+                // Fetch the next page only if the cursor has advanced, because otherwise the loop would never end.
                 Some(next) if after.is_none_or(|after| next != after && (next < after) == query.newest_first) => {
                     after = Some(next);
                 }
@@ -43,7 +43,7 @@ impl StatusService for HttpClient {
         }
     }
 
-    /// Reconnects when the stream is lost. After
+    /// Streams the job's view at each change, and reconnects when the stream is lost. After
     /// [`ClientTimeouts::tries_max`](crate::client::ClientTimeouts::tries_max) losses and at least
     /// [`ClientTimeouts::restart_patience`](crate::client::ClientTimeouts::restart_patience) without progress of the
     /// job, the stream ends without a final state.

@@ -1,4 +1,4 @@
-//! The requests for the tokens of clients and of joining workers.
+//! The client's methods that manage client tokens and join tokens.
 
 use crate::client::{Busy, HttpClient};
 use async_trait::async_trait;

@@ -29,11 +29,12 @@ const CODE_KEY: &str = "quipu-code";
 const DOMAIN: &str = "quipu";
 /// The maximum nesting depth of tuples in a value. The limits on formulas are far lower.
 const VALUE_DEPTH_MAX: usize = 64;
-/// The maximum size of a status's message, and of its formula. Clients accept 8 KiB of metadata by default, which must
-/// hold the percent-encoded message, and both texts again in base64.
+/// The maximum size of the message of a gRPC status, and of the formula in its details. By default, clients accept 8
+/// KiB of metadata. That must hold the percent-encoded message, plus the message and the formula in base64.
 const STATUS_TEXT_BYTES_MAX: usize = 1024;
 
-/// Cuts the middle out of a long text. The end is kept because a message ends with its remedy.
+/// Shortens a long text by removing its middle. The end is kept, because an error message ends with advice on how to
+/// fix the error.
 fn shortened(text: &str) -> String {
     if text.len() <= STATUS_TEXT_BYTES_MAX {
         return text.to_owned();
@@ -81,7 +82,8 @@ fn code_of(kind: ErrorKind) -> Code {
     }
 }
 
-/// Maps the HTTP status of a response that is not from our gRPC handlers, as the gRPC protocol specifies.
+/// Converts an HTTP status to a gRPC status, as the gRPC protocol specifies. Used for responses that do not come from
+/// the gRPC handlers.
 pub(super) fn status_of_http(status: StatusCode) -> Status {
     let code = match status.as_u16() {
         400 => Code::Internal,
@@ -137,7 +139,7 @@ pub(super) fn problem(error: ServiceError) -> Problem {
     Problem { code: error.code.into(), message: error.message, line, column, retry_after_s, length: 0 }
 }
 
-/// Converts one request of an `Evaluate` stream. The caller keeps the request's id.
+/// Converts one request of an `Evaluate` stream to an [`EvalRequest`]. The result does not include the request's id.
 pub(super) fn evaluation(request: EvaluateRequest) -> Result<EvalRequest, Refusal> {
     let EvaluateRequest { id: _, formula, variables: given, cache, symbols: may_name, namespace: name, types, strict } =
         request;

@@ -1,4 +1,5 @@
-//! The health service of gRPC: it follows `/readyz`, for the whole server and for each of its services.
+//! The gRPC health service. It reports the same readiness as `/readyz`, for the whole server and for each of its
+//! services.
 
 use super::super::Api;
 use super::super::cluster::readiness;

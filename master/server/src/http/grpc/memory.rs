@@ -21,7 +21,8 @@ use std::sync::Arc;
 const EVALUATIONS_FACTOR: u64 = 64;
 /// Size of the length prefix before each gRPC message.
 const MESSAGE_HEAD_BYTES: usize = 5;
-/// Allowance for bytes of later messages that arrive together with one message of a stream.
+/// How many bytes of a stream's later messages may arrive together with the current message, without counting against
+/// its size limit.
 const FRAME_BYTES: usize = 32 << 10;
 
 /// Charges the messages of a gRPC call before they are decoded, until the call ends.
@@ -59,7 +60,7 @@ struct CallCharge {
     /// Bytes that may arrive in addition to `eval_bytes_max`: a message's length prefix, or the start of later
     /// messages.
     bytes_beside: usize,
-    /// Bytes received since the last message was taken.
+    /// Bytes received since [`CallMemory::take`] was last called.
     message_bytes: usize,
     /// The error that stopped the reading of the request.
     refused: Option<ServiceError>,
@@ -95,8 +96,8 @@ impl CallMemory {
         self.0.lock().charge.grow(bytes as u64).map_err(no_memory)
     }
 
-    /// Takes the memory charge for the bytes received since `take` was last called. A stream holds the charge until it
-    /// has answered the message in those bytes.
+    /// Returns the memory charge for the bytes received since the previous call, and starts a new charge. A streaming
+    /// call holds the returned charge until it has answered the message that those bytes contained.
     pub(super) fn take(&self) -> Result<Charge, Refusal> {
         let mut call = self.0.lock();
         call.message_bytes = 0;

@@ -1,4 +1,4 @@
-//! gRPC beside HTTP: on the same port, behind the same guard.
+//! The gRPC API. It is served on the same port as the HTTP API, and its calls pass the same `guard` middleware.
 //!
 //! [`router`] has the services; [`translate`] wraps the guard, turns problem+json into the status of a call, and
 //! enforces a call's deadline. [`quipu`] answers the calls, [`health`] the probes, [`convert`] converts the messages,
@@ -44,7 +44,8 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
 use tonic_health::pb::health_server::HealthServer;
 
-/// The only call whose client may stay silent indefinitely. It takes a stream permit, and no request permit.
+/// The path of `Evaluate`, the only gRPC call whose client may stay silent indefinitely. The call takes a stream permit
+/// instead of a request permit.
 const EVALUATE_PATH: &str = "/quipu.v1.Quipu/Evaluate";
 /// The only gRPC call that needs no token.
 const CHECK_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
@@ -99,7 +100,8 @@ pub(super) fn router(api: &Arc<Api>) -> Router {
 #[derive(Clone, Copy, Debug)]
 struct CallDeadline(Instant);
 
-/// Converts every response to a gRPC call into a status, whichever layer produced it, and enforces the call's deadline.
+/// Middleware that enforces a gRPC call's deadline, and converts HTTP error responses from any inner layer into gRPC
+/// statuses.
 pub(super) async fn translate(api: &Api, mut request: Request, next: impl NextStage) -> Response {
     if !is_call(request.headers()) {
         return next.run(request).await;
@@ -150,7 +152,7 @@ pub(super) fn is_call(headers: &HeaderMap) -> bool {
 }
 
 fn is_grpc(media_type: &[u8]) -> bool {
-    // gRPC-Web, which a page could send, has another media type.
+    // Do not match `application/grpc-web`, because a web page could send a request of that type.
     media_type.strip_prefix(b"application/grpc").is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 

@@ -36,7 +36,8 @@ use tokio::time::{Instant, sleep_until};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-/// Estimated bytes of a result per byte of its request, for formulas that concatenate strings.
+/// Estimated maximum size of a formula's result, as a multiple of the size of its request. A result can be larger than
+/// its request if the formula concatenates strings.
 const ANSWER_FACTOR: usize = 64;
 
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
@@ -190,8 +191,8 @@ impl Quipu for Calls {
                 request
             }
         });
-        // Requests read before the master stops are answered. The stream then fails, unless the client had finished
-        // sending.
+        // When the master stops, it still answers the requests that it has already read. The stream then fails, unless
+        // the client had finished sending.
         let (stop, is_whole) = (self.api.stop.clone(), Arc::new(AtomicBool::new(false)));
         let whole = Arc::clone(&is_whole);
         let end = stream::poll_fn(move |_| {
@@ -257,7 +258,7 @@ impl Pace {
     }
 }
 
-/// Returns the caller that the guard has identified.
+/// Returns the caller that the `guard` middleware has authenticated.
 fn caller(extensions: &Extensions) -> Result<Caller, Status> {
     extensions.get().cloned().ok_or_else(|| Status::unauthenticated("the call has no caller"))
 }
@@ -277,7 +278,8 @@ fn refused(refusal: Refusal) -> Status {
     status_of(&refusal.into_error())
 }
 
-/// Returns the trace context in `metadata`: the caller's own, or that of this call's span if tracing has replaced it.
+/// Returns the `traceparent` value in `metadata`, if it is valid. It is the context that the client sent, unless the
+/// tracing middleware has replaced it with the context of this call's span.
 fn traceparent(metadata: &MetadataMap) -> Option<String> {
     let text = metadata.get(TRACEPARENT_HEADER)?.to_str().ok()?;
     is_traceparent(text).then(|| text.to_owned())

@@ -1,5 +1,5 @@
-//! Adapts the document to client generators. They need a name for each object of a union, do not support `items:
-//! false`, and read integer formats that OpenAPI does not define as arbitrary numbers.
+//! Adapts the OpenAPI document to client generators. These generators need a name for each object of a union, do not
+//! support `items: false`, and read integer formats that OpenAPI does not define as arbitrary numbers.
 
 use serde_json::{Map, Value, json};
 
@@ -38,7 +38,7 @@ fn each_object(value: &mut Value, change: &mut impl FnMut(&mut Map<String, Value
     }
 }
 
-/// Replaces `items: false` by a length.
+/// Replaces `items: false` in a tuple's schema with `minItems` and `maxItems`.
 fn close_tuple(object: &mut Map<String, Value>) {
     if object.get("items") != Some(&Value::Bool(false)) {
         return;
@@ -54,8 +54,8 @@ fn bound_integer(object: &mut Map<String, Value>) {
     let format = object.get("format").and_then(Value::as_str);
     let Some((format, min, max)) = INTEGERS.into_iter().find(|(name, ..)| format == Some(*name)) else { return };
     let declared = |bound: &str| object.get(bound).and_then(Value::as_f64);
-    // Declared bounds are floats, so a bound near the limits of a 64-bit integer is rounded. It stands for the limit of
-    // the type.
+    // Use a declared bound only if it is strictly within the range of the integer type, and the type's limit otherwise.
+    // Declared bounds are floats, so a bound near the limits of a 64-bit integer has been rounded.
     let is_within = |bound: &f64| (min as f64) < *bound && *bound < max as f64;
     let min = declared("minimum").filter(is_within).map_or(min, |bound| bound as i128);
     let max = declared("maximum").filter(is_within).map_or(max, |bound| bound as i128);
@@ -68,7 +68,8 @@ fn bound_integer(object: &mut Map<String, Value>) {
     }
 }
 
-/// Replaces the copies of a component that utoipa makes (in tuples, in maps) by a reference to it.
+/// Replaces each inline copy of a component's schema with a reference to the component. utoipa makes such copies in
+/// tuples and maps.
 fn reference_copies(schemas: &mut Map<String, Value>) {
     let is_worth_it = |schema: &Value| ["oneOf", "anyOf", "enum"].iter().any(|member| schema.get(member).is_some());
     let originals = schemas.iter().filter(|(_, schema)| is_worth_it(schema));

@@ -20,7 +20,7 @@ printed by `quipu token new` or `quipu secret token`, or the cookie of a browser
 problem+json (RFC 9457) with a stable `code` and, for an invalid formula, the position. 429 comes with `Retry-After`.";
 
 pub(super) fn document_json(endpoints: Vec<Endpoint<HttpState>>) -> Value {
-    // A test makes sure that the document can be serialised.
+    // The default is never used: a test checks that the document can be serialised.
     let mut document = serde_json::to_value(build(endpoints)).unwrap_or_default();
     plain_descriptions(&mut document);
     generators::adapt(&mut document);

@@ -338,7 +338,7 @@ async fn body_integers_match_documented_bounds() {
 }
 
 #[tokio::test]
-async fn url_integers_match_documented_bounds() {
+async fn integer_parameters_outside_openapi_bounds_are_rejected() {
     let server = super::start(|_| {}).await;
     server.master.add_cancelled(&quipu_test_master::eval_spec()).await;
     let document = Document(server.get("/openapi.json").await.json());
