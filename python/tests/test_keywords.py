@@ -75,7 +75,7 @@ def test_keywords_that_do_not_fit_are_refused(command, options, message):
         ("missing.csv", {}, "not_found", "unreadable_table"),
         (DATA, {"sort": "y"}, "bad_name", "bad_name"),
         (DATA, {"by": "k"}, "usage", "bad_reduction"),
-        (DATA, {"reduce": "zork"}, "usage", "bad_reduction"),
+        (DATA, {"reduce": "zork"}, "usage", "unknown_reduction"),
         (DATA, {"reduce": "count", "limit": 1}, "usage", "bad_field"),
         (DATA, {"zzz": 1}, "usage", "bad_field"),
         (DATA, {"where": "y > 1"}, "unknown_variable", "unknown_variable"),
