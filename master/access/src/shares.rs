@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_of_claim_decides_which_permit_is_evicted() {
+    fn renewals_and_operators_evict_permits_that_ordinary_claims_cannot() {
         let mut shares = Test::new(2);
         for name in 0..2 {
             acquire(&mut shares, ("many", 1), Claim::Share, name, name.into());

@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn job_reading_an_unfinished_upload_learns_whether_it_succeeded() {
+    async fn upload_reports_its_outcome_to_a_job_that_is_already_reading_it() {
         use futures_util::FutureExt;
         let dir = tempfile::tempdir().expect("a directory");
         let (uploads, namespace) = (open(dir.path(), 100), Namespace::default());

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_is_in_doubt_if_a_resumed_job_has_no_state_and_abort_fails() {
+    fn refused_abort_of_a_resumed_job_leaves_its_commit_outcome_unknown() {
         let mut outputs = DirectOutputs::default();
         outputs.resume(JOB);
         assert_eq!(cancel(&mut outputs, 0), [OutputEffect::StartAbort(JOB)]);

@@ -132,7 +132,7 @@ mod tests {
     use prometheus_client::registry::Registry;
 
     #[test]
-    fn value_is_counted_in_the_first_matching_bucket() {
+    fn histogram_counts_a_value_in_the_first_matching_bucket() {
         let histogram = AtomicHistogram::new(Buckets::LATENCY);
         for ns in [0, 10_000, 10_001, u64::MAX / 2] {
             histogram.observe(ns);

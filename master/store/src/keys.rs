@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn request_with_a_limit_matches_only_a_stored_job_without_a_limit() {
+    fn job_of_an_older_client_is_recognized_only_if_it_has_no_row_limit() {
         let limited = |rows| JobSpec { client_limit: Some(rows), ..job("x") };
         assert!(repeats(&limited(2), &job("x")));
         assert!(!repeats(&limited(2), &job("x + 1")));
@@ -124,14 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn sorted_request_matches_only_a_stored_job_without_sort_keys() {
+    fn job_of_an_older_client_is_recognized_only_if_it_has_no_sort_keys() {
         let sorted = |key| job("x").sortable_by(&[SortKey::parse(key)]);
         assert!(repeats(&sorted("x"), &JobSpec { format: RowFormat::Arrow, ..job("x") }));
         assert!(!repeats(&sorted("x"), &sorted("x:desc")));
     }
 
     #[test]
-    fn request_matches_a_stored_job_whose_client_computed_the_totals() {
+    fn job_of_an_older_client_is_recognized_despite_precomputed_totals() {
         let bound = |name: &str, value| JobSpec { bindings: vec![(name.into(), Scalar::Int(value))], ..job("sum(x)") };
         assert!(repeats(&job("sum(x)"), &bound("sum(x)", 1)));
         assert!(!repeats(&bound("sum(x)", 2), &bound("sum(x)", 1)));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn scoped_keys_round_trip_without_collisions() {
+    fn scoped_idempotency_keys_round_trip_without_collisions() {
         let mut seen = std::collections::BTreeSet::new();
         for owner in KeyOwner::ALL {
             for (namespace, key) in [("default", "k"), ("default", "n/k"), ("n", "k"), ("n", "default k")] {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn legacy_keys_do_not_parse_as_scoped() {
+    fn legacy_idempotency_keys_do_not_parse_as_scoped_keys() {
         for text in ["k", "n/k", "job", "other n k", ""] {
             assert_eq!(ScopedKey::parse(text), None, "{text}");
         }

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn no_ticks_lie_between_a_few_integer_heat_map_keys() {
+    fn short_integer_axis_of_a_heat_map_has_no_fractional_ticks() {
         assert_eq!(labels(&ACROSS.level_ticks(&levels([1.0, 2.0, 3.0]))), "1 | 2 | 3");
     }
 

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn output_name_of_an_existing_column_is_refused() {
+    fn output_name_that_collides_with_an_input_column_is_refused() {
         let schema = schema(&[("unit price", "unit_price")]);
         assert!(check_output_name(&schema, "result").is_ok());
         assert!(check_output_name(&schema, "my result").is_ok());

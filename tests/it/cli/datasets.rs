@@ -170,7 +170,7 @@ fn range_lookup_accepts_parquet_upper_bounds_that_are_all_null() {
 }
 
 #[test]
-fn range_bound_without_utc_offset_deep_in_a_lookup_is_reported() {
+fn missing_utc_offset_in_the_last_row_of_a_long_lookup_is_reported() {
     let files = Files::new(&[("t.csv", "x\n2024-02-01T00:00:00Z\n")]);
     let open: String = (0..10_100).map(|key| format!("{key},2024-01-01T00:00:00+01:00,,7\n")).collect();
     files.write("l.csv", format!("k,lo,hi,v\n{open}-1,2024-01-01T00:00:00+01:00,2025-01-01T00:00:00,8\n"));

@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_line_is_rejected() {
+    fn line_over_the_length_limit_is_rejected() {
         let mut endless = BufReader::new(io::repeat(b'x'));
         let refused = read_lines(&mut endless, 0).err().unwrap();
         assert!(refused.to_string().contains("line 1 is longer"), "{refused}");

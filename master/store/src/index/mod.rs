@@ -1004,7 +1004,7 @@ mod tests {
     }
 
     #[test]
-    fn finished_job_is_counted_once() {
+    fn job_index_counts_a_finished_job_once() {
         let mut index = index(&[(1, 0), (2, 0)]);
         index.apply(JobId(3), Some(&record(JobState::Failed, 0)));
         index.begin_counting();
@@ -1021,7 +1021,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_tracked_separately() {
+    fn job_index_tracks_each_namespace_separately() {
         let (mine, other): (Namespace, Namespace) = ("mine".parse().unwrap(), "other".parse().unwrap());
         let mut index = Index::new(1_000);
         let mut job = record(JobState::Queued, 0);
@@ -1042,7 +1042,7 @@ mod tests {
     }
 
     #[test]
-    fn new_namespace_counts_against_the_token_that_first_uses_it() {
+    fn new_namespace_counts_toward_the_limit_of_the_token_that_creates_it() {
         let name: Namespace = "new".parse().unwrap();
         let (token, other) = (Opener::Token(TokenId(1)), Opener::Token(TokenId(2)));
         let mut index = Index::new(1_000);

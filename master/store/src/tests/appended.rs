@@ -27,18 +27,18 @@ fn appended_field_is_decoded_when_the_record_has_it() {
 }
 
 #[test]
-fn damaged_field_is_rejected() {
+fn record_with_a_damaged_appended_field_is_rejected() {
     assert_eq!(shard(&[7, 1, b'w']), None);
 }
 
 #[test]
-fn truncated_field_is_rejected() {
+fn record_with_a_truncated_appended_field_is_rejected() {
     assert_eq!(shard(&[1]), None);
     assert_eq!(shard(&[1, 2, b'w']), None);
 }
 
 #[test]
-fn truncated_number_is_rejected() {
+fn record_that_ends_within_a_number_is_rejected() {
     let bytes = encode(&Meta { last_ms: 300, ..Meta::default() });
     assert!(decode::<Meta>(Table::Meta, &bytes[..bytes.len() - 1]).is_err());
 }

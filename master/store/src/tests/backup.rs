@@ -112,7 +112,7 @@ fn verification_finds_no_problems_in_an_intact_store() {
 }
 
 #[test]
-fn each_kind_of_damage_is_reported() {
+fn verification_reports_each_kind_of_damage_to_a_store() {
     let bad_results = |data_dir: &Path| {
         let path = Layout::new(data_dir).results().join("1");
         let mut bytes = fs::read(&path).expect("read");
@@ -179,7 +179,7 @@ fn each_kind_of_damage_is_reported() {
 }
 
 #[test]
-fn compaction_preserves_contents() {
+fn compaction_preserves_the_contents_of_the_store() {
     let (_dir, data_dir) = full();
     let before = everything(&data_dir);
     let done = compact(&data_dir).expect("compacted");
@@ -261,7 +261,7 @@ fn import_refuses_a_directory_that_is_already_used() {
 }
 
 #[test]
-fn import_removes_leftovers_of_killed_import() {
+fn import_removes_the_files_left_by_an_interrupted_import() {
     let (dir, data_dir) = full();
     let (file, target) = (dir.path().join("backup.tar"), dir.path().join("target"));
     export(&data_dir, &file).expect("exported");
@@ -275,7 +275,7 @@ fn import_removes_leftovers_of_killed_import() {
 }
 
 #[test]
-fn missing_store_is_not_created() {
+fn maintenance_does_not_create_a_missing_store() {
     let dir = tmpfs_dir();
     let target = dir.path().join("backup.tar");
     for missing in [dir.path().to_owned(), dir.path().join("missing")] {

@@ -69,7 +69,7 @@ fn webhook_is_pending_until_it_is_dropped_or_its_job_is_deleted() {
 }
 
 #[test]
-fn finished_job_loses_its_output_state_only_if_it_succeeded() {
+fn commit_state_of_an_output_is_cleared_only_when_its_job_succeeds() {
     let (store, epoch) = memory();
     let set = |job, state| Command::SetOutput { job: JobId(job), epoch, state };
     let outputs = || [1, 2].map(|job| store.job(JobId(job)).expect("read").expect("exists").output);
@@ -131,7 +131,7 @@ fn completion_that_overlaps_recorded_rows_is_ignored() {
 }
 
 #[test]
-fn rows_with_lost_output_run_again() {
+fn rows_are_computed_again_when_their_output_is_lost() {
     let (store, epoch) = memory();
     let filed = || OutputRecord::Filed { len: 3, digest: [7; 32] };
     let again = |job, epoch, shards: &[u64]| Command::RunAgain { job: JobId(job), epoch, shards: shards.to_vec() };
@@ -207,7 +207,7 @@ fn partials_are_merged_in_batches() {
 }
 
 #[test]
-fn complete_checkpoint_replaces_its_partials() {
+fn fully_written_checkpoint_replaces_the_partials_that_it_covers() {
     use CommandOutcome::{Done, Ignored};
     let (store, epoch) = memory();
     let run = |row, text: &'static str| complete(1, epoch, row, 1, OutputRecord::Run(text.into()));
@@ -323,7 +323,7 @@ fn dependent_jobs_beyond_the_limit_are_refused() {
 }
 
 #[test]
-fn scheduled_job_is_released_when_due() {
+fn scheduled_job_is_released_only_at_its_start_time() {
     let clock = Arc::new(AtomicU64::new(100));
     let (store, epoch) = by_clock(&clock);
     let mut later = new_job(None);
@@ -350,7 +350,7 @@ fn scheduled_job_is_released_when_due() {
 }
 
 #[test]
-fn forgotten_job_leaves_no_records() {
+fn deleted_job_leaves_no_records() {
     let (store, epoch) = memory();
     let forget = || Command::Forget { job: JobId(1) };
     decide(
@@ -470,7 +470,7 @@ fn manual_run_does_not_advance_its_schedule() {
 }
 
 #[test]
-fn wrong_clock_does_not_block_schedule() {
+fn schedule_created_while_the_clock_was_ahead_still_advances() {
     const DAY: u64 = 86_400_000;
     let clock = Arc::new(AtomicU64::new(200 * DAY));
     let (store, _) = by_clock(&clock);
@@ -672,7 +672,7 @@ fn join_token_limits_are_enforced() {
 }
 
 #[test]
-fn revoking_worker_revokes_its_token() {
+fn revoking_a_worker_also_revokes_its_join_token() {
     let (store, _) = memory();
     let record =
         JoinTokenRecord { digest: [7; 32], zone: String::new(), uses_left: 9, created_at_ms: 0, expires_at_ms: 200 };
@@ -763,7 +763,7 @@ fn new_leader_queues_jobs_whose_dependencies_have_ended() {
 }
 
 #[test]
-fn lagging_clock_does_not_rewind_log_time() {
+fn log_timestamps_do_not_decrease_when_the_clock_is_behind() {
     const NOW_MS: u64 = 1_800_000_000_000;
     const MINUTE_MS: u64 = 60_000;
     let dir = tempfile::tempdir().expect("a directory");

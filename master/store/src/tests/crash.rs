@@ -33,7 +33,7 @@ pub(crate) fn reach(name: &str) {
 
 /// The child process: writes to a store and prints each acknowledged command, until it is aborted.
 #[test]
-fn child() {
+fn child_process_writes_to_a_store_until_it_is_aborted() {
     let Ok(dir) = std::env::var(DIR) else { return };
     let store = open(Path::new(&dir));
     let epoch = lead(&store);
@@ -67,7 +67,7 @@ fn say(line: &str) {
 /// Runs a child process on a directory until it dies, and returns the lines that it printed.
 fn run_child(dir: &Path, point: &str) -> Vec<String> {
     let mut child = Process::new(std::env::current_exe().expect("this test"))
-        .args(["--exact", "tests::crash::child", "--nocapture"])
+        .args(["--exact", "tests::crash::child_process_writes_to_a_store_until_it_is_aborted", "--nocapture"])
         .env(POINT, point)
         .env(DIR, dir)
         .stdout(Stdio::piped())

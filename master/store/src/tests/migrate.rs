@@ -80,7 +80,7 @@ fn migration_adds_no_default_owner_to_an_upload_with_an_owner() {
 }
 
 #[test]
-fn migration_assigns_no_upload_owners_in_a_current_store() {
+fn migration_assigns_no_upload_owners_if_the_store_is_up_to_date() {
     let directory = directory_after(vec![map_job("a")]);
     assert_eq!(owners_after_opening(directory.path()), Vec::<String>::new());
 }

@@ -46,7 +46,7 @@ fn data_directory_is_locked_by_one_master() {
 }
 
 #[test]
-fn store_of_other_version_is_refused() {
+fn store_with_another_format_version_is_refused() {
     let dir = filled(1);
     fs::write(Layout::new(dir.path()).store().join("format"), "quipu store 99\n").expect("written");
     let refused = refusal(dir.path());
@@ -95,7 +95,7 @@ fn corrupt_journal_is_detected() {
 }
 
 #[test]
-fn missing_files_are_detected() {
+fn missing_files_of_a_store_are_detected() {
     let dir = filled(5);
     fs::remove_dir_all(Layout::new(dir.path()).store().join("tables")).expect("removed");
     let refused = refusal(dir.path());
@@ -133,7 +133,7 @@ fn large_result_does_not_block_submissions() {
 }
 
 #[test]
-fn grouped_partials_are_stored_as_runs_above_a_total_size() {
+fn store_stops_merging_grouped_partials_when_a_job_has_over_24_mib() {
     let dir = filled(0);
     let (store, grouped, other) = (open(dir.path()), [0xf2; 100], [2; 100]);
     assert!(!store.takes_as_run(&grouped, 24 << 20) && store.takes_as_run(&grouped, (24 << 20) + 1));

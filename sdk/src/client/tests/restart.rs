@@ -149,7 +149,7 @@ async fn job_watch_keeps_reconnecting_beyond_the_retry_limit() {
 }
 
 #[tokio::test]
-async fn callback_for_an_unreachable_master_learns_that_the_job_continues() {
+async fn client_reports_that_the_job_continues_if_the_master_is_unreachable() {
     let server = start(|_| {}).await;
     let (proxy, _) = lossy_proxy(server.address, 3, Lose::Request).await;
     let job = server.master.add_running(&submit_request().spec).await;

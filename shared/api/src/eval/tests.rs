@@ -123,7 +123,7 @@ fn check(json: &str) -> CheckAnswer {
 }
 
 #[test]
-fn check_reports_the_type_columns_and_cost_of_a_formula() {
+fn formula_check_reports_result_type_and_used_columns_and_cost() {
     let answer = check(r#"{"formula":"n / 2 + b","types":{"n":"int"},"variables":{"b":3}}"#);
     assert!(answer.valid && answer.errors.is_empty());
     assert_eq!((answer.ty, answer.columns.len()), (Some(ColumnType::Int), 1));

@@ -61,7 +61,7 @@ fn fallible_operations_in_a_branch_are_guarded() {
 }
 
 #[test]
-fn operands_substituted_by_guards_never_cause_a_failure() {
+fn integer_operations_never_fail_on_their_placeholder_operands() {
     use super::BinaryOperation as B;
     use super::{UnaryOperation as U, apply_binary, apply_unary, lower};
     use quipu_kernel::math::IntFunction;

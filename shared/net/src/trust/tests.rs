@@ -250,7 +250,7 @@ fn nodes_at_adjacent_steps_of_a_secret_rotation_can_connect() {
 }
 
 #[test]
-fn proof_of_the_secret_is_bound_to_side_session_and_node_name() {
+fn secret_proof_is_invalid_for_another_role_or_session_or_node() {
     let proof = SecretProof::new(&secret(1), "c");
     let made = proof.make(Side::Client, &[1; 32], "n");
     assert!(proof.check(Side::Client, &[1; 32], "n", &made));

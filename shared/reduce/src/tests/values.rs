@@ -36,7 +36,7 @@ fn variance_of_a_single_value_is_null() {
 }
 
 #[test]
-fn first_nan_is_both_the_minimum_and_the_maximum() {
+fn min_and_max_both_select_the_first_row_that_is_nan() {
     let found = result(reduced("min,max,argmin,argmax", &[floats(&[1.0, -f64::NAN, f64::NEG_INFINITY, f64::NAN])]));
     assert_eq!((&found["min"], &found["max"]), (&json!("NaN"), &json!("NaN")));
     assert_eq!((&found["argmin"]["row"], &found["argmax"]["row"]), (&json!(1), &json!(1)));

@@ -419,7 +419,7 @@ fn worker_drains_after_its_idle_timeout_or_lifetime() {
 }
 
 #[test]
-fn spare_slot_runs_a_shard_of_a_namespace_blocked_by_long_shards() {
+fn shard_uses_a_spare_slot_if_another_namespace_runs_long_shards() {
     let mut bench = Bench::new(1, 2);
     bench.step(CoreEvent::ExecutorReady(1));
     let other = JobSpec {

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn remote_plain_http_is_not_protected() {
+    fn remote_endpoint_without_tls_is_classified_as_insecure() {
         for url in ["http://minio:9000", "http://192.0.2.1", "http://localhost.example.com", "localhost:9000"] {
             assert!(!is_protected(url), "{url}");
         }
