@@ -116,7 +116,8 @@ impl Assistants<'_> {
             let PoolThread(slot, thread) = self.threads.push_mut(thread);
             let mut assignment = lock(&slot.assignment);
             #[allow(unsafe_code, reason = "the threads outlive the task")]
-            // SAFETY: the task is used only under this lock. `assisted` recalls it before it returns or unwinds.
+            // SAFETY: the task is used only under this lock. Before `assisted` returns or unwinds, it removes the task
+            // from every thread.
             let task = unsafe { std::mem::transmute::<Task<'_>, Task<'static>>(self.task) };
             assignment.task = Some(task);
             slot.is_busy.store(true, Ordering::Release);

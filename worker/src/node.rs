@@ -47,7 +47,7 @@ pub struct WorkerNodeConfig {
     pub master_timeout: Duration,
     /// The drain timeout, after which the worker leaves in any case.
     pub drain_timeout: Duration,
-    /// When the worker drains by itself.
+    /// The conditions under which the worker starts to drain automatically: an idle timeout or a fixed time.
     pub retirement: Retirement,
     pub tier: TierChoice,
     /// The worker's weight in the weighted placement.

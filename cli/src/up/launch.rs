@@ -169,7 +169,7 @@ pub(crate) fn bind_for(advertise: IpAddr, port: u16) -> SocketAddr {
 ///
 /// - `BatchMode`: a password prompt could not be answered.
 /// - `ConnectTimeout`, `ServerAlive*`: detect a lost host, so that its worker is started again.
-/// - `ControlPath`: a shared connection would outlive its own worker, and end the others with it.
+/// - `ControlPath`: a shared connection would outlive the worker that opened it; closing it would end other workers.
 /// - `ClearAllForwardings`: forwardings of the user's configuration are for shells, and can be opened only once.
 const SSH_OPTIONS: [&str; 6] = [
     "BatchMode=yes",

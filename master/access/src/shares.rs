@@ -111,7 +111,8 @@ impl<K: Ord + Clone, H: Holding + Default> Ranking<K, H> {
 pub(crate) struct Shares<T, C, P> {
     permits_max: usize,
     tenants: Ranking<T, Ranking<C, Client<P>>>,
-    /// The holder of each permit, and its recorded time of last use.
+    /// For each permit: the tenant and the client that hold it, and the recorded time at which the permit was last
+    /// used.
     permits: HashMap<PermitId, (T, C, u64)>,
     last_id: u64,
 }

@@ -199,7 +199,7 @@ impl TableIndex {
         table.check().and(built).map_err(|error| table_error(table.path(), &error))
     }
 
-    /// Whether all rows of a text file are known.
+    /// Returns whether the row offsets of a text file have been indexed up to the end of the file.
     pub(crate) fn is_built(&self) -> bool {
         self.blocks.read().end.is_some()
     }

@@ -30,7 +30,7 @@ impl<'a> ResultChunkWriter<'a> {
         Ok(())
     }
 
-    /// Returns the result: a single document if it is shorter than one chunk.
+    /// Returns a result that is shorter than one chunk as a single document, and any other result as a list of chunks.
     pub fn finish(self) -> Result<ResultHead, ServiceError> {
         if self.chunks.is_empty() { Ok(ResultHead::Document(self.last.into())) } else { self.into_chunks() }
     }

@@ -13,7 +13,7 @@ pub(super) struct WorkerPool<'a> {
     /// The workers that may run the job, or `None` for all.
     admitted: Option<&'a BTreeSet<WorkerId>>,
     excluded: Vec<NodeKey>,
-    /// Whether workers on overloaded hosts are used, because the pool has no other workers.
+    /// Whether workers on overloaded hosts may be assigned shards. True only if the pool has no other eligible workers.
     ignores_strain: bool,
 }
 

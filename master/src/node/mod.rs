@@ -46,8 +46,8 @@ struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// If the error is a conflict with another store, discards an unused store or describes a used one. The master must
-    /// have stopped.
+    /// If `error` is a conflict with another store, discards this master's store if it was never used, or else adds a
+    /// summary of its contents to the error. The master must have stopped.
     fn explain(&self, error: MasterNodeError) -> MasterNodeError {
         if !matches!(
             error,

@@ -89,8 +89,8 @@ pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnO
         return false;
     }
     let Some(mut stored) = read().and_then(|stored| JobSpec::from_json(&stored).ok()) else { return false };
-    // Ignore the totals that the older client bound itself. Their names are the text of the call, such as `sum(x)`, so
-    // they end with a parenthesis.
+    // A client of an earlier release computed totals and added them to the spec as bindings; ignore those. Each is
+    // named after its call, such as `sum(x)`, so its name ends with a parenthesis.
     let is_requested = |name: &str| !name.ends_with(')') || request.bindings.iter().any(|(own, _)| own == name);
     stored.bindings.retain(|(name, _)| is_requested(name));
     if let Some(allowed) = &mut stored.symbols.vars_only {

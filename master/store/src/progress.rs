@@ -176,7 +176,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn adjacent_ranges_of_completed_rows_are_merged(order in proptest::sample::subsequence((0..64_u64).collect::<Vec<_>>(), 0..64)) {
+        fn adjacent_ranges_of_completed_rows_are_merged(
+            order in proptest::sample::subsequence((0..64_u64).collect::<Vec<_>>(), 0..64)
+        ) {
             let mut progress = Progress::default();
             let mut rows = std::collections::BTreeSet::new();
             for row in order.into_iter().map(|n| (n * 37) % 64) {

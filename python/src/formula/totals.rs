@@ -1,5 +1,5 @@
-//! Finds aggregates of whole columns, such as `mean(x)` in `x - mean(x)`. Outside a job, they would apply to each
-//! value.
+//! Finds aggregates of whole columns, such as `mean(x)` in `x - mean(x)`. Outside a job, such a call would aggregate
+//! the value of each row separately, not the column.
 
 use quipu_calc::totals::unbound_call;
 use quipu_calc::{ColumnType, FormulaLimits, Scalar, SymbolPolicy};

@@ -156,7 +156,7 @@ impl JobChange {
     }
 }
 
-/// The outcome of a change to a selection. All of it is durable.
+/// The outcome of changing a selection of jobs. Every change that is counted here is durable.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ChangedJobs {
     /// The number of selected jobs.
@@ -165,7 +165,7 @@ pub struct ChangedJobs {
     pub changed: u64,
     /// The number of jobs that were named by number and could not be changed.
     pub refused_total: u64,
-    /// The first of the refused jobs; at most [`REFUSED_REPORTED_MAX`].
+    /// The jobs that could not be changed. The list is truncated to [`REFUSED_REPORTED_MAX`] entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedChange>,
 }

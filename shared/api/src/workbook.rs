@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use std::io;
 use utoipa::ToSchema;
 
-/// A workbook with its included files and tables. A master opens only the absolute paths of its tables, within the shared directories.
+/// A workbook with its included files and tables. A master opens a table that the workbook names only if the table's
+/// path is absolute and within the shared directories.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WorkbookRequest {

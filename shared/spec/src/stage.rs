@@ -21,9 +21,10 @@ pub enum Stage {
     Rows,
     /// Merges the runs of the job's shards. Its units are key ranges.
     Merge,
-    /// Adds the job's files to the manifest of their dataset. It has one unit.
+    /// Adds the job's files to the manifest of their dataset. The stage is a single unit of work.
     Commit,
-    /// Removes the files of a job that has failed or was cancelled, and fences its commit. It has one unit.
+    /// Removes the files of a job that has failed or was cancelled, and fences its commit. The stage is a single unit
+    /// of work.
     Abort,
 }
 

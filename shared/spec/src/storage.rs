@@ -172,7 +172,7 @@ pub struct ProbeFindings {
     pub seen: Vec<ProbeMark>,
     /// The mount that holds or will hold the dataset.
     pub mount: Mount,
-    /// The datasets at the path.
+    /// Which datasets, if any, the node found at the probed path.
     pub content: StorageContent,
     /// Whether the [`ACCEPT_FILE`] exists.
     pub is_accepted: bool,

@@ -35,9 +35,9 @@ pub struct Marks {
     pub delimiters: [u64; BLOCKS],
     /// `\n` and `\r` outside quotes.
     pub ends: [u64; BLOCKS],
-    /// Every `\n`.
+    /// A bitmap of the positions of all `\n` bytes.
     pub line_feeds: [u64; BLOCKS],
-    /// Every space and tab.
+    /// A bitmap of the positions of all spaces and tabs.
     pub blanks: [u64; BLOCKS],
     /// Whether some field may have more text after its closing quote, as in `"a"b`. False positives are possible.
     pub may_have_stray_quote: bool,

@@ -564,8 +564,8 @@ impl WorkerCore {
         }
         self.queue.retain(|queued| queued.task.lease != lease);
         match self.outputs.get(&lease) {
-            // The completion that was already sent answers the cancellation, and the output is kept until it is
-            // acknowledged.
+            // The master was already sent a completion for this lease, so the cancellation needs no reply. The output
+            // is kept until the master acknowledges that completion.
             Some(_) if self.epoch == Some(lease.epoch) => {}
             Some(finished) => self.send(finished.completed(lease), effects),
             None => self.send(WorkerEvent::ShardRejected { lease, reason: "cancelled".into() }, effects),

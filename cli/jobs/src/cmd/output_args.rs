@@ -86,7 +86,8 @@ options_from_flags!(DatasetArgs(DatasetOptions) from DatasetFlags { partition_by
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Output to a directory (-o DIR/ or -o s3://BUCKET/DIR/)")]
 pub(crate) struct DirectOutputArgs {
-    /// With --direct, the directory in which workers write and commit the rows; --rows-as is then csv, ndjson or parquet
+    /// Have workers write the rows to this directory and commit them (with --direct); --rows-as must be csv, ndjson or
+    /// parquet
     #[arg(short = 'o', long, value_name = "DIR/")]
     output: Option<PathBuf>,
 

@@ -40,7 +40,8 @@ pub(crate) type OpenOutcome = Result<Option<Arc<JobEntry>>, ServiceError>;
 /// Opens jobs as they leave the queue.
 #[derive(Default)]
 pub(super) struct Serving {
-    /// For each job, when opening it first failed for lack of disk space. The job returns to the queue between tries.
+    /// The time of the first attempt to open each job that failed for lack of disk space. The job returns to the queue
+    /// between attempts.
     disk_waits: BTreeMap<JobId, Instant>,
 }
 

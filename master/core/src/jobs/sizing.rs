@@ -158,7 +158,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let shard_rows_max = match &spec.kind {
         _ if !reduces && program.spec().format == RowFormat::Parquet => granule,
         JobKind::Eval { .. } => EVAL_SHARD_ROWS_MAX,
-        // Row groups are pulled whole.
+        // Workers download whole row groups of an uploaded table from the master.
         JobKind::Map { .. } if pulled => granule,
         // Small shards of Parquet would decode the pages between them twice.
         JobKind::Map { .. } if is_streamed => u64::MAX,

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 /// The number of octaves that a quantile table needs in order to cover the smallest tail probability that a draw can
 /// have. An octave is a range of probabilities between two consecutive powers of two.
 pub(super) const OCTAVES: usize = 52;
-/// The number of octaves that a quantile table needs for a truncated distribution, whose tail probabilities can be far
-/// smaller.
+/// The number of octaves (ranges between consecutive powers of two) that a quantile table needs for a truncated
+/// distribution, whose tail probabilities can be far smaller than without truncation.
 pub(super) const OCTAVES_MAX: usize = 970;
 /// The number of intervals into which each octave of probabilities is divided. Each interval has its own polynomial.
 const PARTS: usize = 8;

@@ -61,9 +61,9 @@ pub struct LimitsConfig {
     pub namespace_upload_bytes_max: u64,
     /// Default quota for the specs of a namespace's schedules.
     pub namespace_schedule_bytes_max: u64,
-    /// Schedules per namespace.
+    /// Maximum number of schedules per namespace.
     pub namespace_schedules_max: usize,
-    /// Schedules in the cluster.
+    /// Maximum number of schedules in the cluster.
     pub schedules_max: usize,
     /// Total size of the specs of all schedules.
     pub schedule_bytes_max: u64,

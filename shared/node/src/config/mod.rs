@@ -298,7 +298,7 @@ pub struct MasterConfig {
     pub zone: Option<String>,
     /// Region or zone whose masters should lead while one of them is healthy.
     pub leader_zone: Option<String>,
-    /// Election timeout. Use at least ten round trips between masters.
+    /// Election timeout. Use at least ten times the round-trip time between masters.
     pub election_ms: u64,
     /// Interval at which a replicated master verifies and repairs its files.
     pub scrub_ms: u64,

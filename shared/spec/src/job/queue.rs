@@ -34,7 +34,7 @@ pub struct QueueOptions {
     /// the job is verified.
     pub cache: bool,
     /// Named concurrency limits, such as `license`: how many of the namespace's jobs with that limit may run
-    /// concurrently; 0 holds them all. At most `limits.labels_max` names.
+    /// concurrently. A limit of 0 blocks all such jobs. At most `limits.labels_max` names.
     pub limits: BTreeMap<String, u32>,
     /// The webhook URL that is called when the job has finished. An operator must allow its host.
     pub notify: Option<String>,

@@ -63,11 +63,11 @@ pub enum JobCommand {
     },
     /// Cancel jobs; ended jobs are not affected
     ///
-    /// Ranges, last and all select jobs that have not ended, unless --state is given.
+    /// The job selectors "last" and "all" and ID ranges match only jobs that have not ended, unless --state is given.
     Cancel(SelectArgs),
     /// Pause jobs; their running shards finish
     ///
-    /// Ranges, last and all select jobs that have not ended, unless --state is given.
+    /// The job selectors "last" and "all" and ID ranges match only jobs that have not ended, unless --state is given.
     Pause(SelectArgs),
     /// Resume paused jobs
     Resume(SelectArgs),
@@ -75,9 +75,9 @@ pub enum JobCommand {
     Set(SetArgs),
     /// Resubmit ended jobs as new jobs, and print their IDs
     ///
-    /// Ranges, last and all select failed and cancelled jobs, unless --state is given. A job with dependencies waits
-    /// for their latest retries, and is rejected if one of them did not succeed. So is a job whose total, such as
-    /// sum(x) in x / sum(x), was computed from a file that has changed.
+    /// The job selectors "last" and "all" and ID ranges match only failed and cancelled jobs, unless --state is given.
+    /// A job with dependencies waits for their latest retries, and is rejected if one of them did not succeed. So is a
+    /// job whose total, such as sum(x) in x / sum(x), was computed from a file that has changed.
     Retry(RetryArgs),
     /// Recompute shards of a finished job, and compare the results
     ///
@@ -86,7 +86,7 @@ pub enum JobCommand {
     Verify(verify::VerifyJobArgs),
     /// Delete ended jobs and their results
     ///
-    /// Ranges, last and all select ended jobs, unless --state is given.
+    /// The job selectors "last" and "all" and ID ranges match only ended jobs, unless --state is given.
     Forget(SelectArgs),
 }
 
