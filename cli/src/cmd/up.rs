@@ -448,7 +448,8 @@ fn announce(context: &Context, up: &Up, (masters, workers): (usize, usize), secr
     // Ignore a closed pipe: the cluster is up regardless.
     let _ = writeln!(stdout, "{line}").and_then(|()| stdout.flush());
     let masters = if masters == 1 { "a master".to_owned() } else { format!("{masters} masters") };
-    service_manager::ready(&format!("{masters} and {workers} workers are up"));
+    let workers = if workers == 1 { "a worker".to_owned() } else { format!("{workers} workers") };
+    service_manager::ready(&format!("{masters} and {workers} are up"));
     // If the log format is JSON, skip the hint for people: the ready line is enough for a program.
     if context.config().log.format == LogFormat::Json {
         return;
@@ -456,7 +457,7 @@ fn announce(context: &Context, up: &Up, (masters, workers): (usize, usize), secr
     if is_local {
         let dashboard = up.http.as_deref().and_then(|urls| urls.split(',').next()).unwrap_or_default();
         context.ui.say_unless_quiet(format_args!(
-            "the cluster is up with {masters} and {workers} workers; to use it:\n  quipu status\n  quipu --context local COMMAND\n  \
+            "the cluster is up with {masters} and {workers}; to use it:\n  quipu status\n  quipu --context local COMMAND\n  \
              {dashboard} in a browser, with the token of `quipu token new me --role operate`"
         ));
         return;
@@ -471,7 +472,7 @@ fn announce(context: &Context, up: &Up, (masters, workers): (usize, usize), secr
         export = format!("{export} QUIPU_CLUSTER_ID={}", word(id));
     }
     context.ui.say_unless_quiet(format_args!(
-        "the cluster is up with {masters} and {workers} workers; to use it:\n  export {export}\n  quipu status"
+        "the cluster is up with {masters} and {workers}; to use it:\n  export {export}\n  quipu status"
     ));
 }
 

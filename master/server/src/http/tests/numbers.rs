@@ -92,6 +92,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
         with(axis(json!({ "list": ints(1) })), "end_row", json!(1)),
         with(axis(json!({ "list": ints(1) })), "copied_group_rows", json!(1)),
         with(with(grouped, "reductions", json!(["count"])), "limit", json!(1)),
+        with(axis(json!({ "list": ints(1) })), "client_limit", json!(1)),
         draw(json!({ "integer": [0, 0] })),
         draw(json!({ "integer": [-1, -1] })),
         draw(json!({ "choice": ints(1) })),
