@@ -1,11 +1,11 @@
 //! Every known pathological formula quickly gives a clear error or a bounded value.
 
-use super::{code, eval, eval_with};
+use super::{code, cpu_stopwatch, eval, eval_with};
 use crate::{Arguments, ErrorCode, Evaluator, FUNCTIONS, Formula, FormulaError, FormulaLimits, hostile};
 use quipu_spec::job::Scalar;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Time limit per case. The slowest takes 20 ms in an unoptimised build, and most take microseconds.
+/// CPU time limit per case. The slowest takes 20 ms in an unoptimised build, and most take microseconds.
 const CASE_MAX: Duration = Duration::from_secs(2);
 
 /// The error of each case under the default limits, or `None` if it gives a value.
@@ -108,9 +108,9 @@ fn every_pathological_formula_finishes_with_its_expected_outcome() {
     let cases = hostile::cases();
     assert_eq!(cases.len(), OUTCOMES.len());
     for (name, formula) in cases {
-        let begun = Instant::now();
+        let spent = cpu_stopwatch();
         let result = eval(&formula);
-        let elapsed = begun.elapsed();
+        let elapsed = spent();
         assert!(elapsed < CASE_MAX, "{name} took {elapsed:?}");
         let outcome = OUTCOMES.iter().find(|(case, _)| *case == name).map(|(_, outcome)| *outcome);
         assert_eq!(Some(result.as_ref().err().map(|error| error.code)), outcome, "{name}: {result:?}");
@@ -138,9 +138,9 @@ fn pathological_formulas_within_the_limits_give_correct_values() {
 fn pathological_formulas_finish_when_limits_are_at_their_maximum() {
     let limits = ceiling();
     for (name, formula) in hostile::cases() {
-        let begun = Instant::now();
+        let spent = cpu_stopwatch();
         drop(eval_within(&formula, &limits));
-        let elapsed = begun.elapsed();
+        let elapsed = spent();
         assert!(elapsed < Duration::from_secs(30), "{name} took {elapsed:?}");
     }
 }
@@ -222,7 +222,7 @@ fn calls_with_worst_case_arguments_finish_quickly() {
             rows = longer;
         }
         for row in rows {
-            let begun = Instant::now();
+            let spent = cpu_stopwatch();
             match Evaluator::new(&formula, &[], &row, &limits).evaluate_once() {
                 Ok(Scalar::String(text)) => assert!(text.len() <= 32_768, "{call}: {} bytes", text.len()),
                 Ok(Scalar::Float(value)) if info.distribution_function().is_some() => {
@@ -231,7 +231,7 @@ fn calls_with_worst_case_arguments_finish_quickly() {
                 Ok(_) => {}
                 Err(error) => assert!(error.message.len() < 1_000, "{call}: {} bytes", error.message.len()),
             }
-            assert!(begun.elapsed() < 5 * CASE_MAX, "{call}");
+            assert!(spent() < 5 * CASE_MAX, "{call}");
         }
     }
 }

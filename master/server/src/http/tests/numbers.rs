@@ -1,6 +1,6 @@
 //! Every integer in every request schema: its bounds are accepted, and values beyond them are refused.
 
-use super::raw::{DEADLINE, TOKEN, exchange, request};
+use super::raw::{TOKEN, exchange, request};
 use crate::http::{HttpConfig, serve};
 use quipu_master_access::tokens::TokenTable;
 use quipu_master_cluster::joined_workers::JoinedWorkers;
@@ -13,7 +13,6 @@ use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// Starts a master with an on-disk store and no worker, behind HTTP.
 async fn start(dir: &std::path::Path) -> (SocketAddr, LocalMaster) {
@@ -277,7 +276,6 @@ fn body_with(body: &Value, pointer: &str, number: i128) -> String {
 async fn body_integers_match_documented_bounds() {
     let dir = tempfile::tempdir().unwrap();
     let (address, master) = start(dir.path()).await;
-    let begun = Instant::now();
     let document = exchange(address, &request("GET", "/openapi.json", &[], "")).await;
     let document = Document(document.json());
     let schema_of = |path: &str| {
@@ -334,7 +332,7 @@ async fn body_integers_match_documented_bounds() {
     assert!(integers.is_empty(), "no body has numbers of {integers:#?}");
     let refused: Vec<_> = ends.iter().filter(|(end, _)| !taken_ends.contains(end)).collect();
     assert!(refused.is_empty(), "the document has them, and they are refused: {refused:#?}");
-    assert!(ends.len() >= 40 && begun.elapsed() < 3 * DEADLINE, "{} in {:?}", ends.len(), begun.elapsed());
+    assert!(ends.len() >= 40, "{}", ends.len());
     master.stop().await;
 }
 

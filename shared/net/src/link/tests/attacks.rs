@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -372,7 +372,13 @@ async fn oversized_frame_before_authentication_closes_the_link() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flood_of_frames_before_authentication_is_cut_off() {
-    let limits = LinkLimits { preauth_timeout: Duration::from_millis(500), ..LinkLimits::default() };
+    // The idle and stall timeouts outlast the wait for the close, so neither can cause it.
+    let limits = LinkLimits {
+        preauth_timeout: Duration::from_millis(500),
+        idle_timeout: 10 * DEADLINE,
+        write_stall_timeout: 10 * DEADLINE,
+        ..LinkLimits::default()
+    };
     let cluster = Cluster::start(limits).await;
     let mut stream = insider(&cluster, &cluster.worker_trust()).await;
     // Frames that a node server would put into its mailbox, each an actor message.
@@ -381,7 +387,6 @@ async fn flood_of_frames_before_authentication_is_cut_off() {
         flood.extend(4_u64.to_be_bytes());
         flood.extend([0x12, 0x02, 0x0a, 0x00]);
     }
-    let start = Instant::now();
     let mut sent = 0_usize;
     within("the close", async {
         while stream.write_all(&flood).await.is_ok() && stream.flush().await.is_ok() {
@@ -391,7 +396,6 @@ async fn flood_of_frames_before_authentication_is_cut_off() {
     .await;
     // The sockets buffer a few MB at most. Without a budget, the flood would be unbounded.
     assert!(sent < 64 << 20, "{sent} bytes were taken");
-    assert!(start.elapsed() < DEADLINE / 2, "{:?}", start.elapsed());
     cluster.still_serves().await;
 }
 

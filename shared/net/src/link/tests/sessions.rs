@@ -1,4 +1,4 @@
-use super::support::{Cluster, WorkerProcess, bulk, lease, ping, ran_as_worker, trust_of, until, within};
+use super::support::{Cluster, DEADLINE, WorkerProcess, bulk, lease, ping, ran_as_worker, trust_of, until, within};
 use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, MasterLink, SendError};
 use crate::trust::{ClusterSecret, node_name};
 use crate::wire::{WorkerCommand, WorkerEvent};
@@ -44,16 +44,19 @@ async fn frames_arrive_in_order_after_connect() {
     assert_eq!((stats.peers, stats.frames_received, stats.outbound_bytes), (1, 10_000, 0));
 }
 
+/// Returns limits whose idle and stall timeouts outlast every wait of a test, so neither can cause an awaited event.
+fn patient_limits() -> LinkLimits {
+    LinkLimits { idle_timeout: 10 * DEADLINE, write_stall_timeout: 10 * DEADLINE, ..LinkLimits::default() }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn master_detects_a_killed_worker_at_once() {
-    let cluster = Cluster::start(LinkLimits::default()).await;
+    let cluster = Cluster::start(patient_limits()).await;
     let worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (peer, _) = cluster.connected().await;
     cluster.round_trip(peer, 1).await;
-    let start = Instant::now();
     worker.signal(Signal::SIGKILL);
     cluster.disconnected(peer).await;
-    assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
     assert_eq!(cluster.master.send(peer, ping(2)), Err(SendError::NotConnected(peer)));
     assert!(!within("flush", cluster.master.flush(peer)).await);
 }
@@ -180,14 +183,12 @@ async fn link_closed_by_either_end_reconnects() {
 // The old process is stopped, so its session is half open. The new process must not wait for its timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_worker_connects_despite_its_half_open_session() {
-    let cluster = Cluster::start(LinkLimits::default()).await;
+    let cluster = Cluster::start(patient_limits()).await;
     let old_process = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (old, old_name) = cluster.connected().await;
     old_process.signal(Signal::SIGSTOP);
-    let start = Instant::now();
     let _new_process = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (new, new_name) = cluster.connected().await;
-    assert!(start.elapsed() < LinkLimits::default().idle_timeout, "{:?}", start.elapsed());
     assert_eq!(old_name.without_boot(), new_name.without_boot());
     assert_ne!(old_name, new_name);
     cluster.round_trip(new, 1).await;
