@@ -1,10 +1,10 @@
-//! Chooses the master to serve when a worker is linked to several.
+//! Chooses which master a worker takes leases from (*serves*), when it is linked to several masters.
 //!
-//! Pure: links and times are arguments. Only a leader is served, and among the masters of one store the one with the
-//! highest term, because a deposed leader may not know it yet. A worker stays with the store that it has served: it
-//! holds that store's shards, and a master of another store may have joined by accident. When its master disconnects,
-//! the worker waits for a master of the same store. It switches immediately to a master that replaces the old one at
-//! its address, and to any master after a timeout.
+//! This module is pure: links and times are arguments. Only a leader is served, and among the masters of one store the
+//! one with the highest term, because a deposed leader may not know it yet. A worker stays with the store that it has
+//! served: it holds that store's shards, and a master of another store may have joined by accident. When its master
+//! disconnects, the worker waits for a master of the same store. It switches immediately to a master that replaces the
+//! old one at its address, and to any master after a timeout.
 
 use quipu_net::link::{LinkedMaster, PeerId};
 use std::cmp::Reverse;
@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
     Serve(PeerId),
-    /// Only masters of other stores are linked. Wait until this time for a master of the served store to return.
+    /// Only masters with other stores are linked. Wait until this time for a master with the worker's previous store to
+    /// return.
     WaitUntil(Instant),
     NoMaster,
 }
 
 #[derive(Debug)]
 pub(crate) struct MasterSelector {
-    /// How long to wait for a master of the served store before switching to another store.
+    /// How long to wait for a master with the worker's previous store before switching to another store.
     time_limit: Duration,
     served: Option<LinkedMaster>,
     left_at: Option<Instant>,
@@ -32,7 +33,7 @@ impl MasterSelector {
         Self { time_limit, served: None, left_at: None }
     }
 
-    /// Returns the master that is served, or was served last.
+    /// Returns the worker's current master, or its last master if it has none now.
     pub(crate) fn served(&self) -> Option<LinkedMaster> {
         self.served
     }
@@ -45,14 +46,14 @@ impl MasterSelector {
         self.left_at = Some(now);
     }
 
-    /// Returns whether the served master is deposed: another master of its store leads in a later term.
+    /// Returns whether the worker's current master is deposed: another master of the same store leads in a later term.
     pub(crate) fn is_deposed(&self, linked: &BTreeMap<PeerId, LinkedMaster>) -> bool {
         self.served.is_some_and(|served| {
             linked.values().any(|master| master.store == served.store && master.leads > served.leads)
         })
     }
 
-    /// Chooses a linked master while there is no current one.
+    /// Chooses one of the linked masters, for a worker that has no current master.
     pub(crate) fn choose(&self, now: Instant, linked: &BTreeMap<PeerId, LinkedMaster>) -> Choice {
         let leading = |wanted: &dyn Fn(&LinkedMaster) -> bool| {
             let leaders = linked.iter().filter(|(_, master)| master.leads.is_some() && wanted(master));
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn own_store_is_awaited_until_timeout() {
+    fn worker_waits_for_a_master_with_the_same_store_until_a_timeout() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         let stranger = (PeerId(1), master(2, 9));
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn new_store_at_same_address_is_served() {
+    fn master_with_a_new_store_at_the_same_address_is_chosen_at_once() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         selector.serves(master(1, 1));
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn only_leader_of_highest_term_is_served() {
+    fn only_the_leader_with_the_highest_term_is_chosen() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         let [follower, deposed, leader] = [(1, None), (2, Some(5)), (3, Some(6))]
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn sole_master_is_served_without_term() {
+    fn unreplicated_master_is_chosen_although_it_has_no_term() {
         let begun = Instant::now();
         let mut selector = MasterSelector::new(TIMEOUT);
         selector.serves(replicated_master(1, 1, Some(6)));

@@ -1,4 +1,4 @@
-//! Opens the cluster of a command.
+//! Connects a command to a remote cluster, or starts an embedded cluster for it.
 
 use crate::failure::{Exit, Failure};
 use crate::{Terminal, secret_file};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Maximum length of a token. A longer file is probably the wrong one.
+/// Maximum length of a token. A token file with longer contents is probably the wrong file.
 const TOKEN_BYTES_MAX: usize = 4096;
 
 pub async fn open(settings: &Config, ui: Terminal, trace: TraceParent) -> Result<Cluster, Failure> {
@@ -44,8 +44,8 @@ pub async fn open(settings: &Config, ui: Terminal, trace: TraceParent) -> Result
     }
 }
 
-/// Returns the configured secret file, or else that of this user's nodes. The latter is used only for loopback URLs, so
-/// that its token never goes to another machine implicitly.
+/// Returns the configured secret file, or else the secret file that this user's nodes generated. The generated file is
+/// used only for loopback URLs, so that the token derived from it is never sent to another machine implicitly.
 fn secret_file(settings: &Config) -> Option<PathBuf> {
     let is_loopback = |host: &str| host == "localhost" || parse_ip(host).is_some_and(|ip| ip.is_loopback());
     let is_here = |url: &str| reqwest::Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(is_loopback));
@@ -73,7 +73,8 @@ pub fn with_secret(settings: &Config, urls: &str, secret_file: &Path) -> Result<
     Ok(HttpClient::new(config)?)
 }
 
-/// Reads token and CA from their files, and derives missing ones from the secret.
+/// Sets the token and the CA certificate of `config` from the configured files. Whichever has no file is derived from
+/// the cluster secret.
 fn trust(settings: &Config, config: &mut ClientConfig) -> Result<(), Failure> {
     if let Some(path) = &secret_file(settings) {
         let secret = ClusterSecret::read(path).map_err(|error| secret_file::failure(&error))?;

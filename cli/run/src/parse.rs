@@ -1,5 +1,5 @@
-//! Parses values of options. Syntax that other parts use too (literals, axes, draws, reductions) is parsed in
-//! `quipu-calc`; this file has the rest of the syntax of flags and Python keywords.
+//! Parses the values of command-line flags and Python keyword arguments. Syntax that other crates also need (literals,
+//! axes, draws, reductions) is parsed in `quipu-calc`.
 
 use crate::failure::Failure;
 use quipu_calc::formula::{self, ErrorCode, define_module, module_file, split_definitions};
@@ -22,7 +22,7 @@ const LOOKUP_USAGE: &str = "write it as NAME=FILE:KEY, such as rate=rates.csv:cu
 /// Why the value of an option is invalid. The caller adds the name of the option.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// The value does not have the expected syntax, which the text describes.
+    /// The value does not have the expected syntax. Holds a description of the expected syntax.
     #[error("{0}")]
     Syntax(&'static str),
     /// The value is not one of these names.
@@ -34,10 +34,10 @@ pub enum ValueError {
     BadVariable(String),
     #[error("{0} is named twice")]
     Repeated(String),
-    /// The message of the parser or the file operation that the value was passed to.
+    /// A parser or a file operation rejected the value. Holds its error message.
     #[error("{0}")]
     Refused(String),
-    /// An error in a file that the value names.
+    /// An error inside a file whose path is the option's value. `location` identifies the file, line or entry.
     #[error("{location}: {cause}")]
     Located { location: String, cause: Box<ValueError> },
 }
@@ -61,16 +61,17 @@ impl From<&'static str> for ValueError {
 /// The function definitions in one file.
 pub type Definitions = Arc<[String]>;
 
-/// The list of `--vars-only`.
+/// The parsed value of `--vars-only`: variable names, each with an optional type.
 pub type VarsOnly = Arc<[(String, Option<ColumnType>)]>;
 
-/// The value of one `--reduce`.
+/// The parsed value of one `--reduce` option: each reduction as a formula and as a result entry.
 pub type Reductions = Arc<[(QueryFormula, ResultEntry)]>;
 
 /// A list of formulas or names, such as the value of one `--by`.
 pub type Formulas = Arc<[String]>;
 
-/// Returns the error code with which a master rejects an invalid value for `option`, a name in snake case.
+/// Returns the error code with which a master rejects an invalid value for `option`. `option` is the option's name in
+/// snake case.
 pub fn option_code(option: &str) -> Code {
     match option {
         "over" => Code::BadAxis,
@@ -94,7 +95,8 @@ pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, Val
         .ok_or_else(|| ValueError::UnknownChoice(names()))
 }
 
-/// One `--rename`, as one value for clap.
+/// The `(old, new)` name pairs of one `--rename` option. This is not a `Vec`, so that clap treats the list as a single
+/// value.
 pub type Renames = Arc<[(String, String)]>;
 
 /// Parses `name=literal`.
@@ -105,7 +107,7 @@ pub fn binding(text: &str) -> Result<(String, Scalar), ValueError> {
     Ok((name, value))
 }
 
-/// Parses `column=value`. The column may be given by its header.
+/// Parses `column=value`. The column may be named by its header text instead of its variable name.
 pub fn null_value(text: &str) -> Result<(String, Scalar), ValueError> {
     let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as price=0")?;
     null_literal(name, value)
@@ -154,8 +156,8 @@ pub fn formula_file(path: &str) -> Result<FormulaFile, ValueError> {
 /// Formulas by name.
 pub type Named = BTreeMap<String, String>;
 
-/// Returns the formulas of columns and the intermediate formulas, including those in `files`. `unnamed` names the
-/// column of an unnamed formula.
+/// Returns the formulas of output columns and the intermediate formulas, including those in `files`. `unnamed` is the
+/// column name for a formula that has no name.
 pub fn named_formulas(
     mut set: Vec<(String, String)>,
     mut lets: Vec<(String, String)>,
@@ -235,7 +237,8 @@ pub fn unique_renames(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, S
     Ok(renames)
 }
 
-/// Returns [`Query::unique`](quipu_spec::query::Query::unique) for these keys, among which `*` stands for the whole row.
+/// Converts the keys of `--unique` to a value for [`Query::unique`](quipu_spec::query::Query::unique). The key `*`
+/// stands for the whole row.
 pub fn unique_keys(keys: Vec<String>) -> Result<Option<Vec<String>>, Failure> {
     match keys.iter().filter(|key| *key == "*").count() {
         0 => Ok((!keys.is_empty()).then_some(keys)),
@@ -244,8 +247,8 @@ pub fn unique_keys(keys: Vec<String>) -> Result<Option<Vec<String>>, Failure> {
     }
 }
 
-/// Reads the function definitions in a file. Paths of modules are relative to the file's directory. Each definition is
-/// checked on its own, and may call functions that are defined elsewhere.
+/// Reads the function definitions in a file. Paths of WebAssembly modules are relative to the file's directory. Each
+/// definition is checked separately, and may call functions that are defined elsewhere.
 pub fn definitions(path: &str) -> Result<Definitions, ValueError> {
     let text = std::fs::read_to_string(path).map_err(ValueError::refused)?;
     let dir = Path::new(path).parent().unwrap_or(Path::new(""));
@@ -267,7 +270,7 @@ pub fn definition(text: &str) -> Result<String, ValueError> {
     with_module(text.to_owned(), Path::new(""))
 }
 
-/// Embeds the WebAssembly module in a definition that names a module file. The path is relative to `dir`.
+/// If `definition` names a WebAssembly file, reads that file relative to `dir` and embeds the module in the definition.
 pub fn with_module(definition: String, dir: &Path) -> Result<String, ValueError> {
     let Some(file) = module_file(&definition) else { return Ok(definition) };
     let path = dir.join(file);
@@ -291,7 +294,7 @@ pub fn vars_only(text: &str) -> Result<VarsOnly, ValueError> {
     Ok(list.into())
 }
 
-/// The list of `--types`.
+/// The parsed value of `--types`: column names with their types.
 pub type Types = Arc<[(String, ColumnType)]>;
 
 /// Parses the types of variables: `a=float,b=int`.
@@ -371,7 +374,7 @@ pub fn labels(pairs: &[(String, String)]) -> Result<BTreeMap<String, String>, Fa
 #[derive(Clone, Debug)]
 pub enum SubmitLimit {
     Rows(u64),
-    /// The number of concurrent jobs with this name.
+    /// A named concurrency limit: its name, and the maximum number of jobs that may run at once.
     Jobs(String, u32),
 }
 
@@ -429,7 +432,7 @@ pub fn count(text: &str) -> Result<u64, ValueError> {
             return None;
         }
         let number: f64 = digits.parse().ok()?;
-        // Up to 1e15, a whole float is exactly the number that was written.
+        // Accept at most 1e15, because up to that bound an `f64` represents every written integer exactly.
         (number.fract() == 0.0 && number <= 1e15).then_some(number as u64)
     };
     let count = digits.parse().ok().or_else(scientific).filter(|count| *count > 0);
@@ -474,7 +477,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_have_units() {
+    fn durations_are_parsed_with_their_units() {
         for (text, ms) in [
             ("90", 90_000),
             ("90s", 90_000),
@@ -491,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_have_one_value() {
+    fn label_key_cannot_have_two_different_values() {
         assert_eq!(label("k=v=w"), Ok(("k".into(), "v=w".into())));
         assert_eq!(label("k="), Ok(("k".into(), String::new())));
         assert!(label("k").is_err() && label("=v").is_err());
@@ -509,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_allow_separators_or_exponents() {
+    fn row_counts_may_have_digit_separators_or_exponents() {
         assert_eq!(count("1_000_000"), Ok(1_000_000));
         assert_eq!(count("2.5e6"), Ok(2_500_000));
         for text in ["0", "", "-1", "1e-1", "-1e3", "1.5", "99999999999999999999"] {
@@ -518,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn vars_only_takes_types() {
+    fn vars_only_option_parses_names_with_optional_types() {
         let list = vars_only("a, b:float").unwrap();
         assert_eq!(&list[..], [("a".into(), None), ("b".into(), Some(ColumnType::Float))]);
         assert_eq!(vars_only("").unwrap().len(), 0);

@@ -1,4 +1,4 @@
-//! Shared by `map`, `sweep` and `sample`: writes rows or their reductions to the output.
+//! Runs the job of `map`, `sweep` or `sample`, and writes its rows or reductions to the output.
 
 use crate::failure::Failure;
 use crate::limit;
@@ -21,10 +21,10 @@ use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use quipu_spec::query::Query;
 use std::path::Path;
 
-/// A `map`, `sweep` or `sample` that this process follows to its end.
+/// A `map`, `sweep` or `sample` command that submits its job, waits for it and writes the results.
 #[derive(Debug, Default)]
 pub struct QueryRun {
-    /// The query. Its `format` and `output` are ignored in favour of the options below.
+    /// The query. Its `format` and `output` fields are ignored, because this struct's output options determine them.
     pub query: Query,
     pub job: JobOptions,
     pub output: OutputOptions,
@@ -69,7 +69,8 @@ impl QueryRun {
         } else if session.remote && !rejects.reads_table() {
             JobStart::AfterColumns
         } else if !session.remote && limit.is_none() && !session.ui.is_strict() {
-            // `--limit` and `--strict` must see the end of the file before anything is written.
+            // Start the job while the input is still being copied. `--limit` and `--strict` rule this out, because they
+            // need the whole input file to be read before any output is written.
             JobStart::DuringCopy
         } else {
             JobStart::AfterInput
@@ -93,7 +94,7 @@ impl QueryRun {
 pub(crate) struct RowsPlan {
     format: Format,
     output: OutputOptions,
-    /// Whether the output consists of rows rather than a single document.
+    /// Whether the output consists of rows or groups, rather than a single document of reductions.
     has_rows: bool,
     staged: Option<StagedOutput>,
     limit: Option<u64>,
@@ -126,18 +127,19 @@ impl RowsPlan {
         Ok(Self { format, output, has_rows: !reduced, staged: None, limit: None, namespace })
     }
 
-    /// Stages the output if it is a directory or in object storage.
+    /// If the output is a directory or in object storage, arranges for it to be staged and then committed.
     pub(crate) fn staged(self, context: &Context, args: DatasetOptions) -> Result<Self, Failure> {
         let rows = self.has_rows.then_some(self.format);
         Ok(Self { staged: StagedOutput::for_output(self.output.file(), args, rows, &context.config().limits)?, ..self })
     }
 
-    /// Keeps only the first rows.
+    /// Limits the output to its first `limit` rows.
     pub(crate) fn limited(self, limit: Option<u64>) -> Self {
         Self { limit, ..self }
     }
 
-    /// Records the tables that the job reads.
+    /// Tells the staged output, if there is one, which table versions the job reads, so that its commit can detect a
+    /// concurrent change.
     pub(crate) fn reading(mut self, tables: &JobTables) -> Self {
         self.staged.iter_mut().for_each(|staged| staged.note_read(tables));
         self
@@ -153,7 +155,8 @@ impl RowsPlan {
     }
 
     fn encoder(&self, session: &Session, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
-        // A spreadsheet and the values of a host program pass through Arrow, but are read without its metadata.
+        // Results for xlsx or a host program are transferred as Arrow but then lose their Arrow metadata, so give the
+        // same warnings as for CSV.
         let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
         warnings::warn_of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
         if self.staged.is_none() {
@@ -163,7 +166,8 @@ impl RowsPlan {
         self.output.encoder(session, self.format, results)
     }
 
-    /// Opens an output that is not staged, for a caller that commits it later.
+    /// Opens a local file or standard output, and returns it with its encoder. The caller commits the destination
+    /// later.
     pub(crate) fn open(&self, session: &Session, spec: &JobSpec) -> Result<(Box<dyn Encoder>, Destination), Failure> {
         warnings::warn_of_columns(session, spec, self.keeps_types())?;
         let (encoder, out) = (self.encoder(session, spec)?, self.output.open(self.format)?);
@@ -175,7 +179,7 @@ impl RowsPlan {
         runner::verdict(session, &self.run_to_end(session, spec, job).await?)
     }
 
-    /// Runs the job. An output file appears complete or not at all.
+    /// Runs the job, and writes and commits its output. An output file appears complete or not at all.
     pub(crate) async fn run_to_end(
         self,
         session: &Session,
@@ -201,7 +205,7 @@ impl RowsPlan {
                 return Err(Failure::usage("--escape-formulas does not apply to a directory").hint("name a file"));
             }
             encoder = Box::new(Verbatim);
-            // The dataset records idempotency keys per namespace.
+            // Set the namespace in the spec, because the dataset records idempotency keys per namespace.
             spec.queue.namespace = namespace;
         }
         let key = job.key(1);

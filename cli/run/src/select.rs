@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 /// Number of jobs fetched per request.
 const PAGE: usize = 1_000;
-/// A list of selectors, as one value for clap.
+/// A list of job selectors, which clap treats as a single value.
 pub type Selectors = Arc<[JobChoice]>;
 
-/// A selector as written on the command line, which may be a name.
+/// A job selector from the command line: either a numeric selector or a job name.
 #[derive(Clone, Debug)]
 pub enum JobChoice {
     Numbered(Selector),
@@ -23,7 +23,7 @@ pub enum JobChoice {
     Named(String),
 }
 
-/// Returns the schedule with this id, or the only one with this name.
+/// Resolves `text`, a schedule's ID or name, to the ID. Fails unless a name matches exactly one schedule.
 pub async fn schedule(session: &Session, text: &str) -> Result<ScheduleId, Failure> {
     if let Ok(number) = text.parse() {
         return Ok(ScheduleId(number));
@@ -73,7 +73,7 @@ pub async fn numbered(
     Ok(selectors)
 }
 
-/// Filters that narrow a selection.
+/// Conditions on state, labels, name and schedule that selected jobs must meet.
 #[derive(Clone, Debug, Default)]
 pub struct JobFilter {
     /// Only jobs in these states.
@@ -98,7 +98,7 @@ impl JobFilter {
         })
     }
 
-    /// Returns the selection of those `jobs` that match this filter.
+    /// Combines the selectors `jobs` with this filter into a [`JobSelection`] for a request.
     pub fn selection(&self, jobs: &[Selector]) -> Result<JobSelection, Failure> {
         let JobQuery { states, labels, name, namespace, schedule, .. } = self.query(0)?;
         Ok(JobSelection { jobs: jobs.to_vec(), states, labels, name, namespace, schedule })
@@ -108,7 +108,7 @@ impl JobFilter {
         self.states.is_empty() && self.labels.is_empty() && self.name.is_none() && self.schedule.is_none()
     }
 
-    /// Returns the filter with `states`, unless the user has chosen states.
+    /// Returns the filter restricted to `states`, unless the user has already chosen states.
     pub fn or_states(mut self, states: &[JobState]) -> Self {
         if self.states.is_empty() {
             self.states = states.to_vec();
@@ -117,8 +117,8 @@ impl JobFilter {
     }
 }
 
-/// Returns the selected jobs without duplicates, in the order of the selectors. Without a filter, a job given by its ID
-/// is not looked up: the next request reports whether it exists.
+/// Returns the IDs of the selected jobs without duplicates, in the order of the selectors. If `filter` is empty, a job
+/// given by its ID is not checked for existence: the caller's next request reports a missing job.
 pub async fn resolve(session: &Session, selections: &[Selectors], filter: &JobFilter) -> Result<Vec<JobId>, Failure> {
     let plain = filter.is_plain();
     let mut found = Vec::new();
@@ -149,7 +149,7 @@ pub async fn resolve(session: &Session, selections: &[Selectors], filter: &JobFi
     if found.is_empty() { none_found(&selectors, filter).map(|()| found) } else { Ok(found) }
 }
 
-/// Returns the error for an empty selection. `all` may select nothing without an error.
+/// Returns the outcome for a selection that matched no job: an error, unless the selectors include `all`.
 pub fn none_found(selectors: &[Selector], filter: &JobFilter) -> Result<(), Failure> {
     if selectors.contains(&Selector::All) {
         return Ok(());
@@ -173,7 +173,7 @@ pub async fn resolve_one(session: &Session, selectors: &Selectors) -> Result<Job
     }
 }
 
-/// Fetches the jobs of a query page by page, up to the first for which `is_wanted` is false.
+/// Fetches the jobs that match `query` page by page, and stops at the first job for which `is_wanted` is false.
 pub async fn list(
     session: &Session,
     mut query: JobQuery,
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn resolve_one_requires_exactly_one_job() {
+    async fn single_job_selection_must_match_exactly_one_job() {
         let master = with_jobs(3).await;
         let (_interrupt, session) = session(&master.spy);
         let one = async |text: &str| resolve_one(&session, &selectors(text).unwrap()).await.map_err(|f| f.exit);

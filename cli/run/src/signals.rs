@@ -1,4 +1,5 @@
-//! Ctrl-C: the first one asks the command to cancel its job and clean up, the second one ends the process at once.
+//! Handles Ctrl-C. The first signal asks the command to cancel its job and clean up; the second ends the process at
+//! once.
 
 use crate::failure::{Exit, Failure};
 use quipu_dataset::Cancel;
@@ -13,8 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// Signals within this interval count as one request to stop: `timeout` signals both its command and their process
-/// group.
+/// Signals within this interval count as one request to stop, because the `timeout` utility signals both its child and
+/// the whole process group.
 const ONE_REQUEST: Duration = Duration::from_millis(100);
 
 /// A stream of stop requests: SIGINT, SIGTERM and optionally SIGHUP.
@@ -58,11 +59,13 @@ impl StopRequests {
     }
 }
 
-/// The interrupts of a command. Until [`Self::listen`] is called, a signal has its default effect.
+/// Tracks whether a command has been interrupted by a signal. Until [`Self::listen`] is called, a signal has its
+/// default effect.
 #[derive(Clone, Default)]
 pub struct Signals {
     interrupted: watch::Sender<bool>,
-    /// Set once the first signal must not drop the command: it is cleaning up, or may have committed its output.
+    /// Whether the command must keep running after the first signal, because it is cleaning up or may have committed
+    /// its output.
     is_handled: Arc<AtomicBool>,
     pub(crate) cancel: Cancel,
 }
@@ -77,7 +80,8 @@ impl Signals {
             loop {
                 requests.next().await;
                 if own.interrupted.send_replace(true) {
-                    // The command's task may be blocked on a write to a stalled reader, so exit from here.
+                    // This is the second signal. Exit from this task, because the command's task may be blocked on a
+                    // write to a stalled reader.
                     own.cancel.cancel();
                     std::process::exit(i32::from(Exit::Interrupted as u8));
                 }
@@ -91,13 +95,14 @@ impl Signals {
         self.interrupted.send_replace(true);
     }
 
-    /// Returns a sender and signals that only it triggers, for tests.
+    /// Returns `Signals` for tests, which ignore real signals, and a sender that simulates a signal.
     pub(crate) fn silent() -> (watch::Sender<bool>, Self) {
         let signals = Self::default();
         (signals.interrupted.clone(), signals)
     }
 
-    /// Runs a command. The first signal drops it, unless it is waiting in [`Self::first`] in order to clean up.
+    /// Runs a command. The first signal drops the command's future, unless the command is waiting in [`Self::first`] in
+    /// order to clean up.
     pub async fn supervise(&self, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
         let is_unhandled = async {
             self.arrival().await;
@@ -114,29 +119,31 @@ impl Signals {
 
     /// Waits for the first signal. The caller must then end the command.
     pub async fn first(&self) {
-        // The channel wakes its receivers one by one, so `supervise` may poll this before it is woken.
+        // The watch channel wakes its receivers one by one, so `supervise` may poll this future before the channel has
+        // woken it. Check `has_arrived` on each poll, so that the signal is not missed.
         let mut arrival = pin!(self.arrival());
         poll_fn(|context| if self.has_arrived() { Poll::Ready(()) } else { arrival.as_mut().poll(context) }).await;
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
-    /// Lets the command run to its end after a first signal, because its output may be committed from now on, and its exit
-    /// code must say whether it is. [`Self::first`] still returns.
+    /// Makes `supervise` let the command finish after a first signal. Call it once the output may get committed,
+    /// because the exit code must show whether the commit happened. [`Self::first`] still returns on a signal.
     pub(crate) fn await_outcome(&self) {
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether a signal has arrived, for code that does not await.
+    /// Returns whether a signal has arrived, without waiting. Synchronous code uses this instead of [`Self::first`].
     pub(crate) fn has_arrived(&self) -> bool {
         *self.interrupted.borrow()
     }
 
     async fn arrival(&self) {
-        // This fails only without a sender, and `self` holds one.
+        // `wait_for` fails only if the channel has no sender. `self` holds a sender, so the result can be ignored.
         let _ = self.interrupted.subscribe().wait_for(|came| *came).await;
     }
 
-    /// Awaits work on files that may block indefinitely, such as reading a pipe, unless the user interrupts.
+    /// Awaits `work`, a file operation that may block indefinitely, such as reading a pipe. Fails as soon as the user
+    /// interrupts.
     pub(crate) async fn interruptible<T, E: Into<Failure>>(
         &self,
         work: impl Future<Output = Result<T, E>>,
@@ -144,7 +151,8 @@ impl Signals {
         tokio::select! {
             biased;
             () = self.first() => {
-                // Remove the temporary files here: the process would exit before the working thread could.
+                // Remove the temporary files here, because the process would exit before the blocked thread could
+                // remove them.
                 self.cancel.cancel();
                 Err(super::runner::interrupted())
             }
@@ -161,7 +169,8 @@ impl Signals {
     }
 }
 
-/// Runs work that may block indefinitely, such as reading a pipe, unless the user interrupts.
+/// Runs `work`, which may block indefinitely, such as on a pipe, on a blocking thread. Fails as soon as the user
+/// interrupts.
 pub async fn blocking<T: Send + 'static>(
     signals: &Signals,
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
@@ -182,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn signal_during_commit_keeps_outcome() {
+    async fn signal_during_commit_lets_the_command_finish() {
         let (interrupt, signals) = Signals::silent();
         let command = async {
             signals.await_outcome();
@@ -194,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn first_sees_signal_before_wakeup() {
+    fn polling_detects_a_signal_before_the_task_is_woken() {
         let (interrupt, signals) = Signals::silent();
         let (mut first, mut context) =
             (pin!(signals.first()), std::task::Context::from_waker(std::task::Waker::noop()));

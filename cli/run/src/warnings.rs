@@ -1,5 +1,5 @@
-//! Warnings: reasons why a result may not be what the user means. They are printed once, travel with the job, and are errors
-//! under `--strict`.
+//! Warnings: reasons why a result may not be what the user intended. They are printed once, stored in the job's spec,
+//! and are errors under `--strict`.
 
 use crate::failure::{Exit, Failure};
 use crate::{Session, Terminal};
@@ -11,7 +11,7 @@ use quipu_spec::job::{JobKind, JobSpec, RowFormat, SortKey};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The maximum number of columns listed.
+/// Maximum number of columns that are listed when a table's columns are printed.
 const COLUMNS_SHOWN_MAX: usize = 30;
 
 /// The warnings of one command.
@@ -27,7 +27,7 @@ impl Warnings {
     }
 }
 
-/// Prints what the planner reports.
+/// Prints the planner's warnings and notes, and the columns of each table that it opens.
 pub(crate) struct PlanReport {
     pub ui: Terminal,
     /// Whether to list a table's columns even if standard error is not a terminal.
@@ -81,7 +81,8 @@ impl Terminal {
     }
 }
 
-/// Warns about the formulas of a job, and records all warnings so far in its spec.
+/// Prints the warnings about a job's formulas, and stores all of the command's warnings so far in `spec`. Fails under
+/// `--strict` if there are any.
 pub fn review(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
     warn_of_formulas(session, spec)?;
     record(session, spec)
@@ -111,7 +112,8 @@ fn record(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
     session.ui.check_strict()
 }
 
-/// Reports the column caveats that apply to a job. `keeps_types` says whether the output has Arrow's types.
+/// Prints the warnings about the input columns that the job uses. `keeps_types` is true if the output format preserves
+/// Arrow types.
 pub(crate) fn warn_of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
     let known = session.ui.host.as_ref().map_or(&[][..], |host| &host.options.caveats);
     let warnings = column_warnings(spec, known, keeps_types, &session.formula_limits)?;
@@ -126,7 +128,7 @@ pub(crate) fn warn_of_output_file(session: &Session, file: Option<&Path>) {
     }
 }
 
-/// Warns about the window functions of a job whose rows this client sorts by `keys`.
+/// Prints the warning, if any, about how a job's window functions relate to sorting its rows by `keys` on the client.
 pub(crate) fn review_sort(session: &Session, spec: &JobSpec, keys: &[SortKey]) {
     if !keys.is_empty()
         && let Ok(program) = JobProgram::compile(spec, &session.formula_limits, TierChoice::Auto)

@@ -36,13 +36,15 @@ impl FmtArgs {
             Some(text) => text,
             None => {
                 let mut text = String::new();
-                // Read just past the limit, so that the parser rejects a longer formula and names the limit.
+                // Read slightly more than `formula_bytes_max`, so that the parser rejects a longer formula with an
+                // error that states the limit.
                 let mut input = io::stdin().take(limits.formula_bytes_max as u64 + 2);
                 input.read_to_string(&mut text).map_err(|error| Failure::read(&error, &"standard input"))?;
                 text
             }
         };
-        // Input that may have been cut off is not trimmed, which could make it fit.
+        // Do not trim input that the read limit may have truncated: trimming could bring an oversized formula under the
+        // size limit.
         let trimmed = if text.len() > limits.formula_bytes_max + 1 { &text } else { text.trim_end() };
         let formula = Formula::parse(trimmed, limits).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
         let layout = formula.layout(self.width);

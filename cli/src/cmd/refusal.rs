@@ -1,4 +1,5 @@
-//! Gives a command line that clap refuses the error code that the same mistake has in a query.
+//! Assigns an error code to a command line that clap rejects. A mistake gets the same error code on the command line as
+//! in a query from another front end.
 
 use super::{log_failure, parse, start_log};
 use crate::failure::Failure;
@@ -10,7 +11,8 @@ use quipu_spec::error::Code;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Logs the event `command failed` if the log format is JSON. An invalid configuration logs nothing.
+/// Logs a command line error from clap as the event `command failed`, if the log format is JSON. Logs nothing if the
+/// configuration is invalid.
 pub(super) fn log(arguments: &[OsString], error: &clap::Error) {
     let text = |option| value_of(arguments, option);
     let options = ClientOptions {
@@ -30,7 +32,8 @@ pub(super) fn log(arguments: &[OsString], error: &clap::Error) {
     }
 }
 
-/// Returns the value of an option. clap stops at the first error, so it does not have the options after it.
+/// Finds the value of an option in the raw arguments. clap cannot supply it, because clap stops parsing at the first
+/// error.
 fn value_of<'a>(arguments: &'a [OsString], option: &str) -> Option<&'a str> {
     let mut words = arguments.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
     let found = words.find(|word| word.split('=').next() == Some(option))?;
@@ -53,7 +56,8 @@ fn code_of(error: &clap::Error) -> Code {
             cause.map_or(Code::BadReduction, |cause| cause.code())
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => parse::option_code(first),
-        // If `--by` is missing, the error belongs to the option that requires it.
+        // If `--by` is missing, the mistake is in the option that requires `--by`, so the error code of `--by` is not
+        // used.
         ErrorKind::MissingRequiredArgument if !options.iter().any(|option| option == "by") => parse::option_code(first),
         _ => Code::BadField,
     }
@@ -66,7 +70,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn usage_error_has_same_code_as_query() {
+    fn invalid_option_gets_the_same_error_code_as_in_the_query_api() {
         for (line, code) in [
             ("sweep x", "bad_axis"),
             ("sweep x --over x=3:1", "bad_axis"),
@@ -82,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn value_follows_blank_or_equals_sign() {
+    fn option_value_is_found_after_a_space_or_an_equals_sign() {
         let arguments = ["--a=1", "--ab", "2", "--", "--c", "3"].map(OsString::from);
         assert_eq!(["--a", "--ab", "--c"].map(|option| value_of(&arguments, option)), [Some("1"), Some("2"), None]);
     }

@@ -112,7 +112,7 @@ pub(crate) struct WorkerArgs {
     lifeline: Lifeline,
 }
 
-/// The open file limit that a worker requests. It may have two connections to each other worker.
+/// The limit on open files that a worker requests. A worker may have two connections to each other worker.
 const FILES_WANTED: u64 = 10_240;
 
 /// Converts a configured time in milliseconds, where 0 means never.
@@ -207,7 +207,8 @@ impl WorkerArgs {
             weight: config.worker.weight,
             memory_bytes_max,
             runs: RunStore::new(&config.worker, memory_bytes_max, true),
-            // The certificate of a worker without the secret is only valid for a client.
+            // A worker without the cluster secret has only a client certificate, so it cannot accept connections from
+            // other workers.
             exchange: if trust.holds_secret() { config.worker.exchange } else { None },
             advertise,
             storage: SharedStorage {
@@ -221,7 +222,7 @@ impl WorkerArgs {
         .map_err(failure)?;
         let reloader = ConfigReloader::new(Role::Worker, context.sources.clone(), context.loaded.clone());
         let reloader = reloader.watch(certificate_files(config), move || trust.renew());
-        // A running worker can only change its log level.
+        // The callback is empty, because the log level is the only setting that a running worker can reload.
         reloader.spawn(|_| {}).map_err(|error| failed(&error))?;
         let seeds = if config.worker.masters.is_empty() { &config.gossip.seeds[..] } else { &[] };
         service_manager::starting("looking for a master");
@@ -249,7 +250,7 @@ fn failure(error: WorkerNodeError) -> Failure {
     Failure::new(exit, error.to_string())
 }
 
-/// Resolves with an error if every seed turns out not to be a gossip port. Otherwise never resolves.
+/// Returns an error if every seed turns out to be a port that does not speak gossip. Otherwise never returns.
 async fn wrong_ports(seeds: &[String]) -> Failure {
     for seed in seeds {
         if probe_seed(seed).await != SeedFinding::NotGossip {

@@ -10,7 +10,7 @@
 use quipu_node::config::{SLOTS_MAX, parse_ip};
 use std::net::IpAddr;
 
-/// Maximum number of hosts. Each costs an ssh process on this machine, and larger clusters should use a service
+/// Maximum number of hosts. Each host needs an ssh process on this machine, so larger clusters should use a service
 /// manager.
 pub(crate) const HOSTS_MAX: usize = 256;
 /// Maximum length of a DNS name.
@@ -24,14 +24,14 @@ pub(crate) struct Host {
     pub(crate) line: usize,
     /// The ssh user. `None` leaves the choice to ssh.
     pub(crate) user: Option<String>,
-    /// Name, address, or alias of the ssh configuration.
+    /// The host's DNS name, its IP address, or an alias from the ssh configuration.
     pub(crate) name: String,
     /// The ssh port. `None` leaves the choice to ssh.
     pub(crate) port: Option<u16>,
     /// Number of slots. Defaults to one per core.
     pub(crate) slots: Option<u32>,
     pub(crate) zone: Option<String>,
-    /// Address at which other nodes reach the host, if its name resolves to another one.
+    /// Address at which other nodes reach the host, if that differs from the address that its name resolves to.
     pub(crate) advertise: Option<IpAddr>,
 }
 
@@ -94,8 +94,8 @@ fn host<'a>(line: usize, target: &str, options: impl Iterator<Item = &'a str>) -
     // ssh takes IPv6 addresses without brackets.
     let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
     let word = |text: &str| {
-        // ssh would parse a word that begins with '-' as an option, and one of its options runs commands on this
-        // machine.
+        // Reject a user or host name that begins with '-'. ssh would parse it as an option, and one ssh option runs
+        // commands on this machine.
         !text.is_empty()
             && !text.starts_with('-')
             && text.len() <= NAME_BYTES_MAX
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn host_lines_parse_with_optional_parts() {
+    fn host_line_is_parsed_with_or_without_its_optional_fields() {
         let text = "# ours\n\n  a.example  # the first\ncrunch@10.0.0.1 slots=4 zone=rack-1 port=2222\n[fd00::1]\tadvertise=fd00::1\n";
         let hosts = parse(text).unwrap();
         let plain = Host {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_line_with_fix() {
+    fn hosts_file_error_gives_the_line_number_and_the_problem() {
         assert_eq!(problem("a\nb slots=0").0, 2);
         assert_eq!(problem("a slots=0").1, "slots=\"0\" is not a number from 1 to 1024");
         assert_eq!(problem("a slots=2 slots=3").1, "slots appears twice");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn host_limit_reports_first_excess_line() {
+    fn error_for_too_many_hosts_gives_the_first_line_over_the_limit() {
         let text: String = (0..=HOSTS_MAX).map(|n| format!("h{n}\n")).collect();
         assert_eq!(parse(&text).unwrap_err(), HostsError { line: HOSTS_MAX + 1, problem: HostsProblem::TooMany });
     }

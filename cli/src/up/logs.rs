@@ -10,14 +10,14 @@ use std::sync::Arc;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, Stderr};
 
-/// Longer lines are split, which bounds memory use.
+/// Maximum length of a log line. Longer lines are split, which bounds memory use.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 /// Number of lines kept per node: enough for its last error and some context.
 const TAIL_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeLogFormat {
-    /// `worker-1 | text`, padded to this width.
+    /// Lines of the form `worker-1 | text`, with the node's name padded to `width`.
     Text { width: usize },
     /// One JSON object on each line, with the node's name as `node`.
     Json,
@@ -74,7 +74,8 @@ impl NodeLog {
         Ok(Self { node: node.to_owned(), target: Target::File(tokio::sync::Mutex::new(file)), tail: Mutex::default() })
     }
 
-    /// Writes a line. An error is ignored: it can't be reported anywhere, and the node must continue.
+    /// Writes a line to the node's log. A write error is ignored, because there is nowhere to report it and the node
+    /// must keep running.
     async fn line(&self, line: String) {
         match &self.target {
             Target::Stderr(stderr, format) => {
@@ -96,7 +97,8 @@ impl NodeLog {
         tail.push_back(line);
     }
 
-    /// Logs a node's output until it ends. `heard` sees each line first, and returns `true` to keep it out of the log.
+    /// Copies a node's output to its log until the output ends. `heard` is called with each line first, and returns
+    /// `true` to keep the line out of the log.
     pub(crate) async fn follow(&self, mut from: impl AsyncBufRead + Unpin, mut heard: impl FnMut(&[u8]) -> bool) {
         let mut line = Vec::new();
         // Treat a read error as the end of the pipe.
@@ -139,14 +141,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_lines_are_prefixed_after_escaping() {
+    fn text_log_lines_are_escaped_and_prefixed_with_the_node_name() {
         let format = NodeLogFormat::Text { width: 8 };
         assert_eq!(decorate(format, "master", "hello"), "master   | hello\n");
         assert_eq!(decorate(format, "worker-12", "\x1b[2J"), "worker-12 | \\u{1b}[2J\n");
     }
 
     #[test]
-    fn json_lines_stay_json() {
+    fn forwarded_json_log_lines_are_still_valid_json() {
         assert_eq!(decorate(NodeLogFormat::Json, "m", r#"{"level":"INFO"}"#), "{\"node\":\"m\",\"level\":\"INFO\"}\n");
         assert_eq!(
             decorate(NodeLogFormat::Json, "m", "thread \"x\" panicked"),

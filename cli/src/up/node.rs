@@ -1,5 +1,6 @@
-//! Supervises one node, which is one process at a time, across restarts. The fleet owns it, receives its [`NodeEvent`]s
-//! and sends it [`NodeOrder`]s. [`policy`](crate::up::policy) decides whether a dead process is restarted.
+//! Supervises one node across restarts, with one process at a time. The `fleet` module, which manages all nodes, owns
+//! each supervisor, receives its [`NodeEvent`]s and sends it [`NodeOrder`]s. [`policy`](crate::up::policy) decides
+//! whether a dead process is restarted.
 
 use crate::up::launch::{Common, Invocation, MasterPlan};
 use crate::up::logs::NodeLog;
@@ -22,17 +23,18 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
 
-/// Timeout after which a start counts as failed: ten times what it takes on a busy machine, or over a slow ssh
-/// connection.
+/// Timeout after which a node's start counts as failed. It is ten times the start-up time on a busy machine, or over a
+/// slow ssh connection.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the last output of a dead process. Another process that it has started may keep its pipes open.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a process may take to die of SIGKILL; one that takes longer hangs in the kernel, and nothing more helps.
+/// How long to wait for a process to exit after SIGKILL. A process that takes longer is stuck in the kernel, and cannot
+/// be stopped.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NodeOrder {
-    /// Run, and restart after a death.
+    /// Run the node, and restart it if its process dies.
     Run,
     /// Finish the running work and exit.
     Drain,
@@ -45,7 +47,7 @@ pub(crate) enum NodeEvent {
     Ready { node: usize, ready: Ready },
     /// The node died, and will be started again.
     Died { node: usize, how: String },
-    /// The node exited on an outside request, and is not restarted.
+    /// The node exited because a user or another program asked it to, and is not restarted.
     Left { node: usize },
     /// The node failed, and is not restarted.
     GaveUp { node: usize, why: String },
@@ -81,7 +83,7 @@ pub(crate) struct SupervisedNode {
 struct Process {
     child: Child,
     pid: u32,
-    /// The process's standard input. Closing it makes the process exit; `None` once it is closed.
+    /// The process's standard input, or `None` once it has been closed. Closing standard input makes the process exit.
     stdin: Option<ChildStdin>,
     ready: oneshot::Receiver<Ready>,
     followers: [JoinHandle<()>; 2],
@@ -117,7 +119,7 @@ impl SupervisedNode {
             };
             let verdict = restarts.died(began.elapsed(), rand::random());
             let (event, delay) = self.judge(&death, was_ready, pid, verdict);
-            // If the fleet has stopped receiving events, its order to stop follows immediately.
+            // Ignore a send error: the fleet stops receiving events only just before it orders the nodes to stop.
             let _ = events.send(event).await;
             let Some(delay) = delay else { return };
             tokio::select! {
@@ -127,7 +129,8 @@ impl SupervisedNode {
         }
     }
 
-    /// Classifies a death. Returns the event for the fleet, and the delay before the restart if there is one.
+    /// Classifies the exit of the node's process. Returns the event for the fleet and, if the node is to be restarted,
+    /// the delay before the restart.
     fn judge(
         &self,
         death: &Death,
@@ -187,7 +190,7 @@ impl SupervisedNode {
         };
         let mut child = Command::new(&invocation.program)
             .args(&invocation.args)
-            // The service manager follows this process, and not its nodes.
+            // Only `quipu up` reports to the service manager; its nodes must not.
             .env_remove("NOTIFY_SOCKET")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -203,8 +206,8 @@ impl SupervisedNode {
         let mut stdin = child.stdin.take().ok_or_else(missing)?;
         let stdout = child.stdout.take().ok_or_else(missing)?;
         let stderr = child.stderr.take().ok_or_else(missing)?;
-        // The secret is smaller than a pipe's buffer, so this does not block. `watch` notices if the process has
-        // already exited.
+        // The secret is smaller than a pipe's buffer, so this write does not block. Write errors are ignored, because
+        // `watch` detects a process that has already exited.
         let _ = stdin.write_all(self.secret.as_bytes()).await;
         let _ = stdin.write_all(b"\n").await;
         let _ = stdin.flush().await;
@@ -213,7 +216,8 @@ impl SupervisedNode {
         let log = Arc::clone(&self.log);
         let out = tasks::spawn(async move {
             let hear = |line: &[u8]| match Ready::parse(line) {
-                // The receiver is gone while the process is being stopped.
+                // Report the first ready line to the supervisor. Sending fails if the process is already being stopped,
+                // because the receiver has then been dropped.
                 Some(ready) => said.take().is_none_or(|said| said.send(ready).is_ok()),
                 None => false,
             };
@@ -276,11 +280,11 @@ impl SupervisedNode {
     async fn stop(&self, process: &mut Process, orders: &mut watch::Receiver<NodeOrder>) {
         if *orders.borrow() == NodeOrder::Drain {
             if self.over_ssh() {
-                // A signal would end ssh, and with it the connection to the worker; closing standard input drains the
-                // worker as well.
+                // Drain a remote worker by closing its standard input. A signal would only kill ssh, and with it the
+                // connection to the worker.
                 process.stdin = None;
             } else if let Some(pid) = process.child.id().and_then(|pid| i32::try_from(pid).ok()) {
-                // Fails only if the process has ended by itself.
+                // Sending the signal fails only if the process has already exited.
                 let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
             }
             tokio::select! {
@@ -298,7 +302,7 @@ impl SupervisedNode {
 
 impl Process {
     async fn kill(&mut self) {
-        // Fails only if the process has ended by itself.
+        // Killing the process fails only if it has already exited.
         let _ = self.child.start_kill();
         let _ = timeout(KILL_TIMEOUT, self.child.wait()).await;
     }
@@ -313,7 +317,8 @@ impl Process {
     }
 }
 
-/// Waits for an order of at least `least`, or for the fleet to be dropped: a node must not outlive it.
+/// Waits until the fleet orders `least` or a stronger action, or until the fleet is dropped: a node must not outlive
+/// its fleet.
 async fn at_least(orders: &mut watch::Receiver<NodeOrder>, least: NodeOrder) {
     let _ = orders.wait_for(|order| *order >= least).await;
 }

@@ -11,21 +11,23 @@ use std::time::Duration;
 pub(crate) struct RestartPolicy {
     pub(crate) delay_min: Duration,
     pub(crate) delay_max: Duration,
-    /// Restarts of one node within [`Self::window`]; after one more death `up` gives up.
+    /// Maximum number of restarts of one node within [`Self::window`]. If the node dies once more, `quipu up` gives up.
     pub(crate) restarts_max: u32,
-    /// How long a restart is remembered.
+    /// How long a restart counts towards `restarts_max`.
     pub(crate) window: Duration,
 }
 
 impl Default for RestartPolicy {
     fn default() -> Self {
         Self {
-            // Short enough to replace a killed node promptly, and long enough that a crash loop does not occupy a core.
+            // The first delay is short enough to replace a killed node promptly, and long enough that a crash loop does
+            // not occupy a core.
             delay_min: Duration::from_millis(100),
-            // A host that was unreachable for an hour rejoins the cluster seconds after it returns.
+            // With this cap on the delay, a host that was unreachable for an hour rejoins the cluster within seconds of
+            // its return.
             delay_max: Duration::from_secs(10),
-            // The delays of ten restarts add up to 25 to 50 s, so a node that always dies immediately exhausts them
-            // within the window.
+            // The delays of ten restarts add up to 25 to 50 s, so a node that always dies immediately reaches
+            // `restarts_max` within `window`.
             restarts_max: 10,
             window: Duration::from_secs(60),
         }
@@ -35,7 +37,8 @@ impl Default for RestartPolicy {
 #[derive(Debug)]
 pub(crate) struct Restarts {
     policy: RestartPolicy,
-    /// The times of the deaths within the window that led to a restart. At most `restarts_max` of them.
+    /// The times at which the node died and was restarted, within the policy's `window`. There are at most
+    /// `restarts_max` entries.
     recent: VecDeque<Duration>,
 }
 
@@ -99,9 +102,9 @@ impl fmt::Display for Death {
 pub(crate) struct ExitContext {
     pub(crate) role: Role,
     pub(crate) over_ssh: bool,
-    /// Whether this start had become ready.
+    /// Whether the process that exited had become ready.
     pub(crate) was_ready: bool,
-    /// Whether any start had become ready.
+    /// Whether any process of this node has ever become ready.
     pub(crate) ever_ready: bool,
 }
 
@@ -110,7 +113,7 @@ pub(crate) struct ExitContext {
 pub(crate) enum ExitClass {
     /// A restart may help. Holds a hint for the user, if there is one.
     Transient(Option<&'static str>),
-    /// The node stopped on request (`quipu node drain`, SIGTERM), which a restart would undo.
+    /// The node was asked to stop (`quipu node drain`, SIGTERM), so it must not be restarted.
     Requested,
     /// Every restart would fail in the same way. Holds a hint for the user.
     Fatal(&'static str),
@@ -126,7 +129,7 @@ const NOT_EXECUTABLE: i32 = 126;
 pub(crate) fn classify_exit(death: &Death, context: ExitContext) -> ExitClass {
     let Death::Exited(code) = death else { return ExitClass::Transient(None) };
     match *code {
-        // A cluster needs its master, so it is always restarted.
+        // Only a worker may exit on request. A master is always restarted, because the cluster needs it.
         0 if context.was_ready && context.role == Role::Worker => ExitClass::Requested,
         NOT_FOUND if context.over_ssh => {
             ExitClass::Fatal("there is no such program on that host: give --remote-quipu PATH")
@@ -138,8 +141,9 @@ pub(crate) fn classify_exit(death: &Death, context: ExitContext) -> ExitClass {
         SSH_FAILED if context.over_ssh => {
             ExitClass::Transient(Some("ssh could not connect or log in: try the same ssh command by hand, with -v"))
         }
-        // Wrong options, a port in use or an unwritable directory should be reported now, not after ten restarts. Once
-        // the node has run, the same exit code may be transient.
+        // Do not restart a node that has never been ready: wrong options, a port in use or an unwritable directory
+        // should be reported now, not after ten restarts. Once the node has been ready, the same exit code may be
+        // transient.
         _ if !context.ever_ready => ExitClass::Fatal("it never became ready: see its output"),
         _ => ExitClass::Transient(None),
     }
@@ -157,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_double_up_to_maximum() {
+    fn restart_delay_doubles_up_to_its_maximum() {
         let mut restarts = Restarts::new(RestartPolicy::default());
         let delays: Vec<u128> = (0..10)
             .map(|second| match restarts.died(seconds(second), 1.0) {
@@ -170,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn old_deaths_are_forgotten() {
+    fn old_crashes_do_not_count_towards_the_restart_limit() {
         let mut restarts = Restarts::new(RestartPolicy { restarts_max: 1, ..RestartPolicy::default() });
         assert_eq!(restarts.died(seconds(0), 0.0), Verdict::RestartAfter(Duration::from_millis(100)));
         assert_eq!(restarts.died(seconds(60), 0.0), Verdict::GiveUp);
@@ -178,13 +182,13 @@ mod tests {
     }
 
     #[test]
-    fn zero_restart_limit_gives_up_at_once() {
+    fn node_is_never_restarted_when_the_restart_limit_is_zero() {
         let mut restarts = Restarts::new(RestartPolicy { restarts_max: 0, ..RestartPolicy::default() });
         assert_eq!(restarts.died(seconds(0), 0.5), Verdict::GiveUp);
     }
 
     #[test]
-    fn crash_loop_gives_up_within_window() {
+    fn crash_loop_reaches_the_restart_limit_within_the_time_window() {
         for chance in [0.0, 0.5, 1.0] {
             let policy = RestartPolicy::default();
             let mut restarts = Restarts::new(policy);
@@ -219,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn clean_exit_is_final_only_for_workers() {
+    fn clean_exit_prevents_the_restart_of_a_worker_but_not_a_master() {
         assert_eq!(classify_exit(&Death::Exited(0), WORKER), ExitClass::Requested);
         let master = ExitContext { role: Role::Master, ..WORKER };
         assert_eq!(classify_exit(&Death::Exited(0), master), ExitClass::Transient(None));
@@ -228,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_is_fatal_only_before_first_ready() {
+    fn exit_is_fatal_only_if_the_node_has_never_been_ready() {
         let first = ExitContext { was_ready: false, ever_ready: false, ..WORKER };
         let later = ExitContext { was_ready: false, ..WORKER };
         for code in [0, 2, 66, 70, 77, 78, 101] {
@@ -257,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn death_displays_signal_or_exit_code() {
+    fn process_exit_message_shows_the_signal_or_exit_code() {
         assert_eq!(Death::Signalled(9).to_string(), "signal 9 (SIGKILL)");
         assert_eq!(Death::Exited(70).to_string(), "exit code 70");
     }

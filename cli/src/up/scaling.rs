@@ -1,4 +1,4 @@
-//! `--workers MIN..MAX`: asks the cluster how many workers it wants.
+//! Autoscaling for `--workers MIN..MAX`: polls the cluster for the number of workers that it needs.
 
 use quipu_api::scale::ScaleBounds;
 use quipu_api::service::ClusterService;
@@ -39,8 +39,8 @@ impl FromStr for WorkerRange {
     }
 }
 
-/// Publishes the wanted number of workers until no receiver is left. The number is unchanged while the cluster does not
-/// answer.
+/// Polls the cluster for the number of workers that it needs, and sends that number to `wanted` until no receiver is
+/// left. The number is unchanged while the cluster does not answer.
 pub(crate) async fn poll(client: HttpClient, bounds: ScaleBounds, wanted: watch::Sender<usize>) {
     while !wanted.is_closed() {
         match client.scale(bounds).await {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn number_or_range_is_parsed() {
+    fn worker_count_is_parsed_as_a_number_or_a_range() {
         assert_eq!("3".parse(), Ok(WorkerRange { min: 3, max: 3 }));
         assert_eq!("0..8".parse(), Ok(WorkerRange { min: 0, max: 8 }));
         for bad in ["8..1", "1..", "..2", "1025", "1-8", ""] {

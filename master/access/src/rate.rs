@@ -13,13 +13,13 @@ pub(crate) struct UnitRate {
     begun: Instant,
     /// Nanoseconds in which the budget regains one unit.
     interval_ns: u64,
-    /// Time since `begun` up to which all used units are paid for. The budget is spent when this is one second ahead of
-    /// the clock.
+    /// The time, counted from `begun`, by which the rate will have replenished all used units. The budget is spent when
+    /// this time is one second ahead of the clock.
     paid_ns: AtomicU64,
 }
 
 impl UnitRate {
-    /// Creates a limiter. A rate of zero is treated as one.
+    /// Creates a limiter. A rate of zero is treated as one unit per second.
     pub(crate) fn per_second(units: u32) -> Self {
         let interval_ns = SECOND_NS / u64::from(units.max(1));
         Self { begun: Instant::now(), interval_ns: interval_ns.max(1), paid_ns: AtomicU64::new(0) }
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn burst_is_limited_to_one_second() {
+    fn burst_is_limited_to_one_second_of_the_rate() {
         let rate = UnitRate::per_second(4);
         (0..4).for_each(|_| assert_eq!(rate.take_one_at(0), Ok(())));
         assert_eq!(rate.take_one_at(0), Err(Duration::from_millis(250)));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn debt_is_repaid_in_bounded_time() {
+    fn wait_after_exceeding_the_rate_is_capped() {
         let rate = UnitRate::per_second(10);
         rate.charge_at(20, 0);
         assert_eq!(rate.take_one_at(0), Err(Duration::from_millis(1_100)));

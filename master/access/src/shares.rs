@@ -14,14 +14,15 @@ pub(crate) trait Occupant {
     fn idle_since_ns(&self, now_ns: u64) -> u64;
 }
 
-/// What a request may evict when the pool is full and no other holder has more permits than the requester would have.
+/// How a request gets a permit from a full pool when it already has its fair share. (A request below its fair share
+/// evicts an idle permit of a larger holder instead.)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// Nothing: the request is refused.
+    /// The request evicts no permit, and is refused.
     Share,
-    /// The longest-idle permit of the same client, or else an idle permit of any holder.
+    /// The request evicts the longest-idle permit of the same client, or else an idle permit of any holder.
     Renewal,
-    /// An idle permit of another tenant, however few permits that tenant has.
+    /// The request evicts an idle permit of another tenant, however few permits that tenant has.
     Operator,
 }
 
@@ -36,8 +37,8 @@ trait Holding {
     fn next_ns(&self) -> u64;
 }
 
-/// The permits of one client, ordered by recorded time of last use. That time may be stale: eviction refreshes it, so
-/// that using a permit takes no lock.
+/// The permits of one client, ordered by their recorded time of last use. Using a permit does not update the recorded
+/// time, so that it needs no lock. Stale times are refreshed during eviction instead.
 struct Client<P>(BTreeMap<(u64, PermitId), P>);
 
 impl<P> Default for Client<P> {
@@ -56,7 +57,8 @@ impl<P> Holding for Client<P> {
     }
 }
 
-/// Holders ordered by permit count, largest first. Among equals, the one that has been idle longest comes first.
+/// Holders ordered by permit count, largest first. Among holders with equal counts, the holder that has been idle
+/// longest comes first.
 struct Ranking<K, H> {
     holders: BTreeMap<K, H>,
     ranks: BTreeSet<(Reverse<usize>, u64, K)>,
@@ -109,7 +111,8 @@ impl<K: Ord + Clone, H: Holding + Default> Ranking<K, H> {
 pub(crate) struct Shares<T, C, P> {
     permits_max: usize,
     tenants: Ranking<T, Ranking<C, Client<P>>>,
-    /// The holder of each permit, and its recorded time of last use.
+    /// For each permit: the tenant and the client that hold it, and the recorded time at which the permit was last
+    /// used.
     permits: HashMap<PermitId, (T, C, u64)>,
     last_id: u64,
 }
@@ -124,8 +127,8 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         self.permits.len()
     }
 
-    /// Returns the new permit and the holder evicted for it, if any. Returns `newcomer` as the error if the pool is full
-    /// and no permit can be evicted.
+    /// Acquires a permit that stores `newcomer`. Returns the permit's id and, if another permit was evicted to make
+    /// room, that permit's value. Returns `newcomer` as the error if the pool is full and no permit can be evicted.
     pub(crate) fn acquire(
         &mut self,
         tenant: &T,
@@ -158,8 +161,8 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         self.tenants.change(tenant, |clients| clients.change(client, |permits| permits.0.insert((at_ns, id), permit)));
     }
 
-    /// Evicts a permit for a request. A recorded time can only be too old, so the first candidate whose time is current
-    /// has been idle longest. Each iteration refreshes one stale time.
+    /// Evicts a permit for a request. A recorded time of last use may be too early but never too late, so the first
+    /// candidate whose time is up to date has been idle longest. Each iteration refreshes one stale time.
     fn evict(&mut self, tenant: &T, client: &C, claim: Claim, now_ns: u64) -> Option<P> {
         loop {
             let (owner, permit) = self.candidate(tenant, client, claim, now_ns)?;
@@ -239,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn evicts_longest_idle_permit_of_largest_holder() {
+    fn full_pool_evicts_longest_idle_permit_of_largest_tenant() {
         let mut shares = Test::new(4);
         let many: Vec<Guest> = (0..3).map(|name| guest(name, name.into())).collect();
         for (now, guest) in (0..).zip(&many) {
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn largest_holder_is_refused_or_renews() {
+    fn renewals_and_operators_evict_permits_that_ordinary_claims_cannot() {
         let mut shares = Test::new(2);
         for name in 0..2 {
             acquire(&mut shares, ("many", 1), Claim::Share, name, name.into());
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_one_tenant_share_fairly() {
+    fn clients_of_one_tenant_share_permits_fairly() {
         let mut shares = Test::new(3);
         for name in 0..3 {
             acquire(&mut shares, ("team", 1), Claim::Share, name, name.into());
@@ -315,7 +318,7 @@ mod tests {
     proptest! {
         /// The reference model is a plain list with linear search.
         #[test]
-        fn eviction_matches_linear_search(
+        fn eviction_picks_the_same_permit_as_a_linear_search(
             permits_max in 1..12usize,
             steps in prop::collection::vec(step(), 1..200),
         ) {

@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 const TOKEN_PREFIX: &str = "qp_";
 /// The maximum lifetime in milliseconds of a token that expires.
 const EXPIRES_MAX_MS: u64 = 100 * 365 * 24 * 3_600_000;
-/// The thread time of expensive formulas that counts as one request. At the default rate, a token can keep one thread
-/// busy.
+/// The thread time of expensive formulas that counts as one request against a token's rate limit. At the default rate
+/// limit, a token can keep one thread busy.
 const TIME_OF_REQUEST: Duration = Duration::from_micros(100);
 
 pub struct Token {
@@ -64,7 +64,7 @@ impl Token {
         self.rate.take_one()
     }
 
-    /// Charges the formulas of a request beyond its first, each as one request.
+    /// Charges `count` requests to the token's rate limit, one for each formula that a request has beyond its first.
     pub fn charge_formulas(&self, count: usize) {
         self.rate.charge(count as u64);
     }
@@ -74,7 +74,8 @@ impl Token {
         self.rate.charge((time.as_nanos() / TIME_OF_REQUEST.as_nanos()) as u64);
     }
 
-    /// Returns a signal that is cancelled when the token is revoked, to end whatever was opened with it.
+    /// Returns a signal that is cancelled when the token is revoked, so that anything opened with the token can be
+    /// closed.
     pub fn revoked(&self) -> &CancellationToken {
         &self.revoked
     }
@@ -93,7 +94,7 @@ impl Token {
 pub struct TokenTable {
     inner: RwLock<TokenIndexes>,
     tokens_max: usize,
-    /// The default rate limit, for tokens without their own.
+    /// The default rate limit, for tokens without their own limit.
     requests_per_s: u32,
 }
 
@@ -147,7 +148,8 @@ impl TokenTable {
         true
     }
 
-    /// Applies the store's committed changes to tokens, whichever master proposed them.
+    /// Updates this table with the token changes that the store has committed, including changes that another master
+    /// proposed.
     pub fn apply(&self, changes: &Changes) {
         for (id, record) in &changes.tokens {
             match record {
@@ -157,8 +159,8 @@ impl TokenTable {
         }
     }
 
-    /// Returns the token with this text, unless it has expired. Tokens are found by digest, so the lookup's timing
-    /// reveals nothing about their texts.
+    /// Returns the token whose secret is `text`, unless it has expired. Tokens are looked up by digest, so the time of
+    /// a lookup reveals nothing about their secrets.
     pub fn find(&self, text: &str) -> Option<Arc<Token>> {
         if !text.starts_with(TOKEN_PREFIX) {
             return None;
@@ -180,7 +182,7 @@ impl TokenTable {
         inner.namespaces.contains_key(namespace)
     }
 
-    /// Returns all tokens, ordered by id. Expired ones are listed until they are revoked.
+    /// Returns all tokens, ordered by id. Expired tokens are listed until they are revoked.
     pub fn all(&self) -> Vec<TokenView> {
         let inner = self.inner.read();
         inner.by_id.values().map(|token| token.view.clone()).collect()
@@ -232,7 +234,7 @@ impl TokenTable {
         Ok(IssuedToken { token, secret: secret.as_str().to_owned() })
     }
 
-    /// Revokes a token. That takes effect from the next request, even before it is durable.
+    /// Revokes a token. The revocation takes effect from the next request, even before it is durable.
     pub async fn revoke(&self, store: &Store, id: TokenId) -> Result<(), ServiceError> {
         let was_there = self.remove(id);
         let outcome = store.decide(vec![Command::RevokeToken(id)]).await.map_err(store_error)?;
@@ -255,7 +257,7 @@ mod tests {
     use quipu_spec::access::AccessRole;
 
     #[tokio::test]
-    async fn token_table_follows_store() {
+    async fn token_table_reflects_added_and_revoked_tokens() {
         let table = Arc::new(TokenTable::new(Vec::new(), 10, 1));
         let observer = Arc::clone(&table);
         let store = Opened::in_memory().start(Arc::new(move |changes| observer.apply(changes))).expect("starts");

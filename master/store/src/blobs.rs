@@ -53,16 +53,17 @@ pub trait BlobReplicas: Send + Sync {
     /// Fetches a blob to this master. Returns false if a quorum reports it missing and no master has it. Fails with
     /// [`Code::TooFewCopies`] if it may become available later.
     async fn fetch(&self, blob: Blob) -> Result<bool, ServiceError>;
-    /// Returns those of `blobs` that a quorum reports missing and that no master has.
+    /// Returns the blobs that a quorum reports missing and that no master has.
     async fn lost(&self, blobs: Vec<Blob>) -> Vec<Blob>;
 }
 
-/// Waits for replicas on a thread that may block.
+/// Blocks the calling thread until an operation on the blob replicas completes.
 pub fn wait_for<T: Send + 'static>(
     work: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
 ) -> Result<T, ServiceError> {
     let (sender, done) = std::sync::mpsc::sync_channel(1);
-    // Spawn a task, which ends with its runtime. The timers of a future polled here would panic at shutdown.
+    // Run `work` as a task, which is dropped when the runtime shuts down. If this thread polled `work` itself, its
+    // timers would panic at shutdown.
     tokio::spawn(async move { drop(sender.send(work.await)) });
     done.recv().unwrap_or_else(|_| Err(ServiceError::new(Code::TooFewCopies, "the master is stopping")))
 }

@@ -48,12 +48,14 @@ impl<R: Read> Read for Hashing<R> {
     }
 }
 
-/// Size of one of the two slots of the mark: a sector, so that an interrupted write leaves the other slot intact.
+/// Size of one of the two slots of the high-water mark's file: a sector, so that an interrupted write leaves the other
+/// slot intact.
 const SLOT_BYTES: u64 = 512;
 
-/// The number of acknowledged commands, written after each commit and before its acknowledgements. fjall drops damaged
-/// data at the end of its journal; the mark shows such a loss. It is not synced, so that it costs nothing: after a
-/// power failure it may be behind the tables, and it is never ahead of them.
+/// The high-water mark: a file with the number of acknowledged commands, written after each commit and before the
+/// commit is acknowledged. It reveals lost commands, since fjall drops damaged data at the end of its journal. The file
+/// is not synced, so that writing it is cheap: after a power failure it may be behind the tables, but never ahead of
+/// them.
 #[derive(Debug)]
 pub struct HighWater {
     file: File,
@@ -62,7 +64,7 @@ pub struct HighWater {
 }
 
 impl HighWater {
-    /// Opens the mark of a store, and returns its value.
+    /// Opens the high-water mark of a store, and returns its value.
     pub fn open(path: PathBuf) -> Result<(Self, u64), StoreError> {
         let failed = |error| StoreError::io("open the mark of acknowledged commands", &path, error);
         let file = File::options().create(true).truncate(false).read(true).write(true).open(&path).map_err(failed)?;
@@ -82,7 +84,7 @@ impl HighWater {
         Ok(())
     }
 
-    /// Resets the mark, for an operator who accepts a loss.
+    /// Resets the high-water mark, when an operator accepts the loss of acknowledged commands.
     pub fn reset(path: &Path) -> Result<(), StoreError> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -106,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mark_survives_torn_write() {
+    fn high_water_mark_survives_a_torn_write() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("mark");
         let (mut mark, found) = HighWater::open(path.clone()).expect("opens");

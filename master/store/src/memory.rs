@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A namespace gets at most the memory for bodies and jobs divided by this, so that some is left for others.
+/// One namespace may use at most `1 / NAMESPACE_PART` of the memory limits for bodies and for jobs, so that some memory
+/// is left for other namespaces.
 const NAMESPACE_PART: u64 = 2;
 /// Bytes of output memory per semaphore permit.
 const PERMIT_BYTES: u64 = 1 << 10;
@@ -30,7 +31,7 @@ pub enum HeldKind {
 }
 
 impl HeldKind {
-    /// Every kind.
+    /// All kinds of accounted memory.
     pub const ALL: [Self; 3] = [Self::Bodies, Self::Outputs, Self::Jobs];
 
     pub fn name(self) -> &'static str {
@@ -50,7 +51,7 @@ impl HeldKind {
     }
 }
 
-/// The memory of a namespace, in the order of [`HeldKind::ALL`].
+/// The memory budgets of a namespace, one for each kind in the order of [`HeldKind::ALL`].
 type Account = [Arc<ByteBudget>; HeldKind::ALL.len()];
 
 #[derive(Debug)]
@@ -58,7 +59,7 @@ pub struct MemoryLedger {
     all: Account,
     /// Accounts by namespace. Callers with access to all namespaces share the key `None`.
     accounts: Mutex<BTreeMap<Option<Namespace>, Account>>,
-    /// Grants memory to outputs in the order of their requests.
+    /// The semaphore that grants memory for shard outputs, first come, first served.
     outputs: Arc<Semaphore>,
     output_permits: u32,
 }
@@ -76,7 +77,8 @@ impl MemoryLedger {
         let permits = (max[HeldKind::Outputs as usize] / PERMIT_BYTES)
             .clamp(1, (Semaphore::MAX_PERMITS as u64).min(u32::MAX.into()));
         let all = HeldKind::ALL.map(|kind| match kind {
-            // The semaphore limits outputs instead. An output larger than the limit takes all permits.
+            // The budget for outputs is unlimited, because the `outputs` semaphore enforces their limit. An output
+            // larger than that limit takes all permits.
             HeldKind::Outputs => ByteBudget::new(kind.limit(), u64::MAX),
             kind => ByteBudget::new(kind.limit(), max[kind as usize]),
         });
@@ -112,15 +114,16 @@ impl MemoryLedger {
         self.all[kind as usize].set_max(max);
     }
 
-    /// Takes memory until the charge is dropped.
+    /// Charges `bytes` of memory to a namespace until the returned charge is dropped.
     pub fn charge(&self, kind: HeldKind, namespace: Option<&Namespace>, bytes: u64) -> Result<Charge, OverBudget> {
         self.budget(kind, namespace).charge(bytes)
     }
 
-    /// Reserves memory for an output that is about to be fetched, after all earlier requests.
+    /// Reserves memory for a shard's output that is about to be fetched. Waits until all earlier reservations have been
+    /// granted.
     pub async fn output(&self, namespace: &Namespace, bytes: u64) -> OutputReservation {
         let permits = u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX).min(self.output_permits);
-        // The semaphore is never closed.
+        // Acquiring cannot fail, because the semaphore is never closed.
         let permits = Arc::clone(&self.outputs).acquire_many_owned(permits).await.ok();
         OutputReservation { _permits: permits, _charge: self.charge(HeldKind::Outputs, Some(namespace), bytes).ok() }
     }
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn outputs_get_memory_in_request_order() {
+    fn shard_outputs_are_granted_memory_in_fifo_order() {
         let ledger = MemoryLedger::new([0, 10 * PERMIT_BYTES, 0]);
         let namespace = Namespace::default();
         let output = |permits| ledger.output(&namespace, permits * PERMIT_BYTES);

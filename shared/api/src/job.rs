@@ -18,7 +18,7 @@ pub struct JobQuery {
     pub after: Option<JobId>,
     /// The maximum number of jobs to return.
     pub limit: usize,
-    /// Newest first instead of oldest first.
+    /// Whether to list the newest jobs first instead of the oldest.
     pub newest_first: bool,
     /// Only jobs in one of these states; empty for all.
     pub states: Vec<JobState>,
@@ -242,7 +242,7 @@ mod tests {
     use super::JobState;
 
     #[test]
-    fn only_final_states_lack_transitions() {
+    fn only_final_job_states_have_no_transitions() {
         for state in JobState::ALL {
             let next: Vec<JobState> = JobState::ALL.into_iter().filter(|next| state.may_become(*next)).collect();
             assert_eq!(next.is_empty(), state.is_final(), "{state:?} may become {next:?}");

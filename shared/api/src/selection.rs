@@ -17,16 +17,16 @@ pub const SELECTION_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of refusals listed in a [`ChangedJobs`].
 pub const REFUSED_REPORTED_MAX: usize = 1_000;
 
-/// One part of a selection.
+/// One entry in the list of jobs of a selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobSelector {
-    /// `17`.
+    /// A single job id, such as `17`.
     One(u64),
-    /// `3-9`. Ids that do not exist are skipped.
+    /// A range of job ids, such as `3-9`. Ids that do not exist are skipped.
     Range(u64, u64),
     /// `last` or `last:5`: the newest jobs.
     Last(u32),
-    /// `all`.
+    /// Every job, written as `all`.
     All,
 }
 
@@ -123,7 +123,7 @@ mod selector_text {
 /// A change to selected jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobChange {
-    /// Cancels the jobs. Finished ones are unchanged.
+    /// Cancels the jobs. Finished jobs are unchanged.
     Cancel,
     /// Removes finished jobs with their results.
     Forget,
@@ -156,7 +156,7 @@ impl JobChange {
     }
 }
 
-/// The outcome of a change to a selection. All of it is durable.
+/// The outcome of changing a selection of jobs. Every change that is counted here is durable.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ChangedJobs {
     /// The number of selected jobs.
@@ -165,7 +165,7 @@ pub struct ChangedJobs {
     pub changed: u64,
     /// The number of jobs that were named by number and could not be changed.
     pub refused_total: u64,
-    /// The first of the refused jobs; at most [`REFUSED_REPORTED_MAX`].
+    /// The jobs that could not be changed. The list is truncated to [`REFUSED_REPORTED_MAX`] entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedChange>,
 }
@@ -194,7 +194,7 @@ mod tests {
     use proptest::prelude::{prop_assert_eq, proptest};
 
     #[test]
-    fn selectors_parse() {
+    fn only_valid_job_selectors_are_parsed() {
         for (text, expected) in [
             ("17", &[JobSelector::One(17)][..]),
             ("3-9", &[JobSelector::Range(3, 9)]),

@@ -6,7 +6,8 @@ use quipu_reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::job::{JobKind, JobSpec, Reduction, ResultEstimates};
 
-/// Returns the exact variant of a quantile that asks neither for the exact value nor for an estimate.
+/// Returns the exact variant of a quantile reduction. Returns `None` for other reductions, and for a quantile that is
+/// explicitly marked as exact or as estimated.
 fn exact_variant(reduction: &Reduction) -> Option<Reduction> {
     let is_explicit =
         matches!(reduction, Reduction::QuantileBy { exact: true, .. } | Reduction::QuantileEstimate { .. });
@@ -36,7 +37,7 @@ pub fn may_estimate(spec: &JobSpec) -> bool {
     reductions.any(|reduction| reduction.as_quantile().is_some() || *reduction == Reduction::Distinct)
 }
 
-/// Sets [`JobSpec::exact_quantiles`] in a newly submitted job. A stored job keeps the meaning that it was stored with.
+/// Sets the default of [`JobSpec::exact_quantiles`] in a newly submitted job. A stored job keeps its stored setting.
 pub fn apply_quantile_default(spec: &mut JobSpec) {
     // Invalid axes are reported when the job is compiled.
     let points = |axes| SweepSource::new(axes).map_or(1, |grid| grid.rows());
@@ -48,7 +49,8 @@ pub fn apply_quantile_default(spec: &mut JobSpec) {
     spec.exact_quantiles = spec.sink.is_none() && has_default_quantiles(spec) && (spec.exact_quantiles || is_large());
 }
 
-/// Returns the estimates in groups that workers wrote. `file_list` has one [`ShardFiles`] per line.
+/// Returns which results are estimates, for a grouped job whose workers wrote the groups to files. `file_list` has one
+/// [`ShardFiles`] per line.
 pub fn estimates_of_files(file_list: &[u8]) -> ResultEstimates {
     let mut estimates = ResultEstimates::default();
     for shard in serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok) {
@@ -59,7 +61,7 @@ pub fn estimates_of_files(file_list: &[u8]) -> ResultEstimates {
 
 /// Returns a warning for each result that is an estimate.
 pub fn estimate_warnings(estimates: &ResultEstimates) -> Vec<String> {
-    // --exact would make an estimated distinct count fail.
+    // Do not suggest `--exact` if a distinct count is an estimate, because `--exact` would make that count fail.
     let option =
         if estimates.distinct_counts.is_empty() { "--exact" } else { "its option exact, as in median(x,exact)," };
     let condition = if estimates.is_direct { " without --direct" } else { "" };
@@ -95,17 +97,17 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_rounded_up() {
+    fn error_bounds_of_estimates_are_rounded_up() {
         assert_eq!([0.009_581, 48.0, 991.0, 1.01e-9].map(rounded_up), ["0.0096", "48", "1000", "1.1e-9"]);
     }
 
     #[test]
-    fn stored_sweep_keeps_its_estimate() {
+    fn median_of_a_stored_sweep_stays_an_estimate() {
         assert_eq!(as_computed(&sweep("x=0:70000"), &Reduction::Median), Reduction::Median);
     }
 
     #[test]
-    fn new_sweep_needs_passes_only_if_large() {
+    fn new_sweep_sets_exact_quantiles_only_if_it_is_large() {
         for (axis, expected) in [("x=0:65536", false), ("x=0:65537", true)] {
             let mut spec = sweep(axis);
             apply_quantile_default(&mut spec);

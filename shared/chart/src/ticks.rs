@@ -42,13 +42,15 @@ impl Ruler {
         times.or_else(|| number_ticks(axis).find(|ticks| self.fits(ticks))).unwrap_or_default()
     }
 
-    /// Returns the ticks of a heat map's axis, which has one cell of equal size for each level.
+    /// Returns the ticks of a heat map's axis, which has one cell of equal size for each distinct key value in
+    /// `levels`.
     ///
-    /// Evenly spaced numbers get round ticks. Other levels are labelled at their cells, as many as fit.
+    /// Evenly spaced numbers get ticks at round numbers. Otherwise the cells are labelled, as many of them as fit.
     pub(crate) fn level_ticks(self, levels: &[String]) -> Vec<Tick> {
         if let Some(axis) = even_axis(levels) {
             let ticks = self.ticks(&axis);
-            // Levels such as 1, 2, 3 have nothing between them to label.
+            // Use the round ticks only if there are fewer ticks than cells: keys such as 1, 2, 3 need no ticks between
+            // them.
             if ticks.len() < levels.len() {
                 return ticks;
             }
@@ -108,7 +110,7 @@ fn even_axis(levels: &[String]) -> Option<ChartAxis> {
     ChartAxis::around([low, high].into_iter()).filter(|axis| is_even && axis.low == low)
 }
 
-/// Yields the multiples of 1, 2 and 5 times a power of ten, from the finest step to the coarsest.
+/// Yields candidate sets of ticks, from the finest step to the coarsest. Each step is 1, 2 or 5 times a power of ten.
 fn number_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
     // Parsing gives the float nearest to a decimal; multiplying would give 0.30000000000000004.
     let decimal = |digits: i64, exponent: i32| format!("{digits}e{exponent}").parse().unwrap_or(f64::NAN);
@@ -121,7 +123,8 @@ fn number_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
     })
 }
 
-/// Yields whole seconds, minutes, hours, days, months and years in UTC, from the finest step to the coarsest.
+/// Yields candidate sets of ticks at whole seconds, minutes, hours, days, months and years in UTC, from the finest step
+/// to the coarsest.
 fn time_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
     let tick =
         |time: Timestamp, format: &str| (time.as_second() as f64 / DAY_SECONDS, time.strftime(format).to_string());
@@ -194,17 +197,17 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_round() {
+    fn numeric_ticks_are_round_numbers() {
         assert_eq!(labels(&ACROSS.ticks(&axis(-0.13, 0.47))), "−0.1 | 0 | 0.1 | 0.2 | 0.3 | 0.4");
     }
 
     #[test]
-    fn one_axis_has_one_notation() {
+    fn all_labels_of_an_axis_use_the_same_notation() {
         assert_eq!(labels(&ACROSS.ticks(&axis(0.0, 2.1e7))), "0 | 5e6 | 1e7 | 1.5e7 | 2e7");
     }
 
     #[test]
-    fn labels_never_overlap() {
+    fn tick_labels_never_overlap() {
         for exponent in [-280, -7, -1, 0, 6, 15, 300] {
             for low in [-1.234_567, 0.0, 9.876_543] {
                 for span in [3e-9, 1e-6, 0.07, 1.0, 9.99, 470.0] {
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn times_fall_on_calendar_boundaries() {
+    fn time_ticks_fall_on_calendar_boundaries() {
         // Day 19,723 is 2024-01-01.
         for (days, expected) in [
             (0.2, "01-01 00:00 | 01-01 01:00"),
@@ -231,19 +234,19 @@ mod tests {
     }
 
     #[test]
-    fn even_levels_get_round_ticks() {
+    fn evenly_spaced_heat_map_keys_get_ticks_at_round_numbers() {
         let ticks = ACROSS.level_ticks(&levels((0..30).map(|index| -1.0 + f64::from(index) * 2.0 / 29.0)));
         assert_eq!(labels(&ticks), "−1 | −0.5 | 0 | 0.5 | 1");
         assert!((ticks[0].share - 0.5 / 30.0).abs() < 1e-9, "−1 is the centre of the first cell: {ticks:?}");
     }
 
     #[test]
-    fn few_integer_levels_are_not_subdivided() {
+    fn short_integer_axis_of_a_heat_map_has_no_fractional_ticks() {
         assert_eq!(labels(&ACROSS.level_ticks(&levels([1.0, 2.0, 3.0]))), "1 | 2 | 3");
     }
 
     #[test]
-    fn uneven_levels_are_rounded() {
+    fn labels_of_unevenly_spaced_heat_map_keys_are_rounded() {
         let ticks = ACROSS.level_ticks(&levels([1.0 / 3.0, 2.0 / 3.0, 100.0 / 7.0]));
         assert_eq!(labels(&ticks), "0.3333 | 0.6667 | 14.29");
     }
@@ -259,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn long_text_levels_are_thinned() {
+    fn long_category_labels_are_skipped_to_avoid_overlap() {
         let names: Vec<String> = (0..50).map(|index| format!("Warehouse number {index}")).collect();
         assert_apart(&ACROSS.level_ticks(&names));
     }

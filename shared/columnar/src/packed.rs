@@ -1,8 +1,8 @@
 //! Packs the parts of a file that a shard needs into one byte string, for workers that can't open the file.
 //!
-//! A packing begins with its table of contents (four bytes of length, little endian; then the file's length and each
-//! part's offset), and the parts follow. The sender reads a packing at any offset without building it; the
-//! receiver makes a [`Source`] of it.
+//! The byte string, called a packing, has three sections: the length of the table of contents (four bytes, little
+//! endian), the table of contents (the file's length and each part's offset), and the parts. The sender can read any
+//! range of a packing without building the whole string. The receiver converts the packing to a [`Source`].
 
 use super::guard::invalid;
 use super::{ChunkCopy, ColumnarFile, CopyTarget, Source};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::ops::Range;
 
-/// Size of the length prefix.
+/// Size of the prefix that holds the length of the table of contents.
 const LENGTH_BYTES: usize = 4;
 
 /// The table of contents at the start of a packing.
@@ -31,12 +31,13 @@ pub struct ShardColumns {
     pub all: Vec<usize>,
     /// The columns that formulas read.
     pub wanted: Vec<usize>,
-    /// The output, if it may copy column chunks.
+    /// The output's columns, if column chunks may be copied to the output without being decoded.
     pub copy_to: Option<CopyTarget>,
 }
 
 impl ShardColumns {
-    /// Returns the parts of `file` for the shard of `rows`. Only the shard in which a row group begins gets its copied chunks.
+    /// Returns the byte ranges of `file` that the shard covering `rows` needs. Column chunks that are copied without
+    /// decoding are sent only to the shard in which their row group begins.
     pub fn packing(&self, file: &ColumnarFile, rows: &Range<u64>) -> Packing {
         let copy = self.copy_to.as_ref().and_then(|target| Some((ChunkCopy::new(file, target)?, target)));
         let Some(((copy, target), parquet)) = copy.zip(file.parquet()) else {
@@ -50,7 +51,7 @@ impl ShardColumns {
     }
 }
 
-/// A packing that can be read, part by part, from the file.
+/// The byte ranges of a file that a shard needs, as one byte string that is read from the file on demand.
 #[derive(Debug)]
 pub struct Packing {
     head: Vec<u8>,
@@ -76,7 +77,7 @@ impl Packing {
         Self { head, parts: apart }
     }
 
-    /// Returns the length of the packing.
+    /// Returns the length of the packed byte string.
     pub fn bytes(&self) -> u64 {
         self.head.len() as u64 + self.parts.iter().map(|part| part.end - part.start).sum::<u64>()
     }
@@ -106,7 +107,7 @@ impl Packing {
     }
 }
 
-/// Parses a packing into a source with the parts of the file.
+/// Parses the bytes of a [`Packing`] into a [`Source`] that serves the packed byte ranges of the original file.
 ///
 /// # Errors
 /// The bytes are not a valid packing.
@@ -139,7 +140,7 @@ mod tests {
     use quipu_spec::job::TableFormat;
 
     #[test]
-    fn chunked_packing_keeps_part_offsets() {
+    fn packed_byte_ranges_keep_their_file_offsets() {
         let file: Vec<u8> = (0..=255).collect();
         let source = Source::bytes(Bytes::from(file.clone()));
         let packing = Packing::new(256, vec![200..256, 10..20, 15..40, 7..7]);
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_packing_is_refused() {
+    fn packed_file_of_the_wrong_length_is_refused() {
         let source = Source::bytes(Bytes::from(vec![7; 64]));
         let packing = Packing::new(64, vec![0..8, 32..64]);
         let whole = packing.read(&source, 0, 1000).unwrap();

@@ -1,4 +1,5 @@
-//! Finds the calls in the text of a formula, so that an aggregate such as `sum(qty)` can stand for a variable.
+//! Finds the function calls in the text of a formula, so that a call of an aggregate, such as `sum(qty)`, can be
+//! replaced by a variable.
 
 use super::scan::{self, FormulaToken, Kind};
 use quipu_spec::evaluation::FormulaLimits;
@@ -8,13 +9,13 @@ use std::ops::Range;
 /// A call whose arguments are in parentheses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallSite {
-    /// The function.
+    /// The name of the called function.
     pub name: String,
-    /// The bytes of the whole call.
+    /// The byte range of the whole call in the formula's text.
     pub range: Range<usize>,
 }
 
-/// Returns the first and last token of each call, ordered by the first.
+/// Returns the indices of the first and last token of each call, sorted by the first index.
 fn spans(tokens: &[FormulaToken]) -> Vec<(usize, usize)> {
     let (mut open, mut spans) = (Vec::new(), Vec::new());
     for (index, token) in tokens.iter().enumerate() {
@@ -28,7 +29,8 @@ fn spans(tokens: &[FormulaToken]) -> Vec<(usize, usize)> {
     spans
 }
 
-/// Returns the calls in `text`, each before those in its arguments. A text that cannot be tokenised has none.
+/// Returns the function calls in `text`. An outer call comes before the calls nested in its arguments. The list is
+/// empty if `text` cannot be tokenised.
 pub fn call_sites(text: &str, limits: &FormulaLimits) -> Vec<CallSite> {
     let tokens = scan::scan(text, &limits.effective()).unwrap_or_default();
     let site = |(first, last): (usize, usize)| CallSite {
@@ -38,7 +40,8 @@ pub fn call_sites(text: &str, limits: &FormulaLimits) -> Vec<CallSite> {
     spans(&tokens).into_iter().map(site).collect()
 }
 
-/// Replaces each call whose text is in `variables` by one token that reads the variable of that name.
+/// Replaces calls with variable reads. If the source text of a call, such as `sum(qty)`, is in `variables`, the call's
+/// tokens become one token that reads the variable with that name.
 pub(super) fn read_as_variables(text: &str, tokens: &mut Vec<FormulaToken>, variables: &HashSet<String>) {
     if variables.is_empty() {
         return;

@@ -1,4 +1,5 @@
-//! Measures the pressure that a host is under, as the kernel reports it. Within a container, its limits count.
+//! Measures the CPU and memory pressure of a host, as the kernel reports it. Within a container, the container's limits
+//! apply.
 
 mod groups;
 
@@ -11,8 +12,9 @@ use std::sync::LazyLock;
 
 pub use quipu_spec::scheduling::HostLoad;
 
-/// Reads `/proc`: pressure stall information, or if the kernel has none, the load average for the processors (and
-/// for memory only the available bytes). Values that can't be read count as no pressure.
+/// Measures the host's load from the pressure stall information (PSI) in `/proc`. If the kernel has no PSI, CPU
+/// pressure is estimated from the load average, and only the available bytes are reported for memory. Values that can't
+/// be read count as no pressure.
 pub fn measure_load() -> HostLoad {
     let groups = control_groups();
     let in_container = groups.as_ref().and_then(|groups| groups.cpu_pressure(read_text));
@@ -33,7 +35,8 @@ pub fn measure_load() -> HostLoad {
     }
 }
 
-/// The number of the host's CPUs, which its load average refers to. A container may have fewer.
+/// The number of CPUs of the whole host, because the load average covers the whole host. A container may have fewer
+/// CPUs.
 static HOST_CORES: LazyLock<usize> =
     LazyLock::new(|| procfs_core::CpuInfo::from_file("/proc/cpuinfo").map_or(1, |info| info.num_cores()).max(1));
 
@@ -50,7 +53,8 @@ fn host_memory() -> Option<procfs_core::Meminfo> {
     procfs_core::Meminfo::from_file("/proc/meminfo").ok()
 }
 
-/// Reads a kernel file. Such files report no size, so `fs::read_to_string` would use many small reads.
+/// Reads a procfs or cgroup file into a preallocated buffer. These files report no size, so `fs::read_to_string` would
+/// use many small reads.
 fn read_text(path: &Path) -> Option<String> {
     let mut text = String::with_capacity(8192);
     File::open(path).ok()?.read_to_string(&mut text).ok().map(|_| text)
@@ -88,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn load_average_gives_waiting_share() {
+    fn share_of_waiting_tasks_is_estimated_from_the_load_average() {
         let waiting = |load| waiting_percent(load, 4);
         assert_eq!([0.0, 3.9, 4.0, 8.0, 40.0].map(waiting), [0, 0, 0, 50, 90]);
         assert_eq!([percent(-1.0), percent(12.9), percent(250.0), percent(f32::NAN)], [0, 12, 100, 0]);

@@ -22,7 +22,8 @@ impl LogRateLimiter {
         Self { lines_per_s, window: Mutex::default() }
     }
 
-    /// Returns `None` if a line must be suppressed now, or else the number suppressed since the last line.
+    /// Returns `None` if a log line must be suppressed now. Otherwise returns the number of lines suppressed since the
+    /// last line that was logged.
     pub fn pass(&self, now: Instant) -> Option<u64> {
         let mut window = self.window.lock();
         if window.begun.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn next_line_counts_suppressed_lines() {
+    fn next_log_line_gets_the_count_of_suppressed_lines() {
         let limiter = LogRateLimiter::new(2);
         let now = Instant::now();
         let passed: Vec<_> = (0..2_000).filter_map(|_| limiter.pass(now)).collect();

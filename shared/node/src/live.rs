@@ -1,4 +1,4 @@
-//! A value that may be replaced while others read it.
+//! A shared value that may be replaced while other threads read it.
 
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -19,7 +19,6 @@ impl<T> Live<T> {
     }
 
     pub fn get(&self) -> Arc<T> {
-        // Code under this lock does not panic.
         Arc::clone(&self.0.read())
     }
 
@@ -33,7 +32,7 @@ mod tests {
     use super::Live;
 
     #[test]
-    fn set_updates_clones_but_not_snapshots() {
+    fn new_value_is_seen_by_clones_but_not_by_earlier_snapshots() {
         let live = Live::new(1);
         let (clone, taken) = (live.clone(), live.get());
         live.set(2);

@@ -8,7 +8,7 @@ use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
 use std::sync::Arc;
 
-/// Charges the memory of pages and of the values that are decoded from them.
+/// Charges pages, and the values decoded from them, to the memory budget.
 #[derive(Debug)]
 pub struct PageCharges {
     pub(super) memory: Arc<RunMemory>,
@@ -20,33 +20,34 @@ pub struct PageCharges {
 
 #[derive(Debug, Default)]
 struct ChargesState {
-    /// Charges of the pages that the current rows are decoded from.
+    /// The memory charges of the pages from which the current batch of rows is decoded.
     current: Vec<Arc<Charge>>,
     refused: Option<OverBudget>,
 }
 
 impl PageCharges {
-    /// Creates the charges for decoders that return `batch_rows` rows at a time.
+    /// Creates the memory accounting for decoders that return `batch_rows` rows at a time.
     pub fn new(memory: Arc<RunMemory>, kept: Arc<KeptPages>, batch_rows: u64) -> Arc<Self> {
         Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
     }
 
-    /// Releases the charges of pages that no decoder uses any more. Call this before decoding the next rows.
+    /// Releases the memory charges of pages that no decoder uses any more. Call this before decoding each batch of
+    /// rows.
     pub fn begin(&self) {
         self.state.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
     }
 
-    /// Takes the refused charge, if the decoder was stopped for lack of memory.
+    /// Takes the over-budget error, if the decoder was stopped for lack of memory.
     pub fn take_refused(&self) -> Option<OverBudget> {
         self.state.lock().refused.take()
     }
 
-    /// Holds a page's charge until [`Self::begin`] finds that no decoder uses the page.
+    /// Keeps a page's memory charge until [`Self::begin`] finds that no decoder uses the page.
     pub(super) fn hold(&self, charge: Arc<Charge>) {
         self.state.lock().current.push(charge);
     }
 
-    /// Converts a refused charge to a decoder's error, and records it for [`Self::take_refused`].
+    /// Converts an over-budget error to a decoder's error, and records it for [`Self::take_refused`].
     pub(super) fn granted<T>(&self, result: std::result::Result<T, OverBudget>) -> Result<T> {
         result.map_err(|over| {
             self.state.lock().refused = Some(over);

@@ -1,15 +1,17 @@
 //! Folds a block in a fixed number of lanes, so that the result is bit-identical at every vector width.
 //!
-//! A row's lane is its number modulo [`LANES`], in row order; rows without a value leave their lane as it is.
+//! A row belongs to the lane given by its number modulo [`LANES`], and each lane folds its rows in order. A row without
+//! a value does not change its lane.
 
-/// Lanes of a fold: wide enough for the widest vectors in use, and to hide the latency of an addition.
+/// The number of independent accumulators (lanes) in a fold. It is enough to fill the widest SIMD vectors in use, and
+/// to hide the latency of an addition.
 pub(super) const LANES: usize = 16;
 
 /// Selects the valid rows of a block.
 pub(super) trait Mask: Copy {
     /// Whether the mask always selects every row.
     const DENSE: bool;
-    /// Returns the flags of chunk `c`, which has one row per lane.
+    /// Returns the validity flags of the `c`th chunk of [`LANES`] rows.
     fn chunk(self, c: usize) -> [bool; LANES];
     /// Returns one flag per row, or `None` if the mask is dense.
     fn flags(&self) -> Option<&[bool]>;
@@ -85,7 +87,7 @@ mod tests {
     use crate::kernels::sum;
 
     #[test]
-    fn lanes_are_added_as_halves() {
+    fn simd_lanes_are_summed_by_adding_upper_half_to_lower() {
         let mut lanes = [0.0; 16];
         lanes[0] = 1e16;
         lanes[8] = 1.0;
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn masked_row_does_not_shift_lanes() {
+    fn masking_a_row_keeps_other_rows_in_their_simd_lanes() {
         let values: Vec<f64> = (0..100).map(|i| 1.0 / f64::from(i + 1)).collect();
         let mask: Vec<bool> = (0..100).map(|i| i % 7 != 3).collect();
         let mut lanes = [0.0; 16];

@@ -8,9 +8,9 @@ const STAGE_SHIFT: u32 = 56;
 /// Maximum nesting depth of window functions.
 pub const WINDOW_LEVELS_MAX: u8 = 16;
 
-/// An auxiliary stage of a job. The scheduler and the workers treat it as a separate job, whose id derives from its
-/// owner's. Its progress is not recorded: a new leader runs it again. A stage reads only the outputs of stages that
-/// sort before it.
+/// An auxiliary stage of a job. The scheduler and the workers treat it as a separate job, whose id derives from the id
+/// of the job that owns it. A stage's progress is not recorded, so a new leader runs the stage again. A stage reads
+/// only the outputs of stages that sort before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Stage {
     /// Finds the records of text files. Its units are byte ranges.
@@ -21,9 +21,10 @@ pub enum Stage {
     Rows,
     /// Merges the runs of the job's shards. Its units are key ranges.
     Merge,
-    /// Adds the job's files to the manifest of their dataset. It has one unit.
+    /// Adds the job's files to the manifest of their dataset. The stage is a single unit of work.
     Commit,
-    /// Removes the files of a job that has failed or was cancelled, and fences its commit. It has one unit.
+    /// Removes the files of a job that has failed or was cancelled, and fences its commit. The stage is a single unit
+    /// of work.
     Abort,
 }
 
@@ -100,7 +101,7 @@ pub struct KeyRange {
     pub start: Vec<u8>,
     /// The exclusive upper bound; `None` for the last range.
     pub end: Option<Vec<u8>>,
-    /// The first rows of the runs that may have keys in the range.
+    /// The runs that may have keys in the range, each identified by its first row.
     pub runs: Vec<u64>,
 }
 

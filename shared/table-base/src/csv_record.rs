@@ -62,14 +62,14 @@ fn unquote(rest: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(text)
 }
 
-/// The position and shape of one record.
+/// The byte range of a CSV record, its number of fields, and any quoting problems.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CsvRecord {
     /// The record's byte range, without the line end.
     pub range: Range<usize>,
     /// The number of fields.
     pub fields: usize,
-    /// Whether the bytes ended within quotes.
+    /// Whether the input ended inside a quoted field.
     pub unclosed: bool,
     /// Whether the record is really several rows that two stray quotes have joined.
     pub is_joined: bool,
@@ -86,17 +86,17 @@ pub struct CsvCursor<'a> {
     /// The first byte that is not yet scanned. `state` is the scanner's state at that byte.
     scanned: usize,
     state: ScanState,
-    /// Where the last scanned window begins.
+    /// The offset in `bytes` of the most recently scanned window.
     base: usize,
     stops: Stops,
-    /// The indexes of the window's first unread stop and record end.
+    /// The indexes in `stops` of the first unread field end and of the first unread record end.
     next_stop: usize,
     next_end: usize,
-    /// The end of the last window that may have a stray quote.
+    /// The end offset of the most recent scan window in which a field may have text after its closing quote.
     suspect_end: usize,
 }
 
-/// The marks of a window as lists.
+/// The offsets of the delimiters and record ends in one scanned window of the input.
 #[derive(Debug)]
 struct Stops {
     /// The offset of each delimiter and record end, with spare capacity for writing past the last one.
@@ -106,7 +106,7 @@ struct Stops {
     ends: Vec<u16>,
 }
 
-/// Lists the marks of the first `words` words.
+/// Converts the first `words` words of the bitmaps in `marks` to offsets of delimiters and record ends.
 #[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
 fn list_stops(marks: &Marks, words: usize, stops: &mut Stops) {
     stops.ends.clear();
@@ -118,7 +118,8 @@ fn list_stops(marks: &Marks, words: usize, stops: &mut Stops) {
             ends &= ends.wrapping_sub(1);
         }
         let count = bits.count_ones() as usize;
-        // Always write twelve offsets at a time, because the exit of a loop over single bits is mispredicted.
+        // Write twelve offsets per iteration, even if fewer bits are set. A loop that handles one bit per iteration
+        // would suffer a branch misprediction at its exit.
         for twelve in stops.offsets[len..].as_chunks_mut::<12>().0 {
             for offset in twelve {
                 *offset = base.wrapping_add(bits.trailing_zeros() as u16);
@@ -173,7 +174,7 @@ impl<'a> CsvCursor<'a> {
                 if !is_blank_line(&self.bytes[range.clone()], self.delimiter) {
                     return Some(self.record(range, count, false));
                 }
-                // Skip the blank line. The LF of a CRLF counts as one too.
+                // Skip the blank line. The LF of a CRLF is also treated as a blank line.
                 (record_start, count) = (start, 0);
                 fields.clear();
             } else if !self.scan_window() {
@@ -198,7 +199,7 @@ impl<'a> CsvCursor<'a> {
         CsvRecord { range, fields, unclosed, is_joined }
     }
 
-    /// Replaces the stops with those of the next window. Returns false at the end of the input.
+    /// Scans the next window of the input for delimiters and record ends. Returns false at the end of the input.
     fn scan_window(&mut self) -> bool {
         let window = &self.bytes[self.scanned..self.bytes.len().min(self.scanned + WINDOW)];
         self.state = scan(window, self.delimiter, self.state, &mut self.marks);
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_records_match_csv_crate() {
+    fn unusual_records_are_split_as_by_the_csv_crate() {
         for text in [
             "",
             "\n\r\n",
@@ -271,14 +272,14 @@ mod tests {
     }
 
     #[test]
-    fn excess_fields_are_only_counted() {
+    fn fields_beyond_the_limit_are_counted_but_not_returned() {
         let (mut cursor, mut fields) = (CsvCursor::new(b"a,b,c,d", b','), Vec::new());
         assert_eq!(cursor.next_record(&mut fields, 2).unwrap().fields, 4);
         assert_eq!(fields.len(), 2);
     }
 
     #[test]
-    fn only_quote_open_at_end_is_unclosed() {
+    fn record_is_unclosed_only_if_the_input_ends_inside_quotes() {
         let unclosed = |text: &'static str| {
             CsvCursor::new(text.as_bytes(), b',').next_record(&mut Vec::new(), 9).unwrap().unclosed
         };
@@ -290,7 +291,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_text_matches_csv_crate(text in "[\",\r\nab;\t|]{0,200}", delimiter in proptest::sample::select(b",;\t| b".to_vec())) {
+        fn random_text_is_split_as_by_the_csv_crate(
+            text in "[\",\r\nab;\t|]{0,200}",
+            delimiter in proptest::sample::select(b",;\t| b".to_vec()),
+        ) {
             // Repeat the text, so that a record crosses the boundary of a scanner window.
             for text in [&text, &text.repeat(40)] {
                 prop_assert_eq!(ours(text.as_bytes(), delimiter), csv_crate(text.as_bytes(), delimiter));
@@ -298,7 +302,7 @@ mod tests {
         }
 
         #[test]
-        fn random_tables_match_csv_crate(
+        fn random_tables_are_split_as_by_the_csv_crate(
             records in proptest::collection::vec(
                 string_regex("([a1]{0,9},|\"([a,\n]|\"\"){0,40}\",){0,4}([a1]{0,70}|\"[a,\r\n]{0,9}\"|\"a\"b\"|a\"b)\r?\n").unwrap(),
                 0..60,

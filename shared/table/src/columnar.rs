@@ -1,5 +1,5 @@
-//! Columnar tables: Parquet and Arrow IPC files. [`quipu_columnar`] reads them; this module has what other crates need
-//! of it, and gives a file's schema the same type as that of a text table.
+//! Columnar tables: Parquet and Arrow IPC files. [`quipu_columnar`] reads them. This module re-exports the items that
+//! other crates need, and returns a file's schema as an [`Inferred`], the same type that text tables use.
 
 pub use quipu_columnar::{
     ChunkCopy, Codec, ColumnBound, ColumnarFile, ColumnarReader, CopyTarget, Decode, KeptPages, MemoryTable, Packing,
@@ -49,7 +49,7 @@ mod tests {
     use quipu_spec::job::TableFormat;
 
     #[test]
-    fn given_type_must_suit_stored_type() {
+    fn type_override_must_be_compatible_with_the_stored_type() {
         let types = Schema::new(vec![Field::new("n", DataType::Int64, true)]);
         let mut inferred = infer_types(TableFormat::Parquet, &types, 3).unwrap();
         inferred.apply_types("n=float").unwrap();

@@ -1,4 +1,4 @@
-//! Writes some columns of a table as a table of their own, without parsing a value.
+//! Copies selected columns of a table into a new file, without parsing any value.
 
 use crate::{BOM, TableError, arrow_schema};
 use quipu_columnar::{encode_types, project_parquet};
@@ -11,7 +11,8 @@ use std::io::{self, Read, Write};
 /// Size of the chunks in which CSV is read. A file with a longer record is not projected.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// A subset of the columns of a CSV or Parquet table. It has the same rows, and the same cells fail.
+/// A subset of the columns of a CSV or Parquet table. The subset has the same rows as the source, and a cell that is
+/// invalid in the source is invalid in the subset too.
 #[derive(Debug)]
 pub struct TableProjection {
     /// The schema of the subset.
@@ -21,7 +22,8 @@ pub struct TableProjection {
 }
 
 impl TableProjection {
-    /// Selects the ascending `columns` of `source`. Returns `None` if there are none, or unless it is CSV or Parquet.
+    /// Selects the `columns` of `source`, given as ascending indexes. Returns `None` if `columns` is empty, or if
+    /// `source` is neither CSV nor Parquet.
     pub fn new(source: &TableSchema, columns: Vec<usize>) -> Option<Self> {
         let arrow = match source.format {
             _ if columns.is_empty() => return None,
@@ -51,7 +53,8 @@ impl TableProjection {
         if chunk == BOM {
             chunk.clear();
         }
-        // Start with a byte order mark, so that the first bytes of the first header cannot be mistaken for one.
+        // Start the output with a byte order mark, so that a reader cannot mistake the first bytes of the first column
+        // name for a byte order mark.
         let (mut records, mut marks) = (BOM.to_vec(), ChunkMarks::default());
         let runs = self.columns.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..run[0] + run.len()).collect();
         let wanted = FieldRuns { delimiter: self.schema.delimiter, fields: self.source_columns, runs };
@@ -66,7 +69,7 @@ impl TableProjection {
             if marks.may_have_stray_quote && has_joined_rows(&chunk, wanted.delimiter) {
                 return Err(io::Error::other("stray quotes join rows"));
             }
-            // At the end, only an unclosed quote leaves bytes over.
+            // The last chunk must be consumed completely. Leftover bytes there mean an unclosed quote.
             let used_min = if is_last { chunk.len() } else { 1 };
             let used = copy_fields(&chunk, &marks, &wanted, &mut records).filter(|used| *used >= used_min);
             chunk.drain(..used.ok_or_else(|| io::Error::other("a record is malformed or very long"))?);
@@ -104,13 +107,13 @@ mod tests {
     }
 
     #[test]
-    fn empty_cells_stay_rows() {
+    fn projection_keeps_rows_whose_selected_cells_are_empty() {
         let text = "\u{feff}\"a,\",b,c\r\n1,,3\r\n,,\r\n1, ,3";
         assert_eq!(project(text, &[1], 16).unwrap(), b"b\n\"\"\n\" \"\n");
     }
 
     #[test]
-    fn malformed_source_is_not_projected() {
+    fn projection_of_malformed_csv_fails() {
         for last in ["1,2", "1,2,3,4", "1,2,\"3\n", "1,2,\"\n,,5\"x", "1,2,3333333333333333333"] {
             assert_eq!(project(&format!("a,b,c\n{last}"), &[0], 16), None, "{last}");
         }
@@ -118,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cells_survive_any_chunk_size(
+        fn projection_preserves_cells_for_any_chunk_size(
             rows in prop::collection::vec(
                 (prop::array::uniform3(string_regex("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"|\"(,|\"\"|z){0,3}\"w").unwrap()),
                  string_regex("\n|\r\n|\r|\n \n").unwrap()),

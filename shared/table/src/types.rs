@@ -6,9 +6,9 @@ use quipu_kernel::syntax::is_identifier;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use std::collections::HashSet;
 
-/// Maximum number of columns that an error lists; more would bury the message.
+/// Maximum number of column names that an error message lists, so that the list does not obscure the message.
 const LISTED_MAX: usize = 20;
-/// Minimum similarity, from 0 to 1, for one name to be suggested for another.
+/// Minimum Jaro-Winkler similarity, from 0 to 1, for a column name to be suggested in place of an unknown name.
 const ALIKE_MIN: f64 = 0.75;
 
 /// Returns the index of the column that formulas call `variable`.
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_types_error_names_cause() {
+    fn error_for_an_invalid_type_override_names_the_cause() {
         let mut schema = schema(&[("quantity", "quantity"), ("price", "price")]);
         let mut message = |types: &str| apply_types(&mut schema, types).unwrap_err().to_string();
         assert_eq!(
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn many_columns_are_not_all_listed() {
+    fn unknown_column_error_truncates_a_long_list_of_columns() {
         let names: Vec<_> = (0..50).map(|n| format!("c{n}")).collect();
         let pairs: Vec<_> = names.iter().map(|name| (name.as_str(), name.as_str())).collect();
         let message = apply_types(&mut schema(&pairs), "zz=int").unwrap_err().to_string();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn taken_output_name_is_refused() {
+    fn output_name_that_collides_with_an_input_column_is_refused() {
         let schema = schema(&[("unit price", "unit_price")]);
         assert!(check_output_name(&schema, "result").is_ok());
         assert!(check_output_name(&schema, "my result").is_ok());

@@ -1,21 +1,22 @@
-//! Formulas that begin with a minus sign.
+//! Lets a formula that begins with a minus sign be a command-line argument.
 //!
 //! `quipu eval '-2^2' -O json` should work as typed. clap can accept values with a leading hyphen, but then treats
-//! `-Ojson` as a value too. So arguments that can't be options are marked before clap sees them, and the value parsers
-//! remove the mark.
+//! `-Ojson` as a value too. So an argument that can't be an option gets a prefix character before clap sees it, and the
+//! value parsers strip the prefix.
 
 use quipu_run::parse::ValueError;
 use std::ffi::OsString;
 
-/// The prefix of a marked argument: a control character that users do not type.
+/// The prefix that hides an argument's leading hyphen from clap. It is a control character, which users do not type.
 const MARK: char = '\u{1}';
 const COMMANDS: [&str; 6] = ["eval", "map", "sweep", "sample", "explain", "fmt"];
 
-/// Marks the arguments that begin with a hyphen but are not options of the command.
+/// Prefixes [`MARK`] to the arguments that begin with a hyphen but are not options of the command.
 pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap::Command) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let Some(at) = arguments.iter().position(|a| COMMANDS.iter().any(|c| a == c)) else { return arguments };
-    // In `job list --name eval`, `eval` is a value and not the command.
+    // A command name can also be an option's value, as in `job list --name eval`, so check which subcommand precedes
+    // it.
     let outer = arguments[..at].iter().skip(1).find_map(|a| root.find_subcommand(a));
     let parent = match outer {
         None => root,
@@ -23,18 +24,19 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
         Some(_) => return arguments,
     };
     let Some(command) = parent.find_subcommand(&arguments[at]) else { return arguments };
-    // `explain sample` has the options of `sample`.
+    // Descend into a nested subcommand: for `explain sample`, the options to recognise are those of `sample`.
     let command = arguments.get(at + 1).and_then(|next| command.find_subcommand(next)).unwrap_or(command);
     let options = || command.get_arguments().chain(root.get_arguments());
     let is_short = |c: char| c == 'h' || c == 'V' || options().any(|option| option.get_short() == Some(c));
     for argument in arguments[at + 1..].iter_mut().take_while(|a| *a != "--") {
         let Some(text) = argument.to_str() else { continue };
         let option = match text.strip_prefix('-') {
-            // A hyphen alone is a file name.
+            // A lone `-` is a file name, and not a formula.
             None | Some("") => true,
             Some(rest) => match rest.strip_prefix('-') {
                 Some(long) => long.starts_with(|c: char| c.is_ascii_lowercase()),
-                // `submit` may lack the option `-o`, but the user hardly means the formula `-o`.
+                // Some `submit` commands have no option `-o`. Treat the argument `-o` as an option anyway, because it
+                // is unlikely to be a formula.
                 None => (rest.starts_with(is_short) && !is_call(rest)) || (rest == "o" && outer.is_some()),
             },
         };
@@ -51,13 +53,14 @@ fn is_call(text: &str) -> bool {
     name.len() < text.len() && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | ':'))
 }
 
-/// Returns whether `error` rejects `-o` for a `submit` command that has no output file.
+/// Returns whether `error` is clap's rejection of `-o` or `--output` in a `submit` command that lacks this option.
 pub fn refuses_submit_output(arguments: &[OsString], error: &clap::Error) -> bool {
     let unknown = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
     matches!(unknown.as_deref(), Some("-o" | "--output")) && arguments.iter().any(|argument| argument == "submit")
 }
 
-/// Returns the argument without its mark, if it has one. Where no formula is allowed, it is an unknown option.
+/// Returns the argument without its [`MARK`] prefix, or `None` if it has no such prefix. Where no formula is allowed, a
+/// prefixed argument is an unknown option.
 pub fn misplaced(argument: &str) -> Option<&str> {
     argument.strip_prefix(MARK)
 }
@@ -71,7 +74,8 @@ pub(crate) fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, ValueE
     quipu_run::parse::formulas(misplaced(text).unwrap_or(text))
 }
 
-/// Parses a priority. A negative priority has been marked like a formula.
+/// Parses a priority. A negative priority arrives with the [`MARK`] prefix, like a formula that begins with a minus
+/// sign.
 pub fn priority(text: &str) -> Result<i8, ValueError> {
     let Ok(text) = formula(text);
     quipu_run::parse::priority(&text)
@@ -82,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_parsers_remove_mark() {
+    fn value_parsers_strip_the_prefix_that_escapes_a_minus_sign() {
         assert_eq!(formula("\u{1}-2").unwrap(), "-2");
         assert_eq!(formula("2").unwrap(), "2");
         assert_eq!(priority("\u{1}-5"), Ok(-5));

@@ -69,7 +69,8 @@ enum ExplainedJob {
     Sample(SampleArgs),
 }
 
-/// Prints the stages of a command. `-O json` is the format of the plan, and any other format is that of the job's output.
+/// Prints the stages of a command's plan. `-O json` prints the plan as JSON; any other `-O` value is taken as the
+/// output format of the planned job.
 async fn print_plan(mut command: QueryRun, context: &Context) -> Result<(), Failure> {
     let is_json = command.output.format.take_if(|format| *format == Format::Json).is_some();
     let stages = command.explain(context).await?;
@@ -125,7 +126,8 @@ impl ExplainArgs {
         let calls_unknown =
             |refused: &RefusedFormula| refused.errors.iter().any(|error| error.code == Code::UnknownFunction);
         if context.config().client.cluster.is_some() && program.as_ref().is_err_and(calls_unknown) {
-            // The unknown function may be stored on the cluster.
+            // The formula calls an unknown function, which may be stored on the cluster. Fetch the cluster's functions
+            // and compile again.
             let session = Session::open(context).await?;
             let library = session.cluster_functions(context).await?;
             add_needed(&mut symbols.definitions, &[&library], formula());

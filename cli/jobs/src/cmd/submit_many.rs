@@ -23,15 +23,15 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Maximum number of jobs per batch: two requests of the client.
+/// Maximum number of jobs per batch. The client sends a full batch as two requests.
 const BATCH_JOBS_MAX: usize = 10_000;
-/// Input size at which a batch takes no more lines.
+/// Number of input bytes after which no more lines are added to a batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Maximum length of a line. No valid job is longer.
 const LINE_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of refusals printed to standard error. `-O json` lists all of them.
+/// Maximum number of refused jobs that are reported on standard error. `-O json` lists every refused job.
 const REFUSALS_REPORTED_MAX: u64 = 10;
-/// Time between lines of progress.
+/// Interval between progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// Submit jobs from a file, one JSON document per line
@@ -78,7 +78,7 @@ impl BatchArgs {
         let mut many = BatchSubmitter::new(&session, self.no_wait, self.format);
         let mut number = 0;
         loop {
-            // Reading standard input may block indefinitely.
+            // Read on a blocking thread, because reading standard input may block indefinitely.
             let first = number;
             let read = tasks::spawn_blocking(move || (read_lines(&mut lines, first), lines));
             let read = tokio::select! {
@@ -142,21 +142,22 @@ fn read_lines(lines: &mut dyn BufRead, mut number: u64) -> io::Result<Lines> {
     Ok(Lines { jobs, next: number })
 }
 
-/// Converts the error of an unreadable formula into the refusal of its job.
+/// Converts the error for an unreadable formula into the error with which its job is reported as refused.
 fn unreadable(error: EvalFailure) -> ServiceError {
     let EvalFailure { code, message, .. } = error;
     ServiceError { kind: ErrorKind::Invalid, code, message, place: None, retry_after_s: None }
 }
 
-/// Formats a JSON error with its position in the file. The parser sees one line at a time, so its line number is
-/// replaced.
+/// Formats a JSON error with its position in the file. The parser sees one line at a time, so the parser's line number
+/// is replaced by `number`.
 fn locate(number: u64, error: &serde_json::Error) -> String {
     let (text, column) = (error.to_string(), error.column());
     let problem = text.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&text);
     format!("line {number}, column {column}: {problem}")
 }
 
-/// Submits each formula as a copy of `base`, with the functions from `library` that the formula calls.
+/// Submits one job for each formula of `batch`. Each job is a copy of `base` with that formula and the `library`
+/// functions that it calls.
 pub(crate) async fn each(
     session: &Session,
     batch: &mut Batch,
@@ -201,7 +202,8 @@ pub(crate) async fn each(
     many.finish()
 }
 
-/// Submits a long list of jobs in batches, prints each outcome, and keeps the worst failure.
+/// Submits a long list of jobs in batches, prints each job's outcome, and records the failure with the highest exit
+/// code.
 struct BatchSubmitter<'a> {
     session: &'a Session,
     retry: SubmitRetry<'a>,
@@ -225,7 +227,7 @@ impl<'a> BatchSubmitter<'a> {
         for job in jobs {
             match job {
                 Ok(mut request) => {
-                    // Choose the key here, so that every retry uses the same one.
+                    // Choose the idempotency key here, so that every retry uses the same key.
                     request.idempotency_key.get_or_insert_with(|| uuid::Uuid::new_v4().to_string());
                     request.traceparent.get_or_insert_with(|| self.session.traceparent.clone());
                     requests.push(request);
@@ -314,7 +316,7 @@ mod tests {
     const JOB: &str = r#"{"spec":{"kind":{"eval":{"formulas":["1"]}}}}"#;
 
     #[test]
-    fn batched_lines_keep_their_numbers() {
+    fn lines_read_in_batches_keep_their_line_numbers() {
         let text = format!("{JOB}\n\n \r\n{JOB}\r\nnonsense\n{JOB}");
         let mut reader = BufReader::with_capacity(3, text.as_bytes());
         let read = read_lines(&mut reader, 10).unwrap();
@@ -330,14 +332,14 @@ mod tests {
     }
 
     #[test]
-    fn endless_line_is_rejected() {
+    fn line_over_the_length_limit_is_rejected() {
         let mut endless = BufReader::new(io::repeat(b'x'));
         let refused = read_lines(&mut endless, 0).err().unwrap();
         assert!(refused.to_string().contains("line 1 is longer"), "{refused}");
     }
 
     #[tokio::test]
-    async fn batch_submits_valid_jobs_with_keys() {
+    async fn batch_submits_its_valid_jobs_with_idempotency_keys() {
         let master = TestMaster::start().await;
         let (_interrupt, session) = session(&master.spy);
         let mut many = BatchSubmitter::new(&session, false, AnswerFormat::Json);

@@ -1,4 +1,4 @@
-//! Converts the service's rendering into the output format, chunk by chunk.
+//! Converts the results that the service sends into the output format, chunk by chunk.
 
 pub use quipu_dataset::encode::{ByLine, Encoder};
 pub(crate) use quipu_dataset::encode::{LineEncoder, Verbatim};
@@ -10,8 +10,8 @@ use quipu_calc::table::columnar::Codec;
 use quipu_dataset::encode::{self, ReductionFormat};
 use quipu_spec::job::ResultFormat;
 
-/// Returns the encoder for rows in `format`, which the service renders as [`Format::rows`]. TSV and xlsx need a further
-/// encoder, which the output options choose.
+/// Returns the encoder that converts rows from [`Format::rows`], as the service renders them, to `format`. For TSV and
+/// xlsx, `OutputOptions` supplies the encoder that does the conversion.
 pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
     match format {
         Format::Plain | Format::Csv | Format::Tsv | Format::Xlsx | Format::Ndjson => Box::new(Verbatim),
@@ -35,7 +35,8 @@ pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
     })
 }
 
-/// Returns an encoder that compresses `format` with `codec`, wrapping or replacing `plain`.
+/// Returns an encoder that writes `format` compressed with `codec`. `plain` is the encoder without compression, which
+/// is wrapped for text and replaced for Parquet and Arrow.
 pub(crate) fn compressed(
     plain: Box<dyn Encoder>,
     format: Format,
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rows_give_empty_array() {
+    fn result_without_rows_is_an_empty_json_array() {
         assert_eq!(encoded(Format::Json, "", 1), "[]\n");
         assert_eq!(encoded(Format::Table, "", 1), "");
     }
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn rendered_text_passes_unchanged() {
+    fn csv_ndjson_and_plain_rows_are_written_unchanged() {
         for format in [Format::Csv, Format::Ndjson, Format::Plain] {
             assert_eq!(encoded(format, ROWS, 5), ROWS);
         }

@@ -1,4 +1,4 @@
-//! Output: formats and targets.
+//! The output formats, and the encoders and destinations that write them.
 
 pub(crate) mod capture;
 pub(crate) mod chart;
@@ -95,7 +95,8 @@ impl Format {
         matches!(self, Self::Chart | Self::Svg)
     }
 
-    /// Refuses formats that exist for rows only.
+    /// Refuses the columnar and chart formats, which only the results of `map`, `sweep` and `sample` support. `what`
+    /// names the output in the error.
     pub fn for_text(self, what: &str) -> Result<Self, Failure> {
         match self {
             Self::Parquet | Self::Arrow => Err(Failure::usage(format!("{what} can't be written in a columnar format"))
@@ -113,7 +114,7 @@ mod tests {
     use crate::failure::Exit;
 
     #[test]
-    fn extension_selects_format() {
+    fn file_extension_selects_the_output_format() {
         for (name, format) in [
             ("out.csv", Format::Csv),
             ("a.b/OUT.NDJSON", Format::Ndjson),

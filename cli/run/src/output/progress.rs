@@ -1,4 +1,5 @@
-//! Progress on standard error: a bar on a terminal, else a line every few seconds (`--progress always`).
+//! Shows a job's progress on standard error: as a bar on a terminal, and otherwise, with `--progress always`, as a line
+//! every few seconds.
 
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 use quipu_api::service::JobView;
@@ -16,7 +17,7 @@ pub enum ProgressMode {
 }
 
 impl ProgressMode {
-    /// Each value with its name and its description.
+    /// The progress modes, each with its name and description.
     pub const CHOICES: &[(&str, Self, &str)] = &[
         ("auto", Self::Auto, "On a terminal, unless it would mix with the output"),
         ("always", Self::Always, "Always; as separate lines if standard error is not a terminal"),
@@ -26,10 +27,11 @@ impl ProgressMode {
 
 /// The delay before the bar appears, so that a short job shows none.
 const QUIET: Duration = Duration::from_millis(400);
-/// Time between lines.
+/// Interval between progress lines.
 const LINE_EVERY: Duration = Duration::from_secs(2);
 
-/// The amount done, the total if known, and the current stage. Amounts are rows, or thousandths if there is a stage.
+/// A job's progress as `(work done, total work if known, current stage)`. Work is counted in rows, or in thousandths of
+/// the job if a stage is given.
 pub type ReportedProgress = (u64, Option<u64>, Option<String>);
 
 fn reported(job: &JobView) -> ReportedProgress {
@@ -39,7 +41,7 @@ fn reported(job: &JobView) -> ReportedProgress {
 
 pub enum ProgressDisplay {
     Bar {
-        /// The bar, which stays hidden until the first update after [`QUIET`].
+        /// The progress bar. It stays hidden until the first update after the delay [`QUIET`].
         bar: ProgressBar,
         started: Instant,
     },
@@ -52,7 +54,8 @@ pub enum ProgressDisplay {
 }
 
 impl ProgressDisplay {
-    /// Chooses the display. `terminal` says that standard error is a terminal, and `mixes` that rows go to it too.
+    /// Chooses how progress is displayed. `terminal` means that standard error is a terminal, and `mixes` means that
+    /// the result rows are printed to the terminal too.
     pub fn new(mode: ProgressMode, quiet: bool, terminal: bool, mixes: bool) -> Self {
         let wanted = match mode {
             ProgressMode::Always => true,
@@ -69,7 +72,7 @@ impl ProgressDisplay {
         }
     }
 
-    /// Returns whether progress is shown. If not, the job need not be watched.
+    /// Returns whether progress is shown. If it is not, the caller need not watch the job's status.
     pub(crate) fn is_on(&self) -> bool {
         !matches!(self, Self::Off)
     }
@@ -173,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn auto_progress_never_mixes_with_output() {
+    fn automatic_progress_bar_is_off_when_rows_go_to_the_terminal() {
         assert!(ProgressDisplay::new(ProgressMode::Auto, false, true, false).is_on());
         assert!(!ProgressDisplay::new(ProgressMode::Auto, false, true, true).is_on());
         assert!(!ProgressDisplay::new(ProgressMode::Auto, true, true, false).is_on());
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_names_current_stage() {
+    fn progress_shows_the_name_of_the_current_stage() {
         let progress =
             quipu_api::service::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
         let job = JobView { progress: Some(progress), ..crate::harness::view(quipu_spec::ids::JobId(1)) };
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_parse() {
+    fn progress_bar_templates_are_valid() {
         for known in [true, false] {
             let _ = style(known, false);
         }

@@ -16,30 +16,31 @@ use futures_util::StreamExt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Prefix of the dashboard's streams, whose events contain HTML.
+/// The path prefix of the dashboard's event streams, whose events contain HTML.
 const LIVE: &str = "/live/";
-/// Prefix of the scripts that contain paths.
+/// The path prefix of the dashboard's scripts, whose source contains URL paths that need the base path.
 const SCRIPTS: &str = "/ui/";
 
 #[derive(Debug)]
 pub(super) struct BasePath {
     /// The prefix, with a leading slash and no trailing slash.
     path: String,
-    /// The first segments of all endpoints' paths.
+    /// The first path segment of every endpoint, such as `v1`.
     segments: BTreeSet<String>,
 }
 
-/// The kind of a text, which determines where its paths are.
+/// The syntax of a response body, which determines where it contains URL paths.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Text {
-    /// HTML, with paths in attributes. In an event, their quotes are escaped.
+    /// HTML, with paths in attributes. In a server-sent event, the attributes' quotes are escaped.
     Markup,
     /// JavaScript, with paths in string literals.
     Script,
 }
 
 impl BasePath {
-    /// Returns `None` if `path` begins like an endpoint's path, which would make requests ambiguous.
+    /// Creates a base path. Returns `None` if the first segment of `path` is also the first segment of an endpoint's
+    /// path, which would make requests ambiguous.
     pub(super) fn new(path: &str, endpoints: &Endpoints) -> Option<Self> {
         let segments: BTreeSet<String> = endpoints.paths().map(|path| first_segment(path).to_owned()).collect();
         let is_free = !segments.contains(first_segment(path));
@@ -89,7 +90,7 @@ impl BasePath {
     }
 
     fn moved_bytes(&self, text: &Bytes, kind: Text) -> Bytes {
-        // Binary data has no links.
+        // A body that is not UTF-8 has no links to rewrite, so it is returned unchanged.
         std::str::from_utf8(text).map_or_else(|_| text.clone(), |text| self.moved(text, kind).into())
     }
 
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_prefix_is_stripped() {
+    fn base_path_is_stripped_only_at_a_segment_boundary() {
         for (asked, served) in [
             ("/quipu/jobs?state=failed", Some("/jobs?state=failed")),
             ("/quipu", Some("/")),
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_links_get_base_path() {
+    fn base_path_is_added_only_to_links() {
         for (kind, text, moved) in [
             (Text::Markup, r#"<a href="/">a/b</a>"#, r#"<a href="/quipu/">a/b</a>"#),
             (Text::Markup, r#"<b data-next="/jobs?x">"/jobs"</b>"#, r#"<b data-next="/quipu/jobs?x">"/jobs"</b>"#),
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoint_path_is_refused_as_base() {
+    fn base_path_that_collides_with_an_endpoint_is_refused() {
         for path in ["/v1", "/jobs/of/us", "/ui"] {
             assert!(BasePath::new(path, &Endpoints::new(all())).is_none(), "{path}");
         }

@@ -1,4 +1,4 @@
-//! Submits many jobs in one request: one on each line, and one commit for all of them.
+//! Submits many jobs in one request: one job per line, and one commit for all jobs.
 
 use super::body::{LinesBody, parse_apart, parse_json_line};
 use super::{ApiState, HttpState, callers, tags};
@@ -40,7 +40,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     ]
 }
 
-/// Submits one job per line, and responds with one line for each, in order. An invalid line fails alone.
+/// Submits one job per line, and responds with one line for each, in order. An invalid line does not affect the other
+/// lines.
 async fn submit(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,
@@ -57,7 +58,8 @@ async fn submit(
     let traceparent = traceparent.filter(|text| is_traceparent(text)).map(str::to_owned);
     let parse_lines = move || {
         let mut requests = Vec::with_capacity(count);
-        // `None` for a valid line, whose response comes from the submission.
+        // The parse error of each line. It is `None` for a valid line, which is answered with the outcome of its
+        // submission.
         let mut refused: Vec<Option<ServiceError>> = Vec::with_capacity(count);
         for (number, line) in lines(&body) {
             match parse(&caller, line, number) {
@@ -126,7 +128,7 @@ mod tests {
     use super::{BatchLine, JobId, lines, write_job};
 
     #[test]
-    fn skipped_blank_lines_keep_numbering() {
+    fn blank_lines_are_skipped_but_count_in_line_numbers() {
         let found: Vec<_> = lines(b"{}\r\n\n  \n[]\n").collect();
         assert_eq!(found, [(1, &b"{}"[..]), (4, b"[]")]);
         assert_eq!(lines(b"").count(), 0);
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn write_job_matches_serde_output() {
+    fn accepted_job_line_equals_its_serde_serialisation() {
         let mut out = Vec::new();
         write_job(&mut out, JobId(17));
         let expected = serde_json::to_string(&BatchLine::from(Ok(JobId(17)))).unwrap() + "\n";

@@ -115,7 +115,7 @@ impl Drop for Clock {
     }
 }
 
-/// A response body that records since when it has been waiting for the client's flow-control window.
+/// A response body that records when it began to wait for capacity in the client's flow-control window.
 pub(super) struct Clocked {
     body: Body,
     clock: Arc<Clock>,
@@ -133,7 +133,8 @@ impl HttpBody for Clocked {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
-        // The body is polled only when the window has capacity, so the wait for the client starts with each chunk.
+        // The body is polled again only when the client's flow-control window has capacity. So the time from returning
+        // a chunk until the next poll is spent waiting for the client.
         let waits_since_ms = match &frame {
             Poll::Ready(Some(Ok(_))) => self.clock.clocks.ms(Instant::now()),
             _ => 0,
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn http1_connections_are_not_checked() {
+    fn http1_connections_are_exempt_from_liveness_checks() {
         let (protocol, clocks) = (ProtocolLimits::default(), Clocks::new());
         let late = clocks.begun + Duration::from_secs(10_000);
         assert_ne!(clocks.check(&protocol, protocol.h2_idle_timeout, late), Liveness::Healthy);
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_connection_differs_from_stalled() {
+    fn idle_and_stalled_connections_have_separate_timeouts() {
         let protocol = ProtocolLimits::default();
         let clocks = Arc::new(Clocks::new());
         let at = |seconds| clocks.begun + Duration::from_secs(seconds);

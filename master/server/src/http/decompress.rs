@@ -9,7 +9,7 @@ use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation, OutBuffer};
 
 /// Maximum number of bytes that one step returns.
 const STEP_BYTES: usize = 128 << 10;
-/// Each upload may hold a window of 512 KiB, which is that of zstd's level 1.
+/// Base-2 logarithm of the largest zstd window that an upload may use: 512 KiB, the window of compression level 1.
 const WINDOW_LOG_MAX: u32 = 19;
 
 pub(super) struct UploadDecoder {
@@ -36,7 +36,7 @@ impl UploadDecoder {
         Ok(Some(Self { decoder, input: Bytes::new(), is_within_frame: false }))
     }
 
-    /// Takes the next chunk of the body, after [`Self::step`] has returned `None`.
+    /// Gives the decoder the next chunk of the body. Call this only after [`Self::step`] has returned `None`.
     pub(super) fn push(&mut self, input: Bytes) {
         self.input = input;
     }
@@ -44,7 +44,8 @@ impl UploadDecoder {
     /// Returns the next decoded bytes, or `None` if more input is needed.
     pub(super) fn step(&mut self) -> Result<Option<Bytes>, Refusal> {
         let mut decoded = Vec::with_capacity(STEP_BYTES);
-        // zstd keeps the last byte of a frame unread until it has returned all of that frame.
+        // Empty input means that no output is pending, because zstd does not consume the last byte of a frame until it
+        // has returned all of that frame's output.
         while !self.input.is_empty() && decoded.len() < decoded.capacity() {
             let mut input = InBuffer::around(&self.input);
             let filled = decoded.len();
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_decode_in_any_chunks() {
+    fn zstd_body_is_decoded_at_any_chunk_size() {
         let text = b"1,2\n".repeat(300_001);
         let body = zstd::encode_all(&text[..], 1).unwrap().repeat(2);
         for chunk_bytes in [1, 7, body.len()] {
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_bodies_are_refused() {
+    fn invalid_zstd_bodies_are_refused() {
         let frame = |level| zstd::encode_all(&vec![0; 1 << 20][..], level).unwrap();
         assert!(decode(b"a,b\n1,2\n", 100).is_none());
         assert!(decode(frame(1).split_last().unwrap().1, 100).is_none());

@@ -81,7 +81,8 @@ async fn evaluate(
     Ok(([(header::CONTENT_TYPE, JSON)], out).into_response())
 }
 
-/// Writes the same objects as `quipu eval -O json`. In a batch of formulas, each also has its own warnings.
+/// Writes the `results` array, with the same objects as `quipu eval -O json`. If the request has several formulas, each
+/// object also has the warnings of its formula.
 fn write_results(out: &mut Vec<u8>, done: &Evaluated, has_many_formulas: bool) {
     out.extend_from_slice(b"\"results\":[");
     for (index, outcome) in done.outcomes.iter().enumerate() {
@@ -110,7 +111,7 @@ async fn functions(State(api): ApiState, Extension(caller): Extension<Caller>) -
     Json(FunctionList::new(set.unwrap_or(FunctionSet::All)))
 }
 
-/// Returns what `quipu explain` shows for a formula. A refused formula is a successful response too.
+/// Returns what `quipu explain` shows for a formula. The response is successful even if the formula is invalid.
 async fn check(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,

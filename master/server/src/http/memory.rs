@@ -1,5 +1,6 @@
 //! Charges the memory of requests and responses to the caller's namespace: request bodies before they are read, and
-//! responses until they are sent. A client that never reads its responses is therefore refused in time.
+//! responses until they are sent. A client that never reads its responses therefore exhausts its budget, and its
+//! further requests are refused.
 
 use super::{Api, NextStage};
 use crate::web::headers::BUSY_RETRY_AFTER_S;
@@ -17,12 +18,14 @@ use std::sync::Arc;
 
 /// Memory of parsed data, as a multiple of the size of its text.
 const PARSED_FACTOR: u64 = 4;
-/// Additional memory of each element of a list.
+/// The memory that each element of a parsed list takes in addition to its text.
 const ELEMENT_BYTES: u64 = 48;
-/// Stream chunks above this size are charged. Rows arrive in smaller chunks, but a document is one chunk.
+/// A chunk of a streamed response is charged to the caller's memory budget if it is larger than this. Rows are streamed
+/// in smaller chunks, but a result document is sent as one chunk.
 const LONG_CHUNK_BYTES: u64 = 256 << 10;
 
-/// Returns the budget of a request's caller. Anonymous callers share that of callers without a namespace.
+/// Returns the memory budget of a request's caller. Anonymous callers share one budget with callers that have no
+/// namespace.
 pub(super) fn budget(api: &Api, caller: Option<&Caller>) -> Arc<ByteBudget> {
     api.memory.budget(HeldKind::Bodies, caller.and_then(|caller| caller.namespace.as_ref()))
 }
@@ -54,7 +57,8 @@ pub(super) fn parsed_bytes(part: &[u8]) -> u64 {
     part.len() as u64 * PARSED_FACTOR + elements as u64 * ELEMENT_BYTES
 }
 
-/// Charges a large response until it is sent. This precedes compression, which also holds the whole response.
+/// Middleware that charges a large response to the caller's memory budget until it is sent. The charge is made before
+/// compression, which also holds the whole response in memory.
 pub(super) async fn charge_answer(api: &Api, request: Request, next: impl NextStage) -> Response {
     let caller = request.extensions().get::<Caller>().cloned();
     let response = next.run(request).await;
@@ -83,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimate_covers_lists_of_short_strings() {
+    fn memory_estimate_is_large_enough_for_lists_of_short_strings() {
         let json = serde_json::to_vec(&vec!["1"; 100_000]).unwrap();
         let parsed: Vec<String> = serde_json::from_slice(&json).unwrap();
         let least = parsed.len() * (size_of::<String>() + 16);
@@ -91,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_request_differs_from_busy_budget() {
+    fn oversized_request_and_exhausted_memory_have_different_codes() {
         let budget = ByteBudget::new("limits.body_memory_bytes_max", 100);
         let others = budget.charge(50).unwrap();
         let mut charge = budget.charge(40).unwrap();

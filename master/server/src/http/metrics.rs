@@ -37,7 +37,7 @@ async fn scrape(
     }
     let exposition = exposition(&headers);
     let metrics = Arc::clone(&api.metrics);
-    // Collectors read the disk and /proc.
+    // Encode the metrics on a blocking thread, because collectors read the disk and /proc.
     let encoded = tasks::spawn_blocking(move || metrics.encode(exposition)).await;
     match encoded.ok().flatten() {
         Some(text) => Ok(([(header::CONTENT_TYPE, exposition.media_type())], text).into_response()),
@@ -45,8 +45,8 @@ async fn scrape(
     }
 }
 
-/// Chooses the format from the `Accept` header. A client without the header gets OpenMetrics. One that accepts only
-/// other formats (or anything, as curl does) gets Prometheus text, which every tool reads.
+/// Chooses the format from the `Accept` header. A client without the header gets OpenMetrics. A client that accepts
+/// only other formats (or anything, as curl does) gets Prometheus text, which every tool reads.
 fn exposition(headers: &HeaderMap) -> Exposition {
     let mut accepts = headers.get_all(header::ACCEPT).iter().peekable();
     if accepts.peek().is_none() {
@@ -69,7 +69,8 @@ fn takes_openmetrics(range: &str) -> bool {
         })
 }
 
-/// Counts a request by its route, which is a pattern and never the client's text.
+/// Middleware that counts and times a request. The metric's label is the route's pattern, never the path that the
+/// client sent.
 pub(super) async fn measure(api: &Api, request: Request, next: impl NextStage) -> Response {
     let begun = Instant::now();
     let metrics = &api.metrics.http;
@@ -101,7 +102,7 @@ mod tests {
     use axum::http::HeaderValue;
 
     #[test]
-    fn accept_header_selects_exposition() {
+    fn accept_header_selects_the_metrics_format() {
         let negotiate = |accept: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for value in accept {

@@ -18,19 +18,19 @@ enum Phase {
     Begin(usize),
     /// In a request head.
     Head,
-    /// After a head. A body may have any line ends.
+    /// After a request head. Line ends are not checked here, because a body may contain any bytes.
     Rest,
     /// The connection uses HTTP/2, and is not checked.
     Http2,
 }
 
-/// Finds line feeds without a carriage return in heads.
+/// A scanner that finds line feeds without a preceding carriage return in request heads.
 #[derive(Debug)]
 struct HeadLines {
     phase: Phase,
     last: u8,
-    /// Bytes of the current line. `begun` records a non-blank line, since blank lines before a request do not end its
-    /// head.
+    /// The length of the current line so far, in bytes. `begun` is set by the first non-blank line, since blank lines
+    /// before a request do not end its head.
     line: usize,
     begun: bool,
 }
@@ -72,7 +72,7 @@ impl HeadLines {
                 self.phase = Phase::Rest;
                 return;
             }
-            // A blank line has only the carriage return.
+            // A blank line has a length of 1, because the length includes its carriage return.
             if self.line + length > 1 {
                 self.begun = true;
             } else if self.begun {
@@ -87,7 +87,8 @@ impl HeadLines {
 pub(super) struct StrictLines<S> {
     io: S,
     lines: HeadLines,
-    /// The number of requests whose response has not begun. Bytes that arrive meanwhile belong to their bodies.
+    /// The number of requests whose response has not begun. While it is not zero, the bytes after a request head are
+    /// taken as its body, and are not checked.
     under_way: Arc<AtomicUsize>,
 }
 
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_are_checked_only_in_heads() {
+    fn line_endings_are_checked_only_in_http1_request_heads() {
         let body = b"\r\nPOST / HTTP/1.1\r\nHost: a\r\n\r\n{\n\n}";
         let http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\n\n\n";
         for size in [1, 2, 7, 100] {
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn later_heads_are_checked_too() {
+    fn line_endings_are_checked_in_every_request_of_a_connection() {
         let mut lines = HeadLines::new();
         lines.check(&mut b"POST / HTTP/1.1\r\n\r\nbo".to_vec(), true);
         let mut body = b"d\ny".to_vec();

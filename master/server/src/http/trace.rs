@@ -19,7 +19,7 @@ use std::task::{Context, Poll};
 
 const GRPC_STATUS: &str = "grpc-status";
 
-/// Traces a request. Handlers find the span's context in the header, in place of the caller's.
+/// Traces a request. The new span's context replaces the caller's in the `traceparent` header, where handlers read it.
 pub(super) async fn trace(mut request: Request, next: impl NextStage) -> Response {
     let is_probe = request.extensions().get::<Declared>().is_some_and(|endpoint| endpoint.access == Access::Probe);
     if !is_on() || is_probe {
@@ -38,7 +38,7 @@ pub(super) async fn trace(mut request: Request, next: impl NextStage) -> Respons
         span.fail(status.as_str(), status.canonical_reason().unwrap_or_default());
     }
     note_grpc_status(&mut span, response.headers());
-    // The span of a stream ends with its body.
+    // Move the span into the response body, so that the span lasts until the whole body is sent.
     if span.is_recording() { response.map(|body| Body::new(Traced { body, span })) } else { response }
 }
 

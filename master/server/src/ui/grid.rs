@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use quipu_api::detail::{ShardCell, ShardMap};
 use quipu_api::service::{JobView, ShardCounts};
 
-/// Levels of a cell's shading.
+/// The number of shades that show a grid cell's progress.
 const STEPS: u64 = 8;
 
 pub(super) fn grid(view: &JobView, map: &ShardMap) -> Markup {
@@ -39,7 +39,7 @@ fn legend(counts: &ShardCounts, has_corners: bool) -> Markup {
             li { i.cell.queued {} (format::count(counts.queued)) " requeued" }
             li {
                 i.cell.d8.retried {}
-                // The record of a finished job does not keep the number of retries.
+                // Show no count for a finished job that had retries, because its record does not keep their number.
                 @if has_corners && counts.retried == 0 { "retried" } @else { (format::counted(counts.retried, "extra attempt")) }
             }
             @if counts.speculative > 0 { li { (format::count(counts.speculative)) " of them speculative" } }
@@ -57,7 +57,7 @@ fn label(view: &JobView, counts: &ShardCounts) -> String {
 
 fn class(cell: &ShardCell, rows: u64) -> String {
     let part = if cell.done >= rows { STEPS } else { (cell.done.saturating_mul(STEPS) / rows.max(1)).min(STEPS - 1) };
-    // Any progress is visible, however little.
+    // A cell with any finished row gets at least the lightest shade.
     let part = if cell.done > 0 { part.max(1) } else { 0 };
     let mut class = format!("cell d{part}");
     for (count, name) in [(cell.leased, " leased"), (cell.queued, " queued"), (cell.retried, " retried")] {
@@ -93,7 +93,7 @@ mod tests {
     use quipu_api::detail::{ShardCell, ShardMap};
 
     #[test]
-    fn cell_is_full_only_when_done() {
+    fn grid_cell_is_fully_shaded_only_when_all_its_rows_are_done() {
         let cell = |done| ShardCell { done, ..ShardCell::default() };
         for (done, expected) in [(0, "cell d0"), (1, "cell d1"), (500, "cell d4"), (999, "cell d7"), (1000, "cell d8")]
         {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn tooltip_describes_cell_state() {
+    fn tooltip_describes_the_state_of_a_grid_cell() {
         let mut map = ShardMap::new(10, 4);
         map.count(0, 5, |cell| &mut cell.done);
         map.count(5, 8, |cell| &mut cell.leased);

@@ -17,7 +17,7 @@ const WORDS_MAX: usize = 8;
 const HITS_MAX: usize = 30;
 const EXCERPT_CHARS_MAX: usize = 240;
 
-/// Addresses that a release has served, and the sections they redirect to.
+/// Documentation addresses that an earlier release served, and the sections that they now redirect to.
 const REDIRECTS: [(&str, &str); 6] = [
     ("CACHE.html", "/docs/JOBS.html#caching"),
     ("DASHBOARD.html", "/docs/MONITORING.html#dashboard"),
@@ -108,7 +108,8 @@ fn render(markdown: &str) -> (String, Vec<Passage>) {
             Event::Start(Tag::Link { dest_url, .. }) if !dest_url.contains("://") => {
                 *dest_url = dest_url.replace(".md", ".html").into();
             }
-            // Alignments become `style` attributes, which the Content Security Policy forbids.
+            // Remove the column alignments, because they would become `style` attributes, which the Content Security
+            // Policy forbids.
             Event::Start(Tag::Table(alignments)) => alignments.clear(),
             Event::Html(_) => return false,
             Event::InlineHtml(text) => *event = Event::Text(text.clone()),

@@ -16,7 +16,7 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
 const FORWARDED_HOST: &str = "x-forwarded-host";
 
-/// One proxy's report of the request that it got.
+/// What one proxy reports about the request that it received: the client's address, the scheme and the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Hop {
     client: Option<IpAddr>,
@@ -32,7 +32,8 @@ pub(crate) fn resolve_client_address(
     headers: &HeaderMap,
 ) -> Result<(), Refusal> {
     if connection.is_master {
-        // The relaying master has already resolved its own proxies, and names the client.
+        // The relaying master has already resolved the client behind its own proxies, so use the address that it
+        // reports.
         let Some(hop) = hops(headers)?.into_iter().next() else { return Ok(()) };
         let client = hop.client.or(connection.peer);
         return set_client(connection, client, hop);
@@ -74,7 +75,8 @@ fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
     let [standard, clients, schemes, hosts] =
         [FORWARDED, FORWARDED_FOR, FORWARDED_PROTO, FORWARDED_HOST].map(|name| list(headers, name));
     if standard.is_empty() {
-        // Many proxies replace scheme and host but append the address, so the lists are aligned at their ends.
+        // Many proxies append to `X-Forwarded-For` but overwrite the scheme and host headers. The lists may therefore
+        // differ in length, and are aligned at the entry of the nearest proxy.
         let element = |list: &[String], at: usize| list.get(at).or(list.last()).cloned();
         let count = clients.len().max(usize::from(!schemes.is_empty() || !hosts.is_empty()));
         let hop = |at: usize| Hop {
@@ -85,7 +87,8 @@ fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
         return Ok((0..count).map(hop).collect());
     }
     if !(clients.is_empty() && schemes.is_empty() && hosts.is_empty()) {
-        // A proxy that writes one kind of header forwards the other kind unchanged, so the client could forge it.
+        // Refuse a request with both `Forwarded` and `X-Forwarded-*`. A proxy writes only one of the two kinds and
+        // passes the other on unchanged, so the client could have forged it.
         let message = "the request has both Forwarded and X-Forwarded headers, and one kind may be the client's own; have \
                        the proxy remove the kind that it does not write";
         return Err(bad(message.into()));
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn forged_entries_are_ignored() {
+    fn forwarding_entries_forged_by_the_client_are_ignored() {
         // The client has sent the first address, and the outer proxy has added the second one.
         let forged = [("x-forwarded-for", "203.0.113.7, 192.0.2.1"), ("x-forwarded-for", "10.0.0.2")];
         assert_eq!(seen("10.0.0.1", &forged).0, "192.0.2.1");
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn forwarded_elements_are_parsed() {
+    fn elements_of_the_forwarded_header_are_parsed() {
         let one = [("forwarded", "For=\"[2001:db8::1]:4711\";Proto=HTTPS ; host=\"q.example:8443\";by=_a")];
         assert_eq!(seen("10.0.0.1", &one), at("2001:db8::1", true, Some("q.example:8443")));
         assert_eq!(seen("10.0.0.1", &[("forwarded", "for=unknown;proto=https")]), at("10.0.0.1", true, None));

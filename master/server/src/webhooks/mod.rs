@@ -34,7 +34,7 @@ use tokio::time::{MissedTickBehavior, interval};
 /// The polling interval for ended jobs.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Returns the key that signs a namespace's calls.
+/// A function that returns the key that signs a namespace's webhook calls.
 pub type KeyOf = Arc<dyn Fn(&Namespace) -> WebhookKey + Send + Sync>;
 /// Returns whether a job has ended, or `None` if it was forgotten.
 pub type HasEnded = Box<dyn Fn(JobId) -> Option<bool> + Send + Sync>;
@@ -59,18 +59,18 @@ pub struct NoticeCounts {
     given_up: AtomicU64,
 }
 
-/// The body of a call.
+/// The JSON body of a webhook call.
 #[derive(Serialize)]
 struct JobEnded<'a> {
     event: &'static str,
     job: &'a JobView,
-    /// The leader's term, if the job log is replicated. A call with a lower term than an earlier one comes from a
-    /// deposed leader.
+    /// The leader's term, if the job log is replicated. A webhook call with a lower term than an earlier call comes
+    /// from a deposed leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     term: Option<u64>,
 }
 
-/// The outcome of a call.
+/// The outcome of a webhook call.
 #[derive(Debug)]
 enum Called {
     Delivered,
@@ -103,7 +103,7 @@ impl Notifier {
             let lead = Lead::Here { term };
             tokio::select! {
                 () = me.call_all(&http, term) => {}
-                // Abort the calls in progress. The next leader finds their rows in the store.
+                // Abort the webhook calls in progress. The next leader finds them still pending in the store.
                 () = me.leadership.over(&lead) => {}
             }
         }
@@ -121,7 +121,7 @@ impl Notifier {
                 _ = tick.tick() => self.poll(&mut notices),
                 Some(call) = calls.join_next() => match call {
                     Ok(call) => self.settle(&mut notices, call),
-                    // The job's row stays in the store, so the call is repeated after the next start.
+                    // The webhook stays pending in the store, so the call is repeated after the next start.
                     Err(error) => tracing::error!(%error, "webhook call interrupted"),
                 },
             }
@@ -146,7 +146,7 @@ impl Notifier {
             .build()
     }
 
-    /// Loads the notices submitted since the last poll, and finds the jobs that have ended.
+    /// Loads the webhooks of the jobs submitted since the last poll, and finds the jobs that have ended.
     fn poll(&self, notices: &mut Notices) {
         if let Err(error) = self.store.notices(notices.newest(), &mut |job| notices.add(job)) {
             tracing::error!(%error, "notifications can't be read");
@@ -169,7 +169,7 @@ impl Notifier {
             Ok(None) => return Called::Gone,
             Err(error) => return failed(error.to_string()),
         };
-        // Check again, because the allowlist may have changed since the job was submitted.
+        // Check the URL against the allowed hosts again, because they may have changed since the job was submitted.
         let url = match self.hosts.check(&url) {
             Ok(url) => url,
             Err(error) => return Called::Refused(error.message),
@@ -179,7 +179,8 @@ impl Notifier {
             Ok(body) => body,
             Err(error) => return failed(error.to_string()),
         };
-        // A leader that was suspended may not know yet that its successor makes this call.
+        // Confirm the leadership first. A leader that was suspended may not know yet that it was deposed, and that the
+        // new leader also calls this webhook.
         if let Err(error) = self.store.confirm_lead().await {
             return failed(error.to_string());
         }

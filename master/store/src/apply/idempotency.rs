@@ -9,7 +9,8 @@ use quipu_net::spec_json::SpecJson;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::ScheduleSpec;
 
-/// Returns the outcome to repeat if `key` was used before. `digest` identifies the spec, to detect reuse with another.
+/// Returns the outcome to repeat if `key` was used before. `digest` identifies the spec, to detect reuse of the key
+/// with a different spec.
 pub(super) fn earlier_outcome(
     applier: &Applier<'_>,
     key: &str,
@@ -24,7 +25,8 @@ pub(super) fn earlier_outcome(
     }))
 }
 
-/// Looks `key` up in its legacy format. That format does not identify the namespace, so the owner's record is checked.
+/// Looks up an idempotency key in the format of earlier versions. That format does not identify the namespace, so a
+/// match is confirmed against the record of the job or schedule that owns the key.
 fn find_legacy_key(applier: &Applier<'_>, key: &str) -> Result<Option<KeyRecord>, StoreError> {
     let Some(scoped) = ScopedKey::parse(key) else { return Ok(None) };
     let earlier = scoped.earlier_text();

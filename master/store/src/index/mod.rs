@@ -33,7 +33,7 @@ struct IndexedJob {
     is_stage: bool,
 }
 
-/// The attributes of an active job that enter its namespace's counters.
+/// The attributes of an active job that its namespace's counters depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ActiveJob {
     priority: i8,
@@ -54,17 +54,18 @@ pub enum PausedBy {
 pub struct Usage {
     pub pending: usize,
     pub pending_bytes: u64,
-    /// Jobs that are paused individually, without those that compute the totals of others.
+    /// The number of individually paused jobs, excluding jobs that compute the totals of other jobs.
     pub paused: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobCounts {
-    /// Current jobs by durable state, in the order of [`JobState::ALL`].
+    /// The current number of jobs in each durable state, in the order of [`JobState::ALL`].
     pub states: [u64; JobState::ALL.len()],
-    /// Jobs that were submitted since counting began.
+    /// The number of jobs that were submitted since [`Index::begin_counting`].
     pub submitted: u64,
-    /// Jobs that have ended since counting began, by state in the same order.
+    /// The number of jobs that have ended since [`Index::begin_counting`], by final state in the order of
+    /// [`JobState::ALL`].
     pub ended: [u64; JobState::ALL.len()],
 }
 
@@ -84,16 +85,17 @@ impl JobCounts {
     }
 }
 
-/// A namespace that has jobs, or is about to.
+/// The index's state for a namespace that has jobs, or whose first jobs are being submitted.
 #[derive(Debug, Default)]
 struct IndexedNamespace {
     name: Namespace,
     usage: Usage,
     counts: JobCounts,
     queue: NamespaceQueue,
-    /// Jobs that are being submitted.
+    /// The number of jobs that are being submitted, and are not in the index yet.
     arriving: usize,
-    /// The token whose limit on open namespaces this namespace counts against, if any.
+    /// The token whose submission opened this namespace, if any. While the namespace has unfinished jobs, it counts
+    /// against that token's limit on open namespaces.
     opened_by: Option<Opener>,
 }
 
@@ -103,10 +105,11 @@ impl IndexedNamespace {
     }
 }
 
-/// The token that is charged for opening a namespace that the configuration does not name.
+/// The token that opened a namespace, by submitting a job to it when it had no unfinished jobs. A namespace that is not
+/// in the configuration counts against its opener's limit on open namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Opener {
-    /// The cluster's own token, schedules and retries together.
+    /// The cluster token, schedules and retries, which share one limit on open namespaces.
     Cluster,
     Token(TokenId),
 }
@@ -128,12 +131,12 @@ impl Opener {
 /// The queued and the active jobs of a namespace.
 #[derive(Debug, Default)]
 struct NamespaceQueue {
-    /// Queued jobs in the order in which they are served: highest priority, then oldest.
+    /// Queued jobs in the order in which they are activated: highest priority, then oldest.
     queued: BTreeSet<(i16, JobId)>,
     /// Number of active jobs per priority key.
     active_by_priority: BTreeMap<i16, usize>,
     active: usize,
-    /// Number of paused active jobs. They yield their turns to other jobs, but stay in memory.
+    /// Number of active jobs that are paused. They stay in memory, but other jobs may be activated in their place.
     paused: usize,
     /// Bytes of the specs of all active jobs, paused or not.
     active_bytes: u64,
@@ -155,9 +158,10 @@ impl NamespaceQueue {
         self.active_bytes = if is_there { self.active_bytes + bytes } else { self.active_bytes.saturating_sub(bytes) };
     }
 
-    /// Returns how many active jobs compete with the next queued one. Only those of its priority or higher count, so
-    /// that a flood of low-priority jobs does not block it. But at least a quarter of all count, so that rising
-    /// priorities cannot activate jobs without bound.
+    /// Returns the namespace's rank: the number of its active jobs that compete with its next queued job. Only jobs of
+    /// the same or a higher priority count, so that a flood of low-priority jobs does not block the queued job. The
+    /// rank is at least a quarter of all the namespace's active jobs, so that ever higher priorities cannot activate an
+    /// unbounded number of jobs.
     fn rank(&self) -> Option<usize> {
         let &(key, _) = self.queued.first()?;
         let as_important: usize = self.active_by_priority.range(..=key).map(|(_, count)| count).sum();
@@ -170,19 +174,19 @@ const ACTIVE_FACTOR: usize = 4;
 /// Limit on the spec bytes of all active jobs. Namespaces have equal shares, and each may always activate one job. In
 /// memory, a spec of many short formulas takes 14 times its text.
 const ACTIVE_BYTES_MAX: u64 = 32 << 20;
-/// Limit on a namespace's paused active jobs, unless its share of `limits.jobs_active_max` is larger. At the limit, no
-/// further job is activated.
+/// A namespace may have this many paused active jobs, or its share of `limits.jobs_active_max` if that is larger. At
+/// that limit, no further job of the namespace is activated.
 const ACTIVE_PAUSED_MIN: usize = 16;
 
 /// A summary of every job, with indexes by priority, due time, deadline and retention.
 #[derive(Debug, Default)]
 pub struct Index {
     jobs: BTreeMap<JobId, IndexedJob>,
-    /// Jobs that are being served.
+    /// The active jobs: those that were taken from the queue to be run.
     active: BTreeMap<JobId, ActiveJob>,
-    /// Namespaces with a queued job, by rank: the one with the fewest active jobs comes first.
+    /// Namespaces with a queued job, by rank: the namespace with the fewest active jobs comes first.
     next: BTreeSet<(usize, u32)>,
-    /// How many namespaces have a queued or an active job.
+    /// The number of namespaces that have a queued or an active job.
     sharing: usize,
     scheduled: BTreeSet<(u64, JobId)>,
     deadlines: BTreeSet<(u64, JobId)>,
@@ -194,14 +198,14 @@ pub struct Index {
     free_numbers: Vec<u32>,
     /// Number of open namespaces charged to each opener.
     opened: BTreeMap<Opener, usize>,
-    /// Jobs that are being submitted.
+    /// The number of jobs of all namespaces that are being submitted, and are not in the index yet.
     arriving: usize,
     uploads: BTreeMap<JobId, Arc<str>>,
     /// Jobs whose record has an [`OutputState`].
     with_output: BTreeSet<JobId>,
     /// Maps a waiting job to the job that computes its totals.
     awaited_totals: BTreeMap<JobId, JobId>,
-    /// Jobs of schedules that have not ended.
+    /// The unfinished jobs that schedules have submitted.
     unfinished_runs: BTreeSet<(ScheduleId, JobId)>,
     /// Number of jobs that read an upload, by digest and namespace number.
     upload_uses: BTreeMap<(Arc<str>, u32), usize>,
@@ -209,7 +213,7 @@ pub struct Index {
     retry_of: BTreeMap<JobId, JobId>,
     /// The pairs of `retry_of`, reversed.
     retries: BTreeSet<(JobId, JobId)>,
-    /// Namespaces whose jobs are not served.
+    /// The paused namespaces, whose jobs are not run.
     paused_namespaces: BTreeSet<Namespace>,
     is_queue_paused: bool,
     named_limits: NamedLimits,
@@ -280,7 +284,8 @@ impl Index {
             }
             self.uploads.insert(job, upload);
         }
-        // A verification also sets `retry_of`, but it is no retry: dependents must not move to it.
+        // Do not record a verification job as a retry, although it also sets `retry_of`: dependents of the verified job
+        // must not wait for the verification.
         if let Some(earlier) = record.fixed.retry_of
             && record.recheck().is_none()
         {
@@ -300,7 +305,8 @@ impl Index {
             is_paused: record.paused,
             is_stage: matches!(record.totals, Some(TotalsLink::ComputesFor(_))),
         };
-        // After a restart, this reopens the namespaces that were open before.
+        // An unfinished job counts its namespace against the token that opened it. This restores the counts of open
+        // namespaces after a restart.
         let opener = if indexed.state.is_final() { None } else { record.opened_by.map(Opener::from_number) };
         self.open_namespace(indexed.namespace, opener);
         let counts = &mut self.namespaces[indexed.namespace as usize].counts;
@@ -323,7 +329,8 @@ impl Index {
         }
     }
 
-    /// Requeues the next job held by each of this job's named limits that has capacity again.
+    /// For each of this job's concurrency limits that has capacity again, requeues the next job that the limit holds
+    /// back.
     fn queue_held(&mut self, job: JobId) {
         for next in self.named_limits.next_for(job) {
             self.queue(next);
@@ -335,7 +342,7 @@ impl Index {
         kept.map(|namespace| (&namespace.name, &namespace.counts))
     }
 
-    /// Begins to count submissions and ends. Jobs that were found in the store do not count.
+    /// Starts counting submitted and ended jobs. Jobs that were loaded from the store are not counted.
     pub fn begin_counting(&mut self) {
         for IndexedNamespace { counts, .. } in &mut self.namespaces {
             (counts.submitted, counts.ended) = (0, Default::default());
@@ -368,7 +375,8 @@ impl Index {
         }
     }
 
-    /// Releases a namespace from its opener once its last job has ended, and drops it once its last job is forgotten.
+    /// Stops charging a namespace to its opener once its last job has ended, and drops the namespace once its last job
+    /// is forgotten.
     fn close_namespace(&mut self, number: u32) {
         let namespace = &mut self.namespaces[number as usize];
         if namespace.is_open() {
@@ -436,9 +444,9 @@ impl Index {
         }
     }
 
-    /// Activates and returns the next job: the first one of the namespace with the fewest active jobs. Namespaces with
-    /// jobs have equal shares of `active_max`, regardless of priorities, and at least one job each. Jobs beyond a share
-    /// that has since shrunk run to their end.
+    /// Activates and returns the next job: the first queued job of the namespace with the fewest active jobs.
+    /// Namespaces with jobs have equal shares of `active_max`, regardless of priorities, and at least one job each. If
+    /// a namespace's share shrinks, the jobs that are already active still run to their end.
     pub fn activate_next(&mut self, active_max: usize) -> Option<JobId> {
         if self.is_queue_paused {
             return None;
@@ -528,7 +536,7 @@ impl Index {
         self.jobs.get(&job).map_or(0, |indexed| u64::from(indexed.spec_bytes))
     }
 
-    /// Changes a namespace's queue, and with it `sharing` and `next`.
+    /// Applies `change` to a namespace's queue, and updates `self.sharing` and `self.next` to match.
     fn change_queue(&mut self, namespace: u32, change: impl FnOnce(&mut NamespaceQueue)) {
         let queue = &mut self.namespaces[namespace as usize].queue;
         let shares = |queue: &NamespaceQueue| usize::from(queue.active > 0 || !queue.queued.is_empty());
@@ -660,8 +668,9 @@ impl Index {
         after.retain(|other| self.jobs.contains_key(&other.job));
     }
 
-    /// Returns (first try, last try) for each job of the same namespace that was submitted after this one and has
-    /// dependencies. The pairs are sorted by first try, so a job follows those that it waits for.
+    /// Returns the jobs of the same namespace that were submitted after `job` and have dependencies. Each is a pair of
+    /// the original job and its latest retry. The pairs are sorted by original job, so every job comes after its
+    /// dependencies.
     pub fn waiters_after(&self, job: JobId) -> Vec<(JobId, JobId)> {
         let (first, namespace) = (self.first_try(job), self.jobs.get(&job).map(|indexed| indexed.namespace));
         let later = self
@@ -752,15 +761,15 @@ impl Index {
         passed.filter(|job| !self.is_active(*job)).take(most).collect()
     }
 
-    /// Returns up to `most` ended jobs that may be removed: those past their retention, and the earliest to expire
-    /// beyond `kept_max`.
+    /// Returns up to `most` ended jobs that may be removed: jobs whose retention has passed and, while more than
+    /// `kept_max` jobs are kept, the jobs that would expire first.
     pub fn outdated(&self, now_ms: u64, kept_max: usize, most: usize) -> Vec<JobId> {
         let over = self.kept.len().saturating_sub(kept_max);
         let passed = |(at, (until_ms, _)): &(usize, &(u64, JobId))| *at < over || *until_ms <= now_ms;
         self.kept.iter().enumerate().take_while(passed).take(most).map(|(_, (_, job))| *job).collect()
     }
 
-    /// Returns the earliest due time of a scheduled job, or deadline.
+    /// Returns the earliest time at which a scheduled job is due or a job's deadline passes.
     pub fn next_due_ms(&self) -> Option<u64> {
         self.scheduled.first().into_iter().chain(self.deadlines.first()).map(|(at_ms, _)| *at_ms).min()
     }
@@ -808,7 +817,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_served_by_priority_then_age() {
+    fn jobs_are_activated_in_order_of_priority_then_age() {
         let mut index = index(&[(1, 0), (2, 5), (3, 0), (4, -5)]);
         assert_eq!(index.ahead_of(JobId(3), 1), (2, vec![(JobId(2), 5)]));
         let order: Vec<u64> = std::iter::from_fn(|| index.activate_next(10)).map(|job| job.0).collect();
@@ -816,7 +825,7 @@ mod tests {
     }
 
     #[test]
-    fn low_priority_does_not_block_activation() {
+    fn active_jobs_do_not_block_a_job_of_higher_priority() {
         let mut index = index(&[(1, 0), (2, 0), (3, 0)]);
         assert_eq!(
             [index.activate_next(2), index.activate_next(2), index.activate_next(2)].map(|j| j.is_some()),
@@ -831,7 +840,7 @@ mod tests {
     }
 
     #[test]
-    fn paused_jobs_yield_their_turns() {
+    fn paused_jobs_do_not_block_the_activation_of_other_jobs() {
         let mut index = index(&[(1, 0), (2, 0), (3, 0)]);
         let pause = |index: &mut Index, job: u64, paused: bool| {
             index.apply(JobId(job), Some(&JobRecord { paused, ..record(JobState::Queued, 0) }));
@@ -861,7 +870,7 @@ mod tests {
     }
 
     #[test]
-    fn named_limit_holds_only_its_jobs() {
+    fn concurrency_limit_delays_only_the_jobs_that_name_it() {
         let mut index = Index::new(1_000);
         let limited = |state: JobState, priority: i8, limits: &[(&str, u32)]| {
             let limits = limits.iter().map(|(name, jobs)| ((*name).to_owned(), *jobs)).collect();
@@ -903,7 +912,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_blocks_activation() {
+    fn jobs_of_a_paused_namespace_or_queue_are_not_activated() {
         let mut index = index(&[(1, 0)]);
         let (default, other) = (Namespace::default(), "other".parse::<Namespace>().unwrap());
         index.pause([default.clone()].into(), false);
@@ -919,7 +928,7 @@ mod tests {
     }
 
     #[test]
-    fn large_specs_block_only_their_namespace() {
+    fn large_job_specs_block_only_their_own_namespace() {
         let mut index = Index::new(1_000);
         let add = |index: &mut Index, job: u64, state: JobState, bytes: u64, namespace: &str| {
             let mut large = record(state, 0);
@@ -940,7 +949,7 @@ mod tests {
     }
 
     #[test]
-    fn priority_flood_spares_other_namespaces() {
+    fn many_high_priority_jobs_do_not_starve_other_namespaces() {
         let (greedy, small): (Namespace, Namespace) = ("greedy".parse().unwrap(), "small".parse().unwrap());
         let mut index = Index::new(1_000);
         let queue = |index: &mut Index, jobs: std::ops::Range<u64>, namespace: &Namespace, priority: i8| {
@@ -973,7 +982,7 @@ mod tests {
     }
 
     #[test]
-    fn index_tracks_due_times() {
+    fn index_tracks_start_times_deadlines_and_retention() {
         let mut index = Index::new(1_000);
         let mut later = record(JobState::Scheduled, 0);
         later.not_before_ms = Some(50);
@@ -995,7 +1004,7 @@ mod tests {
     }
 
     #[test]
-    fn job_end_is_counted_once() {
+    fn job_index_counts_a_finished_job_once() {
         let mut index = index(&[(1, 0), (2, 0)]);
         index.apply(JobId(3), Some(&record(JobState::Failed, 0)));
         index.begin_counting();
@@ -1012,7 +1021,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_tracked_separately() {
+    fn job_index_tracks_each_namespace_separately() {
         let (mine, other): (Namespace, Namespace) = ("mine".parse().unwrap(), "other".parse().unwrap());
         let mut index = Index::new(1_000);
         let mut job = record(JobState::Queued, 0);
@@ -1033,7 +1042,7 @@ mod tests {
     }
 
     #[test]
-    fn open_namespace_is_charged_to_opener() {
+    fn new_namespace_counts_toward_the_limit_of_the_token_that_creates_it() {
         let name: Namespace = "new".parse().unwrap();
         let (token, other) = (Opener::Token(TokenId(1)), Opener::Token(TokenId(2)));
         let mut index = Index::new(1_000);
@@ -1072,7 +1081,7 @@ mod tests {
     }
 
     #[test]
-    fn branching_retries_share_one_chain() {
+    fn all_retries_of_a_job_resolve_to_the_same_original() {
         let mut index = index(&[(1, 0), (2, 0)]);
         let retry = |index: &mut Index, job: u64, original: u64, after: &[u64]| {
             let mut again = record(JobState::Queued, 0);
@@ -1107,7 +1116,7 @@ mod tests {
     }
 
     #[test]
-    fn upload_is_used_until_last_job_is_removed() {
+    fn upload_is_in_use_until_its_last_job_is_removed() {
         let mut index = Index::new(1_000);
         let mut reader = record(JobState::Queued, 0);
         reader.fixed.upload = Some("abc".into());

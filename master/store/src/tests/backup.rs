@@ -99,7 +99,7 @@ fn problems(data_dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn intact_store_has_no_problems() {
+fn verification_finds_no_problems_in_an_intact_store() {
     let (_dir, data_dir) = full();
     let report = verify(&data_dir, false).expect("read");
     assert_eq!(report.problems, [""; 0]);
@@ -112,7 +112,7 @@ fn intact_store_has_no_problems() {
 }
 
 #[test]
-fn each_kind_of_damage_is_reported() {
+fn verification_reports_each_kind_of_damage_to_a_store() {
     let bad_results = |data_dir: &Path| {
         let path = Layout::new(data_dir).results().join("1");
         let mut bytes = fs::read(&path).expect("read");
@@ -179,7 +179,7 @@ fn each_kind_of_damage_is_reported() {
 }
 
 #[test]
-fn compaction_preserves_contents() {
+fn compaction_preserves_the_contents_of_the_store() {
     let (_dir, data_dir) = full();
     let before = everything(&data_dir);
     let done = compact(&data_dir).expect("compacted");
@@ -189,7 +189,7 @@ fn compaction_preserves_contents() {
 }
 
 #[test]
-fn restore_keeps_contents_under_new_id() {
+fn restored_store_has_the_same_contents_and_a_new_id() {
     let (dir, data_dir) = full();
     let (file, restored) = (dir.path().join("backup.tar"), dir.path().join("restored"));
     let exported = export(&data_dir, &file).expect("exported");
@@ -205,7 +205,7 @@ fn restore_keeps_contents_under_new_id() {
 }
 
 #[test]
-fn damaged_backup_imports_nothing() {
+fn nothing_is_imported_from_a_damaged_backup() {
     let (dir, data_dir) = full();
     let file = dir.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
@@ -240,7 +240,7 @@ fn damaged_backup_imports_nothing() {
 }
 
 #[test]
-fn import_refuses_used_directory() {
+fn import_refuses_a_directory_that_is_already_used() {
     let (dir, data_dir) = full();
     let file = dir.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
@@ -261,7 +261,7 @@ fn import_refuses_used_directory() {
 }
 
 #[test]
-fn import_removes_leftovers_of_killed_import() {
+fn import_removes_the_files_left_by_an_interrupted_import() {
     let (dir, data_dir) = full();
     let (file, target) = (dir.path().join("backup.tar"), dir.path().join("target"));
     export(&data_dir, &file).expect("exported");
@@ -275,7 +275,7 @@ fn import_removes_leftovers_of_killed_import() {
 }
 
 #[test]
-fn missing_store_is_not_created() {
+fn maintenance_does_not_create_a_missing_store() {
     let dir = tmpfs_dir();
     let target = dir.path().join("backup.tar");
     for missing in [dir.path().to_owned(), dir.path().join("missing")] {
@@ -288,7 +288,7 @@ fn missing_store_is_not_created() {
 }
 
 #[test]
-fn accepted_loss_gives_store_new_id() {
+fn accepting_data_loss_gives_the_store_a_new_id() {
     let (dir, data_dir) = full();
     let id = stats(&data_dir).expect("read").store;
     cut_journal(&data_dir);

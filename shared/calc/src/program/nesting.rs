@@ -1,5 +1,5 @@
-//! Refuses totals and window functions that are nested too deeply. Planning them takes a pass over all formulas for each
-//! level, so this check comes first, and only scans their text.
+//! Rejects totals and window functions that are nested too deeply. The planner visits all formulas once per nesting
+//! level, so this check runs before planning, and only scans the text of the formulas.
 
 use super::totals::candidate;
 use super::window_call::WindowFunction;
@@ -12,11 +12,12 @@ use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// The maximum combined nesting depth of totals and window functions, which equals their maximum number per job. Each
-/// level reads the whole input.
+/// The maximum combined nesting depth of totals and window functions. It equals the maximum number of such calls per
+/// job. Each nesting level costs one pass over the whole input.
 const LEVELS_MAX: usize = quipu_reduce::REDUCTIONS_MAX;
 
-/// The number of calls that enclose a part of a formula.
+/// The nesting depth at a position in a formula: the number of enclosing window calls, and the number of enclosing
+/// totals and window calls together.
 #[derive(Clone, Copy, Default)]
 struct Depth {
     windows: usize,
@@ -49,7 +50,8 @@ pub(super) fn windows_too_deep() -> CompileError {
     CompileError::Spec { code: Code::BadReduction, message }
 }
 
-/// Returns the totals and window functions in a formula, each with its depth. A call precedes those in its arguments.
+/// Returns the byte range and nesting depth of each total and window call in a formula. An outer call precedes the
+/// calls nested in its arguments.
 fn calls_in(text: &str, spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<(Range<usize>, Depth)>, CompileError> {
     let mut calls: Vec<(Range<usize>, Depth)> = Vec::new();
     let mut follows_over = false;
@@ -74,15 +76,16 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
     calls.iter().rfind(|(range, _)| range.contains(&offset)).map(|(_, depth)| *depth).unwrap_or_default()
 }
 
-/// Refuses a job whose totals or window functions are nested too deeply, within a formula or through named formulas. Its
-/// table needs no schema yet.
+/// Rejects a job whose totals or window functions are nested too deeply, within one formula or through named formulas.
+/// This check works before the schema of the job's table is known.
 ///
 /// # Errors
 /// The nesting exceeds a limit.
 pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
-    // A name in the formula of a group is a key or a result, and its outermost aggregates are not totals.
+    // Skip `having` and result formulas: their names refer to group keys or results, and their outermost aggregates are
+    // not totals.
     let is_group_formula = |text: &str| {
         spec.having.as_deref() == Some(text) || spec.results.iter().any(|own| own.formula.as_deref() == Some(text))
     };
@@ -98,7 +101,8 @@ pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<()
     if count <= usize::from(WINDOW_LEVELS_MAX) {
         return Ok(());
     }
-    // Compute the longest paths in topological order. Formulas in a cycle are never reached, and are refused later.
+    // Propagate nesting depths through named formulas in topological order. Formulas in a cycle are never visited here,
+    // and are rejected later.
     let (mut readers, mut waiting) = (vec![Vec::new(); formulas.len()], vec![0_usize; formulas.len()]);
     let mut depths = Vec::new();
     for (reader, ((_, text), calls)) in formulas.iter().zip(&all_calls).enumerate() {
@@ -136,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_beyond_limit_is_rejected() {
+    fn totals_or_windows_nested_too_deeply_are_rejected() {
         for (open, close, limit) in [("cumsum(", ")", 16), ("over(sum(", "), g)", 16), ("mean(x + ", ")", 64)] {
             let nested = |depth: usize| job(format!("{}x{}", open.repeat(depth), close.repeat(depth)));
             assert!(!is_refused(&nested(limit)), "{open}");
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_adds_up_through_named_formulas() {
+    fn nesting_depth_adds_up_through_named_formulas() {
         let chain = |depth: usize| JobSpec {
             lets: (0..depth).map(|level| (format!("a{level}"), format!("lag(a{})", level + 1))).collect(),
             ..job("a0".into())
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn user_defined_functions_do_not_count() {
+    fn user_defined_functions_do_not_add_to_nesting_depth() {
         let mut spec = job(format!("{}x{}", "rank(".repeat(60), ")".repeat(60)));
         spec.symbols.definitions.push("rank(a) = a + 1".into());
         assert!(!is_refused(&spec));

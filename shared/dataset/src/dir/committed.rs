@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The state in which a reader has found a dataset.
+/// The version of a dataset that a reader saw, identified by the dataset's last committed run.
 #[derive(Clone, Debug)]
 pub struct DatasetVersion {
     root: String,
@@ -23,7 +23,8 @@ pub struct DatasetVersion {
 }
 
 impl DatasetVersion {
-    /// Returns whether this is the dataset at a path or URL, however that is spelled.
+    /// Returns whether this version belongs to the dataset at `root`, even if the two paths or URLs are spelled
+    /// differently.
     pub(crate) fn is_of(&self, root: &str, dirs: &SharedDirs) -> bool {
         if is_url(root) {
             return ObjectUrl::parse(root).is_ok_and(|url| ObjectUrl::parse(&self.root).is_ok_and(|own| own == url));
@@ -33,7 +34,8 @@ impl DatasetVersion {
         identity(root).is_some_and(|other| identity(&self.root) == Some(other))
     }
 
-    /// Returns the oldest of `versions` that is of the dataset at `root`, as the `output_read` of a job that overwrites it.
+    /// Finds the earliest-read entry of `versions` that belongs to the dataset at `root`. Returns it as the
+    /// `output_read` value for a job that overwrites that dataset.
     pub fn oldest_read<'v>(
         versions: impl Iterator<Item = &'v Self>,
         root: &str,
@@ -48,14 +50,14 @@ impl DatasetVersion {
     }
 }
 
-/// The types with which runs wrote their columns.
+/// The column types that each run of a dataset recorded in the manifest.
 #[derive(Default)]
 pub(crate) struct WrittenTypes {
     by_run: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl WrittenTypes {
-    /// Returns the type of a column of a file, if the file's run has recorded it.
+    /// Returns the type of `column` in the file at `path`, if the run that wrote the file recorded the type.
     pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
         ColumnType::named(self.by_run.get(run_of(path)?)?.get(column)?)
     }
@@ -67,11 +69,12 @@ struct KnownDataset {
     read_at: Instant,
 }
 
-/// Looks up whether files are committed. It reads each manifest once, so its answers are of one version of each dataset.
+/// Looks up whether files are committed. It reads each manifest once, so all answers refer to a single version of each
+/// dataset.
 pub(crate) struct CommittedFiles {
     storage: SharedStorage,
     by_dir: HashMap<String, Option<KnownDataset>>,
-    /// The datasets in which files were found.
+    /// The roots of the datasets whose manifests list a file that was passed to [`Self::has`].
     used: HashSet<String>,
 }
 
@@ -86,7 +89,7 @@ impl CommittedFiles {
         Self { storage: storage.clone(), by_dir: HashMap::new(), used: HashSet::new() }
     }
 
-    /// Returns the relative paths in the manifest of an absolute directory, or `None` without a dataset.
+    /// Returns the relative paths in the manifest of the absolute directory `root`, or `None` if it holds no dataset.
     pub(crate) fn paths_in(&mut self, root: &str) -> Result<Option<&BTreeSet<String>>, DatasetError> {
         if !self.by_dir.contains_key(root) {
             if self.storage.is_confined() && self.storage.check_input(root).is_err() {
@@ -103,7 +106,7 @@ impl CommittedFiles {
         Ok(self.by_dir[root].as_ref().map(|known| &known.paths))
     }
 
-    /// Returns whether a manifest lists the file, or `None` without a dataset.
+    /// Returns whether a manifest lists the file, or `None` if the file is not in a dataset.
     pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
         let (path, mut found) = (absolute(path), None);
         for root in dataset_dirs(&path).into_iter().rev() {

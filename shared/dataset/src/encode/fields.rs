@@ -1,5 +1,5 @@
-//! JSON objects whose members keep their order and whose values keep their text, so that numbers are printed as
-//! the cluster rendered them.
+//! Parses JSON objects while preserving the order of their members and the text of their values, so that numbers are
+//! printed exactly as the cluster rendered them.
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_kept_verbatim_in_order() {
+    fn json_object_members_keep_their_text_and_order() {
         let fields: Fields = serde_json::from_str(r#"{"z":1e300,"a":-0.0,"s":"x\"y","n":null,"t":[1,2]}"#).unwrap();
         let shown: Vec<_> = fields.0.iter().map(|(k, v)| format!("{k}={}", text(v))).collect();
         assert_eq!(shown, ["z=1e300", "a=-0.0", "s=x\"y", "n=", "t=[1,2]"]);

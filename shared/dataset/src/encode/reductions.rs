@@ -14,7 +14,7 @@ use std::io::{self, Write};
 /// How reductions are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReductionFormat {
-    /// The document itself, on one line.
+    /// The job's JSON document unchanged, on one line.
     Json,
     /// One line per reduction.
     Plain,
@@ -38,7 +38,8 @@ pub fn reductions_as_xlsx(spec: &JobSpec, limits: &FormulaLimits, warn: Warn) ->
 }
 
 struct Sheet {
-    /// The types of values that JSON has as strings: dates, timestamps and decimals.
+    /// The names and types of the reductions, needed to recognise the dates, timestamps and decimals that JSON holds as
+    /// strings.
     columns: Vec<TableColumn>,
     document: Vec<u8>,
     warn: Warn,
@@ -95,7 +96,7 @@ impl Encoder for EndOfLine {
     }
 }
 
-/// Collects the document, which is small, until it is complete.
+/// Buffers the whole JSON document of reductions, which is small, and writes it in `format` at the end.
 struct Whole {
     format: ReductionFormat,
     document: Vec<u8>,
@@ -194,12 +195,12 @@ mod tests {
     }
 
     #[test]
-    fn json_passes_document_through() {
+    fn json_format_copies_the_result_document_unchanged() {
         assert_eq!(encoded(ReductionFormat::Json), format!("{DOCUMENT}\n"));
     }
 
     #[test]
-    fn plain_has_one_line_per_reduction() {
+    fn plain_format_has_one_line_per_reduction() {
         let plain = encoded(ReductionFormat::Plain);
         assert_eq!(plain.lines().take(2).collect::<Vec<_>>(), ["285", "28.5"]);
         assert_eq!(plain.lines().last(), Some("NaN"));

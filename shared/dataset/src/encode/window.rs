@@ -1,4 +1,4 @@
-//! Keeps the first rows of a job's results, in their own order or in that of some columns.
+//! Limits a job's results to their first rows, optionally after sorting them by some columns.
 
 use super::batches::{BatchSink, from_arrow, sortable_sink, written_columns};
 use super::external_sort::{SortSpace, TemporarySpace};
@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{self, AtomicBool};
 
-/// The first `limit` rows of a job, in the order of `sort` or else in their own.
+/// Selects the first `limit` rows of a job after sorting by `sort`. If `sort` is empty, the rows keep their order.
 #[derive(Clone, Debug)]
 pub struct SortLimit {
     /// How many rows are kept; `u64::MAX` for all.
@@ -24,12 +24,12 @@ pub struct SortLimit {
     pub sort: Vec<SortKey>,
 }
 
-/// A flag that is set when no later row can enter a window, so that the job can stop.
+/// A flag that is set when no later row can be within the row limit, so that the job can stop.
 #[derive(Clone, Debug, Default)]
 pub struct LimitReached(Arc<AtomicBool>);
 
 impl LimitReached {
-    /// Whether the window is full.
+    /// Whether the row limit has been reached.
     pub fn is_set(&self) -> bool {
         self.0.load(atomic::Ordering::Relaxed)
     }
@@ -45,8 +45,8 @@ impl SortLimit {
         (self.limit != u64::MAX).then_some(self.limit)
     }
 
-    /// Returns an encoder that writes the window as results in the format of `spec`. Changes `spec` to produce the
-    /// format that the encoder reads.
+    /// Returns an encoder that sorts the rows and writes the first `limit` of them in the original format of `spec`.
+    /// May change `spec`, so that the job produces the format that the encoder reads.
     pub fn encoder(&self, spec: &mut JobSpec, full: &LimitReached) -> Box<dyn Encoder> {
         let format = spec.format;
         if self.sort.is_empty() && matches!(format, RowFormat::Csv | RowFormat::Ndjson) {
@@ -56,13 +56,14 @@ impl SortLimit {
             return Box::new(FirstRecords { records: RecordBuffer::new(delimiter), delimiter, records_left, full });
         }
         *spec = spec.sortable_by(&self.sort);
-        // The cluster reports why a job does not compile.
+        // Ignore a compile error here, because the cluster reports it when the job is submitted.
         let program = JobProgram::compile(spec, &FormulaLimits::CEILING, TierChoice::Auto);
         let stringified = program.map(|program| program.stringified_columns()).unwrap_or_default();
         self.arrow_encoder(format, stringified, Box::new(TemporarySpace), full)
     }
 
-    /// Returns an encoder that reads the results of a [sortable](JobSpec::sortable_by) job, and writes the window in `format`.
+    /// Returns an encoder that reads the results of a [sortable](JobSpec::sortable_by) job, and writes the first
+    /// `limit` rows in `format`.
     pub(super) fn arrow_encoder(
         &self,
         format: RowFormat,
@@ -115,11 +116,11 @@ impl Encoder for FirstRecords {
 
 struct FirstRows {
     keys: Vec<SortKey>,
-    /// See [`JobProgram::stringified_columns`].
+    /// The text columns whose numbers sort by value; see [`JobProgram::stringified_columns`].
     stringified: Vec<String>,
-    /// The sort space, until the sorter takes it.
+    /// The memory budget and spill file for sorting. `None` once they have been moved into `sorter`.
     space: Option<Box<dyn SortSpace>>,
-    /// Set once the columns are known, if there are keys.
+    /// The sorter, created when the schema arrives. It stays `None` if there are no sort keys.
     sorter: Option<BatchSorter>,
     rows_left: usize,
     format: RowFormat,
@@ -191,13 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn full_window_ignores_partial_batch() {
+    fn truncated_batch_after_the_row_limit_is_ignored() {
         let (_, batches) = crate::encode::decode_arrow(limit_partial_stream(2).unwrap()).unwrap();
         assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 2);
     }
 
     #[test]
-    fn unfilled_window_refuses_partial_batch() {
+    fn truncated_batch_before_the_row_limit_is_an_error() {
         assert!(limit_partial_stream(4).is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! Removes the files that a worker writes after their run has ended, as when it was paused or cut off.
+//! Removes files that a worker writes after their run has ended, which can happen if the worker was paused or
+//! disconnected.
 
 use crate::dir::DatasetDir;
 use crate::error::DatasetError;
@@ -14,13 +15,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Lets a worker detect that a run has ended, without asking the master.
 #[derive(Debug, Default)]
 pub struct RunWatch {
-    /// When the run was last known to be open.
+    /// The last time at which the manifest showed that the run had not ended.
     open_at: Mutex<Option<Instant>>,
 }
 
 impl RunWatch {
-    /// Removes the uncommitted files of the run if it has ended. To be called after an attempt has written files: an abort or a
-    /// commit that this call misses finds them itself. Blocks.
+    /// Removes the run's uncommitted files if the run has ended. Call it after an attempt has written files. An abort
+    /// or commit that this check misses will find and remove the files itself. This method blocks.
     pub fn discard_late_files(
         &self,
         sink: &DatasetSink,
@@ -33,7 +34,8 @@ impl RunWatch {
         if !is_due && is_url(&dir.root) {
             return Ok(());
         }
-        // A commit moves the marker into the manifest, so this order misses neither.
+        // Check the abort marker before the manifest. Another run's commit records the abort in the manifest and then
+        // removes the marker, so this order cannot miss the abort.
         if dir.is_marked_aborted(&sink.run)? {
             return dir.reclaim();
         }

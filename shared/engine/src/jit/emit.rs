@@ -1,4 +1,5 @@
-//! Emits the function of one segment: a loop that handles a few rows per iteration.
+//! Emits the Cranelift function for one segment of a formula. The function is a loop that handles a few rows per
+//! iteration.
 
 use super::Checks;
 use super::lanes::Body;
@@ -24,11 +25,11 @@ pub(super) const VALUE_BYTES: usize = 8;
 /// Vectors on the stack start at multiples of 16 bytes.
 const VECTOR_ALIGNMENT_SHIFT: u8 = 4;
 
-/// Formulas up to this many instructions process four vectors per pass, to amortise the loop's overhead.
+/// Formulas up to this many instructions process four vectors per loop iteration, to amortise the loop's overhead.
 const QUAD_INSTRUCTIONS_MAX: usize = 16;
 
-/// Formulas up to this many instructions process two vectors per pass. In longer ones, unrolling only adds compile
-/// time.
+/// Formulas up to this many instructions process two vectors per loop iteration. In longer formulas, unrolling only
+/// adds compile time.
 const DOUBLE_INSTRUCTIONS_MAX: usize = 64;
 
 /// Returns the number of rows per loop iteration.
@@ -49,7 +50,7 @@ fn copies(formula: &TypedFormula) -> usize {
     }
 }
 
-/// The positions of addresses in the table that a segment gets: inputs, results, slots.
+/// The layout of the address table that is passed to a segment: inputs, then results, then slots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AddressTable {
     inputs: usize,
@@ -77,8 +78,8 @@ pub(super) struct Shape<'a> {
     pub table: AddressTable,
     /// Whether the code detects failing rows.
     pub checked: bool,
-    /// Whether to prefer scalars for int operations that also have a vector instruction. Set if the formula has other
-    /// operations that are scalar only.
+    /// Whether to compute int operations on scalars even if they have a vector instruction. This is set if the formula
+    /// also has operations that exist only for scalars.
     pub pairs_first: bool,
 }
 
@@ -95,7 +96,7 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// Returns the position in the address table of a register that lives in an input or a slot.
+    /// Returns the index in the address table of the input column or slot buffer that holds `register`.
     pub(super) fn position(&self, register: Register) -> Option<usize> {
         match self.formula.instructions()[register as usize].operation {
             Operation::Input(index) => Some(self.table.input(index)),
@@ -129,8 +130,8 @@ pub(super) fn signature(module: &JITModule) -> Signature {
     signature
 }
 
-/// Builds the function of one segment, which expects at least one pass of rows. Returns whether the function is safe to
-/// run; `false` indicates a bug.
+/// Builds the function of one segment, which expects enough rows for at least one loop iteration. Returns whether the
+/// function is safe to run; `false` indicates a bug.
 pub(super) fn segment(
     shape: &Shape<'_>,
     segment: &Segment,

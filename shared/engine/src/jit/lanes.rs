@@ -18,7 +18,8 @@ use quipu_kernel::math::CANONICAL_NAN;
 /// Flags of loads and stores, which need only 8-byte alignment and never trap.
 const ACCESS: MemFlagsData = MemFlagsData::new().with_notrap();
 
-/// Most failure flags that may occupy separate registers before they are combined.
+/// The maximum number of row-failure flags that the generated code keeps in separate CPU registers before it combines
+/// them.
 const FAILURES_APART_MAX: usize = 8;
 
 #[derive(Clone, Copy)]
@@ -31,7 +32,8 @@ pub(super) enum LaneRows {
 struct Lanes {
     vector: Option<Value>,
     pair: Option<[Value; VECTOR_ROWS]>,
-    /// Whether this code computed the value as scalars. `None` for values from memory.
+    /// Whether the generated code computed the value as scalars rather than as a vector. `None` for a value that was
+    /// loaded from memory.
     computed_by_one: Option<bool>,
 }
 
@@ -40,9 +42,9 @@ pub(super) struct Body<'a, 'f> {
     pub shape: &'a Shape<'a>,
     pub builder: &'a mut FunctionBuilder<'f>,
     bases: &'a [Option<Value>],
-    /// The byte offset of the loop iteration within a column.
+    /// The byte offset, within a column, of the first row of the current loop iteration.
     offset: Value,
-    /// The byte offset of this vector within the loop iteration.
+    /// The byte offset of this vector's rows from the first row of the loop iteration.
     displacement: i32,
     known: Vec<Lanes>,
     failed_vector: Option<Value>,
@@ -50,17 +52,18 @@ pub(super) struct Body<'a, 'f> {
     /// The stack slot to which failure flags are periodically stored. See [`Self::anchor`].
     anchor: StackSlot,
     noted: usize,
-    /// Whether a required value had no location. That is a bug, and the code must not run.
+    /// Whether code generation needed an address that the address table does not have. That is a bug, and the code must
+    /// not run.
     lacks_location: bool,
 }
 
 /// The failure flags of a [`Body`], which the enclosing loop accumulates.
 pub(super) struct LaneOutcome {
-    /// A vector whose lanes' signs say whether a row failed.
+    /// A vector in which a lane's sign bit is set if that lane's row failed.
     pub signs: Option<Value>,
     /// An `I8` that is 1 if a row failed.
     pub failed: Option<Value>,
-    /// Whether every required value had a location.
+    /// Whether the address table had every address that code generation needed.
     pub is_sound: bool,
 }
 
@@ -68,7 +71,7 @@ fn vector_type(ty: RegisterType) -> Type {
     match ty {
         RegisterType::Float => types::F64X2,
         RegisterType::Int | RegisterType::Boolean | RegisterType::Date | RegisterType::Timestamp => types::I64X2,
-        // Formulas with these types are not compiled.
+        // This arm is never used, because the JIT does not compile formulas with decimals or strings.
         RegisterType::Decimal | RegisterType::Text => types::I64X2,
     }
 }
@@ -107,8 +110,9 @@ impl<'a, 'f> Body<'a, 'f> {
         self.shape.formula.instructions()[register as usize].ty
     }
 
-    /// Returns whether to use scalars for an operation that also has a vector instruction. That is so if an operand was
-    /// computed as scalars, or if no operand was computed and the formula has scalar-only operations.
+    /// Returns whether to use scalar instructions for an operation that also has a vector instruction. Scalars are used
+    /// if any operand was computed as scalars. If all operands are loaded from memory or constant, scalars are used if
+    /// the formula has scalar-only operations.
     pub(crate) fn by_one(&self, operands: &[Register]) -> bool {
         let computed = operands.iter().filter_map(|register| self.known[*register as usize].computed_by_one);
         computed.fold(None, |any, by_one| Some(any.unwrap_or(false) | by_one)).unwrap_or(self.shape.pairs_first)
@@ -138,8 +142,9 @@ impl<'a, 'f> Body<'a, 'f> {
         self.anchor(all);
     }
 
-    /// Forces the compiler to combine failure flags early, with a store that is never read. The compiler computes a
-    /// value at its first use, so it would otherwise keep every flag alive until the end of the loop.
+    /// Periodically stores the combined failure flags to a stack slot that is never read. The store forces Cranelift to
+    /// combine the flags early. Cranelift computes each value at its first use, so it would otherwise keep every flag
+    /// alive until the end of the loop.
     fn anchor(&mut self, failures: Value) {
         self.noted += 1;
         if self.noted.is_multiple_of(FAILURES_APART_MAX) {

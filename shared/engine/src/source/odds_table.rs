@@ -4,13 +4,15 @@ use super::quantile::Tail;
 use quipu_kernel::math::odds::LogOdds;
 use std::sync::{Arc, OnceLock};
 
-/// Octaves (powers of two) down to the smallest probability of a draw.
+/// The number of octaves that a quantile table needs in order to cover the smallest tail probability that a draw can
+/// have. An octave is a range of probabilities between two consecutive powers of two.
 pub(super) const OCTAVES: usize = 52;
-/// Octaves down to the smallest probability of a truncated distribution.
+/// The number of octaves (ranges between consecutive powers of two) that a quantile table needs for a truncated
+/// distribution, whose tail probabilities can be far smaller than without truncation.
 pub(super) const OCTAVES_MAX: usize = 970;
-/// Intervals per octave, each with its own polynomial.
+/// The number of intervals into which each octave of probabilities is divided. Each interval has its own polynomial.
 const PARTS: usize = 8;
-/// The biased exponent of 1/4, where the first octave begins.
+/// The biased float exponent of 1/4. The first octave covers the probabilities from 1/4 to 1/2.
 const FIRST_EXPONENT: u64 = 1021;
 const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
 
@@ -30,7 +32,8 @@ const NODES: [f64; 9] = [
 /// The polynomials of an octave, in Newton form.
 type Octave = [[f64; NODES.len()]; PARTS];
 
-/// Polynomial approximations of the quantiles of log-odds, built on first use.
+/// A piecewise polynomial approximation of the quantile function of a `LogOdds` distribution. The polynomials are built
+/// on first use.
 #[derive(Clone, Debug)]
 pub(super) struct OddsTable {
     pub(super) log_odds: LogOdds,
@@ -63,7 +66,7 @@ impl OddsTable {
         let polynomial = |part: usize| {
             let middle = 1.0 + (part as f64 + 0.5) / PARTS as f64;
             let mut terms = NODES.map(|x| self.log_odds.quantile(least * (middle + x / (2 * PARTS) as f64), above));
-            // Divided differences.
+            // Compute Newton's divided differences in place.
             for order in 1..terms.len() {
                 for k in (order..terms.len()).rev() {
                     terms[k] = (terms[k] - terms[k - 1]) / (NODES[k] - NODES[k - order]);
@@ -81,7 +84,7 @@ mod tests {
 
     /// Checks the ends of the polynomials and points between their nodes, for a wide range of shapes.
     #[test]
-    fn tables_meet_documented_accuracy() {
+    fn quantile_tables_have_the_documented_accuracy() {
         let gammas = [0.05, 0.2, 0.5, 1.0, 30.0, 1e4, 1e9].map(LogOdds::gamma);
         let betas = [(0.5, 0.05), (0.5, 2.5), (0.05, 0.05), (2.0, 3.0), (1e3, 0.2), (1e9, 1e9)];
         for log_odds in gammas.into_iter().chain(betas.map(|(a, b)| LogOdds::beta(a, b))) {

@@ -9,7 +9,7 @@ const ROUNDS: usize = 10;
 const MULTIPLIERS: [u64; 2] = [0xd251_1f53, 0xcd9e_8d57];
 const KEY_STEPS: [u32; 2] = [0x9e37_79b9, 0xbb67_ae85];
 
-/// Two words of 32 bits for each round.
+/// The round keys: two 32-bit words for each round.
 type Keys = [[u64; 2]; ROUNDS];
 
 #[derive(Clone, Copy, Debug)]
@@ -27,15 +27,17 @@ impl Stream {
         Self { keys: keys([u32::from_le_bytes(words[0]), u32::from_le_bytes(words[1])]) }
     }
 
-    /// Returns the random word for `attempt` of draw `i`: half of the block at counter (i / 2, attempt).
+    /// Returns the random `u64` for the given `attempt` of draw `i`. Philox yields 128 bits for the counter (i / 2,
+    /// attempt); even draws use one half, and odd draws the other.
     pub(super) fn word(&self, i: u64, attempt: u32) -> u64 {
         let [low, high] = self.pair(i / 2, attempt);
         if i.is_multiple_of(2) { low } else { high }
     }
 
-    /// Writes the first-attempt words of the draws from `first` on.
+    /// Writes the random word of attempt 0 for each draw, starting at draw `first`.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
-        // A range with an odd start begins with the second half of a block.
+        // Each Philox output supplies two draws. If `first` is odd, its draw uses the second half of an output, so
+        // compute it separately.
         let odd = usize::from(!first.is_multiple_of(2)).min(out.len());
         let (head, out) = out.split_at_mut(odd);
         head.fill_with(|| self.word(first, 0));
@@ -53,10 +55,12 @@ impl Stream {
     }
 }
 
-/// Counters processed together: four times the widest vector, to hide latency.
+/// The number of counters that are processed together. It is four times the widest SIMD vector, to hide instruction
+/// latency.
 const LANES: usize = 32;
 
-/// Writes the words of consecutive counters. `rest` is the upper half of each 128-bit counter.
+/// Writes the two random words of each of a run of consecutive counters. `counter` is the lower 64 bits of the first
+/// 128-bit counter, and `rest` is the upper 64 bits of all of them.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]) {
     let mut counter = counter;
@@ -73,7 +77,7 @@ fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]
 }
 
 /// Runs the rounds for `LANES` counters. Only the lower half of each word matters. The upper half is deliberately not
-/// cleared: a compiler that knew it to be 0 would choose slower multiplications.
+/// cleared: a compiler that knew that half to be 0 would choose slower multiplications.
 #[inline(always)]
 fn write_lanes(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]; LANES]) {
     let (mut a, mut b, mut c, mut d) = ([0; LANES], [0; LANES], [rest[0]; LANES], [rest[1]; LANES]);
@@ -109,7 +113,8 @@ fn high(x: u64) -> u64 {
     x >> 32
 }
 
-/// Runs the ten rounds. Each 32-bit word is held in 64 bits, which is how vector units multiply them.
+/// Runs the ten Philox rounds. Each 32-bit word is held in a `u64`, because SIMD multiplication takes its 32-bit
+/// operands from 64-bit lanes.
 #[inline(always)]
 fn philox([mut a, mut b, mut c, mut d]: [u64; 4], keys: &Keys) -> [u64; 4] {
     for key in keys {
@@ -127,7 +132,7 @@ mod tests {
 
     /// Known answers published with Random123 (`kat_vectors`, philox4x32 10).
     #[test]
-    fn output_matches_published_vectors() {
+    fn philox_output_matches_the_published_test_vectors() {
         let cases = [
             ([0; 4], [0; 2], [0x6627_e8d5, 0xe169_c58d, 0xbc57_ac4c, 0x9b00_dbd8]),
             ([u32::MAX; 4], [u32::MAX; 2], [0x408f_276d, 0x41c8_3b0e, 0xa20b_c7c6, 0x6d54_51fd]),
@@ -143,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn word_ranges_match_single_words() {
+    fn random_words_are_the_same_in_batches_and_one_at_a_time() {
         let stream = Stream::new(7, "u");
         for first in [0, 1, 5, 16, u64::from(u32::MAX) * 2 - 3] {
             for len in [0, 1, 2, 15, 16, 17, 100] {
@@ -156,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn word_depends_on_seed_name_row_attempt() {
+    fn random_word_depends_on_seed_name_row_and_attempt() {
         let word = Stream::new(7, "u").word(3, 0);
         assert_ne!(word, Stream::new(8, "u").word(3, 0));
         assert_ne!(word, Stream::new(7, "v").word(3, 0));

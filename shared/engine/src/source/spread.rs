@@ -7,7 +7,8 @@ use super::ROWS_MAX;
 use super::philox::Stream;
 use quipu_spec::job::SampleMethod;
 
-/// The attempt number reserved for words that set up the permutation or scrambling, and are never draws.
+/// The attempt number of the random words that initialise a Latin hypercube's permutation or a Sobol sequence's
+/// scrambling. Draws never use this attempt number.
 const SETUP: u32 = u32::MAX;
 
 /// The generator of one variable's random words.
@@ -31,7 +32,7 @@ impl Spread {
         }
     }
 
-    /// Writes the words of the draws from `first` on.
+    /// Writes the random words of consecutive draws, starting at draw `first`.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
         match self {
             Self::Random(stream) => stream.words(first, out),
@@ -41,18 +42,20 @@ impl Spread {
     }
 }
 
-/// Rounds of the permutation: more than enough for each bit to depend on all others.
+/// The number of mixing rounds in the Latin hypercube's permutation. It is more than enough for each output bit to
+/// depend on all input bits.
 const ROUNDS: usize = 6;
 
-/// A Latin hypercube dimension: one equal interval per row, in random order, with one word in each.
+/// One dimension of a Latin hypercube. The range of random words is divided into one equal interval per row. The
+/// intervals are assigned to the rows in random order, and each row draws a word from its interval.
 #[derive(Clone, Debug)]
 pub(super) struct Latin {
     stream: Stream,
-    /// The number of rows, but at least 2.
+    /// The number of intervals, which is the number of rows but at least 2.
     intervals: u64,
     /// 2^128 divided by the number of intervals, rounded up.
     width: u128,
-    /// A multiplier and an addend for each round.
+    /// A multiplier and an addend for each round of the permutation.
     keys: [[u64; 2]; ROUNDS],
 }
 
@@ -94,11 +97,11 @@ impl Latin {
     }
 }
 
-/// Bits of a row number.
+/// The maximum number of bits in a row number.
 const ROW_BITS: usize = 50;
 const _: () = assert!(ROWS_MAX < 1 << ROW_BITS, "every row has a point");
 
-/// The direction numbers: the value that each bit of a point's index XORs into the point.
+/// The direction numbers of one Sobol dimension. Entry i is XORed into a point if bit i of the point's index is set.
 type Directions = [u64; ROW_BITS];
 
 /// One dimension of Sobol's sequence, scrambled.
@@ -109,13 +112,14 @@ type Directions = [u64; ROW_BITS];
 pub(super) struct Sobol {
     shift: u64,
     directions: Directions,
-    /// Prefix XORs of `directions`: the change to the point when the row number flips all bits up to that one.
+    /// Prefix XORs of `directions`. Entry i is the change to the point when bits 0 to i of the row number flip.
     steps: Directions,
 }
 
 impl Sobol {
     fn new(stream: &Stream, directions: Directions) -> Self {
-        // Each bit is XORed with a random subset of the bits above it.
+        // Build the scrambling matrix, which XORs each bit of a value with a random subset of the more significant
+        // bits.
         let rows: [u64; 64] = std::array::from_fn(|row| {
             let own = 1 << 63 >> row;
             own | stream.word(row as u64, SETUP) & !(u64::MAX >> row)
@@ -134,7 +138,8 @@ impl Sobol {
         let mut point = bits.fold(self.shift, |point, (_, direction)| point ^ direction);
         for (next, word) in (first + 1..).zip(out) {
             *word = point;
-            // Incrementing the row number clears its trailing ones and sets the next bit.
+            // Advance to the next row's point. Incrementing the row number flips its bits from 0 up to the lowest set
+            // bit of `next`, and `steps` holds the combined effect of those bits.
             point ^= self.steps[next.trailing_zeros() as usize];
         }
     }
@@ -171,7 +176,7 @@ mod tests {
 
     /// Compares points 1, 2, 3, 5 and 1,000 with SciPy's unscrambled sequence.
     #[test]
-    fn directions_match_joe_kuo_reference() {
+    fn sobol_direction_numbers_match_those_of_joe_and_kuo() {
         assert_eq!(dimensions().count(), DRAWS_MAX);
         let known = [
             (1, [0.5, 0.25, 0.75, 0.625, 0.092_773_437_5]),
@@ -214,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn every_interval_has_one_point() {
+    fn latin_and_sobol_samples_have_one_point_in_each_stratum() {
         for method in [SampleMethod::Latin, SampleMethod::Sobol] {
             for words in all(method, 4096, 60) {
                 assert!(counts(&words, 4096).iter().all(|count| *count == 1), "{method:?}");
@@ -229,7 +234,7 @@ mod tests {
 
     /// Each of 256 rectangles of equal area contains one of 256 points, whatever the aspect ratio.
     #[test]
-    fn first_two_sobol_dimensions_form_net() {
+    fn first_two_sobol_dimensions_have_one_point_per_grid_cell() {
         let words = all(SampleMethod::Sobol, 256, 2);
         for bits in 0..=8 {
             let mut seen = [false; 256];
@@ -241,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn word_ranges_match_single_words() {
+    fn random_words_are_the_same_in_batches_and_one_at_a_time() {
         let stream = Stream::new(3, "x");
         let last = crate::source::ROWS_MAX - 9;
         let directions = dimensions().nth(2).unwrap();

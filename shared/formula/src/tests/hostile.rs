@@ -1,11 +1,11 @@
 //! Every known pathological formula quickly gives a clear error or a bounded value.
 
-use super::{code, eval, eval_with};
+use super::{code, cpu_stopwatch, eval, eval_with};
 use crate::{Arguments, ErrorCode, Evaluator, FUNCTIONS, Formula, FormulaError, FormulaLimits, hostile};
 use quipu_spec::job::Scalar;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Time limit per case. The slowest takes 20 ms in an unoptimised build, and most take microseconds.
+/// CPU time limit per case. The slowest takes 20 ms in an unoptimised build, and most take microseconds.
 const CASE_MAX: Duration = Duration::from_secs(2);
 
 /// The error of each case under the default limits, or `None` if it gives a value.
@@ -104,13 +104,13 @@ fn eval_within(text: &str, limits: &FormulaLimits) -> Result<Scalar, FormulaErro
 }
 
 #[test]
-fn every_case_finishes_with_expected_outcome() {
+fn every_pathological_formula_finishes_with_its_expected_outcome() {
     let cases = hostile::cases();
     assert_eq!(cases.len(), OUTCOMES.len());
     for (name, formula) in cases {
-        let begun = Instant::now();
+        let spent = cpu_stopwatch();
         let result = eval(&formula);
-        let elapsed = begun.elapsed();
+        let elapsed = spent();
         assert!(elapsed < CASE_MAX, "{name} took {elapsed:?}");
         let outcome = OUTCOMES.iter().find(|(case, _)| *case == name).map(|(_, outcome)| *outcome);
         assert_eq!(Some(result.as_ref().err().map(|error| error.code)), outcome, "{name}: {result:?}");
@@ -122,7 +122,7 @@ fn every_case_finishes_with_expected_outcome() {
 }
 
 #[test]
-fn harmless_cases_have_correct_values() {
+fn pathological_formulas_within_the_limits_give_correct_values() {
     let value = |wanted: &str| {
         let (_, formula) = hostile::cases().into_iter().find(|(name, _)| *name == wanted).expect("the case is listed");
         eval(&formula)
@@ -135,19 +135,19 @@ fn harmless_cases_have_correct_values() {
 
 /// Raising the byte limit to its ceiling lets larger cases reach the other limits, which must hold on their own.
 #[test]
-fn every_case_finishes_at_ceiling_limits() {
+fn pathological_formulas_finish_when_limits_are_at_their_maximum() {
     let limits = ceiling();
     for (name, formula) in hostile::cases() {
-        let begun = Instant::now();
+        let spent = cpu_stopwatch();
         drop(eval_within(&formula, &limits));
-        let elapsed = begun.elapsed();
+        let elapsed = spent();
         assert!(elapsed < Duration::from_secs(30), "{name} took {elapsed:?}");
     }
 }
 
 /// The same shapes as the full-size cases, but small enough for the byte limit, so another limit must stop each.
 #[test]
-fn short_cases_hit_structural_limits() {
+fn short_pathological_formulas_are_rejected_by_structural_limits() {
     let repeat = |open: &str, middle: &str, close: &str, count: usize| {
         format!("{}{middle}{}", open.repeat(count), close.repeat(count))
     };
@@ -170,7 +170,7 @@ fn short_cases_hit_structural_limits() {
 }
 
 #[test]
-fn bindings_obey_value_limits() {
+fn value_limits_apply_to_bindings() {
     let large = Scalar::String("x".repeat(40_000));
     let error = eval_with("len(s)", &[("s", large.clone())]).map_err(|error| error.code);
     assert_eq!(error, Err(ErrorCode::ValueTooLarge));
@@ -197,7 +197,7 @@ fn worst(ty: &str) -> Vec<Scalar> {
 }
 
 #[test]
-fn worst_case_arguments_finish_quickly() {
+fn calls_with_worst_case_arguments_finish_quickly() {
     for info in FUNCTIONS {
         let count = match info.arguments {
             Arguments::One | Arguments::Any => 1,
@@ -222,7 +222,7 @@ fn worst_case_arguments_finish_quickly() {
             rows = longer;
         }
         for row in rows {
-            let begun = Instant::now();
+            let spent = cpu_stopwatch();
             match Evaluator::new(&formula, &[], &row, &limits).evaluate_once() {
                 Ok(Scalar::String(text)) => assert!(text.len() <= 32_768, "{call}: {} bytes", text.len()),
                 Ok(Scalar::Float(value)) if info.distribution_function().is_some() => {
@@ -231,7 +231,7 @@ fn worst_case_arguments_finish_quickly() {
                 Ok(_) => {}
                 Err(error) => assert!(error.message.len() < 1_000, "{call}: {} bytes", error.message.len()),
             }
-            assert!(begun.elapsed() < 5 * CASE_MAX, "{call}");
+            assert!(spent() < 5 * CASE_MAX, "{call}");
         }
     }
 }

@@ -12,7 +12,8 @@ use quipu_kernel::decimal::{DecimalFunction, DecimalPair, Rounding};
 use quipu_spec::decimal::DIGITS_MAX;
 use std::collections::HashMap;
 
-/// Multiplying by this factor overflows if an int has more bits than a float's mantissa.
+/// The factor for checking that an int converts to a float exactly: multiplying by it overflows if the int has more
+/// bits than a float's mantissa.
 const MANTISSA_CHECK: i64 = 1 << (63 - f64::MANTISSA_DIGITS);
 
 /// The replacement for a register of the original formula.
@@ -21,7 +22,7 @@ enum Replacement {
     /// A register that is not a decimal.
     Same(Register),
     Units(Units),
-    /// A decimal constant whose value reaches no result. It fits any scale.
+    /// A decimal constant whose value cannot affect a result, and so is valid at any scale.
     Placeholder(Register),
 }
 
@@ -39,8 +40,9 @@ struct Rewriter {
 }
 
 impl TypedFormula {
-    /// Returns the formula over ints. `None` if it has no decimals, a scale is unknown or depends on the row, or a call
-    /// takes a decimal. The result has no null mask.
+    /// Returns an equivalent formula that computes decimals as scaled ints. Returns `None` if this formula has no
+    /// decimals, if a scale is unknown or depends on the row, or if a call takes a decimal. The returned formula does
+    /// not compute which rows are null.
     pub fn scaled(&self) -> Option<Self> {
         let is_decimal = |instruction: &Instruction| instruction.ty == RegisterType::Decimal;
         if !self.instructions.iter().any(is_decimal) {
@@ -156,13 +158,13 @@ impl Rewriter {
         Some(Units { register: self.binary(operation, a, b), scale })
     }
 
-    /// Returns the units of both values at the larger of their scales, and that scale.
+    /// Converts both values to the larger of their scales. Returns the two scaled ints, and that scale.
     fn aligned(&mut self, a: Units, b: Units) -> Option<([Register; 2], u8)> {
         let scale = a.scale.max(b.scale);
         Some(([self.round(a, scale, Rounding::Down)?, self.round(b, scale, Rounding::Down)?], scale))
     }
 
-    /// Returns the units of a value at another scale.
+    /// Rounds a value to another scale, and returns it as a scaled int.
     fn round(&mut self, a: Units, scale: u8, rounding: Rounding) -> Option<Register> {
         if a.scale == scale {
             return Some(a.register);
@@ -184,7 +186,8 @@ impl Rewriter {
         let (taken, signs) = (self.binary(B::MulInt, whole, b), self.binary(B::BitXor, a, b));
         let rest = self.binary(B::SubInt, a, taken);
         let (rest, is_negative) = (self.unary(U::AbsInt, rest), self.compare(Comparison::Less, signs, zero));
-        // The magnitude grows by one if the remainder is above a threshold.
+        // Round the truncated quotient away from zero if the remainder exceeds `threshold`. The other two values are
+        // the adjustments for a negative and for a positive quotient.
         let (threshold, if_negative, if_positive) = match rounding {
             Rounding::Down | Rounding::Floor => (zero, minus_one, zero),
             Rounding::Ceil => (zero, zero, one),

@@ -3,19 +3,19 @@
 use crate::prefetch::BlockPrefetcher;
 use multiversion::multiversion;
 
-/// Rows between two checks for hard arguments, few enough to stay in the L1 cache.
+/// The number of rows between two checks for arguments that need the slow path. That many rows fit in the L1 cache.
 const CHUNK_ROWS: usize = 512;
-/// Rows that a staged kernel computes at once.
+/// Rows that a kernel computes at once in [`Kernel1::in_stages`].
 pub(super) const BATCH_ROWS: usize = 128;
 
 pub(super) type Batch = [f64; BATCH_ROWS];
 
-/// The intermediate values of a staged kernel, aligned to the widest vector.
+/// The intermediate values of a kernel that runs in several loops, aligned to the widest vector.
 #[repr(align(64))]
 struct StageBuffers([Batch; 3]);
 
-/// Returns a negative number if `x` is NaN or greater than `limit`, provided that neither is negative. Or-ing such numbers
-/// checks a batch with fewer instructions than comparing floats.
+/// Returns a negative number if `x` is NaN or greater than `limit`. Neither argument may be negative. Callers combine
+/// the results with bitwise OR, which checks a batch in fewer instructions than float comparisons would.
 #[inline(always)]
 pub(super) fn exceeds(x: f64, limit: f64) -> i64 {
     limit.to_bits().wrapping_sub(x.to_bits()).cast_signed()
@@ -26,7 +26,7 @@ pub(super) trait Kernel1 {
     /// Whether the kernel implements [`Self::in_stages`].
     const IS_STAGED: bool = false;
 
-    /// Computes the function without branches. Valid for any argument that is not hard.
+    /// Computes the function without branches. Valid unless [`Self::is_hard`] returns true for the argument.
     fn fast(x: f64) -> f64;
 
     /// Returns whether the argument needs [`Self::slow`].
@@ -35,13 +35,13 @@ pub(super) trait Kernel1 {
         false
     }
 
-    /// Computes the function of a hard argument.
+    /// Computes the function for an argument that [`Self::fast`] cannot handle.
     fn slow(x: f64) -> f64 {
         Self::fast(x)
     }
 
-    /// Computes a batch of ordinary arguments in several short loops, which a processor pipelines better than one long
-    /// dependency chain. Returns false if any argument is not ordinary.
+    /// Computes a batch in several short loops, which a processor pipelines better than one long dependency chain.
+    /// Returns false if any argument is outside the range that these loops support.
     #[inline(always)]
     fn in_stages(_x: &Batch, _out: &mut Batch, _scratch: &mut [Batch; 3]) -> bool {
         false
@@ -56,7 +56,7 @@ pub(super) trait Kernel1 {
 
 /// A function of two floats.
 pub(super) trait Kernel2 {
-    /// Computes the function without branches. Valid for any arguments that are not hard.
+    /// Computes the function without branches. Valid unless [`Self::is_hard`] returns true for the arguments.
     fn fast(x: f64, y: f64) -> f64;
 
     /// Returns whether the arguments need [`Self::slow`].
@@ -65,7 +65,7 @@ pub(super) trait Kernel2 {
         false
     }
 
-    /// Computes the function of hard arguments.
+    /// Computes the function for arguments that [`Self::fast`] cannot handle.
     fn slow(x: f64, y: f64) -> f64 {
         Self::fast(x, y)
     }
@@ -118,7 +118,7 @@ pub(super) fn each2<K: Kernel2>(x: &[f64], y: &[f64], out: &mut [f64]) {
     }
 }
 
-/// Applies `K` to each of `x`, with the same second argument for all rows.
+/// Applies the kernel `K` to each element of `x`, with the constant `y` as the second argument.
 #[multiversion(targets("x86_64+avx512f+avx512dq+avx512vl+avx512bw+avx2+avx", "x86_64+avx2+avx"))]
 pub(super) fn each_first<K: Kernel2>(x: &[f64], y: f64, out: &mut [f64]) {
     for (x, out) in x.chunks(CHUNK_ROWS).zip(out.chunks_mut(CHUNK_ROWS)) {

@@ -1,24 +1,25 @@
-//! Rounding to decimal places, and division that rounds down.
+//! Rounding to decimal places, and floor division.
 
 use super::parts::{Pair, canonicalize_nan, select};
 
-/// Most decimal places before or after the point: the powers of ten up to this one are exact.
+/// The maximum number of decimal places, before or after the point, that a float can be rounded to. Powers of ten up to
+/// 10^22 are exact as floats.
 pub const PLACES_MAX: i64 = 22;
 pub(crate) const FLOAT_POWERS_OF_TEN: [f64; PLACES_MAX as usize + 1] = [
     1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
     1e21, 1e22,
 ];
-/// 2^52, from which all floats are integers.
+/// 2^52. Every float of at least this magnitude is an integer.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
 /// 2^25. [`Pair::product`] is exact if one factor is an integer up to this value.
 const QUOTIENT_MAX: f64 = 33_554_432.0;
 
-/// Rounds `x` to `places` after the point, or before it if `places` is negative. A float stands for the shortest
-/// decimal number that parses as it, so 2.675 becomes 2.68 although the float is slightly less: `x` is a tie if the
-/// decimal midpoint parses as `x`.
+/// Rounds `x` to `places` digits after the decimal point, or before the point if `places` is negative. `x` is treated
+/// as the shortest decimal number that parses as `x`, so it is a tie whenever the decimal midpoint parses as `x`. For
+/// example, 2.675 becomes 2.68, although the float is slightly below 2.675.
 #[inline(always)]
 fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
-    // A NaN becomes 0 here.
+    // If `places` is NaN, the cast turns it into 0.
     let power = FLOAT_POWERS_OF_TEN[(places.abs() as usize).min(PLACES_MAX as usize)];
     let after = places >= 0.0;
     let times = |value: f64, after: bool| if after { value * power } else { value / power };
@@ -28,7 +29,7 @@ fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
     let half = times(whole + 0.5, !after);
     let up = size > half || (size == half && at_half(whole));
     let rounded = times(whole + select(up, 1.0, 0.0), !after);
-    // Larger numbers have no digits at that position, and neither do infinities and NaN.
+    // Large numbers, infinities and NaN have no digits at the rounding position, so they are returned unchanged.
     canonicalize_nan(select(units < INTEGERS, rounded, size).copysign(x))
 }
 
@@ -48,8 +49,8 @@ pub(super) fn are_near(x: f64, y: f64) -> bool {
     (y.abs() > 1e-100) & (y.abs() < 1e100) & (x.abs() < y.abs() * QUOTIENT_MAX)
 }
 
-/// Returns `x % y` without a loop. The rounded quotient is correct or 1 too large, and `x` minus its exact product with
-/// `y` is representable.
+/// Returns `x % y` without a loop. The floor of the float quotient is either correct or too large by 1. In both cases,
+/// subtracting the exact product of that quotient and `y` from `x` gives a value that a float represents exactly.
 #[inline(always)]
 pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
     let taken = Pair::product((x / y).abs().floor(), y.abs());
@@ -57,7 +58,7 @@ pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
     select(rest < 0.0, rest + y.abs(), rest).copysign(x)
 }
 
-/// Returns the remainder with the sign of `x`, which is `rest`.
+/// Returns the remainder with the sign of `x`. The caller has already computed it as `rest`.
 #[inline(always)]
 pub(super) fn remainder(_x: f64, _y: f64, rest: f64) -> f64 {
     canonicalize_nan(rest)
@@ -110,7 +111,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn near_remainder_matches_ieee_754(y in 0.5_f64..1.0, scale in -330..330, times in any::<u64>()) {
+        fn fast_remainder_is_bit_identical_to_the_remainder_operator(
+            y in 0.5_f64..1.0,
+            scale in -330..330,
+            times in any::<u64>(),
+        ) {
             let y = y * 2_f64.powi(scale);
             for multiple in (11..64).map(|shift| (times >> shift) as f64 * y) {
                 for x in [multiple, multiple.next_down(), -multiple.next_up(), multiple * 0.7, -0.0] {
@@ -121,7 +126,11 @@ mod tests {
         }
 
         #[test]
-        fn rounding_follows_printed_digits(cents in -10_000_000_i64..10_000_000, wide in any::<f64>(), places in -6_i64..=12) {
+        fn rounding_a_float_matches_rounding_its_printed_digits(
+            cents in -10_000_000_i64..10_000_000,
+            wide in any::<f64>(),
+            places in -6_i64..=12,
+        ) {
             let wide = wide % 1e9;
             for x in [cents as f64 / 1000.0, cents as f64 / 64.0, cents as f64, wide] {
                 let scaled = x.abs() * 10_f64.powi(places as i32);
@@ -135,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_with_fewer_places_are_unchanged() {
+    fn rounding_leaves_numbers_with_fewer_decimal_places_unchanged() {
         for x in [1e300, -4_503_599_627_370_497.0, f64::INFINITY, 0.1, -0.0] {
             assert_eq!(half_away(x, PLACES_MAX as f64).to_bits(), x.to_bits(), "{x}");
         }

@@ -23,13 +23,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio_rustls::LazyConfigAcceptor;
 
-/// Pause after a failed accept. The process is out of file descriptors, and retrying at once would only spin.
+/// The pause after a failed accept. A failure usually means that the process is out of file descriptors, so retrying at
+/// once would busy-loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 type MasterHub = Hub<WorkerEvent, WorkerCommand>;
 
 impl MasterLink {
-    /// Binds the address and starts to accept workers; port 0 takes a free one. Returns the bound address too.
+    /// Binds the address and starts to accept workers; port 0 picks a free port. Returns the bound address too.
     pub async fn start(bind: SocketAddr, config: LinkConfig) -> Result<(Self, SocketAddr), LinkError> {
         config.limits.check()?;
         let tls = config.trust.link_server_config()?;
@@ -53,12 +54,14 @@ impl MasterLink {
         Ok((Self::new(hub, events, node, server.run(listener)), local_addr))
     }
 
-    /// Closes every link, including those not yet connected. Workers reconnect and read this master's new status.
+    /// Closes every link, including links that are still being set up. Workers reconnect and read this master's new
+    /// status.
     pub fn close_all(&self) {
         self.hub.close_all("the master has begun or ceased to lead");
     }
 
-    /// Closes the links of a worker without the secret, including those not yet connected.
+    /// Closes all links of the worker `node_id`, if it joined with a token. This includes links that are still being
+    /// set up.
     pub fn close_joined(&self, node_id: &NodeId) {
         self.hub.close_joined(node_id);
     }
@@ -66,7 +69,7 @@ impl MasterLink {
 
 struct Acceptance {
     tls: Arc<ServerConfig>,
-    /// The registry of workers without the secret, and the TLS configuration for their certificate requests.
+    /// The registry of workers that join with a token, and the TLS configuration for their certificate requests.
     joining: Option<(Arc<dyn WorkerRegistry>, Arc<ServerConfig>)>,
     trust: Arc<NodeTrust>,
     status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
@@ -74,7 +77,7 @@ struct Acceptance {
     limits: LinkLimits,
     hub: Arc<MasterHub>,
     node: Arc<Node>,
-    /// Rate limit for logging refusals, which any client can cause without limit.
+    /// The rate limit for logging refused connections, of which any client can cause an unlimited number.
     refusals: LogRateLimiter,
 }
 
@@ -147,11 +150,13 @@ impl Acceptance {
         }
         let joined = channel.joined(&self.trust).cloned();
         self.check_member(joined.as_ref())?;
-        // A worker dials a master again only after it has given up its old link, which may still be half open here.
+        // Close any old session with this worker. A worker redials only after it has abandoned its old connection,
+        // which may still be half-open on this side.
         self.hub.close_name(&name, hub::REPLACED);
         self.hub.gone(&name).await;
         let admission = self.hub.admit(&name, channel.token, joined.clone())?;
-        // Check again: a revocation since the first check found no session to close.
+        // Check the membership again: if the worker was revoked since the first check, the revocation found no session
+        // to close.
         self.check_member(joined.as_ref())?;
         if (self.status)() != announced {
             return Err(HandshakeError::LeaderChanged);
@@ -161,7 +166,7 @@ impl Acceptance {
         Ok(())
     }
 
-    /// Checks that a worker without the secret is still a member of the cluster.
+    /// Checks that a worker that joined with a token is still a member of the cluster.
     fn check_member(&self, joined: Option<&JoinedWorker>) -> Result<(), HandshakeError> {
         match joined {
             Some(worker) if !self.joining.as_ref().is_some_and(|(registry, _)| registry.has(worker)) => {

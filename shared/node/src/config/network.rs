@@ -24,7 +24,7 @@ static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
         "203.0.113.0/24",
         "224.0.0.0/3",
         "::/96",
-        // The next three embed IPv4 addresses.
+        // The next three IPv6 networks embed IPv4 addresses.
         "64:ff9b::/96",
         "64:ff9b:1::/48",
         "2002::/16",
@@ -44,7 +44,8 @@ static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
 pub struct Network(IpNet);
 
 impl Network {
-    /// Whether a node may connect to `address` for a tenant: it is public, or in a network that an operator has listed.
+    /// Returns whether a node may connect to `address` on behalf of a tenant. The address must be public, or in one of
+    /// the `listed` networks.
     pub fn may_reach(listed: &[Self], address: IpAddr) -> bool {
         let is_in = |networks: &[Self]| networks.iter().any(|network| network.contains(address));
         !is_in(&NOT_PUBLIC) || is_in(listed)
@@ -57,7 +58,7 @@ impl Network {
 }
 
 impl FromStr for Network {
-    // The error type is part of the released interface.
+    // The error type stays `String` for backward compatibility.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -91,7 +92,7 @@ mod tests {
     use super::Network;
 
     #[test]
-    fn network_parses_address_or_cidr() {
+    fn network_is_parsed_from_an_address_or_cidr_notation() {
         let contains =
             |network: &str, address: &str| network.parse::<Network>().unwrap().contains(address.parse().unwrap());
         assert!(contains("10.0.0.0/8", "10.9.8.7") && contains("10.0.0.0/8", "::ffff:10.9.8.7"));

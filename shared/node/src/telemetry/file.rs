@@ -21,7 +21,7 @@ impl LogFile {
     /// Opens and locks the file. Fails if it can't be written, or another process is logging to it.
     pub(super) fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-        // Other errors are ignored, so that logging works on file systems without locks.
+        // Only a lock held by another process is an error, so that logging works on file systems without locks.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(io::Error::other("another process logs to it; each node needs its own file"));
         }
@@ -76,7 +76,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn rotation_drops_oldest_file() {
+    fn log_rotation_drops_the_oldest_file() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("quipu.log");
         let mut log = LogFile::open(&path, 10).expect("opens");
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn reopen_replaces_moved_file() {
+    fn reopening_a_moved_log_creates_a_new_file() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (path, moved) = (dir.path().join("log"), dir.path().join("moved"));
         let mut log = LogFile::open(&path, 0).expect("opens");

@@ -25,13 +25,13 @@ impl RowRenderer {
         Self { names, layout: layout.clone(), format, keys }
     }
 
-    /// Returns the first bytes of the whole output.
+    /// Returns the header line if the output is CSV, and otherwise `None`.
     pub fn header(&self) -> Option<Vec<u8>> {
         (self.format == RowFormat::Csv).then(|| csv_header(self.names.iter().map(String::as_str), b','))
     }
 
-    /// Appends the block's rows, skipping holes. `values` has the results of each formula; nulls are written as empty
-    /// or `null`. Returns false if `out` filled up first; further calls append the rest.
+    /// Appends the block's rows, except for the rows that the output omits. `values` has the results of each formula;
+    /// nulls are written as empty or `null`. Returns false if `out` filled up first; further calls append the rest.
     pub fn render(&mut self, block: &Block, values: &[Values], out: &mut RowText) -> bool {
         let units: Vec<_> = self.layout.cells().iter().map(|cell| units_of(block, *cell)).collect();
         for row in out.rows_left(self.layout.rows(values)) {
@@ -84,7 +84,8 @@ impl RowRenderer {
     }
 }
 
-/// Returns the values and scale of an input column of ints or short decimals, if it has no nulls.
+/// If `cell` is an input column without nulls that holds ints or 64-bit decimals, returns its unscaled values and its
+/// scale.
 fn units_of(block: &Block, cell: OutputCell) -> Option<(&[i64], u8)> {
     let OutputCell::Input(index) = cell else { return None };
     if block.nulls.get(index).is_some_and(Option::is_some) {
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn csv_output_skips_holes() {
+    fn csv_output_skips_dropped_rows() {
         assert_eq!(
             rendered(RowFormat::Csv, Column::Float(vec![1.0, 9.0, 9.0, 1e300])),
             "x,a b,\"res\"\"ult\"\n1,\"a,b\",1.0\n2,\"\",\n4,,1e300\n"
@@ -176,13 +177,13 @@ mod tests {
     }
 
     #[test]
-    fn plain_format_omits_inputs() {
+    fn plain_format_omits_input_columns() {
         let texts = Column::String(["a", "b", "c", "d e"].into_iter().collect());
         assert_eq!(rendered(RowFormat::Plain, texts), "a\n\nd e\n");
     }
 
     #[test]
-    fn single_null_row_is_not_blank_line() {
+    fn row_of_a_single_null_is_not_written_as_a_blank_line() {
         let mut renderer = RowRenderer::new(&[], &one(0, "result"), RowFormat::Csv);
         let mut out = RowText::with_limit(100);
         renderer.render(&Block::default(), &values(Column::Int(vec![1, 2, 3, 4])), &mut out);
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_that_are_too_short_are_null() {
+    fn missing_values_of_a_short_column_are_written_as_null() {
         let mut renderer = RowRenderer::new(&["x".into()], &one(1, "y"), RowFormat::Csv);
         let mut out = RowText::with_limit(100);
         renderer.render(&Block::default(), &values(Column::Int(vec![1])), &mut out);

@@ -1,4 +1,5 @@
-//! The health service of gRPC: it follows `/readyz`, for the whole server and for each of its services.
+//! The gRPC health service. It reports the same readiness as `/readyz`, for the whole server and for each of its
+//! services.
 
 use super::super::Api;
 use super::super::cluster::readiness;
@@ -15,7 +16,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-/// Polling interval of the readiness for a watcher.
+/// The interval at which readiness is polled for a client that watches the health service.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) struct Probes {

@@ -17,11 +17,12 @@ use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::{ByteBudget, Charge};
 use std::sync::Arc;
 
-/// Parsed size of a message with evaluations, as a multiple of its encoded size: an empty one grows from 2 bytes to 100.
+/// The ratio of parsed to encoded size for a message with evaluations. An empty evaluation grows from 2 bytes to 100.
 const EVALUATIONS_FACTOR: u64 = 64;
 /// Size of the length prefix before each gRPC message.
 const MESSAGE_HEAD_BYTES: usize = 5;
-/// Allowance for bytes of later messages that arrive together with one message of a stream.
+/// How many bytes of a stream's later messages may arrive together with the current message, without counting against
+/// its size limit.
 const FRAME_BYTES: usize = 32 << 10;
 
 /// Charges the messages of a gRPC call before they are decoded, until the call ends.
@@ -56,9 +57,10 @@ struct CallCharge {
     charge: Charge,
     /// Maximum size of a message, if the call is a synchronous evaluation.
     eval_bytes_max: Option<usize>,
-    /// Bytes that may arrive in addition to `eval_bytes_max`: the prefix, or the start of later messages.
+    /// Bytes that may arrive in addition to `eval_bytes_max`: a message's length prefix, or the start of later
+    /// messages.
     bytes_beside: usize,
-    /// Bytes received since the last message was taken.
+    /// Bytes received since [`CallMemory::take`] was last called.
     message_bytes: usize,
     /// The error that stopped the reading of the request.
     refused: Option<ServiceError>,
@@ -94,7 +96,8 @@ impl CallMemory {
         self.0.lock().charge.grow(bytes as u64).map_err(no_memory)
     }
 
-    /// Takes the charge for the bytes received since the last call. A stream holds it until that message is answered.
+    /// Returns the memory charge for the bytes received since the previous call, and starts a new charge. A streaming
+    /// call holds the returned charge until it has answered the message that those bytes contained.
     pub(super) fn take(&self) -> Result<Charge, Refusal> {
         let mut call = self.0.lock();
         call.message_bytes = 0;

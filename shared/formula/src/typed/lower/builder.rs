@@ -12,8 +12,10 @@ use quipu_kernel::decimal::{DecimalFunction, DecimalPair};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use std::collections::HashMap;
 
-/// Number of placeholder decimal constants, 0 and 1. They appear only where their value reaches no result: for nulls,
-/// and as the harmless operands of guards. So the bits of a harmless operand mean the same for every type.
+/// The number of placeholder entries at the start of the table of decimal constants. The placeholders are the decimals
+/// 0 and 1, at indexes 0 and 1, so the constant bits 0 and 1 have the same meaning for decimals as for ints.
+/// Placeholders are used only where their value cannot affect a result: in null rows, and as the safe operands that
+/// guards substitute.
 pub(in crate::typed) const PLACEHOLDERS: usize = 2;
 
 /// The instructions emitted so far, and the tables that they index.
@@ -24,7 +26,7 @@ pub(super) struct Builder {
     known: HashMap<Instruction, Register>,
     /// Decimal constants, which do not fit in the 64 bits of an instruction.
     decimals: Vec<Decimal>,
-    /// String constants. The first one is empty, and stands for nulls.
+    /// The string constants. The first is the empty string, which is the placeholder value in null rows.
     texts: Vec<String>,
     tests: Vec<TextTest>,
 }
@@ -75,7 +77,7 @@ fn intern<T: PartialEq>(table: &mut Vec<T>, value: T) -> usize {
     intern_after(table, 0, value)
 }
 
-/// Returns the index of a value from `first` on, adding the value if it is not there.
+/// Returns the index of `value` in `table`, searching from index `first`. Appends the value if it is not found.
 pub(in crate::typed) fn intern_after<T: PartialEq>(table: &mut Vec<T>, first: usize, value: T) -> usize {
     (first..table.len()).find(|index| table[*index] == value).unwrap_or_else(|| {
         table.push(value);

@@ -13,7 +13,7 @@ impl Lowerer<'_> {
         self.ty(register) == RegisterType::Decimal
     }
 
-    /// Emits a decimal constant. Its bits are its index in the table of decimals.
+    /// Emits a decimal constant. The instruction stores the constant's index in the table of decimals.
     pub(super) fn decimal(&mut self, value: Decimal) -> Lowered<Register> {
         let index = self.builder.intern_decimal(value);
         self.constant(index as u64, RegisterType::Decimal)
@@ -97,7 +97,8 @@ impl Lowerer<'_> {
         use RegisterType::{Decimal, Float, Int};
         match (self.ty(a), self.ty(b)) {
             (Decimal, Decimal | Int) | (Int, Decimal) => {}
-            // A comparison does not round its float, so only a constant that converts exactly is lowered.
+            // A comparison must not round its float operand, so it is lowered only if the float is a constant that
+            // converts to a decimal exactly.
             (Float, Decimal) | (Decimal, Float) => {
                 let float = self.bits(if self.is_decimal(a) { b } else { a }).map(f64::from_bits);
                 if float.and_then(decimal::from_float).is_none() {
@@ -118,8 +119,8 @@ impl Lowerer<'_> {
         }))
     }
 
-    /// Lowers a function that has a decimal argument. Returns `None` if there is none, or if the function needs no
-    /// special case for decimals.
+    /// Lowers a function call that has a decimal argument. Returns `None` if no argument is a decimal, or if the
+    /// function needs no special case for decimals.
     pub(super) fn decimal_function(
         &mut self,
         lowering: Lowering,
@@ -224,7 +225,8 @@ impl Lowerer<'_> {
     /// Lowers a quotient or remainder of decimals.
     fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
         let (mut a, mut b) = (self.as_decimal(a, "divide")?, self.as_decimal(b, "divide")?);
-        // In a branch that is not taken, divide 0 by 1, since any divisor overflows for some dividend.
+        // In rows that do not take the current branch, divide 0 by 1. Replacing only the divisor is not enough, because
+        // every divisor overflows for some dividend.
         let guard = self.guards.active.take();
         if let Some(guard) = guard {
             let (zero, one) = (self.constant(0, RegisterType::Decimal)?, self.constant(1, RegisterType::Decimal)?);

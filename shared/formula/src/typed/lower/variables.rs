@@ -8,7 +8,8 @@ use evalexpr::{Node, Operator};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{BTreeMap, HashMap};
 
-/// The value of an assigned variable; `None` if its type, or whether it is assigned at all, depends on the row.
+/// The value of an assigned variable; `None` if its type, or whether the variable is assigned at all, depends on the
+/// row.
 pub(super) type Assigned = Option<Term>;
 
 /// The last value that a branch assigned to each variable.
@@ -19,7 +20,8 @@ pub(super) type BranchAssignments = BTreeMap<String, Assigned>;
 pub(super) struct Locals {
     assigned: HashMap<String, Assigned>,
     open_branches: usize,
-    /// The previous value of the variable for each assignment in an open branch, oldest first.
+    /// The undo log. For each assignment inside an unfinished branch, it holds the variable's name and previous value,
+    /// oldest first.
     undo: Vec<(String, Option<Assigned>)>,
 }
 
@@ -141,7 +143,8 @@ impl<'a> Lowerer<'a> {
                 Some(ty) => Ok(Some(RegisterType::from_column(ty))),
                 None => untyped("it reads a tuple"),
             },
-            // A constant's name counts only if it is read first. If it is assigned first, it is an ordinary variable.
+            // A name such as `pi` refers to the built-in constant only if the formula reads it before assigning it.
+            // Otherwise it is an ordinary variable.
             None if functions::constant(name).is_some() && self.formula.variables().iter().any(|read| read == name) => {
                 Ok(Some(RegisterType::Float))
             }
@@ -162,7 +165,7 @@ impl<'a> Lowerer<'a> {
         }
     }
 
-    /// Returns the constant bound to a name. For a column, it replaces nulls.
+    /// Returns the constant bound to a name. If the name is a column's, the constant replaces that column's nulls.
     pub(super) fn binding(&self, name: &str) -> Option<&'a Scalar> {
         self.bindings.iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
     }
