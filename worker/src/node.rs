@@ -442,7 +442,7 @@ fn leave(
 
 fn notify_agent(agents: &watch::Receiver<Option<ActorRef<AgentMessage>>>, message: AgentMessage) {
     if let Some(agent) = &*agents.borrow() {
-        // Ignore a failed send: if the agent has stopped, the restarted agent is told the current master.
+        // Ignore a failed send: if the agent has stopped, the restarted agent receives the current master.
         let _ = agent.cast(message);
     }
 }

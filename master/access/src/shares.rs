@@ -127,8 +127,8 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         self.permits.len()
     }
 
-    /// Acquires a permit that stores `newcomer`. Returns the permit's id and, if another permit was evicted to make
-    /// room, that permit's value. Returns `newcomer` as the error if the pool is full and no permit can be evicted.
+    /// Acquires a permit that stores `newcomer`. Returns the permit's id and, if another permit was evicted for
+    /// it, that permit's value. Returns `newcomer` as the error if the pool is full and no permit can be evicted.
     pub(crate) fn acquire(
         &mut self,
         tenant: &T,

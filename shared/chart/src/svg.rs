@@ -23,7 +23,7 @@ const LEGEND_WIDTH: f64 = 720.0;
 const LEGEND_ENTRY_WIDTH_MAX: f64 = 180.0;
 /// Maximum number of tooltips along a line.
 const HOVERS_MAX: usize = 300;
-/// The colour and dash pattern of each line. Lines can be told apart by colour alone, or by pattern alone.
+/// The colour and dash pattern of each line. Lines can be distinguished by colour alone, or by pattern alone.
 const STROKES: [(&str, &str); SERIES_MAX] = [
     ("#0d656d", "none"),
     ("#b3411f", "7 3"),

@@ -62,7 +62,7 @@ impl ValueCharge {
         Ok(Self { memory: Arc::clone(memory), charge: memory.charge(0)?, bytes: 0, refused: None })
     }
 
-    /// Adds the size of `value` to the reserved memory, and returns whether the budget had room for it.
+    /// Adds the size of `value` to the reserved memory, and returns whether it fit in the budget.
     fn admits(&mut self, value: &Value) -> bool {
         if matches!(value, Value::String(_) | Value::Tuple(_)) {
             self.bytes += measure(value).0 as u64;

@@ -21,7 +21,7 @@ const CHUNK_BITS: i32 = 10;
 /// The number of times that a chunk's rounding residues are split again before the rest is added value by value. Few
 /// residues remain after this many rounds, even if the data spans all magnitudes.
 const ROUNDS: usize = 4;
-/// The number of bits of each value that one rounding grid extracts. It is less than a float's 53 bits, to leave room
+/// The number of bits of each value that one rounding grid extracts. It is less than a float's 53 bits, to leave space
 /// for the sign and for summing a whole chunk exactly.
 const GRID_STEP: i32 = 44;
 /// The greatest exponent of a rounding grid. It is low enough that a sum of values on the grid cannot overflow.

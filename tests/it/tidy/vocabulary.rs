@@ -35,8 +35,10 @@ const ALLOWED: &[&str] = &[
     // Serialised names.
     r#"rename = "folder""#,
     r#""folder":"#,
-    // A standard term.
+    // Standard terms.
+    "piecewise",
     "headroom",
+    "Headroom",
     "HEADROOM",
 ];
 

@@ -83,7 +83,7 @@ pub struct LinkStats {
     /// Messages that were dropped because their session had ended or was not authenticated.
     pub frames_stale: u64,
     pub handshakes_failed: u64,
-    /// Handshakes that were aborted to make room for newer handshakes.
+    /// Handshakes that were aborted to admit newer handshakes.
     pub handshakes_evicted: u64,
     /// Sessions that were closed because the peer announced a name other than the name in its certificate.
     pub impostors: u64,

@@ -67,7 +67,7 @@ fn blanks_around_cells_do_not_affect_inferred_types() {
 }
 
 #[test]
-fn user_is_told_when_a_float_column_rounds_integers() {
+fn user_is_warned_when_a_float_column_rounds_integers() {
     let note = |text: &str| csv(text).notes.concat() + &warnings(&csv(text));
     assert!(note("id\n99999999999999999999\n0.5\n").contains("rounds whole numbers such as \"99999999999999999999\""));
     assert!(note("id\n9007199254740993\n0.5\n").contains("--types id=string"));

@@ -45,13 +45,13 @@ async fn frames_arrive_in_order_after_connect() {
 }
 
 /// Returns limits whose idle and stall timeouts outlast every wait of a test, so neither can cause an awaited event.
-fn patient_limits() -> LinkLimits {
+fn long_timeouts() -> LinkLimits {
     LinkLimits { idle_timeout: 10 * DEADLINE, write_stall_timeout: 10 * DEADLINE, ..LinkLimits::default() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn master_detects_a_killed_worker_at_once() {
-    let cluster = Cluster::start(patient_limits()).await;
+    let cluster = Cluster::start(long_timeouts()).await;
     let worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (peer, _) = cluster.connected().await;
     cluster.round_trip(peer, 1).await;
@@ -183,7 +183,7 @@ async fn link_closed_by_either_end_reconnects() {
 // The old process is stopped, so its session is half open. The new process must not wait for its timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_worker_connects_despite_its_half_open_session() {
-    let cluster = Cluster::start(patient_limits()).await;
+    let cluster = Cluster::start(long_timeouts()).await;
     let old_process = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (old, old_name) = cluster.connected().await;
     old_process.signal(Signal::SIGSTOP);
