@@ -1,16 +1,20 @@
 """Table jobs beside DuckDB and polars.
 
-    pip install duckdb polars pyarrow tpchgen-cli
-    python3 benches/tpch tpch      twelve jobs on TPC-H data
-    python3 benches/tpch h2o       the group-by questions of h2o.ai's db-benchmark, on 10^7 rows
-    python3 benches/tpch filters   filtered rows and a conditional sum, on the same data as tpch
-    python3 benches/tpch floats    a sum and one more column, on 4 million rows of floats
+    pip install duckdb numpy polars pyarrow tpchgen-cli
+    python3 benches/tpch tpch        twelve jobs on TPC-H data
+    python3 benches/tpch h2o         the group-by questions of h2o.ai's db-benchmark, on 10^7 rows
+    python3 benches/tpch filters     filtered rows and a conditional sum, on the same data as tpch
+    python3 benches/tpch floats      a sum and one more column, on 4 million rows of floats
+    python3 benches/tpch trips       eleven jobs on 6 million trips in monthly files, with nulls and timestamps
+    python3 benches/tpch files       one job on those trips in 1, 12 and 1,000 files
+    python3 benches/tpch variations  fourteen jobs on 4 million orders, with other writers, codecs and keys
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
 """
 
 import argparse
+import filecmp
 import importlib
 import math
 import os
@@ -23,6 +27,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import jobs
+import pyarrow.parquet as pq
+import trips
+import variations
 from floor import floor_seconds
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -32,15 +39,17 @@ TOLERANCE = 1e-9
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("suite", choices=["tpch", "filters", "h2o", "floats"])
+    parser.add_argument("suite", choices=["tpch", "filters", "h2o", "floats", "trips", "files", "variations"])
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
-    parser.add_argument("--same-as", type=Path, help="another quipu, whose CSV results must be the same bytes")
+    parser.add_argument(
+        "--same-as", type=Path, help="another quipu, which must give the same CSV bytes and Parquet values"
+    )
     parser.add_argument("--alone", action="store_true", help="run no peers")
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
     parser.add_argument("--out", type=Path, help="the directory for results, such as /dev/shm [default: --data]")
     parser.add_argument("--sync", action="store_true", help="time each result until it is on the disk, as Quipu's is")
-    parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
+    parser.add_argument("--scale", type=int, default=1, help="multiplies the rows, except in h2o and floats")
     parser.add_argument("--threads", type=int, default=2)
     parser.add_argument("--turns", type=int, default=3)
     return parser.parse_args()
@@ -51,11 +60,33 @@ os.environ["POLARS_MAX_THREADS"] = str(args.threads)
 duckdb, polars = importlib.import_module("duckdb"), importlib.import_module("polars")
 
 
+def generated(name: str, write: Callable[[Path], None]) -> Path:
+    """Returns a directory of tables, which `write` fills on first use."""
+    data: Path = args.data / f"{name}-{args.scale}"
+    if not data.exists():
+        with tempfile.TemporaryDirectory(dir=args.data) as unfinished:
+            write(Path(unfinished))
+            Path(unfinished).rename(data)
+    return data
+
+
+def trip_tables() -> Path:
+    return generated("trips", lambda data: trips.write_trips(data, args.scale))
+
+
 def suite() -> list[jobs.Job]:
     args.data.mkdir(parents=True, exist_ok=True)
     if args.suite in {"tpch", "filters"}:
         data = args.data / f"tpch-{args.scale}"
         every = (jobs.tpch if args.suite == "tpch" else jobs.filters)(data, polars)
+    elif args.suite == "trips":
+        every = trips.trips(trip_tables(), polars)
+    elif args.suite == "files":
+        months = trip_tables() / "months"
+        every = trips.files(generated("files", lambda data: trips.write_files(data, months)), months, polars)
+    elif args.suite == "variations":
+        data = generated("orders", lambda data: variations.write_orders(data, args.scale, polars))
+        every = variations.variations(data, polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
@@ -63,7 +94,7 @@ def suite() -> list[jobs.Job]:
             duckdb.sql(f"copy ({query}) to '{table}'")
         every = (jobs.h2o if args.suite == "h2o" else jobs.floats)(table, polars)
     if unknown := set(args.only) - {job.name for job in every}:
-        sys.exit(f"no job {min(unknown)!r}; there are {', '.join(job.name for job in every)}")
+        sys.exit(f"no job {min(unknown)!r}; there are {', '.join(repr(job.name) for job in every)}")
     chosen = [job for job in every if job.name in args.only or not args.only]
     for path in {path for job in chosen for path in [job.table, *job.others] if not path.exists()}:
         generator = Path(sys.executable).with_name("tpchgen-cli")
@@ -118,29 +149,43 @@ def differing_rows(own: str, peer: str) -> int:
     def same(name: str, kind: object) -> str:
         if str(kind) in {"VARCHAR", "BOOLEAN", "DATE"}:
             return f"a.{name}::varchar is not distinct from b.{name}::varchar"
-        return f"abs(a.{name}::double - b.{name}::double) <= {TOLERANCE} * abs(b.{name}::double) + 1e-15"
+        close = f"abs(a.{name}::double - b.{name}::double) <= {TOLERANCE} * abs(b.{name}::double) + 1e-15"
+        return f"({close} or a.{name} is null and b.{name} is null)"
 
     both = f"({own}) a({', '.join(names)}) positional join ({peer}) b({', '.join(names)})"
     equal = " and ".join(map(same, names, types))
     return int(duckdb.sql(f"select count(*) from {both} where ({equal}) is not true").fetchall()[0][0])
 
 
+def is_identical(own: Path, other: Path) -> bool:
+    """Compares the bytes of CSV files, and the types, values and row order of Parquet files."""
+    if filecmp.cmp(own, other, shallow=False):
+        return True
+    if own.suffix != ".parquet":
+        return False
+    a, b = pq.ParquetFile(own), pq.ParquetFile(other)
+    return a.schema_arrow == b.schema_arrow and all(a.read([name]) == b.read([name]) for name in a.schema_arrow.names)
+
+
 def compare(job: jobs.Job, own: Path, peers: list[Path]) -> None:
     def source(path: Path) -> str:
         return f"read_csv('{path}', header = true)" if job.output == "csv" else f"'{path}'"
 
+    if peers:
+        duckdb.sql(f"create or replace table own as {job.own_shape.format(source(own))}")
     for peer in peers:
-        if rows := differing_rows(job.own_shape.format(source(own)), job.peer_shape.format(source(peer))):
+        if rows := differing_rows("from own", job.peer_shape.format(source(peer))):
             sys.exit(f"{job.name}: {rows} rows differ from those of {peer.stem}")
-    if args.same_as and job.output == "csv":
+    if args.same_as:
         other = own.with_stem("other")
         if subprocess.run(quipu_command(args.same_as, job, other), check=False).returncode != 0:
             print(f"{job.name}: {args.same_as} does not run it", file=sys.stderr)
-        elif other.read_bytes() != own.read_bytes():
+        elif not is_identical(own, other):
             sys.exit(f"{job.name}: the result differs from that of {args.same_as}")
 
 
 def main() -> None:
+    duckdb.sql("set enable_progress_bar to false")
     runners = {"quipu": run_quipu} | ({} if args.alone else {"duckdb": run_duckdb, "polars": run_polars})
     peers, chosen, ratios = [] if args.alone else ["DuckDB", "polars", "ratio"], suite(), []
     header = ["job", "Quipu", *peers, "floor", "Quipu's memory"]
@@ -156,7 +201,8 @@ def main() -> None:
         if others:
             ratios.append(min(others) / own)
             cells.append(f"{ratios[-1]:.2f}")
-        files = [(job.table, job.columns), *job.others.items()]
+        parts = job.table.glob(job.files) if job.table.is_dir() else [job.table]
+        files = [*((part, job.columns) for part in parts), *job.others.items()]
         floor = min(sum(floor_seconds(*file) for file in files) for _ in range(args.turns)) / args.threads
         print(f"| {job.name} | {' | '.join(cells)} | {floor:.3f} s | {math.ceil(memory)} MB |", flush=True)
     if ratios:

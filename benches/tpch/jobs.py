@@ -1,6 +1,7 @@
 """The jobs of the benchmark, each stated for Quipu, DuckDB and polars."""
 
-from dataclasses import dataclass, field
+import re
+from dataclasses import dataclass, field, replace
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
@@ -25,6 +26,32 @@ class Job:
     # Queries that bring the results of Quipu and of the peers into one shape. `{}` stands for the file.
     own_shape: str = "from {}"
     peer_shape: str = "from {}"
+    # If `table` is a directory, the files that the job needs.
+    files: str = "**/*.parquet"
+
+    def to_parquet(self, shape: str) -> "Job":
+        return replace(self, output="parquet", own_shape=shape, peer_shape=shape)
+
+
+class Source:
+    """A file, or a directory of Parquet files, as each program names it."""
+
+    def __init__(self, path: Path, pl: Polars) -> None:
+        self.path = path
+        self.sql = f"'{path}'" if path.suffix else f"'{path}/**/*.parquet'"
+        self.frame = {".csv": pl.scan_csv, ".ndjson": pl.scan_ndjson}.get(path.suffix, pl.scan_parquet)(path)
+
+    def groups(self, name: str, key: str, aggregates: str, results: list[Polars], in_sql: str = "") -> Job:
+        sql = f"select {key}, {in_sql or aggregates} from {self.sql} group by 1 order by 1"
+        frame = self.frame.group_by(key).agg(results).sort(key, nulls_last=True)
+        columns = ",".join([key, *re.findall(r"\((\w+)\)", aggregates)])
+        return Job(name, self.path, ["--by", key, "--reduce", aggregates], sql, frame, columns)
+
+
+def sorted_shape(key: str, row_hash: str) -> str:
+    """Returns a query for checksums of a Parquet file's rows and of their order, in which ties may differ."""
+    sums = f"sum(hash(file_row_number, {key}))::varchar, sum(hash({key}, {row_hash}))::varchar"
+    return f"select {sums} from read_parquet({{}}, file_row_number = true)"
 
 
 # Quipu writes one row for each aggregate of a job without groups.
@@ -265,14 +292,5 @@ def floats(table: Path, pl: Polars) -> list[Job]:
     total, more = f"select sum(x * y) from '{table}'", f"select *, x * y as p from '{table}'"
     return [
         Job("sum", table, ["--reduce", "sum(x * y)"], total, rows.select(product.sum()), "x,y", own_shape=ONE_ROW),
-        Job(
-            "one more column",
-            table,
-            ["--set", "p=x * y"],
-            more,
-            rows.with_columns(p=product),
-            output="parquet",
-            own_shape=shape,
-            peer_shape=shape,
-        ),
+        Job("one more column", table, ["--set", "p=x * y"], more, rows.with_columns(p=product)).to_parquet(shape),
     ]
