@@ -32,9 +32,11 @@ libfuzzer_sys::fuzz_target!(init: drop(std::panic::take_hook()), |bytes: &[u8]| 
     let Ok(inferred) = infer_columnar(TableFormat::Parquet, source()) else { return };
     let Ok(file) = ColumnarFile::open(TableFormat::Parquet, source()) else { return };
     for column in 0..inferred.schema.columns.len().min(8) {
-        let read = |decode| values(&file, &inferred.schema, column, decode);
-        if let (Some(own), Some(arrow)) = (read(Decode::Wanted), read(Decode::All)) {
-            assert!(own == arrow, "column {column} differs");
+        let arrow = values(&file.without_page_decoder(), &inferred.schema, column, Decode::Wanted);
+        for decode in [Decode::Wanted, Decode::All] {
+            if let (Some(own), Some(arrow)) = (&values(&file, &inferred.schema, column, decode), &arrow) {
+                assert!(own == arrow, "column {column} differs");
+            }
         }
     }
 });

@@ -1,20 +1,18 @@
 //! Opens a Parquet or Arrow file, and reads a shard's rows from it as blocks.
 
-use super::direct::{DirectColumn, OutputColumn};
 use super::guard::invalid;
-use super::ipc_file::{IpcFile, IpcRows};
+use super::ipc_file::IpcFile;
 use super::ipc_layout::{STREAM_INDEX_BYTES_MAX, is_stream};
 use super::packed::Packing;
-use super::parquet_file::{ParquetFile, nullable};
-use super::reader::Batches;
+use super::parquet_file::ParquetFile;
+use super::scan::{FileScan, ScanPlan};
 use super::schema::arrow_schema;
-use super::selected::SelectedColumn;
-use super::{ColumnBound, ColumnarReader, FOOTER_BYTES_MAX, KeptPages};
+use super::{ColumnOrigin, ColumnarReader, ColumnarSchema, FOOTER_BYTES_MAX, FileSlice, KeptPages, RowsRequest};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait};
 use arrow_schema::{DataType, Schema, SchemaRef};
 use quipu_kernel::memory::RunMemory;
-use quipu_pages::{PageCharges, Source};
+use quipu_pages::Source;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::{TableFormat, TableSchema};
 use quipu_table_base::TableError;
@@ -24,21 +22,18 @@ use std::sync::Arc;
 /// Size of one value of a nested column, excluding its text.
 const NESTED_VALUE_BYTES: u64 = 8;
 
-/// Maximum number of output columns that are decoded directly from Parquet pages. With more columns, a block may have
-/// to be split to limit its memory, and only the Arrow reader can split blocks.
-const SELECTED_COLUMNS_MAX: usize = 128;
-
 /// Memory used by an open file, as a multiple of its footer's size.
 const OPENED_FACTOR: u64 = 8;
 
 /// An open file whose footer is read and checked.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ColumnarFile {
-    inner: ColumnarFormat,
+    pub(super) inner: ColumnarFormat,
+    pub(super) uses_page_decoder: bool,
 }
 
-#[derive(Debug)]
-enum ColumnarFormat {
+#[derive(Clone, Debug)]
+pub(super) enum ColumnarFormat {
     Parquet(Arc<ParquetFile>),
     Arrow(Arc<IpcFile>),
 }
@@ -54,7 +49,12 @@ impl ColumnarFile {
             TableFormat::Arrow => ColumnarFormat::Arrow(Arc::new(IpcFile::open(source)?)),
             other => return Err(invalid(other, "it is not a columnar file")),
         };
-        Ok(Self { inner })
+        Ok(Self { inner, uses_page_decoder: true })
+    }
+
+    /// Returns the same file, read only by the `parquet` crate's Arrow reader. Differential tests use it as a reference.
+    pub fn without_page_decoder(&self) -> Self {
+        Self { uses_page_decoder: false, ..self.clone() }
     }
 
     /// Estimates the memory that [`Self::open`] uses, from the length of the footer. The result is meaningless for a
@@ -81,6 +81,17 @@ impl ColumnarFile {
         }
     }
 
+    /// Returns the schema that formulas see.
+    ///
+    /// # Errors
+    /// As [`ColumnarSchema::new`].
+    pub fn schema(&self) -> Result<ColumnarSchema, TableError> {
+        match &self.inner {
+            ColumnarFormat::Parquet(file) => file.footer.columns.schema(),
+            ColumnarFormat::Arrow(file) => ColumnarSchema::new(TableFormat::Arrow, file.types()),
+        }
+    }
+
     /// Returns the number of rows.
     pub fn rows(&self) -> u64 {
         match &self.inner {
@@ -92,7 +103,7 @@ impl ColumnarFile {
     /// Returns the first row at or after `row` that begins a row group or a record batch, or else the number of rows.
     pub fn next_group_start(&self, row: u64) -> u64 {
         let starts = match &self.inner {
-            ColumnarFormat::Parquet(file) => &file.starts,
+            ColumnarFormat::Parquet(file) => &file.footer.starts,
             ColumnarFormat::Arrow(file) => &file.starts,
         };
         starts.get(starts.partition_point(|start| *start < row)).copied().unwrap_or(self.rows())
@@ -157,120 +168,17 @@ impl ColumnarFile {
         memory: &Arc<RunMemory>,
         kept: &Arc<KeptPages>,
     ) -> Result<ColumnarReader, TableError> {
-        let mut columns = request.columns(schema);
-        let (decode, whole_blocks, range) = (request.decode, request.whole_blocks, request.rows.clone());
-        let changed = |what: &str| invalid(schema.format, format_args!("{what}; has the file changed?"));
-        let types = self.checked_types(schema)?;
-        if range.end > self.rows() || range.start > range.end {
-            return Err(changed("it has too few rows"));
+        let (types, rows) = (self.checked_types(schema)?, request.rows.clone());
+        let is_aligned = rows.start.is_multiple_of(BLOCK_ROWS) || self.next_group_start(rows.start) == rows.start;
+        if request.whole_blocks && !is_aligned {
+            return Err(TableError::BadSchema { reason: format!("row {} does not begin a block", rows.start) });
         }
-        if whole_blocks && !range.start.is_multiple_of(BLOCK_ROWS) && self.next_group_start(range.start) != range.start
-        {
-            return Err(TableError::BadSchema { reason: format!("row {} does not begin a block", range.start) });
-        }
-        if let Some(index) = columns.last().filter(|index| **index >= schema.columns.len()) {
-            return Err(TableError::BadSchema { reason: format!("there is no column {index}") });
-        }
-        let (mut direct, mut selected) = (Vec::new(), Vec::new());
-        let selects = decode == Decode::Selected && columns.len() <= SELECTED_COLUMNS_MAX && self.parquet().is_some();
-        if let Some(file) = self.parquet()
-            && (decode == Decode::Wanted || selects)
-        {
-            let is_flat = columns.iter().all(|column| !types.field(*column).data_type().is_nested());
-            let gaps = file.gaps(&range, if is_flat { request.bounds } else { &[] });
-            let charges = PageCharges::new(Arc::clone(memory), Arc::clone(kept), BLOCK_ROWS);
-            let open = |index: usize| {
-                let is_stored = types.field(index).data_type() == file.types().field(index).data_type();
-                if is_stored {
-                    DirectColumn::new(file, (index, schema.columns[index].ty), (&range, &gaps), &charges)
-                } else {
-                    None
-                }
-            };
-            // If blocks may be split, leave a column with long strings to the Arrow reader, because the direct page
-            // reader cannot split a block.
-            let wanted = |index: &usize| open(*index).take_if(|pages| whole_blocks || pages.has_small_blocks());
-            direct = request.wanted.iter().map(wanted).collect();
-            // The Arrow reader decodes the remaining columns.
-            for column in std::mem::take(&mut columns) {
-                let is_left = request.wanted.iter().zip(&direct).any(|(own, pages)| *own == column && pages.is_none());
-                let is_output = selects && request.kept.as_ref().is_none_or(|kept| kept.contains(&column));
-                let pages = (is_output && !is_left).then(|| open(column).and_then(OutputColumn::new)).flatten();
-                selected.push(match pages {
-                    Some(pages) => SelectedColumn::Pages(Box::new(pages)),
-                    None if is_output || is_left => {
-                        columns.push(column);
-                        SelectedColumn::Batch(columns.len() - 1)
-                    }
-                    None => SelectedColumn::Unused,
-                });
-            }
-        }
-        let resources = (memory, kept);
-        let batches = match &self.inner {
-            _ if columns.is_empty() => Batches::Bare,
-            ColumnarFormat::Parquet(file) => {
-                Batches::Parquet(Box::new(file.rows_of(&request, &types, &columns, resources)?))
-            }
-            ColumnarFormat::Arrow(file) => {
-                let file = Arc::clone(file);
-                Batches::Arrow(IpcRows::new(file, columns.clone(), range.clone(), whole_blocks, resources)?)
-            }
-        };
-        let types =
-            (decode == Decode::AllTyped).then(|| types.project(&columns).map(|types| nullable(&types))).transpose();
-        let types = types.map_err(|error| invalid(schema.format, error))?;
-        let mut reader = ColumnarReader::new(schema, request, (batches, &columns), direct, types, memory)?;
-        reader.selected = selects.then_some(selected);
-        Ok(reader)
+        let plan = ScanPlan::new(schema, &types, &request, memory)?;
+        let origins = request.columns(schema).into_iter().map(ColumnOrigin::Stored).collect();
+        let slice = FileSlice { file: self.clone(), rows, origins, kept: Arc::clone(kept), check: None };
+        let scan = FileScan::new(&plan, slice, Arc::new(types))?;
+        ColumnarReader::new(plan, request.rows, vec![scan], Box::new(std::iter::empty()))
     }
-}
-
-/// The rows and columns that a shard reads from a table.
-#[derive(Clone, Debug)]
-pub struct RowsRequest<'a> {
-    /// The columns that formulas read, by their indexes in the schema.
-    pub wanted: &'a [usize],
-    /// Which columns are decoded in addition to `wanted`.
-    pub decode: Decode,
-    /// If set, restricts a `decode` mode that would decode all columns to the columns listed here and in `wanted`.
-    pub kept: Option<Vec<usize>>,
-    /// Whether rows must come in whole blocks, as reductions and record batches require. Otherwise a block of long rows
-    /// is split into smaller parts.
-    pub whole_blocks: bool,
-    /// The rows to read. With `whole_blocks`, the range must start at the beginning of a block, a row group or a record
-    /// batch.
-    pub rows: Range<u64>,
-    /// Comparisons from the job's filter. Rows that are known to fail a comparison may be returned as nulls, without
-    /// being read.
-    pub bounds: &'a [ColumnBound],
-}
-
-impl RowsRequest<'_> {
-    /// Returns the indexes of the columns to decode, in ascending order, which is also their order in a record batch.
-    pub fn columns(&self, schema: &TableSchema) -> Vec<usize> {
-        let mut columns: Vec<usize> = match (self.decode, &self.kept) {
-            (Decode::Wanted, _) => self.wanted.to_vec(),
-            (_, Some(kept)) => [self.wanted, kept.as_slice()].concat(),
-            (Decode::All | Decode::AllTyped | Decode::Selected, None) => (0..schema.columns.len()).collect(),
-        };
-        columns.sort_unstable();
-        columns.dedup();
-        columns
-    }
-}
-
-/// Which columns of a table are decoded, and how.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decode {
-    /// Only the columns that formulas read are decoded.
-    Wanted,
-    /// All columns are decoded. String and binary columns may be returned as views into the file's pages.
-    All,
-    /// All columns are decoded, each in the type that [`ColumnarFile::types`] reports.
-    AllTyped,
-    /// Like `All`, but the decoding of some columns may be deferred to [`ColumnarReader::read_selected`].
-    Selected,
 }
 
 /// Returns the total bytes of an array's strings and nested values. A value that several rows share is counted once for

@@ -238,20 +238,15 @@ impl IpcRows {
         Ok(Self { file, columns, rows, batch_rows, memory, kept, _rows_charge: rows_charge, batch_charges: Vec::new() })
     }
 
-    /// Returns the number of rows that are decoded together.
-    pub(super) fn batch_rows(&self) -> u64 {
-        self.batch_rows
-    }
-
-    /// Decodes the next batch of rows.
-    pub(super) fn next_batch(&mut self) -> Result<Option<RecordBatch>, TableError> {
-        let end = self.rows.end.min(self.rows.start + self.batch_rows);
+    /// Decodes the next `len` rows, or fewer if that many would take too much memory.
+    pub(super) fn next_batch(&mut self, len: usize) -> Result<RecordBatch, TableError> {
+        let end = self.rows.end.min(self.rows.start + self.batch_rows.min(len as u64));
         self.batch_charges.clear();
         let rows = self.rows.start..end;
         let (batch, charges) = self.file.rows_of(&rows, &self.columns, &self.memory, &self.kept)?;
         self.batch_charges = charges;
         self.rows.start = end;
-        Ok(Some(batch))
+        Ok(batch)
     }
 }
 

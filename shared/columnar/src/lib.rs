@@ -15,6 +15,7 @@
 
 mod cells;
 mod common_type;
+mod constant;
 mod convert;
 mod copy;
 mod direct;
@@ -31,19 +32,22 @@ mod nested;
 mod packed;
 mod pandas;
 mod parquet_file;
+mod parquet_rows;
 mod projection;
 mod reader;
+mod request;
 mod retype;
+mod scan;
 mod schema;
-mod selected;
 mod statistics;
 mod times;
 
 pub use cells::fill;
 pub use common_type::{caveat, common_field, may_append};
+pub use constant::stored_type;
 pub use convert::{converted, null_bytes};
 pub use copy::{ChunkCopy, CopyTarget, closed_chunk};
-pub use file::{ColumnarFile, Decode, RowsRequest, unfolded_bytes};
+pub use file::{ColumnarFile, unfolded_bytes};
 pub use guard::name as format_name;
 pub use in_memory::MemoryTable;
 pub use ipc_layout::is_arrow_stream;
@@ -53,12 +57,13 @@ pub use nested::nested_variables;
 pub use packed::{Packing, ShardColumns, unpack};
 pub use projection::project_parquet;
 pub use quipu_pages::{Codec, KeptPages, Source};
-pub use reader::{BatchSource, ColumnarReader, DatasetParts};
+pub use reader::{ColumnarReader, FileSlices};
+pub use request::{ColumnOrigin, Decode, FileSlice, ReadCheck, RowsRequest};
 pub use schema::{
     ColumnarSchema, arrow_schema, check_columnar, check_formula_inputs, check_text_output, conflict_in, default_type,
     encode as encode_types, reads_as,
 };
-pub use statistics::ColumnBound;
+pub use statistics::{ColumnBounds, RowPredicate};
 pub use times::{StoredTime, has_whole_microseconds};
 
 use quipu_spec::BLOCK_ROWS;

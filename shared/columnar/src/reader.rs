@@ -1,148 +1,85 @@
-//! Reads the rows of a columnar table as blocks.
+//! Reads the rows of a columnar table as blocks. A block of a dataset may have segments in several files.
 
-use super::cells::{Faults, copied_bytes, fill};
-use super::direct::DirectColumn;
+use super::cells::Faults;
 use super::guard::invalid;
-use super::ipc_file::IpcRows;
-use super::nested::values_of;
-use super::parquet_file::ParquetRows;
 use super::retype::retyped;
-use super::selected::{SelectedColumn, selected_rows};
-use super::{ColumnBound, ROW_BYTES_AT_ONCE, RowsRequest, unfolded_bytes};
-use arrow_array::{RecordBatch, RecordBatchOptions};
-use arrow_schema::{Schema, SchemaRef};
+use super::scan::{BlockColumn, FileScan, ScanPlan, rows_within};
+use super::{Decode, FileSlice, ROW_BYTES_AT_ONCE, RowsRequest, arrow_schema, unfolded_bytes};
+use arrow_array::{ArrayRef, NullArray, RecordBatch, RecordBatchOptions};
+use arrow_schema::{ArrowError, DataType, Field, Schema};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column};
-use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
+use quipu_spec::job::{ColumnType, TableColumn, TableSchema};
 use quipu_table_base::TableError;
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Opens the files of a shard, one after another.
+pub type FileSlices = Box<dyn Iterator<Item = Result<FileSlice, TableError>> + Send>;
+
 /// Reads rows, block by block.
 pub struct ColumnarReader {
-    format: TableFormat,
-    batches: Batches,
-    /// The columns that formulas read. If a formula reads a value inside a struct or list column, the `TableColumn`'s
-    /// name is the path of that value within the column.
-    wanted: Vec<(Origin, TableColumn)>,
-    /// For each column in `wanted`, whether it still has to be decoded for the current block.
+    plan: ScanPlan,
+    files: FileSlices,
+    /// The scans of the files that hold the current block, in row order.
+    scans: Vec<FileScan>,
+    /// For each column of the current block, whether it still has to be decoded.
     deferred: Vec<bool>,
-    /// The output's columns, if their decoding is deferred to [`Self::read_selected`].
-    pub(super) selected: Option<Vec<SelectedColumn>>,
-    /// The row range of the most recently read block.
+    /// The rows of the current block.
     block_rows: Range<u64>,
-    /// The types to convert a batch's columns to, if the caller needs exact types.
-    types: Option<SchemaRef>,
-    whole_blocks: bool,
-    /// The rows that remain to be read.
-    rows: Range<u64>,
-    /// Rows that are already decoded but did not fit in the previous block. The next blocks return them.
-    rest: Option<RecordBatch>,
-    memory: Arc<RunMemory>,
-    /// The memory charge for strings that are copied, either into the block or when columns are converted to `types`.
-    texts: Charge,
-}
-
-/// The source from which the reader gets the values of a column that formulas read.
-enum Origin {
-    /// The values are in the decoded record batch, at this column index.
-    Batch(usize),
-    Pages(Box<DirectColumn>),
-}
-
-pub(super) enum Batches {
-    /// No column is read; rows are only counted.
-    Bare,
-    Parquet(Box<ParquetRows>),
-    Arrow(IpcRows),
-    Parts(Box<dyn BatchSource>),
-}
-
-/// A source of record batches other than a single file.
-pub trait BatchSource: Send {
-    /// Returns the next record batch, which starts at `rows.start`. If `whole` is set, the batch must not end in the
-    /// middle of a block.
-    fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError>;
-}
-
-/// The files of a dataset that hold the rows of a shard.
-pub trait DatasetParts {
-    /// The state that keeps files of the dataset open from one shard to the next.
-    type Open;
-
-    /// Returns a source of record batches that contain the given `columns` of the dataset.
-    fn batches(
-        parts: (Arc<Self>, Arc<Self::Open>),
-        schema: &TableSchema,
-        columns: Vec<usize>,
-        bounds: &[ColumnBound],
-        memory: &Arc<RunMemory>,
-    ) -> Result<Box<dyn BatchSource>, TableError>;
+    end: u64,
+    /// The memory charge for arrays that are concatenated from several segments.
+    joined: Charge,
 }
 
 impl ColumnarReader {
-    /// Creates a reader. `decoded` lists the table columns that `batches` contain. If a column that formulas read has a
-    /// page reader in `direct`, its values come from that page reader instead of from `batches`.
     pub(super) fn new(
-        schema: &TableSchema,
-        RowsRequest { wanted, whole_blocks, rows, .. }: RowsRequest<'_>,
-        (batches, decoded): (Batches, &[usize]),
-        direct: Vec<Option<DirectColumn>>,
-        types: Option<SchemaRef>,
-        memory: &Arc<RunMemory>,
+        plan: ScanPlan,
+        rows: Range<u64>,
+        scans: Vec<FileScan>,
+        files: FileSlices,
     ) -> Result<Self, TableError> {
-        let mut direct = direct.into_iter();
-        let origin = |index: &usize| {
-            let slot = || decoded.iter().position(|column| column == index).map(Origin::Batch);
-            let origin = direct.next().flatten().map(|pages| Origin::Pages(Box::new(pages))).or_else(slot);
-            let column = schema.columns.get(*index).cloned();
-            origin.zip(column).ok_or_else(|| TableError::BadSchema { reason: format!("there is no column {index}") })
-        };
-        let wanted = wanted.iter().map(origin).collect::<Result<Vec<_>, _>>()?;
-        let (memory, texts, deferred) = (Arc::clone(memory), memory.charge(0)?, vec![false; wanted.len()]);
-        let format = schema.format;
-        Ok(Self {
-            format,
-            batches,
-            wanted,
-            deferred,
-            selected: None,
-            block_rows: 0..0,
-            types,
-            whole_blocks,
-            rows,
-            rest: None,
-            memory,
-            texts,
-        })
+        let (deferred, joined) = (vec![false; plan.inputs.len()], plan.memory.charge(0)?);
+        Ok(Self { plan, files, scans, deferred, block_rows: rows.start..rows.start, end: rows.end, joined })
     }
 
-    /// Creates a reader for a shard's rows in a dataset of files.
-    pub fn from_parts<P: DatasetParts>(
-        parts: (Arc<P>, Arc<P::Open>),
+    /// Creates a reader for a shard's rows in a dataset.
+    ///
+    /// # Errors
+    /// The schema is invalid, or lacks a requested column.
+    pub fn from_files(
+        files: FileSlices,
         schema: &TableSchema,
         request: RowsRequest<'_>,
         memory: &Arc<RunMemory>,
     ) -> Result<Self, TableError> {
-        let decoded = request.columns(schema);
-        let batches = if decoded.is_empty() {
-            Batches::Bare
-        } else {
-            Batches::Parts(P::batches(parts, schema, decoded.clone(), request.bounds, memory)?)
-        };
-        Self::new(schema, request, (batches, &decoded), Vec::new(), None, memory)
+        let types = arrow_schema(schema)?.unwrap_or_else(Schema::empty);
+        Self::new(ScanPlan::new(schema, &types, &request, memory)?, request.rows, Vec::new(), files)
     }
 
-    /// Reads up to [`BLOCK_ROWS`] rows into `block`, which gets the columns that formulas read. Returns a record batch
-    /// of the columns that were decoded as Arrow arrays, or `None` if no rows remain.
+    /// Tells the reader which variable each requested column supplies. A variable is either the column itself, or a
+    /// dotted name such as `geo.lat` that selects a value inside the column.
+    pub fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
+        for ((_, column), (variable, ty)) in self.plan.inputs.iter_mut().zip(variables) {
+            if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
+                *column = TableColumn::new(path, variable, *ty);
+            }
+        }
+        self
+    }
+
+    /// Reads up to [`BLOCK_ROWS`] rows into `block`, which gets the columns that formulas read. Returns `None` if no
+    /// rows remain, and otherwise a record batch. With [`Decode::All`] and [`Decode::AllTyped`], it has the request's
+    /// [columns](RowsRequest::columns), of which those that only formulas read are null. In other modes it has none.
     ///
     /// # Errors
     /// The file is corrupt, or there is no memory for the rows.
     pub fn next_block(&mut self, block: &mut Block) -> Result<Option<RecordBatch>, TableError> {
         let batch = self.begin_block(block)?;
-        (0..self.wanted.len()).try_for_each(|index| self.load(index, None, block))?;
+        (0..self.deferred.len()).try_for_each(|index| self.load(index, None, block))?;
         Ok(batch)
     }
 
@@ -153,36 +90,21 @@ impl ColumnarReader {
     /// As [`Self::next_block`].
     pub fn begin_block(&mut self, block: &mut Block) -> Result<Option<RecordBatch>, TableError> {
         self.deferred.fill(false);
-        if self.rows.is_empty() {
+        self.scans.retain(|scan| !scan.is_finished());
+        self.joined.shrink_to(0);
+        if self.block_rows.end >= self.end {
             return Ok(None);
         }
-        let decoded = self.rest.take().map_or_else(|| self.decode(), Ok)?;
-        let len = if self.whole_blocks { decoded.num_rows() } else { rows_within(&decoded, ROW_BYTES_AT_ONCE) };
-        let batch = decoded.slice(0, len);
-        self.rest = (len < decoded.num_rows()).then(|| decoded.slice(len, decoded.num_rows() - len));
-        self.block_rows = self.rows.start..self.rows.start + len as u64;
-        self.rows.start = self.block_rows.end;
-        self.fill(&batch, block)?;
-        let Some(types) = &self.types else { return Ok(Some(batch)) };
-        // Charge for the conversion to the file's types, which copies the strings that views only borrow from pages.
-        let copies = batch.columns().iter().map(|array| unfolded_bytes(array)).sum();
-        self.memory.grow(&mut self.texts, copies)?;
-        let columns = batch.columns().iter().zip(types.fields());
-        let columns = columns.map(|(array, field)| retyped(array, field.data_type())).collect::<Result<Vec<_>, _>>();
-        let rows = RecordBatchOptions::new().with_row_count(Some(len));
-        let typed = columns.and_then(|columns| RecordBatch::try_new_with_options(types.clone(), columns, &rows));
-        typed.map(Some).map_err(|error| invalid(self.format, error))
+        self.advance()?;
+        self.fill(block)?;
+        let is_complete = matches!(self.plan.decode, Decode::All | Decode::AllTyped);
+        let arrays = if is_complete { self.read_arrays(None, block.len)? } else { Vec::new() };
+        self.batch(arrays, block.len).map(Some)
     }
 
-    /// Tells the reader which variable each requested column supplies. A variable is either the column itself, or a
-    /// dotted name such as `geo.lat` that selects a value inside the column.
-    pub fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
-        for ((_, column), (variable, ty)) in self.wanted.iter_mut().zip(variables) {
-            if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
-                *column = TableColumn::new(path, variable, *ty);
-            }
-        }
-        self
+    /// Returns whether the statistics show that no row of the current block satisfies the request's predicates.
+    pub fn is_pruned(&self) -> bool {
+        !self.scans.is_empty() && self.scans.iter().all(FileScan::is_pruned)
     }
 
     /// Returns whether column `index` of the current block is still undecoded, and so needs a call to [`Self::load`].
@@ -196,37 +118,34 @@ impl ColumnarReader {
     /// # Errors
     /// As [`Self::next_block`].
     pub fn load(&mut self, index: usize, offsets: Option<&[u32]>, block: &mut Block) -> Result<(), TableError> {
-        if !std::mem::take(&mut self.deferred[index]) {
+        if !std::mem::take(&mut self.deferred[index]) || self.read_input(index, offsets, block)?.is_empty() {
             return Ok(());
         }
-        let mut faults = Vec::new();
-        self.read_pages(index, offsets, block, &mut faults)?;
-        if faults.is_empty() {
-            return Ok(());
-        }
-        let name = &self.wanted[index].1.name;
-        Err(invalid(self.format, format_args!("column {name:?} holds a value outside the bounds of its statistics")))
+        let name = &self.plan.inputs[index].1.name;
+        Err(invalid(
+            self.plan.format,
+            format_args!("column {name:?} holds a value outside the bounds of its statistics"),
+        ))
     }
 
-    /// Decodes the output columns that [`super::Decode::Selected`] left out of the current block's `batch`. Returns the
-    /// rows at `offsets` (all rows for `None`), split into batches of limited size. Returns `None` if the reader does
-    /// not defer output columns, so that `batch` is already complete.
+    /// Decodes the output columns of the current block: the rows at `offsets` (all rows for `None`), split into batches
+    /// of limited size. Returns `None` unless the request [defers](Decode::deferred) them.
     ///
     /// # Errors
     /// As [`Self::next_block`].
-    pub fn read_selected(
-        &mut self,
-        batch: &RecordBatch,
-        offsets: Option<&[u32]>,
-    ) -> Result<Option<Vec<RecordBatch>>, TableError> {
-        let (Some(columns), mut parts) = (&mut self.selected, Vec::new()) else { return Ok(None) };
-        if let Some([]) = offsets {
+    pub fn read_selected(&mut self, offsets: Option<&[u32]>) -> Result<Option<Vec<RecordBatch>>, TableError> {
+        if !self.plan.decode.is_deferred() {
+            return Ok(None);
+        }
+        let len = offsets.map_or(self.block_len(), <[u32]>::len);
+        let mut parts = Vec::new();
+        if len == 0 {
             return Ok(Some(parts));
         }
-        let mut rest = selected_rows(columns, (batch, &self.block_rows), offsets)?;
-        let copies = columns.iter().zip(rest.columns()).filter(|(from, _)| matches!(from, SelectedColumn::Pages(_)));
-        self.memory.grow(&mut self.texts, copies.map(|(_, array)| array.get_buffer_memory_size() as u64).sum())?;
-        while let len = rows_within(&rest, ROW_BYTES_AT_ONCE)
+        let arrays = self.read_arrays(offsets, len)?;
+        let mut rest = self.batch(arrays, len)?;
+        while !self.plan.whole_blocks
+            && let len = rows_within(rest.columns(), rest.num_rows())
             && len < rest.num_rows()
         {
             parts.push(rest.slice(0, len));
@@ -236,98 +155,144 @@ impl ColumnarReader {
         Ok(Some(parts))
     }
 
-    fn read_pages(
-        &mut self,
-        index: usize,
-        offsets: Option<&[u32]>,
-        block: &mut Block,
-        faults: &mut Faults,
-    ) -> Result<(), TableError> {
-        let (Origin::Pages(pages), column) = &mut self.wanted[index] else { return Ok(()) };
-        pages.read(
-            column,
-            (self.block_rows.clone(), offsets),
-            (&mut block.columns[index], &mut block.nulls[index]),
-            faults,
-        )?;
-        // Charging the copied strings only after the copy is safe, because they are no larger than their pages, which
-        // were charged before they were read.
-        let copied = if let Column::String(texts) = &block.columns[index] { texts.memory_bytes() } else { 0 };
-        Ok(self.memory.grow(&mut self.texts, copied as u64)?)
+    fn block_len(&self) -> usize {
+        (self.block_rows.end - self.block_rows.start) as usize
     }
 
-    /// Fills `block` from the columns of `batch`, and decodes the directly read Parquet columns that cannot be
-    /// deferred.
-    fn fill(&mut self, batch: &RecordBatch, block: &mut Block) -> Result<(), TableError> {
-        self.memory.resize(&mut self.texts, 0)?;
-        block.first_row = self.block_rows.start;
-        block.len = batch.num_rows();
-        block.bad_rows.clear();
-        block.columns.resize_with(self.wanted.len(), || Column::Int(Vec::new()));
-        block.nulls.resize(self.wanted.len(), None);
-        let mut faults = Vec::new();
-        for index in 0..self.wanted.len() {
-            let known = faults.len();
-            match &mut self.wanted[index] {
-                (Origin::Pages(pages), _) => {
-                    self.deferred[index] = pages.is_faultless(&self.block_rows)?;
-                    if !self.deferred[index] {
-                        self.read_pages(index, None, block, &mut faults)?;
-                    }
-                }
-                (Origin::Batch(slot), column) => {
-                    let array = batch.columns().get(*slot).ok_or_else(|| invalid(self.format, "it misses a column"))?;
-                    let array = &values_of(array, &column.name).map_err(|error| invalid(self.format, error))?;
-                    self.memory.grow(&mut self.texts, copied_bytes(array))?;
-                    fill(
-                        array,
-                        column,
-                        block.first_row,
-                        &mut block.columns[index],
-                        &mut block.nulls[index],
-                        &mut faults,
-                    );
-                }
-            }
-            for (row, _) in &faults[known..] {
-                block.nulls[index].get_or_insert_with(|| vec![false; block.len])[*row] = true;
+    /// Moves to the next block, and opens the files that hold it.
+    fn advance(&mut self) -> Result<(), TableError> {
+        let start = self.block_rows.end;
+        let end = self.end.min((start + 1).next_multiple_of(BLOCK_ROWS));
+        // Rows without columns are only counted.
+        let mut next = if self.plan.columns.is_empty() { end } else { start };
+        let (mut open, mut bytes) = (self.scans.pop(), 0);
+        while next < end && (self.plan.whole_blocks || bytes < ROW_BYTES_AT_ONCE) {
+            let mut scan = open.take().map_or_else(|| self.open_next(), Ok)?;
+            scan.advance(&self.plan, (end - next) as usize)?;
+            next += scan.segment_len() as u64;
+            let is_finished = scan.is_finished();
+            bytes += if is_finished { scan.segment_bytes() } else { 0 };
+            self.scans.push(scan);
+            if !is_finished {
+                break;
             }
         }
-        // If several cells of a row are invalid, report only the error of the first column.
-        faults.sort_by_key(|(row, _)| *row);
-        faults.dedup_by_key(|(row, _)| *row);
-        block.bad_rows.extend(faults.into_iter().map(|(_, fault)| fault));
+        self.block_rows = start..next;
         Ok(())
     }
 
-    /// Decodes the next rows.
-    fn decode(&mut self) -> Result<RecordBatch, TableError> {
-        let left = self.rows.end - self.rows.start;
-        let (batch, at_once) = match &mut self.batches {
-            Batches::Bare => {
-                let options = RecordBatchOptions::new().with_row_count(Some(left.min(BLOCK_ROWS) as usize));
-                let bare = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options);
-                (Some(bare.map_err(|error| invalid(self.format, error))?), BLOCK_ROWS)
+    fn open_next(&mut self) -> Result<FileScan, TableError> {
+        let slice = self.files.next().ok_or_else(|| TableError::Parts("the files have too few rows".into()))??;
+        let types = Arc::clone(slice.file.types());
+        FileScan::new(&self.plan, slice, types)
+    }
+
+    /// Fills the columns of `block` that cannot be deferred.
+    fn fill(&mut self, block: &mut Block) -> Result<(), TableError> {
+        block.first_row = self.block_rows.start;
+        block.len = self.block_len();
+        block.bad_rows.clear();
+        block.columns.resize_with(self.deferred.len(), || Column::Int(Vec::new()));
+        block.nulls.resize(self.deferred.len(), None);
+        let mut faults = Vec::new();
+        for index in 0..self.deferred.len() {
+            self.deferred[index] = true;
+            for scan in &mut self.scans {
+                self.deferred[index] &= scan.may_defer(&self.plan, index)?;
             }
-            Batches::Parts(parts) => return parts.next_batch(&self.rows, self.whole_blocks),
-            Batches::Parquet(rows) => (rows.next_batch()?, rows.batch_rows()),
-            Batches::Arrow(rows) => (rows.next_batch()?, rows.batch_rows()),
-        };
-        let batch = batch.filter(|batch| batch.num_rows() as u64 == left.min(at_once));
-        batch.ok_or_else(|| invalid(self.format, "it has fewer rows than its footer says"))
+            if self.deferred[index] {
+                continue;
+            }
+            for (_, fault) in self.read_input(index, None, block)? {
+                let row = (fault.row - block.first_row) as usize;
+                block.nulls[index].get_or_insert_with(|| vec![false; block.len])[row] = true;
+                faults.push(fault);
+            }
+        }
+        // If several cells of a row are invalid, report only the error of the first column.
+        faults.sort_by_key(|fault| fault.row);
+        faults.dedup_by_key(|fault| fault.row);
+        block.bad_rows.append(&mut faults);
+        Ok(())
+    }
+
+    fn read_input(&mut self, index: usize, offsets: Option<&[u32]>, block: &mut Block) -> Result<Faults, TableError> {
+        let (values, nulls) = (&mut block.columns[index], &mut block.nulls[index]);
+        let mut faults = Vec::new();
+        for (scan, start, offsets) in segments(&mut self.scans, offsets) {
+            let rows = (self.block_rows.start + u64::from(start), offsets.as_deref());
+            if start == 0 {
+                scan.read_input(&self.plan, index, rows, (values, nulls), &mut faults)?;
+            } else {
+                let (mut more, mut more_nulls) = (Column::Int(Vec::new()), None);
+                scan.read_input(&self.plan, index, rows, (&mut more, &mut more_nulls), &mut faults)?;
+                append((values, nulls), more, more_nulls);
+            }
+        }
+        Ok(faults)
+    }
+
+    /// Returns an array of `len` rows for each of the plan's columns.
+    fn read_arrays(&mut self, offsets: Option<&[u32]>, len: usize) -> Result<Vec<ArrayRef>, TableError> {
+        let mut arrays = Vec::<ArrayRef>::with_capacity(self.plan.columns.len());
+        for (slot, column) in self.plan.columns.iter().enumerate() {
+            if !column.is_output {
+                arrays.push(Arc::new(NullArray::new(len)));
+                continue;
+            }
+            let mut parts = Vec::new();
+            for (scan, _, offsets) in segments(&mut self.scans, offsets) {
+                parts.push(scan.read_array(&self.plan, slot, offsets.as_deref())?);
+            }
+            if parts.len() > 1 {
+                self.plan.memory.grow(&mut self.joined, parts.iter().map(|part| unfolded_bytes(part)).sum())?;
+            }
+            let whole = concatenated(parts, column.field.data_type());
+            arrays.push(whole.map_err(|error| invalid(self.plan.format, error))?);
+        }
+        Ok(arrays)
+    }
+
+    fn batch(&self, arrays: Vec<ArrayRef>, len: usize) -> Result<RecordBatch, TableError> {
+        let fields = Vec::from_iter(arrays.iter().map(|array| Field::new("", array.data_type().clone(), true)));
+        let options = RecordBatchOptions::new().with_row_count(Some(len));
+        let batch = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options);
+        batch.map_err(|error| invalid(self.plan.format, error))
     }
 }
 
-/// Returns how many leading rows of a batch fit in `bytes_max`, and at least one.
-fn rows_within(batch: &RecordBatch, bytes_max: u64) -> usize {
-    if batch.columns().iter().map(|array| unfolded_bytes(array)).sum::<u64>() <= bytes_max {
-        return batch.num_rows();
+/// Returns each scan with its segment's offset in the block, and with its share of `offsets`, relative to the segment.
+fn segments<'s>(
+    scans: &'s mut [FileScan],
+    mut offsets: Option<&'s [u32]>,
+) -> impl Iterator<Item = (&'s mut FileScan, u32, Option<Cow<'s, [u32]>>)> {
+    let mut end = 0;
+    scans.iter_mut().map(move |scan| {
+        let start = end;
+        end += scan.segment_len() as u32;
+        let own = offsets.as_mut().and_then(|all| all.split_off(..all.partition_point(|offset| *offset < end)));
+        let shifted = |own: &'s [u32]| match start {
+            0 => Cow::Borrowed(own),
+            _ => own.iter().map(|offset| offset - start).collect(),
+        };
+        (scan, start, own.map(shifted))
+    })
+}
+
+fn append((values, nulls): BlockColumn<'_>, mut more: Column, more_nulls: Option<Vec<bool>>) {
+    if let Some(more_nulls) = more_nulls {
+        nulls.get_or_insert_with(|| vec![false; values.len()]).extend(more_nulls);
     }
-    let mut bytes = 0;
-    let row_bytes = |row| batch.columns().iter().map(|array| unfolded_bytes(&array.slice(row, 1))).sum::<u64>();
-    let fits = |row: &usize| {
-        bytes += row_bytes(*row);
-        bytes <= bytes_max
-    };
-    (0..batch.num_rows()).take_while(fits).count().max(1)
+    values.append(&mut more);
+    if let Some(nulls) = nulls {
+        nulls.resize(values.len(), false);
+    }
+}
+
+/// Concatenates the segments of a column of type `ty`. Views are kept only if all segments have them.
+fn concatenated(mut parts: Vec<ArrayRef>, ty: &DataType) -> Result<ArrayRef, ArrowError> {
+    if parts.iter().any(|part| part.data_type() != parts[0].data_type()) {
+        parts = parts.iter().map(|part| retyped(part, ty)).collect::<Result<_, _>>()?;
+    }
+    arrow_select::concat::concat(&Vec::from_iter(parts.iter().map(AsRef::as_ref)))
 }

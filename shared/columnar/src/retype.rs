@@ -1,12 +1,19 @@
 //! Converts string and binary views, which point into a file's pages, to the Arrow types that the file declares.
 
+use arrow_array::builder::GenericStringBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::{
-    Array, ArrayRef, BinaryArray, FixedSizeListArray, LargeBinaryArray, LargeListArray, LargeStringArray, ListArray,
-    MapArray, StringArray, StructArray,
+    Array, ArrayRef, BinaryArray, FixedSizeListArray, LargeBinaryArray, LargeListArray, ListArray, MapArray,
+    OffsetSizeTrait, StructArray,
 };
 use arrow_schema::{ArrowError, DataType};
 use std::sync::Arc;
+
+fn copied_texts<O: OffsetSizeTrait>(views: &ArrayRef) -> ArrayRef {
+    let mut texts = GenericStringBuilder::<O>::with_capacity(views.len(), super::unfolded_bytes(views) as usize);
+    texts.extend(views.as_string_view());
+    Arc::new(texts.finish())
+}
 
 /// Converts the views in an array, including nested ones, to the types in `ty`.
 pub(super) fn retyped(array: &ArrayRef, ty: &DataType) -> Result<ArrayRef, ArrowError> {
@@ -14,10 +21,8 @@ pub(super) fn retyped(array: &ArrayRef, ty: &DataType) -> Result<ArrayRef, Arrow
         return Ok(Arc::clone(array));
     }
     Ok(match (array.data_type(), ty) {
-        (DataType::Utf8View, DataType::Utf8) => Arc::new(array.as_string_view().iter().collect::<StringArray>()),
-        (DataType::Utf8View, DataType::LargeUtf8) => {
-            Arc::new(array.as_string_view().iter().collect::<LargeStringArray>())
-        }
+        (DataType::Utf8View, DataType::Utf8) => copied_texts::<i32>(array),
+        (DataType::Utf8View, DataType::LargeUtf8) => copied_texts::<i64>(array),
         (DataType::BinaryView, DataType::Binary) => Arc::new(array.as_binary_view().iter().collect::<BinaryArray>()),
         (DataType::BinaryView, DataType::LargeBinary) => {
             Arc::new(array.as_binary_view().iter().collect::<LargeBinaryArray>())

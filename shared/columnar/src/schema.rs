@@ -17,7 +17,7 @@ const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
 const CONFLICT: &str = "quipu:conflict";
 
 /// The schema of a columnar table, with its notes and warnings.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ColumnarSchema {
     /// The names and types of the table's columns.
     pub schema: TableSchema,

@@ -1,8 +1,8 @@
 //! The parts of a stored timestamp that formulas do not see: its time zone and its nanoseconds.
 
-use super::file::{ColumnarFile, Decode, RowsRequest};
 use super::nested::nested_field;
 use super::schema::{ColumnarSchema, arrow_schema};
+use super::{ColumnarFile, Decode, RowsRequest};
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampNanosecondType;
 use arrow_schema::{DataType, TimeUnit};

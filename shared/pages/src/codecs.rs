@@ -5,6 +5,7 @@
 //! and charged to the memory budget.
 
 use parquet::basic::Compression;
+use std::cell::RefCell;
 use std::io::{self, Read, Write};
 
 /// The first bytes of an LZ4 frame.
@@ -15,6 +16,11 @@ const BROTLI_BUFFER_BYTES: usize = 32 * 1024;
 /// The Brotli quality level, from 0 to 11. The highest levels compress only about a megabyte per second.
 const BROTLI_QUALITY: u32 = 4;
 const BROTLI_WINDOW_BITS: u32 = 22;
+
+thread_local! {
+    /// The thread's Zstandard context. Creating one takes longer than decompressing a small page.
+    static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
+}
 
 /// The compression codec of an output file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +97,7 @@ pub(super) fn decompress(codec: Compression, packed: &[u8], out: &mut [u8]) -> i
     let len = match codec {
         _ if out.is_empty() => 0,
         Compression::SNAPPY => snap::raw::Decoder::new().decompress(packed, out)?,
-        Compression::ZSTD(_) => zstd::bulk::decompress_to_buffer(packed, out)?,
+        Compression::ZSTD(_) => ZSTD.with_borrow_mut(|context| context.decompress_to_buffer(packed, out))?,
         Compression::GZIP(_) => read_into(flate2::bufread::MultiGzDecoder::new(packed), out)?,
         Compression::BROTLI(_) if packed.first() != Some(&BROTLI_LARGE_WINDOW) => {
             read_into(brotli::Decompressor::new(packed, BROTLI_BUFFER_BYTES), out)?

@@ -137,6 +137,12 @@ impl CheckedPages {
         self.values_bytes_max
     }
 
+    /// Returns the rows and the size of each remaining data page that holds values rather than dictionary indexes.
+    pub(super) fn plain_pages(&self) -> impl Iterator<Item = (u64, u64)> {
+        let plain = self.ahead.iter().filter(|page| page.is_data && !page.has_indexes);
+        plain.map(|page| (page.values.into(), page.uncompressed.max(page.size).into()))
+    }
+
     /// Keeps a page's memory charged to the budget for as long as a decoder uses the page.
     fn hold(&mut self, facts: PageFacts, charge: Arc<Charge>) {
         if !facts.is_data {

@@ -2,8 +2,8 @@
 //! other crates need, and returns a file's schema as an [`Inferred`], the same type that text tables use.
 
 pub use quipu_columnar::{
-    ChunkCopy, Codec, ColumnBound, ColumnarFile, ColumnarReader, CopyTarget, Decode, KeptPages, MemoryTable, Packing,
-    ROW_BYTES_AT_ONCE, RowsRequest, ShardColumns, Source, StoredTime, arrow_schema, check_formula_inputs,
+    ChunkCopy, Codec, ColumnBounds, ColumnarFile, ColumnarReader, CopyTarget, Decode, KeptPages, MemoryTable, Packing,
+    ROW_BYTES_AT_ONCE, RowPredicate, RowsRequest, ShardColumns, Source, StoredTime, arrow_schema, check_formula_inputs,
     check_text_output, default_type, drop_row_metadata, enums_as_bytes, fill, has_whole_microseconds, is_arrow_stream,
     nested_variables, output_losses, part_of_block, period_columns, reads_as, unfolded_bytes, unpack,
 };
@@ -20,7 +20,7 @@ use quipu_spec::job::TableFormat;
 /// The file does not have this `format`, or has too many columns.
 pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, TableError> {
     let file = ColumnarFile::open(format, source)?;
-    infer_types(format, file.types(), file.rows())
+    Ok(inferred(file.schema()?, file.rows()))
 }
 
 /// Builds the schema that formulas see from a file's Arrow types and row count.
@@ -28,8 +28,11 @@ pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, T
 /// # Errors
 /// There are too many columns, or their names are too long.
 pub fn infer_types(format: TableFormat, types: &Schema, rows: u64) -> Result<Inferred, TableError> {
-    let ColumnarSchema { schema, notes, warnings } = ColumnarSchema::new(format, types)?;
-    Ok(Inferred {
+    Ok(inferred(ColumnarSchema::new(format, types)?, rows))
+}
+
+fn inferred(ColumnarSchema { schema, notes, warnings }: ColumnarSchema, rows: u64) -> Inferred {
+    Inferred {
         schema,
         rows_seen: rows,
         is_whole: true,
@@ -38,7 +41,7 @@ pub fn infer_types(format: TableFormat, types: &Schema, rows: u64) -> Result<Inf
         warnings,
         moments: Vec::new(),
         sample: Default::default(),
-    })
+    }
 }
 
 #[cfg(test)]

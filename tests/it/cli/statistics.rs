@@ -2,7 +2,8 @@
 
 use super::datasets::Files;
 use arrow_array::{
-    ArrayRef, Date32Array, Float64Array, Int32Array, RecordBatch, StringViewArray, TimestampMillisecondArray,
+    ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int32Array, RecordBatch, StringViewArray,
+    TimestampMillisecondArray, UInt32Array,
 };
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
@@ -54,7 +55,15 @@ fn written(properties: WriterPropertiesBuilder) -> (Vec<u8>, ParquetMetaData) {
         8 => Some(f64::NAN),
         _ => Some(f64::from(id) / 4.0),
     };
-    let columns: [(&str, ArrayRef); 5] = [
+    let decimals = |digits| {
+        let units = Decimal128Array::from_iter_values((0..ROWS).map(|id| i128::from(id) - 10_000));
+        Arc::new(units.with_precision_and_scale(digits, 2).unwrap())
+    };
+    let columns: [(&str, ArrayRef); 9] = [
+        ("price", decimals(12)),
+        ("wide", decimals(38)),
+        ("big", Arc::new(UInt32Array::from_iter_values((0..ROWS as u32).map(|id| id * 200_000)))),
+        ("late", Arc::new(BooleanArray::from_iter((0..ROWS).map(|id| Some(id > 19_000))))),
         ("id", Arc::new(Int32Array::from_iter_values(0..ROWS))),
         ("x", Arc::new(Float64Array::from_iter((0..ROWS).map(float)))),
         ("day", Arc::new(Date32Array::from_iter_values((0..ROWS).map(|id| id / 1_000)))),
@@ -81,6 +90,7 @@ fn pruned_pages_are_not_read() {
         (r#"day == "1970-01-11""#, 10_000..11_000),
         (r#"at > "1970-01-01T05:30:00Z""#, 19_500..20_000),
         (r#"name < "n00700""#, 0..1_000),
+        ("price >= 0 && wide < 5", 10_000..10_500),
         ("id > 900 && id < 400", 0..0),
     ] {
         files.write("cut.parquet", paged_table(&read));
@@ -105,6 +115,16 @@ fn pruned_row_groups_are_not_read() {
         (r#"day == "1970-01-10""#, &[0, 1, 2, 4, 5, 6]),
         (r#"at > "1970-01-01T04:59:59Z""#, &[0, 1, 2, 3, 4, 5]),
         (r#"name < "n03000""#, &[1, 2, 3, 4, 5, 6]),
+        (r#"at >= timestamp("1970-01-01T05:00:00")"#, &[0, 1, 2, 3, 4, 5]),
+        (r#"day > date("1970-01-20") - 2"#, &[0, 1, 2, 3, 4, 5]),
+        ("id < 2 * limit", &[1, 2, 3, 4, 5, 6]),
+        ("x * x > 4.0 && id < 3000", &[1, 2, 3, 4, 5, 6]),
+        ("(id > 5 && id < 9) || (x > 4900 && x < 4901)", &[1, 2, 3, 4, 5]),
+        ("contains((7, 9001), id)", &[1, 2, 4, 5, 6]),
+        ("price < -70.0", &[1, 2, 3, 4, 5, 6]),
+        ("wide >= -10 && wide < 20", &[0, 1, 2, 4, 5, 6]),
+        ("big > 3599999999", &[0, 1, 2, 3, 4, 5]),
+        ("late", &[0, 1, 2, 3, 4, 5]),
     ] {
         files.write("cut/k=1/t.parquet", table(EnabledStatistics::Chunk, unread));
         for (path, output) in [("", "-O csv"), ("", "--reduce count,variance,argmin"), ("/k=1/t.parquet", "-O ndjson")]
@@ -134,6 +154,9 @@ fn pruning_keeps_rows_that_may_pass_or_fail() {
         "--where 'id > 19990 || id < 3'",
         "--where '12 / (id - 5) < 100 && id > 19990' --on-error null",
         "--where 'x > 4990' --null-as x=5000.0",
+        "--where '!(x > -1.0)'",
+        "--where 'is_null(x)'",
+        "--where 'coalesce(x, 9000.0) > 4999.0'",
         "--where 'x != 0.25 && id < 10'",
         "--where 'id > 19990 && q < 100' --let 'q=12 / (id - 5)' --on-error null",
     ] {

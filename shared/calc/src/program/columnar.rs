@@ -12,9 +12,7 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, Values};
 use quipu_spec::job::{Scalar, TableFormat, TableSchema};
-use quipu_table::columnar::{
-    ColumnarFile, ColumnarReader, Decode, KeptPages, RowsRequest, Source, unfolded_bytes, unpack,
-};
+use quipu_table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
 use quipu_table::dataset::OpenParts;
 use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer};
 use quipu_table::{TableError, TableFile};
@@ -77,8 +75,8 @@ impl OpenFile {
             let ProgramInput::Dataset(slices) = input else {
                 return Err(RunError::Input("a shard of a columnar table arrived without its file".into()).into());
             };
-            let parts = (Arc::clone(slices), Arc::clone(&self.parts));
-            return Ok(("the table", ColumnarReader::from_parts(parts, schema, request, memory)?));
+            let reader = Arc::clone(slices).columnar_reader(Arc::clone(&self.parts), schema, request, memory)?;
+            return Ok(("the table", reader));
         };
         // Use a shard-local cache for an uploaded Arrow table. In the shared cache, one of its record batches would
         // keep the shard's whole input in memory.
@@ -139,8 +137,8 @@ impl ColumnarRows {
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
         let mut request = prepared.rows_request(range.clone());
-        if request.decode == Decode::All && prepared.filter.is_some() && !matches!(input, ProgramInput::Dataset(_)) {
-            request.decode = Decode::Selected;
+        if prepared.filter.is_some() {
+            request.decode = request.decode.deferred();
         }
         let decoded = request.columns(schema);
         let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
@@ -191,6 +189,10 @@ impl Rows for ColumnarRows {
         Ok(self.batch.is_some())
     }
 
+    fn is_pruned(&self) -> bool {
+        self.reader.is_pruned()
+    }
+
     fn is_deferred(&self, column: usize) -> bool {
         self.reader.is_deferred(column)
     }
@@ -225,8 +227,7 @@ impl Rows for ColumnarRows {
     }
 
     fn select(&mut self, offsets: Option<&[u32]>) -> Result<bool, StepError> {
-        let Some(batch) = &self.batch else { return Ok(false) };
-        self.selected = self.reader.read_selected(batch, offsets).map_err(|error| at(&self.path, error))?;
+        self.selected = self.reader.read_selected(offsets).map_err(|error| at(&self.path, error))?;
         Ok(self.selected.is_some())
     }
 

@@ -22,7 +22,7 @@ use quipu_reduce::{ColumnReducers, JobReducers, NamedResult, ReduceError, Reduce
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, Reduction, RowFormat, SampleMethod};
-use quipu_table::columnar::{ColumnBound, nested_variables};
+use quipu_table::columnar::{RowPredicate, nested_variables};
 use quipu_table::render::{
     KeyedWriter, MapRenderer, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer,
     columnar_header, keyed_schema, unit_rows as unit_rows_of,
@@ -129,9 +129,8 @@ pub struct JobProgram {
     pub(super) wanted_columns: Vec<usize>,
     /// The columns of a block that are only copied to the output, and that no formula reads.
     pub(super) copied: Vec<usize>,
-    /// Column bounds derived from the condition, for predicate pushdown. A row of a columnar table that is outside them
-    /// cannot pass the condition.
-    pub(super) bounds: Vec<ColumnBound>,
+    /// The leading conjuncts of the condition, for predicate pushdown.
+    pub(super) predicates: Vec<Arc<dyn RowPredicate>>,
     /// The columns of a columnar output.
     pub(super) output: Option<OutputColumns>,
     /// If the job writes text rows together with their sort keys, the full schema of that output. `output` then holds
@@ -205,7 +204,7 @@ impl JobProgram {
             wanted: Vec::new(),
             nested: Vec::new(),
             wanted_columns: Vec::new(),
-            bounds: Vec::new(),
+            predicates: Vec::new(),
             copied: Vec::new(),
             output: None,
             keyed_schema: None,
@@ -269,7 +268,7 @@ impl JobProgram {
             job.filter = formulas.filter(&job, tier);
             job.formulas = Some(formulas);
         }
-        job.bounds = job.column_bounds().unwrap_or_default();
+        job.predicates = job.leading_predicates().unwrap_or_default();
         if spec.exact && !spec.reduces() {
             return Err(refuse(Code::BadReduction)(&ReduceError::ExactWithoutReductions));
         }

@@ -170,6 +170,11 @@ impl<'a> FilterRun<'a> {
     /// only if a step reads them.
     pub(super) fn apply(&mut self, rows: &mut dyn Rows, block: &mut Block) -> Result<bool, StepError> {
         self.selection.is_partial = false;
+        if rows.is_pruned() {
+            self.selection.kept.clear();
+            self.selection.retain_kept(rows, block);
+            return Ok(true);
+        }
         for column in &self.filter.texts {
             rows.load(*column, None, block)?;
         }
@@ -229,9 +234,14 @@ impl Selection {
         offsets_of(&self.flags, &mut self.kept);
         run.tested += block.len as u64;
         run.removed += (block.len - self.kept.len()) as u64;
-        if self.kept.len() == block.len {
-            return Ok(true);
+        if self.kept.len() < block.len {
+            self.retain_kept(rows, block);
         }
+        Ok(true)
+    }
+
+    /// Removes the rows of `block` that are not in `kept`.
+    fn retain_kept(&mut self, rows: &dyn Rows, block: &mut Block) {
         for column in (0..block.columns.len()).filter(|column| !rows.is_deferred(*column)) {
             block.columns[column].keep(&self.kept);
             block.nulls.get_mut(column).into_iter().flatten().for_each(|nulls| keep_rows(nulls, &self.kept));
@@ -242,6 +252,5 @@ impl Selection {
         } else {
             std::mem::swap(&mut self.offsets, &mut self.kept);
         }
-        Ok(true)
     }
 }

@@ -13,6 +13,7 @@ mod formula_program;
 mod formula_run;
 mod formulas;
 mod guard;
+mod intervals;
 mod key_encoding;
 mod keyed;
 mod metadata;

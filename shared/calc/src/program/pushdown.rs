@@ -1,11 +1,13 @@
 //! Projection and predicate pushdown: the columns and rows that a shard reads from a Parquet or Arrow file.
 
 use super::JobProgram;
-use quipu_formula::become_type;
-use quipu_spec::job::{ColumnType, JobKind, RowFormat, Scalar};
-use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, ShardColumns, default_type};
-use quipu_table::{arrow_schema, column_of};
+use super::intervals::IntervalPredicate;
+use quipu_formula::Formula;
+use quipu_formula::typed::TypedFormula;
+use quipu_spec::job::{JobKind, RowFormat, TableFormat};
+use quipu_table::columnar::{Decode, RowPredicate, RowsRequest, ShardColumns};
 use std::ops::Range;
+use std::sync::Arc;
 
 impl JobProgram {
     /// Returns the request for reading `rows` of a columnar table.
@@ -23,7 +25,7 @@ impl JobProgram {
             kept,
             whole_blocks: self.needs_whole_blocks(),
             rows,
-            bounds: &self.bounds,
+            bounds: &self.predicates,
         }
     }
 
@@ -39,28 +41,26 @@ impl JobProgram {
         }
     }
 
-    /// Returns the leading comparisons of a columnar table's condition, for predicate pushdown. Stops at the first
-    /// comparison that can fail, or that does not give null for a null in its column.
-    pub(super) fn column_bounds(&self) -> Option<Vec<ColumnBound>> {
+    /// Returns the conjuncts of a Parquet table's condition, up to the first one that can fail.
+    pub(super) fn leading_predicates(&self) -> Option<Vec<Arc<dyn RowPredicate>>> {
         let JobKind::Map { schema, .. } = &self.spec.kind else { return None };
-        let (condition, types) = (self.formulas.as_ref()?.first_condition()?, arrow_schema(schema).ok()??);
-        // Separate the bindings that replace a column's nulls, which have that column's name, from ordinary constants.
-        let (for_nulls, values): (Vec<_>, Vec<_>) =
-            self.spec.bindings.iter().cloned().partition(|(name, _)| self.variables.iter().any(|(own, _)| own == name));
-        let bound = |(name, comparison, mut value): (&str, _, Scalar)| {
-            let column = column_of(schema, name)?;
-            if for_nulls.iter().any(|(bound, _)| bound == name) {
+        if schema.format != TableFormat::Parquet {
+            return None;
+        }
+        let condition = self.formulas.as_ref()?.first_condition()?;
+        // A binding with a column's name replaces its nulls, by a value that the statistics do not cover.
+        let has_statistics = |column: usize| {
+            let (name, ty) = &self.variables[column];
+            schema.columns.get(column).is_some_and(|own| own.ty == *ty)
+                && self.spec.bindings.iter().all(|(bound, _)| bound != name)
+        };
+        let predicate = |conjunct: &Formula| -> Option<Arc<dyn RowPredicate>> {
+            if !conjunct.variables().iter().all(|name| condition.variables().contains(name)) {
                 return None;
             }
-            let ty = Some(schema.columns[column].ty)
-                .filter(|ty| default_type(types.field(column).data_type()) == Some(*ty))?;
-            if matches!(ty, ColumnType::Date | ColumnType::Timestamp) {
-                become_type(&mut value, ty);
-            }
-            let is_number = |ty| matches!(ty, ColumnType::Int | ColumnType::Float);
-            let given = value.column_type()?;
-            (given == ty || (is_number(given) && is_number(ty))).then_some(ColumnBound { column, comparison, value })
+            let typed = TypedFormula::new(conjunct, &self.variables, &self.spec.bindings).ok()?;
+            Some(Arc::new(IntervalPredicate::new(typed, &has_statistics)?))
         };
-        Some(condition.leading_comparisons(&values).into_iter().map_while(bound).collect())
+        Some(condition.conjuncts(&self.limits, &self.definitions)?.iter().map_while(predicate).collect())
     }
 }

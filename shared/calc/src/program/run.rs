@@ -270,6 +270,10 @@ fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
 pub(super) trait Rows {
     /// Fills the next block. Returns false at the end.
     fn next(&mut self, block: &mut Block) -> Result<bool, StepError>;
+    /// Returns whether statistics show that the job's condition rejects every row of the last block.
+    fn is_pruned(&self) -> bool {
+        false
+    }
     /// Returns whether `column` of the last block has not been loaded yet.
     fn is_deferred(&self, _column: usize) -> bool {
         false

@@ -9,14 +9,14 @@ mod output;
 use super::cells::{Faults, finish_moments, is_valid_moment, too_long};
 use super::guard::guarded;
 use super::parquet_file::ParquetFile;
-use super::statistics::ends;
+use super::statistics::{covers, ends};
 use arrow_schema::DataType;
 use parquet::basic::Encoding;
 use parquet::file::metadata::ColumnChunkMetaData;
-use quipu_kernel::columns::{make_canonical, offsets_of};
+use quipu_kernel::columns::make_canonical;
 use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageBuffers, PageCharges, Storage};
 use quipu_spec::block::Column;
-use quipu_spec::job::{ColumnType, TableColumn, TableFormat};
+use quipu_spec::job::{TableColumn, TableFormat};
 use quipu_table_base::{STRING_CELL_BYTES_MAX, TableError, shorten};
 use std::ops::Range;
 use std::sync::Arc;
@@ -47,14 +47,11 @@ impl DirectColumn {
     /// `parquet` crate's Arrow reader.
     pub(super) fn new(
         file: &Arc<ParquetFile>,
-        (index, ty): (usize, ColumnType),
+        index: usize,
         (rows, gaps): (&Range<u64>, &Arc<[Range<u64>]>),
         charges: &Arc<PageCharges>,
     ) -> Option<Self> {
         let (leaf, stored) = (file.leaf_of(index)?, file.types().fields().get(index)?.data_type().clone());
-        if super::default_type(&stored) != Some(ty) {
-            return None;
-        }
         let storage = Storage::for_column(&file.metadata().file_metadata().schema_descr().column(leaf), &stored)?;
         let groups = file.groups_of(rows);
         #[expect(deprecated, reason = "writers list it for levels that a flat column does not have")]
@@ -87,6 +84,7 @@ impl DirectColumn {
     pub(super) fn is_faultless(&mut self, rows: &Range<u64>) -> Result<bool, TableError> {
         let groups = self.file.groups_of(rows);
         match self.stored {
+            _ if covers(&self.gaps, rows) => Ok(true),
             DataType::Date32 | DataType::Timestamp(..) => Ok(groups.into_iter().all(|group| {
                 let statistics = self.file.metadata().row_group(group).column(self.leaf).statistics();
                 statistics.and_then(|all| ends(all, &self.stored)).is_some_and(|ends| ends.iter().all(is_valid_moment))
@@ -100,21 +98,24 @@ impl DirectColumn {
     }
 
     /// Returns whether the column's strings are short enough that no block has to be split to limit its memory.
-    pub(super) fn has_small_blocks(&mut self) -> bool {
+    pub(super) fn has_short_texts(&mut self) -> bool {
         let groups = if self.storage == Storage::Text { self.groups.clone() } else { 0..0 };
         // Visit the row groups in reverse, so that the column chunk left open is the first one that will be read.
         groups.rev().all(|group| {
-            let longest = self.guarded(|this| Ok(this.open(group)?.0.longest_text_bound()));
-            longest.is_ok_and(|bytes| bytes <= super::ROW_BYTES_AT_ONCE / quipu_spec::BLOCK_ROWS)
+            let is_short = |this: &mut Self| {
+                let (chunk, scratch) = this.open(group)?;
+                chunk.has_short_texts(super::ROW_BYTES_AT_ONCE, scratch)
+            };
+            covers(&self.gaps, &self.file.rows_of_group(group)) || self.guarded(is_short).unwrap_or(false)
         })
     }
 
     /// Replaces `values` and `nulls` with the cells of `rows`, or only the cells at `offsets` within `rows`. Successive
-    /// calls must request ascending rows.
+    /// calls must request ascending rows. `first_row` is the table's number of the first of `rows`.
     pub(super) fn read(
         &mut self,
-        column: &TableColumn,
-        (rows, offsets): (Range<u64>, Option<&[u32]>),
+        (column, first_row): (&TableColumn, u64),
+        (rows, offsets): (&Range<u64>, Option<&[u32]>),
         (values, nulls): (&mut Column, &mut Option<Vec<bool>>),
         faults: &mut Faults,
     ) -> Result<(), TableError> {
@@ -122,19 +123,14 @@ impl DirectColumn {
         let mut flags = nulls.take().unwrap_or_default();
         flags.clear();
         let mut out = DecodedCells { values, nulls: &mut flags, too_long: Vec::new() };
-        self.guarded(|this| this.read_rows(&rows, offsets, &mut out))?;
-        let (mut refused, mut present) = (out.too_long, Vec::new());
-        if values.len() < flags.len() {
-            offsets_of(&Vec::from_iter(flags.iter().map(|is_null| !is_null)), &mut present);
-            refused.iter_mut().for_each(|(index, _)| *index = present[*index] as usize);
-            values.spread(&present, flags.len());
-            *nulls = Some(flags);
-        }
-        faults.extend(refused.into_iter().map(|(row, len)| (row, too_long(column, rows.start + row as u64, len))));
+        self.guarded(|this| this.read_rows(rows, offsets, &mut out))?;
+        let has_nulls = out.spread();
+        faults.extend(out.too_long.into_iter().map(|(row, len)| (row, too_long(column, first_row + row as u64, len))));
+        *nulls = has_nulls.then_some(flags);
         match values {
             Column::Float(floats) => make_canonical(bytemuck::cast_slice_mut(floats)),
             Column::Date(ints) | Column::Timestamp(ints) => {
-                finish_moments(&self.stored, column, rows.start, ints, nulls.as_deref(), faults);
+                finish_moments(&self.stored, column, first_row, ints, nulls.as_deref(), faults);
             }
             _ => {}
         }

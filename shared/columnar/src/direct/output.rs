@@ -1,19 +1,15 @@
-//! Decodes an output column directly from Parquet pages, for only the rows that pass the filter. The resulting array is
-//! the same as the `parquet` crate's Arrow reader would produce.
+//! Decodes a column from Parquet pages into Arrow arrays, for all rows or only for selected ones. The arrays equal
+//! those of the `parquet` crate's Arrow reader.
 
 use super::DirectColumn;
+use crate::guard::invalid;
 use arrow_array::builder::StringViewBuilder;
-use arrow_array::types::{
-    Date32Type, Decimal128Type, Int32Type, Int64Type, TimestampMicrosecondType, TimestampMillisecondType,
-    TimestampNanosecondType,
-};
-use arrow_array::{ArrayRef, ArrowPrimitiveType, Float64Array, PrimitiveArray};
-use arrow_buffer::NullBuffer;
-use arrow_schema::{DataType, TimeUnit};
-use quipu_kernel::columns::offsets_of;
+use arrow_array::{Array, ArrayRef, BooleanArray, Int8Array, StringViewArray, UInt32Array, make_array};
+use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer};
+use arrow_schema::{ArrowError, DataType};
 use quipu_pages::{DecodedCells, Storage};
-use quipu_spec::block::{Column, Texts};
-use quipu_spec::job::ColumnType;
+use quipu_spec::block::{Column, TextList, Texts};
+use quipu_spec::job::{ColumnType, TableFormat};
 use quipu_table_base::TableError;
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,79 +18,96 @@ use std::sync::Arc;
 /// decoded by the Arrow reader, which does not copy strings.
 const ROW_TEXT_BYTES_MAX: i64 = 256;
 const CHUNK_TEXT_BYTES_MAX: i64 = 64 << 20;
+/// The strings of fewer rows are copied, which costs less than converting their whole dictionary.
+const SHARING_ROWS_MIN: usize = 256;
 
-/// A reader for an input column that is written unchanged to the output. Its cells never cause a row error.
-pub(crate) struct OutputColumn(DirectColumn);
+/// A reader of a column's stored values. Its cells never cause a row error.
+pub(crate) struct OutputColumn {
+    pages: DirectColumn,
+    values: Column,
+    nulls: Vec<bool>,
+    /// The most recent dictionary of strings, and its entries as an array.
+    dictionary: Option<(Arc<TextList>, StringViewArray)>,
+}
 
 impl OutputColumn {
-    /// Wraps a column's page reader. Returns `None` if only the Arrow reader can decode the column.
-    pub(crate) fn new(pages: DirectColumn) -> Option<Self> {
-        let is_supported = match pages.storage {
-            Storage::Double => true,
-            Storage::Text => pages.groups.clone().all(|group| {
-                let chunk = pages.file.metadata().row_group(group).column(pages.leaf);
-                let bytes_max = ROW_TEXT_BYTES_MAX.saturating_mul(chunk.num_values());
-                chunk.uncompressed_size() <= bytes_max.min(CHUNK_TEXT_BYTES_MAX)
-            }),
-            _ => int_array(&[], None, &pages.stored).is_some(),
+    /// Wraps a column's page reader. Returns `None` if its strings are too long to be copied.
+    pub(crate) fn new(mut pages: DirectColumn) -> Option<Self> {
+        let is_short = |group| {
+            let chunk = pages.file.metadata().row_group(group).column(pages.leaf);
+            chunk.uncompressed_size() <= ROW_TEXT_BYTES_MAX.saturating_mul(chunk.num_values()).min(CHUNK_TEXT_BYTES_MAX)
         };
-        is_supported.then(|| Self(DirectColumn { text_bytes_max: usize::MAX, ..pages }))
+        if pages.storage == Storage::Text && !pages.groups.clone().all(is_short) {
+            return None;
+        }
+        pages.text_bytes_max = usize::MAX;
+        // Read 32-bit floats as their bits, because widening them would change the payload of a NaN.
+        if pages.storage == Storage::Float {
+            pages.storage = Storage::Int32;
+        }
+        Some(Self { pages, values: Column::Int(Vec::new()), nulls: Vec::new(), dictionary: None })
     }
 
     /// Returns the cells of `rows`, or only the cells at `offsets` within `rows`. Successive calls must request
     /// ascending rows.
     pub(crate) fn read(&mut self, rows: &Range<u64>, offsets: Option<&[u32]>) -> Result<ArrayRef, TableError> {
-        let (mut flags, mut present) = (Vec::new(), Vec::new());
-        let mut values = Column::from_type(match self.0.storage {
+        self.values.reset(match self.pages.storage {
             Storage::Text => ColumnType::String,
             Storage::Double => ColumnType::Float,
+            Storage::Boolean => ColumnType::Boolean,
             _ => ColumnType::Int,
         });
-        let mut out = DecodedCells { values: &mut values, nulls: &mut flags, too_long: Vec::new() };
-        self.0.guarded(|pages| pages.read_rows(rows, offsets, &mut out))?;
-        if let Column::String(texts) = &values {
-            return Ok(text_array(texts, &flags));
-        }
-        let nulls = (values.len() < flags.len()).then(|| {
-            let are_valid = Vec::from_iter(flags.iter().map(|is_null| !is_null));
-            offsets_of(&are_valid, &mut present);
-            values.spread(&present, flags.len());
-            NullBuffer::from(are_valid)
-        });
-        Ok(match values {
-            Column::Float(floats) => Arc::new(Float64Array::new(floats.into(), nulls)),
-            Column::Int(ints) => int_array(&ints, nulls, &self.0.stored).expect("`new` has checked the type"),
-            _ => unreachable!("the column has one of three types"),
-        })
+        self.nulls.clear();
+        let mut out = DecodedCells { values: &mut self.values, nulls: &mut self.nulls, too_long: Vec::new() };
+        self.pages.guarded(|pages| pages.read_rows(rows, offsets, &mut out))?;
+        let nulls = out.spread().then(|| NullBuffer::new(!&packed(&self.nulls)));
+        self.array(nulls).map_err(|error| invalid(TableFormat::Parquet, error))
+    }
+
+    fn array(&mut self, nulls: Option<NullBuffer>) -> Result<ArrayRef, ArrowError> {
+        let ty = &self.pages.stored;
+        let values = match &mut self.values {
+            Column::Boolean(flags) => return Ok(Arc::new(BooleanArray::new(packed(flags), nulls))),
+            Column::String(texts) => {
+                let is_sparse = texts.len() < SHARING_ROWS_MIN && texts.longest() <= ROW_TEXT_BYTES_MAX as usize;
+                let (Texts::Coded { dictionary, codes }, false) = (&mut *texts, is_sparse) else {
+                    return Ok(Arc::new(text_array(texts.plain(), &self.nulls)));
+                };
+                self.dictionary.take_if(|(known, _)| !Arc::ptr_eq(known, dictionary));
+                let (_, entries) =
+                    self.dictionary.get_or_insert_with(|| (Arc::clone(dictionary), text_array(dictionary, &[])));
+                return arrow_select::take::take(entries, &UInt32Array::new(std::mem::take(codes).into(), nulls), None);
+            }
+            Column::Float(floats) => Buffer::from_vec(std::mem::take(floats)),
+            Column::Int(ints) => with_width(ints, ty),
+            _ => unreachable!("the column has one of four types"),
+        };
+        let data = Int8Array::new_null(0).into_data().into_builder().data_type(ty.clone());
+        data.len(self.nulls.len()).buffers(vec![values]).nulls(nulls).build().map(make_array)
     }
 }
 
-/// Builds a string array. `texts` has only the rows that are not null.
-fn text_array(texts: &Texts, nulls: &[bool]) -> ArrayRef {
-    let (mut array, mut values) = (StringViewBuilder::with_capacity(nulls.len()), texts.iter());
-    // Deduplicate long strings, because many rows may refer to the same dictionary entry.
-    if texts.iter().any(|text| text.len() > ROW_TEXT_BYTES_MAX as usize) {
-        array = array.with_deduplicate_strings();
-    }
-    nulls.iter().for_each(|is_null| array.append_option(if *is_null { None } else { values.next() }));
-    Arc::new(array.finish())
+fn packed(flags: &[bool]) -> BooleanBuffer {
+    BooleanBuffer::collect_bool(flags.len(), |row| flags[row])
 }
 
-/// Builds an Arrow array of type `ty` from its raw integers. Returns `None` for the less common types, which are not
-/// supported here.
-fn int_array(ints: &[i64], nulls: Option<NullBuffer>, ty: &DataType) -> Option<ArrayRef> {
-    fn typed<T: ArrowPrimitiveType>(values: Vec<T::Native>, nulls: Option<NullBuffer>, ty: &DataType) -> ArrayRef {
-        Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(ty.clone()))
+/// Builds a string array. `nulls` may be empty if no row is null.
+fn text_array(texts: &TextList, nulls: &[bool]) -> StringViewArray {
+    let bytes = texts.parts().0.len().clamp(1, CHUNK_TEXT_BYTES_MAX as usize);
+    let mut array = StringViewBuilder::with_capacity(texts.len()).with_fixed_block_size(bytes as u32);
+    for (row, text) in texts.iter().enumerate() {
+        if nulls.get(row) == Some(&true) { array.append_null() } else { array.append_value(text) }
     }
-    let narrow = || ints.iter().map(|int| *int as i32).collect();
-    Some(match ty {
-        DataType::Int32 => typed::<Int32Type>(narrow(), nulls, ty),
-        DataType::Date32 => typed::<Date32Type>(narrow(), nulls, ty),
-        DataType::Int64 => typed::<Int64Type>(ints.to_vec(), nulls, ty),
-        DataType::Decimal128(..) => typed::<Decimal128Type>(ints.iter().copied().map(i128::from).collect(), nulls, ty),
-        DataType::Timestamp(TimeUnit::Millisecond, _) => typed::<TimestampMillisecondType>(ints.to_vec(), nulls, ty),
-        DataType::Timestamp(TimeUnit::Microsecond, _) => typed::<TimestampMicrosecondType>(ints.to_vec(), nulls, ty),
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => typed::<TimestampNanosecondType>(ints.to_vec(), nulls, ty),
-        _ => return None,
-    })
+    array.finish()
+}
+
+/// Converts stored integers to the width of `ty`.
+fn with_width(ints: &mut Vec<i64>, ty: &DataType) -> Buffer {
+    match ty.primitive_width() {
+        Some(1) => Buffer::from_vec(Vec::from_iter(ints.iter().map(|int| *int as i8))),
+        Some(2) => Buffer::from_vec(Vec::from_iter(ints.iter().map(|int| *int as i16))),
+        Some(4) => Buffer::from_vec(Vec::from_iter(ints.iter().map(|int| *int as i32))),
+        Some(16) => Buffer::from_vec(Vec::from_iter(ints.iter().map(|int| i128::from(*int)))),
+        _ => Buffer::from_vec(std::mem::take(ints)),
+    }
 }

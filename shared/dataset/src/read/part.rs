@@ -38,6 +38,7 @@ const LINES_ADVISED: usize = 20;
 const TAIL_BYTES: usize = 4096;
 /// The maximum size of a file for which a temporary copy is made just to remove an unnamed, empty last column.
 const TIDIED_BYTES_MAX: u64 = 64 << 20;
+const PARQUET: &[u8] = b"PAR1";
 const ZIP: &[u8] = b"PK\x03\x04";
 
 /// Signatures of unsupported file types, as `(offset, magic bytes, description with advice)`.
@@ -154,7 +155,12 @@ impl<'a> PartReader<'a> {
                 (Box::new(self.storage.stores.download(&object.url)?), None)
             }
         };
-        Ok((head_of(&mut rest)?, rest, location))
+        let mut magic = Vec::new();
+        (&mut rest).take(PARQUET.len() as u64).read_to_end(&mut magic)?;
+        // Nothing else is detected from the start of a Parquet file.
+        let is_parquet = magic == PARQUET && self.options.format.is_none();
+        let head = if is_parquet { magic } else { head_of(magic.as_slice().chain(&mut rest))? };
+        Ok((head, rest, location))
     }
 
     fn bounded(&self, file: &File) -> io::Result<BoundedCopy> {
@@ -345,7 +351,7 @@ impl<'a> PartReader<'a> {
         let text = head.strip_prefix(BOM).unwrap_or(head).trim_ascii_start();
         Ok(match (self.options.format, extension) {
             (Some(format), _) => format,
-            _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
+            _ if head.starts_with(PARQUET) => TableFormat::Parquet,
             _ if head.starts_with(b"ARROW1") || is_arrow_stream(head) => TableFormat::Arrow,
             _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
             (None, extension) => match (other_kind(head), extension) {

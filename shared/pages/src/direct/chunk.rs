@@ -1,6 +1,7 @@
 //! Reads the rows of one column chunk in order. A page that contains no requested row is not decompressed.
 
 use super::hybrid::{Damaged, Hybrid};
+use super::nulls::{DecodedCells, count_values, value_indexes};
 use super::values::{Storage, append_texts, check_indexes, find_texts};
 use crate::general;
 use crate::literals::{LiteralReader, TAG_BYTES_MAX};
@@ -9,7 +10,6 @@ use bytes::Bytes;
 use parquet::basic::Encoding;
 use parquet::column::page::{Page, PageReader};
 use parquet::errors::{ParquetError, Result};
-use quipu_kernel::columns::offsets_of;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Column, TextList, Texts, keep_rows};
 use std::collections::HashMap;
@@ -26,20 +26,10 @@ impl From<Damaged> for ParquetError {
     }
 }
 
-/// The cells of a block's column that have been decoded so far.
-pub struct DecodedCells<'a> {
-    /// The values of the rows that are not null.
-    pub values: &'a mut Column,
-    /// For each row whether it is null.
-    pub nulls: &'a mut Vec<bool>,
-    /// The strings that are too long for a formula, each as its index in `values` and its length.
-    pub too_long: Vec<(usize, usize)>,
-}
-
 /// Buffers that are reused from block to block.
 #[derive(Default)]
 pub struct PageBuffers {
-    levels: Vec<u32>,
+    flags: Vec<bool>,
     value_picks: Vec<u32>,
     indexes: Vec<u32>,
     spans: Vec<(usize, usize)>,
@@ -79,6 +69,7 @@ enum PageValues {
     /// chunk's page reader has not yet advanced past this page.
     Streamed(LiteralReader),
     Indexes(Hybrid),
+    Booleans(Hybrid),
 }
 
 impl ChunkReader {
@@ -149,15 +140,7 @@ impl ChunkReader {
                 continue;
             }
             match self.pages.get_next_page()?.ok_or(Damaged)? {
-                Page::DictionaryPage {
-                    buf,
-                    num_values,
-                    encoding: Encoding::PLAIN | Encoding::PLAIN_DICTIONARY,
-                    ..
-                } => {
-                    self.dictionary = self.dictionary_of(buf, num_values as usize, scratch)?;
-                }
-                Page::DictionaryPage { .. } => return Err(Damaged.into()),
+                page @ Page::DictionaryPage { .. } => self.dictionary = self.dictionary_of(page, scratch)?,
                 Page::DataPage { mut buf, encoding, .. } => {
                     // `CheckedPages` has checked the lengths of the levels.
                     let len = if self.is_optional {
@@ -166,12 +149,12 @@ impl ChunkReader {
                         None
                     };
                     let levels = len.map(|len| buf.split_to(4 + len).split_off(4));
-                    self.page = Some(DataPage::new(levels, buf, encoding)?);
+                    self.page = Some(DataPage::new(levels, buf, encoding, self.storage)?);
                 }
                 Page::DataPageV2 { mut buf, encoding, rep_levels_byte_len, def_levels_byte_len, .. } => {
                     let mut levels = buf.split_to(rep_levels_byte_len as usize + def_levels_byte_len as usize);
                     let levels = self.is_optional.then(|| levels.split_off(rep_levels_byte_len as usize));
-                    self.page = Some(DataPage::new(levels, buf, encoding)?);
+                    self.page = Some(DataPage::new(levels, buf, encoding, self.storage)?);
                 }
             }
         }
@@ -179,7 +162,7 @@ impl ChunkReader {
     }
 
     fn streamed_page(&self) -> Option<DataPage> {
-        if self.storage == Storage::Text {
+        if self.storage.width() == 0 {
             return None;
         }
         let file = self.pages.file()?;
@@ -195,7 +178,11 @@ impl ChunkReader {
         Some(DataPage { levels, values: PageValues::Streamed(literals) })
     }
 
-    fn dictionary_of(&self, bytes: Bytes, count: usize, scratch: &mut PageBuffers) -> Result<Dictionary> {
+    fn dictionary_of(&self, page: Page, scratch: &mut PageBuffers) -> Result<Dictionary> {
+        if !page.is_dictionary_page() || !matches!(page.encoding(), Encoding::PLAIN | Encoding::PLAIN_DICTIONARY) {
+            return Err(Damaged.into());
+        }
+        let (bytes, count) = (page.buffer(), page.num_values() as usize);
         if self.storage != Storage::Text {
             let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
             return Ok(Dictionary::Numbers(bytes.slice(..len)));
@@ -225,33 +212,34 @@ impl ChunkReader {
         scratch: &mut PageBuffers,
         out: &mut DecodedCells<'_>,
     ) -> Result<()> {
-        let PageBuffers { levels, value_picks, indexes, spans, numbers } = scratch;
+        let PageBuffers { flags, value_picks, indexes, spans, numbers } = scratch;
         let page = self.page.as_mut().ok_or(Damaged)?;
         self.row += count as u64;
         let (mut count, mut picks) = (count, picks.filter(|picks| picks.len() < count));
         if let Some(stream) = &mut page.levels
             && !stream.skip_run_of(1, count)?
         {
-            stream.read(count, None, levels)?;
-            let values = levels.iter().filter(|level| **level != 0).count();
+            stream.read_zeros(count, flags)?;
             match picks {
-                None => out.nulls.extend(levels.iter().map(|level| *level == 0)),
+                None => out.nulls.extend_from_slice(flags),
                 Some(rows) => {
-                    out.nulls.extend(rows.iter().map(|row| levels[*row as usize] == 0));
-                    let mut is_picked = vec![false; count];
-                    rows.iter().for_each(|row| is_picked[*row as usize] = true);
-                    offsets_of(&Vec::from_iter(levels.iter().map(|level| *level != 0)), value_picks);
-                    keep_rows(&mut is_picked, value_picks);
-                    offsets_of(&is_picked, value_picks);
+                    out.nulls.extend(rows.iter().map(|row| flags[*row as usize]));
+                    value_indexes(flags, rows, value_picks);
                     picks = Some(value_picks);
                 }
             }
-            count = values;
+            count = count_values(flags);
         } else {
             out.nulls.resize(out.nulls.len() + picks.map_or(count, <[u32]>::len), false);
         }
         let first = out.values.len();
         match (&mut page.values, &self.dictionary, &mut *out.values) {
+            (PageValues::Booleans(bits), _, values) => {
+                let Column::Boolean(values) = values else { return Err(Damaged.into()) };
+                bits.read_zeros(count, flags)?;
+                picks.into_iter().for_each(|picks| keep_rows(flags, picks));
+                values.extend(flags.iter().map(|is_zero| !is_zero));
+            }
             (PageValues::Plain(bytes), _, Column::String(texts)) => {
                 let len = find_texts(bytes, count, spans)?;
                 let bytes = bytes.split_to(len);
@@ -332,6 +320,23 @@ impl ChunkReader {
         Ok(())
     }
 
+    /// Returns whether the strings of a block take at most about `block_bytes`. Call it before reading any row.
+    pub fn has_short_texts(&mut self, block_bytes: u64, scratch: &mut PageBuffers) -> Result<bool> {
+        let row_bytes = block_bytes / BLOCK_ROWS;
+        if self.longest_text_bound() <= row_bytes {
+            return Ok(true);
+        }
+        if self.pages.plain_pages().any(|(rows, bytes)| bytes > block_bytes.min(rows * row_bytes)) {
+            return Ok(false);
+        }
+        if self.pages.next_rows() == Some(None) {
+            let page = self.pages.get_next_page()?.ok_or(Damaged)?;
+            self.dictionary = self.dictionary_of(page, scratch)?;
+        }
+        let Dictionary::Texts(entries, _) = &self.dictionary else { return Ok(true) };
+        Ok(entries.parts().1.iter().all(|(start, end)| (end - start) as u64 <= row_bytes))
+    }
+
     /// Returns an upper bound on the length of any string, from the sizes of the pages.
     pub fn longest_text_bound(&self) -> u64 {
         self.pages.values_bytes_max()
@@ -339,8 +344,13 @@ impl ChunkReader {
 }
 
 impl DataPage {
-    fn new(levels: Option<Bytes>, values: Bytes, encoding: Encoding) -> Result<Self> {
+    fn new(levels: Option<Bytes>, values: Bytes, encoding: Encoding, storage: Storage) -> Result<Self> {
         let values = match encoding {
+            Encoding::PLAIN if storage == Storage::Boolean => PageValues::Booleans(Hybrid::from_bits(values)),
+            // The runs follow their length, which takes four bytes.
+            Encoding::RLE if storage == Storage::Boolean => {
+                PageValues::Booleans(Hybrid::new(values.slice(values.len().min(4)..), 1)?)
+            }
             Encoding::PLAIN => PageValues::Plain(values),
             Encoding::PLAIN_DICTIONARY | Encoding::RLE_DICTIONARY => {
                 // The first byte is the bit width of the dictionary indexes, but a page that holds only nulls may be

@@ -32,6 +32,12 @@ impl Hybrid {
             .ok_or(Damaged)
     }
 
+    /// Creates a decoder of single bits without run headers, which is the plain encoding of booleans.
+    pub(super) fn from_bits(bytes: Bytes) -> Self {
+        Self { width: 1, next: bytes.len(), run: Run::Packed(0), left: 8 * bytes.len(), bytes }
+    }
+
+    #[inline]
     fn start_run(&mut self) -> Result<(), Damaged> {
         let mut header = 0;
         for shift in (0..35).step_by(7) {
@@ -86,6 +92,33 @@ impl Hybrid {
         let is_run = matches!(self.run, Run::Repeated(own) if own == value) && self.left >= count;
         self.left -= if is_run { count } else { 0 };
         Ok(is_run)
+    }
+
+    /// Consumes `count` values of one bit. Replaces the contents of `out` with whether each is zero.
+    pub(super) fn read_zeros(&mut self, count: usize, out: &mut Vec<bool>) -> Result<(), Damaged> {
+        /// For each byte, whether each of its bits is zero.
+        static ZEROS: [[bool; 8]; 256] = {
+            let (mut table, mut at) = ([[false; 8]; 256], 0);
+            while at < 256 * 8 {
+                table[at / 8][at % 8] = (at / 8) >> (at % 8) & 1 == 0;
+                at += 1;
+            }
+            table
+        };
+        // Scattered nulls give short runs. Each is written in steps of 32 values, and the next overwrites the excess.
+        const STEP: usize = 32;
+        out.resize(count + STEP, false);
+        self.runs(count, |bytes, run, first, len| {
+            for (step, out) in out[first..].as_chunks_mut::<STEP>().0[..len.div_ceil(STEP)].iter_mut().enumerate() {
+                let bits = match run {
+                    Run::Repeated(value) => u32::from(value != 0).wrapping_neg(),
+                    Run::Packed(bit) => value_at(bytes, bit.wrapping_add(STEP.wrapping_mul(step)), STEP),
+                };
+                out.copy_from_slice(bits.to_le_bytes().map(|byte| ZEROS[usize::from(byte)]).as_flattened());
+            }
+        })?;
+        out.truncate(count);
+        Ok(())
     }
 
     /// Consumes `count` values. Replaces the contents of `out` with the values at the ascending offsets `picks`, or

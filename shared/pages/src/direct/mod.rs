@@ -2,9 +2,11 @@
 
 mod chunk;
 mod hybrid;
+mod nulls;
 #[cfg(test)]
 mod tests;
 mod values;
 
-pub use chunk::{ChunkReader, DecodedCells, PageBuffers};
+pub use chunk::{ChunkReader, PageBuffers};
+pub use nulls::DecodedCells;
 pub use values::Storage;

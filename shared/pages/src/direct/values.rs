@@ -12,12 +12,14 @@ use quipu_spec::block::{Column, Decimals, TextList};
 pub enum Storage {
     /// A signed 32-bit little-endian integer.
     Int32,
-    UInt32,
+    /// An unsigned integer of the given number of bits, stored in 32 bits.
+    Unsigned(u8),
     Int64,
     /// A big-endian two's complement integer of the given number of bytes, at most eight.
     BigEndian(usize),
     Float,
     Double,
+    Boolean,
     Text,
 }
 
@@ -31,9 +33,12 @@ impl Storage {
         }
         let is_decimal = matches!(stored, T::Decimal32(_, 0..) | T::Decimal64(_, 0..) | T::Decimal128(_, 0..));
         Some(match (leaf.physical_type(), stored) {
-            (Type::INT32, T::Int8 | T::Int16 | T::Int32 | T::Date32) => Self::Int32,
-            (Type::INT32, T::UInt32) => Self::UInt32,
-            (Type::INT64, T::Int64 | T::Timestamp(..)) => Self::Int64,
+            (Type::INT32, T::Int8 | T::Int16 | T::Int32 | T::Date32 | T::Time32(_)) => Self::Int32,
+            (Type::INT32, T::UInt8) => Self::Unsigned(8),
+            (Type::INT32, T::UInt16) => Self::Unsigned(16),
+            (Type::INT32, T::UInt32) => Self::Unsigned(32),
+            (Type::BOOLEAN, T::Boolean) => Self::Boolean,
+            (Type::INT64, T::Int64 | T::Timestamp(..) | T::Time64(_) | T::Duration(_)) => Self::Int64,
             (Type::INT32, _) if is_decimal => Self::Int32,
             (Type::INT64, _) if is_decimal => Self::Int64,
             (Type::FIXED_LEN_BYTE_ARRAY, _) if is_decimal && (1..=8).contains(&leaf.type_length()) => {
@@ -46,13 +51,13 @@ impl Storage {
         })
     }
 
-    /// Returns the bytes per number, or 0 for strings.
+    /// Returns the bytes per number, or 0 for booleans and strings.
     pub(super) fn width(self) -> usize {
         match self {
-            Self::Int32 | Self::UInt32 | Self::Float => 4,
+            Self::Int32 | Self::Unsigned(_) | Self::Float => 4,
             Self::Int64 | Self::Double => 8,
             Self::BigEndian(width) => width,
-            Self::Text => 0,
+            Self::Boolean | Self::Text => 0,
         }
     }
 
@@ -76,11 +81,15 @@ impl Storage {
             | Column::Date(ints)
             | Column::Timestamp(ints)
             | Column::Decimal(Decimals::Scaled { units: ints, .. }) => ints,
-            _ => unreachable!("the column was reset to a type of numbers"),
+            _ => return Err(Damaged),
         };
         match self {
             Self::Int32 => append(bytes, indexes, ints, |word| i32::from_le_bytes(word).into()),
-            Self::UInt32 => append(bytes, indexes, ints, |word| u32::from_le_bytes(word).into()),
+            Self::Unsigned(bits) => {
+                // Some writers extend the highest bit as a sign.
+                let mask = u32::MAX >> (32 - bits);
+                append(bytes, indexes, ints, |word| (u32::from_le_bytes(word) & mask).into())
+            }
             Self::BigEndian(1) => append(bytes, indexes, ints, big_endian::<1>),
             Self::BigEndian(2) => append(bytes, indexes, ints, big_endian::<2>),
             Self::BigEndian(3) => append(bytes, indexes, ints, big_endian::<3>),

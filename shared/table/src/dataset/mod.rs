@@ -5,7 +5,7 @@
 //! ([`DatasetIndex`]) and sends a worker the [`PartSlices`] of a shard. The worker reads the slices and converts them
 //! to the dataset's columns.
 
-mod batches;
+mod columnar_parts;
 mod index;
 pub mod range_index;
 mod records;
@@ -25,7 +25,7 @@ pub use summary::{ColumnSummary, TableSummary};
 pub use text::SliceRecords;
 pub use union::{UnionOptions, common_text_type, declare_type, unite};
 
-pub use batches::OpenParts;
+pub use columnar_parts::OpenParts;
 
 use super::{TableError, TableFile};
 use quipu_columnar::Source;

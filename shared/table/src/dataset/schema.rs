@@ -3,9 +3,7 @@
 use crate::cell::{CellKind, MomentKind, classify};
 use crate::read::scalar_of;
 use crate::{STRING_CELL_BYTES_MAX, TableError, names};
-use arrow_schema::{DataType, TimeUnit};
 use quipu_spec::dataset::{Dataset, PartLocation};
-use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableSchema};
 use quipu_table_base::Spellings;
 use std::collections::{BTreeSet, HashMap};
@@ -69,19 +67,6 @@ pub(super) fn positions_in_part(
     let mut found: Vec<_> = names.map(|name| positions.remove(&name)).collect();
     found.truncate(schema.columns.len().saturating_sub(constants));
     if positions.is_empty() { Ok(found) } else { Err(TableError::OtherColumns { found: own.join(", ") }) }
-}
-
-/// Returns the Arrow type of a partition column in a columnar dataset.
-pub(super) fn stored_type(ty: ColumnType) -> DataType {
-    match ty {
-        ColumnType::Int => DataType::Int64,
-        ColumnType::Float => DataType::Float64,
-        ColumnType::Boolean => DataType::Boolean,
-        ColumnType::Date => DataType::Date32,
-        ColumnType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
-        ColumnType::Decimal(Some(places)) => DataType::Decimal128(DIGITS_MAX, places.cast_signed()),
-        ColumnType::String | ColumnType::Decimal(None) => DataType::Utf8,
-    }
 }
 
 /// Validates an untrusted dataset against its schema.

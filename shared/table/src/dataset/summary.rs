@@ -3,7 +3,7 @@
 use super::PartSlices;
 use crate::cell::{CellKind, classify, is_null_word};
 use crate::{TableError, TableReader, arrow_schema};
-use quipu_columnar::{ColumnarReader, Decode, RowsRequest, default_type};
+use quipu_columnar::{Decode, RowsRequest, default_type};
 use quipu_kernel::calendar::{parse_date, parse_timestamp};
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, RowError};
@@ -150,7 +150,7 @@ impl TableSummary {
                 rows,
                 bounds: &[],
             };
-            let mut reader = ColumnarReader::from_parts((slices, Arc::default()), schema, request, memory)?;
+            let mut reader = slices.columnar_reader(Arc::default(), schema, request, memory)?;
             while reader.next_block(&mut block)?.is_some() {
                 summary.add(&block);
                 inspect(&block);

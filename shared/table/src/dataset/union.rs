@@ -1,11 +1,13 @@
 //! Unites the schemas of a dataset's files. Columns are matched by name.
 
-use super::schema::{PathColumn, numbered, stored_type};
+use super::schema::{PathColumn, numbered};
 use crate::cell::MomentKind;
 use crate::infer::unite_spellings;
 use crate::{Inferred, NOTES_MAX, TableError, TableWarning, arrow_schema, check_schema, names};
 use arrow_schema::{DataType, Field, TimeUnit};
-use quipu_columnar::{caveat, common_field, conflict_in, default_type, encode_types, format_name, united_types};
+use quipu_columnar::{
+    caveat, common_field, conflict_in, default_type, encode_types, format_name, stored_type, united_types,
+};
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use quipu_table_base::Spellings;
 use std::collections::{BTreeSet, HashMap};

@@ -4,6 +4,7 @@ mod digests;
 #[cfg(feature = "wasm")]
 mod modules;
 mod plans;
+mod pruning;
 mod reductions;
 
 use super::{JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};

@@ -1,5 +1,7 @@
 //! Tests on files from other writers, both intact and corrupt.
 
+mod datasets;
+
 use super::{
     Codec, ColumnarFile, ColumnarReader, ColumnarSchema, Decode, KeptPages, RowsRequest, Source, check_columnar,
     closed_chunk,
@@ -241,8 +243,12 @@ fn direct_decoder_matches_arrow_reader() {
         let schema = schema(&bytes);
         let as_text =
             |block: &Block| Vec::from_iter((0..wanted.len()).map(|slot| leading_cells(block, slot, block.len)));
-        let whole = Vec::from_iter(read(&bytes, &schema, &wanted, Decode::All, 0, rows).iter().map(as_text));
         let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
+        let mut arrow = reader(&file.without_page_decoder(), &schema, &wanted, Decode::Wanted, 0..rows).unwrap();
+        let (mut block, mut whole) = (Block::default(), Vec::new());
+        while arrow.next_block(&mut block).unwrap().is_some() {
+            whole.push(as_text(&block));
+        }
         let selections: [fn(u64) -> bool; 5] =
             [|_| true, |row| row % 7 != 3, |row| row % 11 == 0, |row| row % 2_999 < 2, |row| row > 12_990];
         for is_selected in selections {
@@ -511,13 +517,13 @@ fn selected_rows_match_arrow_reader() {
         let bytes = written(&batch, properties);
         let (schema, mut block) = (schema(&bytes), Block::default());
         let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
-        let [mut all, mut late] = [Decode::All, Decode::Selected]
-            .map(|decode| reader(&file, &schema, &[0, 5, 7], decode, 4_096..24_000).unwrap());
+        let [mut all, mut late] = [(file.without_page_decoder(), Decode::All), (file, Decode::Selected)]
+            .map(|(file, decode)| reader(&file, &schema, &[0, 5, 7], decode, 4_096..24_000).unwrap());
         for (count, step) in [(9_999, 7), (0, 1), (9_999, 1), (1, 1), (9_999, 2)] {
             let [whole, begun] = [&mut all, &mut late].map(|reader| reader.next_block(&mut block).unwrap().unwrap());
             assert!(begun.num_columns() < whole.num_columns());
             let offsets = Vec::from_iter((0..block.len as u32).step_by(step).take(count));
-            let parts = late.read_selected(&begun, (offsets.len() < block.len).then_some(&offsets)).unwrap().unwrap();
+            let parts = late.read_selected((offsets.len() < block.len).then_some(&offsets)).unwrap().unwrap();
             assert_eq!(parts.len(), count.min(1));
             let expected =
                 arrow_select::take::take_record_batch(&whole, &arrow_array::UInt32Array::from(offsets)).unwrap();

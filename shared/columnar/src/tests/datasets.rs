@@ -1,0 +1,153 @@
+//! Compares the scan of several files with the Arrow reader's scan of one file with the same rows.
+
+use super::{cells, leading_cells, reader, schema, table, writer_settings, written};
+use crate::{ColumnOrigin, ColumnarFile, ColumnarReader, Decode, FileSlice, ReadCheck, RowsRequest, Source};
+use arrow_array::{
+    ArrayRef, DurationMillisecondArray, Float32Array, Int16Array, Int32Array, Int64Array, RecordBatch, StringArray,
+    Time32MillisecondArray, UInt8Array, UInt16Array, UInt32Array, UInt64Array,
+};
+use bytes::Bytes;
+use parquet::file::properties::WriterProperties;
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::block::{Block, Column, Texts};
+use quipu_spec::job::{Scalar, TableFormat, TableSchema};
+use quipu_table_base::TableError;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+fn open(bytes: &Bytes) -> ColumnarFile {
+    ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes.clone())).unwrap()
+}
+
+fn one_column(array: ArrayRef) -> Bytes {
+    written(&RecordBatch::try_from_iter([("c", array)]).unwrap(), WriterProperties::default())
+}
+
+/// Returns all rows of a file, and its first `columns` columns.
+fn slice(bytes: &Bytes, columns: usize) -> FileSlice {
+    let (file, origins) = (open(bytes), (0..columns).map(ColumnOrigin::Stored).collect());
+    FileSlice { rows: 0..file.rows(), file, origins, kept: Arc::default(), check: Some(Box::new(|read| read)) }
+}
+
+fn dataset(files: Vec<FileSlice>, schema: &TableSchema, wanted: &[usize], decode: Decode) -> ColumnarReader {
+    let rows = 0..files.iter().map(|file| file.rows.end).sum();
+    let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows, bounds: &[] };
+    let memory = RunMemory::new(ByteBudget::new("none", u64::MAX));
+    ColumnarReader::from_files(Box::new(files.into_iter().map(Ok)), schema, request, &memory).unwrap()
+}
+
+fn first_block(files: Vec<FileSlice>, schema: &TableSchema) -> Block {
+    let mut block = Block::default();
+    dataset(files, schema, &[0], Decode::Wanted).next_block(&mut block).unwrap();
+    block
+}
+
+#[test]
+fn files_of_different_writers_equal_one_file() {
+    let (batch, wanted) = (table(13_000), Vec::from_iter(0..12));
+    let whole = written(&batch, WriterProperties::default());
+    let (schema, whole) = (schema(&whole), open(&whole).without_page_decoder());
+    let cuts = [0, 700, 1_900, 6_500, 6_501, 6_600, 8_192, 13_000].windows(2);
+    let files = cuts.zip(writer_settings(2_500).into_iter().cycle());
+    let files =
+        Vec::from_iter(files.map(|(rows, settings)| written(&batch.slice(rows[0], rows[1] - rows[0]), settings)));
+    for (eager, step) in [(Decode::All, 1), (Decode::AllTyped, 3), (Decode::All, 1_500)] {
+        let mut reference = reader(&whole, &schema, &wanted, eager, 0..13_000).unwrap();
+        let [mut all, mut late] = [eager, eager.deferred()]
+            .map(|decode| dataset(files.iter().map(|file| slice(file, 14)).collect(), &schema, &wanted, decode));
+        let (mut expected, mut block) = (Block::default(), Block::default());
+        while let Some(arrays) = reference.next_block(&mut expected).unwrap() {
+            assert!(all.next_block(&mut block).unwrap().unwrap() == arrays, "{eager:?} at row {}", block.first_row);
+            late.begin_block(&mut block).unwrap();
+            let offsets = Vec::from_iter((0..block.len as u32).step_by(step));
+            for column in 0..wanted.len() {
+                let step = if late.is_deferred(column) { step } else { 1 };
+                let cells = Vec::from_iter(leading_cells(&expected, column, expected.len).into_iter().step_by(step));
+                late.load(column, Some(&offsets), &mut block).unwrap();
+                assert!(leading_cells(&block, column, block.columns[column].len()) == cells, "column {column}");
+            }
+            let selected = late.read_selected(Some(&offsets)).unwrap().unwrap();
+            assert!(selected == [arrow_select::take::take_record_batch(&arrays, &UInt32Array::from(offsets)).unwrap()]);
+        }
+    }
+}
+
+#[test]
+fn narrow_types_match_arrow_reader() {
+    let bits = || (0..600_u32).map(|row| (row % 7 != 0).then(|| row.wrapping_mul(0x9e37_79b9)));
+    let arrays: [ArrayRef; 7] = [
+        Arc::new(UInt8Array::from_iter(bits().map(|bits| Some(bits? as u8)))),
+        Arc::new(UInt16Array::from_iter(bits().map(|bits| Some(bits? as u16)))),
+        Arc::new(UInt32Array::from_iter(bits())),
+        Arc::new(Int16Array::from_iter(bits().map(|bits| Some(bits? as i16)))),
+        Arc::new(Float32Array::from_iter(bits().map(|bits| Some(f32::from_bits(bits? | 0x7f00_0000))))),
+        Arc::new(Time32MillisecondArray::from_iter(bits().map(|bits| Some((bits? >> 8) as i32)))),
+        Arc::new(DurationMillisecondArray::from_iter(bits().map(|bits| Some(-i64::from(bits?))))),
+    ];
+    for bytes in arrays.map(one_column) {
+        for decode in [Decode::Wanted, Decode::AllTyped] {
+            let [own, arrow] = [open(&bytes), open(&bytes).without_page_decoder()].map(|file| {
+                let mut block = Block::default();
+                let batch = reader(&file, &schema(&bytes), &[0], decode, 0..600).unwrap().next_block(&mut block);
+                (batch.unwrap(), cells(&[block], 0))
+            });
+            assert!(own == arrow, "{}", open(&bytes).types());
+        }
+    }
+}
+
+#[test]
+fn strings_stay_encoded_across_files() {
+    let [a, b] = ["a", "b"].map(|text| one_column(Arc::new(StringArray::from(vec![text; 1_000]))));
+    let partition = FileSlice { origins: vec![ColumnOrigin::Constant(Scalar::String("p".into()))], ..slice(&a, 1) };
+    let block = first_block(vec![slice(&a, 1), slice(&b, 1), partition], &schema(&a));
+    let Column::String(Texts::Coded { dictionary, .. }) = &block.columns[0] else { panic!("the strings are copied") };
+    assert_eq!(Vec::from_iter(dictionary.iter()), ["a", "b", "p"]);
+}
+
+#[test]
+fn narrow_and_missing_columns_get_the_type_of_the_table() {
+    let wide = one_column(Arc::new(Int64Array::from(vec![1 << 40; 600])));
+    let narrow = one_column(Arc::new(Int32Array::from(vec![-7; 600])));
+    let expected = Int64Array::from([Some(-7), None, Some(1 << 40)].map(|value| [value; 600]).concat());
+    let missing = FileSlice { origins: vec![ColumnOrigin::Constant(Scalar::Empty)], ..slice(&wide, 1) };
+    let mut reader = dataset(vec![slice(&narrow, 1), missing, slice(&wide, 1)], &schema(&wide), &[0], Decode::Selected);
+    let mut block = Block::default();
+    reader.next_block(&mut block).unwrap();
+    assert!(cells(&[block], 0).into_iter().eq(expected.iter().map(|value| Some(value?.to_string()))));
+    assert_eq!(**reader.read_selected(None).unwrap().unwrap()[0].column(0), expected);
+}
+
+#[test]
+fn invalid_cell_has_its_row_number_in_the_table() {
+    let [valid, invalid] = [1, u64::MAX].map(|last| one_column(Arc::new(UInt64Array::from(vec![1, 1, last]))));
+    let block = first_block(vec![slice(&valid, 1), slice(&invalid, 1)], &schema(&valid));
+    assert_eq!(Vec::from_iter(block.bad_rows.iter().map(|error| error.row)), [5]);
+}
+
+#[test]
+fn file_that_changes_before_a_deferred_read_is_reported() {
+    let (bytes, has_changed) = (one_column(Arc::new(Int64Array::from(vec![1; 600]))), Arc::new(AtomicBool::new(false)));
+    let seen = Arc::clone(&has_changed);
+    let check: ReadCheck =
+        Box::new(move |read| if seen.load(Ordering::Relaxed) { Err(TableError::Changed) } else { read });
+    let files = vec![FileSlice { check: Some(check), ..slice(&bytes, 1) }];
+    let (mut reader, mut block) = (dataset(files, &schema(&bytes), &[0], Decode::Wanted), Block::default());
+    reader.begin_block(&mut block).unwrap();
+    has_changed.store(true, Ordering::Relaxed);
+    assert!(matches!(reader.load(0, None, &mut block), Err(TableError::Changed)));
+}
+
+#[test]
+fn tiny_files_of_a_block_do_not_stay_open() {
+    let (bytes, handle) = (one_column(Arc::new(Int64Array::from(vec![1]))), Arc::new(()));
+    let file = |handle: Arc<()>| {
+        let check: ReadCheck = Box::new(move |read| read.map(|()| *handle));
+        FileSlice { check: Some(check), ..slice(&bytes, 1) }
+    };
+    let files = (0..100).map(|_| file(Arc::clone(&handle))).collect();
+    let mut reader = dataset(files, &schema(&bytes), &[0], Decode::Selected);
+    assert_eq!(reader.begin_block(&mut Block::default()).unwrap().unwrap().num_rows(), 100);
+    assert_eq!(Arc::strong_count(&handle), 1);
+}

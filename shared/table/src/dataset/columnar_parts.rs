@@ -1,0 +1,132 @@
+//! Opens the Parquet or Arrow files of a dataset's shard, and locates the dataset's columns in them.
+
+use super::schema::positions_in_part;
+use super::slices::PartSlice;
+use super::{PartBytes, PartSlices};
+use crate::TableError;
+use crate::read::scalar_of;
+use arrow_schema::SchemaRef;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quipu_columnar::{ColumnOrigin, ColumnarFile, ColumnarReader, FileSlice, KeptPages, RowsRequest, unpack};
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::job::TableSchema;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Maximum number of files that stay open after a shard ends, because the next shard often continues in the same file.
+const PARTS_KEPT_MAX: usize = 2;
+
+/// A cache of the dataset files that this process opened most recently for a job.
+#[derive(Debug, Default)]
+pub struct OpenParts(Mutex<VecDeque<OpenPart>>);
+
+#[derive(Clone, Debug)]
+struct OpenPart {
+    number: usize,
+    /// The opened file or object; `None` if the part's bytes were sent with the shard.
+    bytes: Option<PartBytes>,
+    file: ColumnarFile,
+    kept: Arc<KeptPages>,
+}
+
+impl PartSlices {
+    /// Creates a reader of the slices' rows, which are in Parquet or Arrow files.
+    ///
+    /// # Errors
+    /// The schema is invalid, or lacks a requested column.
+    pub fn columnar_reader(
+        self: Arc<Self>,
+        open: Arc<OpenParts>,
+        schema: &TableSchema,
+        request: RowsRequest<'_>,
+        memory: &Arc<RunMemory>,
+    ) -> Result<ColumnarReader, TableError> {
+        let mut files = ShardFiles {
+            slices: Arc::clone(&self),
+            open,
+            schema: schema.clone(),
+            columns: request.columns(schema),
+            layout: None,
+            memory: Arc::clone(memory),
+        };
+        let count = self.slices.len();
+        let begin = move |at: usize| {
+            let (slice, sent) = &self.slices[at];
+            self.read_ahead(at);
+            files.begin(slice, sent.as_ref()).map_err(|error| error.in_part(&slice.part.name))
+        };
+        ColumnarReader::from_files(Box::new((0..count).map(begin)), schema, request, memory)
+    }
+}
+
+struct ShardFiles {
+    slices: Arc<PartSlices>,
+    open: Arc<OpenParts>,
+    schema: TableSchema,
+    /// The indexes of the dataset's columns that are read.
+    columns: Vec<usize>,
+    /// The layout of the previous file, which the next one usually shares.
+    layout: Option<FileLayout>,
+    memory: Arc<RunMemory>,
+}
+
+struct FileLayout {
+    types: SchemaRef,
+    /// The number of partition values.
+    constants: usize,
+    /// The result of [`positions_in_part`].
+    positions: Vec<Option<usize>>,
+}
+
+impl ShardFiles {
+    fn open(&self, slice: &PartSlice, sent: Option<&Bytes>) -> Result<OpenPart, TableError> {
+        let (format, number) = (self.schema.format, slice.number);
+        let part = |file, bytes| OpenPart { number, bytes, file, kept: Arc::default() };
+        if let Some(sent) = sent {
+            return Ok(part(ColumnarFile::open(format, unpack(format, sent)?)?, None));
+        }
+        if let Some(known) = self.open.0.lock().iter().find(|part| part.number == number) {
+            return Ok(known.clone());
+        }
+        let bytes = self.slices.opener.open(&slice.part, slice.dir.as_deref())?;
+        let file = ColumnarFile::open(format, bytes.source()?).or_else(|error| bytes.check(Err(error)))?;
+        let part = part(file, Some(bytes));
+        if slice.rows.end < part.file.rows() {
+            let mut open = self.open.0.lock();
+            open.push_front(part.clone());
+            open.truncate(PARTS_KEPT_MAX);
+        }
+        Ok(part)
+    }
+
+    fn begin(&mut self, slice: &PartSlice, sent: Option<&Bytes>) -> Result<FileSlice, TableError> {
+        let OpenPart { bytes, file, kept, .. } = self.open(slice, sent)?;
+        let (types, constants) = (file.types(), slice.part.values.len());
+        let FileLayout { positions, .. } = match &mut self.layout {
+            Some(layout) if layout.types == *types && layout.constants == constants => layout,
+            other => {
+                let names = Vec::from_iter(types.fields().iter().map(|field| field.name().as_str()));
+                let positions = positions_in_part(&self.schema, constants, &names)?;
+                other.insert(FileLayout { types: Arc::clone(types), constants, positions })
+            }
+        };
+        let origin = |column: &usize| match positions.get(*column) {
+            Some(Some(position)) if !types.field(*position).data_type().is_null() => {
+                Ok(ColumnOrigin::Stored(*position))
+            }
+            _ => {
+                let text = column.checked_sub(positions.len()).and_then(|at| slice.part.values.get(at)?.as_deref());
+                scalar_of(&self.schema.columns[*column], text).map(ColumnOrigin::Constant)
+            }
+        };
+        let origins = self.columns.iter().map(origin).collect::<Result<_, _>>()?;
+        let name = slice.part.name.clone();
+        let check = move |read: Result<(), TableError>| {
+            let checked = if let Some(bytes) = &bytes { bytes.check(read) } else { read };
+            checked.map_err(|error| error.in_part(&name))
+        };
+        self.memory.keep(&kept);
+        Ok(FileSlice { file, rows: slice.rows.clone(), origins, kept, check: Some(Box::new(check)) })
+    }
+}
