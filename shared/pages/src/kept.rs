@@ -24,21 +24,43 @@ pub enum Decoded {
 /// A cache of the most recently decoded pages or record batches of one file.
 #[derive(Debug, Default)]
 pub struct KeptPages {
-    /// The cached pages or record batches, each with its offset in the file, oldest first.
-    parts: Mutex<VecDeque<(u64, Decoded)>>,
+    /// The entries, oldest first.
+    parts: Mutex<VecDeque<KeptPart>>,
+}
+
+#[derive(Debug)]
+struct KeptPart {
+    /// The offset in the file.
+    offset: u64,
+    part: Decoded,
+    /// The rows that no shard has claimed yet. The entry is dropped with the last of them.
+    rows_left: u64,
 }
 
 impl KeptPages {
     /// Returns the cached page or record batch that starts at this offset of the file.
     pub fn get(&self, offset: u64) -> Option<Decoded> {
-        self.parts.lock().iter().find(|(kept, _)| *kept == offset).map(|(_, part)| part.clone())
+        self.claim(offset, 0)
+    }
+
+    /// Like [`Self::get`], for a shard that has `rows` of the entry's rows.
+    pub(super) fn claim(&self, offset: u64, rows: u64) -> Option<Decoded> {
+        let mut parts = self.parts.lock();
+        let at = parts.iter().position(|entry| entry.offset == offset)?;
+        parts[at].rows_left = parts[at].rows_left.saturating_sub(rows);
+        if parts[at].rows_left == 0 { parts.remove(at).map(|entry| entry.part) } else { Some(parts[at].part.clone()) }
     }
 
     /// Caches a page or record batch, and evicts the oldest entry if the cache is full.
     pub fn keep(&self, offset: u64, part: Decoded) {
+        self.keep_for(offset, part, u64::MAX);
+    }
+
+    /// Like [`Self::keep`], until other shards have [claimed](Self::claim) `rows_left` rows.
+    pub(super) fn keep_for(&self, offset: u64, part: Decoded, rows_left: u64) {
         let mut parts = self.parts.lock();
-        parts.retain(|(kept, _)| *kept != offset);
-        parts.push_back((offset, part));
+        parts.retain(|entry| entry.offset != offset);
+        parts.push_back(KeptPart { offset, part, rows_left });
         if parts.len() > PARTS_KEPT_MAX {
             parts.pop_front();
         }

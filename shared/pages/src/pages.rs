@@ -24,11 +24,14 @@ use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::Charge;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Pages of at least this size are cached for the next shard, which may begin within them. Decompressing a page of this
 /// size again takes longer than most shards take to run.
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// Smaller pages of at least this size are cached only if they cross a shard's boundary, and only until they are used.
+const SPLIT_BYTES_MIN: u32 = 128 * 1024;
 /// Bytes of the repetition and definition levels of one value of a nested column.
 const LEVEL_BYTES: u64 = 4;
 /// Largest Julian day for which an INT96 timestamp with a valid time of day fits in a 64-bit count of microseconds.
@@ -69,6 +72,8 @@ pub struct CheckedPages {
     physical_type: Type,
     /// Whether another shard may read rows of the same row group.
     is_shared: bool,
+    /// The pages that also serve another shard: each one's offset, this shard's rows in it, and the other rows.
+    split: Vec<(u64, u64, u64)>,
     /// The column's maximum repetition level and maximum definition level.
     levels: [i16; 2],
     value_bytes: u64,
@@ -110,6 +115,7 @@ impl CheckedPages {
             codec: chunk.compression(),
             physical_type: descriptor.physical_type(),
             is_shared,
+            split: Vec::new(),
             levels,
             value_bytes,
             charges,
@@ -124,6 +130,22 @@ impl CheckedPages {
             _ahead_charge: ahead_charge,
             _dictionary_charge: None,
         })
+    }
+
+    /// Declares the `rows` of a flat column's chunk that the shard reads, so that the pages which it shares with its
+    /// neighbours are decompressed once.
+    pub fn for_rows(mut self, rows: &Range<u64>) -> Self {
+        let total: u64 = self.ahead.iter().filter(|page| page.is_data).map(|page| u64::from(page.values)).sum();
+        let mut start = 0;
+        for page in &self.ahead {
+            let end = if page.is_data { start + u64::from(page.values) } else { total };
+            let own = end.min(rows.end).saturating_sub(start.max(rows.start));
+            if (1..end - start).contains(&own) && page.uncompressed >= SPLIT_BYTES_MIN {
+                self.split.push((page.offset, own, end - start - own));
+            }
+            start = if page.is_data { end } else { start };
+        }
+        self
     }
 
     /// Returns the number of rows in the next page of a flat column: `Some(None)` for a dictionary, and `None` at the
@@ -159,7 +181,9 @@ impl CheckedPages {
         read: impl FnOnce(&mut SerializedPageReader<SharedSource>) -> Result<Option<Page>>,
     ) -> Result<Option<Page>> {
         let charges = Arc::clone(&self.charges);
-        if let Some(Decoded::Page(page, charge)) = charges.kept.get(facts.offset) {
+        let split = self.split.iter().find(|(offset, ..)| *offset == facts.offset);
+        let (_, own_rows, other_rows) = split.copied().unwrap_or_default();
+        if let Some(Decoded::Page(page, charge)) = charges.kept.claim(facts.offset, own_rows) {
             skip(&mut self.inner)?;
             self.hold(facts, charge);
             return Ok(Some(page));
@@ -186,8 +210,9 @@ impl CheckedPages {
         self.hold(facts, Arc::clone(&charge));
         // Cache only compressed pages. An uncompressed page is as fast to read again, and caching it may keep the whole
         // input of a shard in memory.
-        if self.is_shared && bytes >= KEPT_BYTES_MIN && u64::from(facts.size) < bytes {
-            charges.kept.keep(facts.offset, Decoded::Page(page.clone(), charge));
+        let rows_left = if self.is_shared && bytes >= KEPT_BYTES_MIN { u64::MAX } else { other_rows };
+        if rows_left > 0 && u64::from(facts.size) < bytes {
+            charges.kept.keep_for(facts.offset, Decoded::Page(page.clone(), charge), rows_left);
         }
         Ok(Some(page))
     }

@@ -31,7 +31,8 @@ pub(super) struct DirectColumn {
     storage: Storage,
     /// Maximum length of a string; a longer one fails its row.
     text_bytes_max: usize,
-    /// The row groups of the shard.
+    /// The rows of the shard, and their row groups.
+    rows: Range<u64>,
     groups: Range<usize>,
     /// The sorted row ranges in which, according to Parquet statistics, no row passes the filter. They are not decoded,
     /// and are returned as nulls.
@@ -71,6 +72,7 @@ impl DirectColumn {
             stored,
             storage,
             text_bytes_max: STRING_CELL_BYTES_MAX,
+            rows: rows.clone(),
             groups,
             gaps,
             charges,
@@ -182,17 +184,11 @@ impl DirectColumn {
                     is_shared,
                     Arc::clone(&self.charges),
                 )?;
+                let first = self.file.rows_of_group(number).start;
+                let pages =
+                    pages.for_rows(&(self.rows.start.saturating_sub(first)..self.rows.end.saturating_sub(first)));
                 let is_optional = group.column(self.leaf).column_descr().max_def_level() > 0;
-                (
-                    number,
-                    ChunkReader::new(
-                        pages,
-                        self.storage,
-                        is_optional,
-                        self.text_bytes_max,
-                        self.file.rows_of_group(number).start,
-                    ),
-                )
+                (number, ChunkReader::new(pages, self.storage, is_optional, self.text_bytes_max, first))
             }
         };
         Ok((&mut self.chunk.insert(chunk).1, &mut self.scratch))

@@ -615,6 +615,23 @@ fn decompressed_pages_count_against_budget() {
 }
 
 #[test]
+fn page_of_two_shards_is_cached_until_both_have_read_it() {
+    let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(0..20_000));
+    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
+    let bytes = written(&RecordBatch::try_from_iter([("n", numbers)]).unwrap(), properties);
+    let (schema, file) = (schema(&bytes), ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes)).unwrap());
+    let (memory, kept) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Arc::<KeptPages>::default());
+    for (rows, is_cached) in [(BLOCK_ROWS..20_000, true), (0..BLOCK_ROWS, false)] {
+        let (first, mut block) = (rows.start.to_string(), Block::default());
+        let request =
+            RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows, bounds: &[] };
+        file.read(&schema, request, &memory, &kept).unwrap().next_block(&mut block).unwrap();
+        assert_eq!(leading_cells(&block, 0, 1), [Some(first)]);
+        assert_eq!(memory.budget().used() > 0, is_cached);
+    }
+}
+
+#[test]
 fn long_lists_are_read_row_by_row() {
     let item = Arc::new(Field::new_list_field(DataType::Int64, true));
     let values = Arc::new(Int64Array::from(vec![0; 8_000_000]));

@@ -224,11 +224,13 @@ impl Texts {
     /// is smaller.
     fn copy_into(&self, list: &mut TextList, codes: &mut Vec<u32>) {
         let first = list.len() as u32;
-        let row_bytes = || self.iter().map(|text| text.len() + size_of::<(usize, usize)>()).sum();
+        let span_bytes = self.len() * size_of::<(usize, usize)>();
+        let is_smaller =
+            |bytes: usize| bytes < span_bytes || bytes - span_bytes < self.iter().map(str::len).sum::<usize>();
         match self {
-            Self::Coded { dictionary, codes: own } if dictionary.memory_bytes() < row_bytes() => {
+            Self::Coded { dictionary, codes: own } if is_smaller(dictionary.memory_bytes()) => {
                 list.append(dictionary);
-                return codes.extend(own.iter().map(|code| first + code));
+                return codes.extend(own.iter().map(|code| first.wrapping_add(*code)));
             }
             Self::Coded { .. } => self.iter().for_each(|text| list.push(text)),
             Self::Plain(own) => list.append(own),

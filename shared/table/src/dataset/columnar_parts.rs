@@ -14,8 +14,8 @@ use quipu_spec::job::TableSchema;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Maximum number of files that stay open after a shard ends, because the next shard often continues in the same file.
-const PARTS_KEPT_MAX: usize = 2;
+/// Maximum number of files that stay open after a shard ends, because adjacent shards often share a file.
+const PARTS_KEPT_MAX: usize = 4;
 
 /// A cache of the dataset files that this process opened most recently for a job.
 #[derive(Debug, Default)]
@@ -92,7 +92,7 @@ impl ShardFiles {
         let bytes = self.slices.opener.open(&slice.part, slice.dir.as_deref())?;
         let file = ColumnarFile::open(format, bytes.source()?).or_else(|error| bytes.check(Err(error)))?;
         let part = part(file, Some(bytes));
-        if slice.rows.end < part.file.rows() {
+        if slice.rows != (0..part.file.rows()) {
             let mut open = self.open.0.lock();
             open.push_front(part.clone());
             open.truncate(PARTS_KEPT_MAX);
