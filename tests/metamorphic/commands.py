@@ -7,7 +7,7 @@ from datetime import date
 from decimal import Decimal
 
 from .options import Job
-from .tables import DECLARED, TYPES, delimiter_of, file_bytes, separators_of, table_of
+from .tables import DECLARED, TYPES, delimiter_of, file_bytes, parquet_parts, separators_of, table_of
 
 FORMULAS = ["{price} * {qty}", "{price} + 1.5", "coalesce({price}, 0.5) * 2", 'if({g} == "a", {price}, 0.0)']
 # These read other rows, so a condition changes their values.
@@ -267,7 +267,11 @@ def command_of(job: Job) -> Command:
     if has_table(job):
         name = "table.dat" if "--input-format" in job else f"table.{job.input}"
         name = f"in/part=1/{name}" if "--no-partitions" in job else name
-        command.files[name] = file_bytes(job)
+        if job.value("several files") is None:
+            command.files[name] = file_bytes(job)
+        else:
+            name = "parts"
+            command.files.update({f"parts/{n}.parquet": part for n, part in enumerate(parquet_parts(job))})
         command.args.extend([name.split("/")[0]] if job.command == "map" else ["--from", name])
     if job.command == "sample" or (job.command == "sweep" and "--over" in job):
         command.args.extend(arg for pair in GENERATED[job.command] for arg in pair)

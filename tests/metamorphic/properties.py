@@ -83,6 +83,16 @@ def formats(trial: Trial, job: Job) -> None:
     require_same_rows(job, trial.rows(reference_of(job)), trial.rows(job))
 
 
+def several_files(trial: Trial, job: Job) -> None:
+    """A table in several Parquet files gives the rows that it gives in one."""
+    if job.command != "map" or "--file-column" in job or (job := reference_of(job)).input != "parquet":
+        return
+    if job.random("several files").random() < 0.1:
+        # Short files are decoded whole, and longer ones only for the rows that pass the filter.
+        job = job.given("least rows", "1600")
+    require_same_rows(job, trial.rows(job), trial.rows(job.given("several files", "")))
+
+
 def inputs(trial: Trial, job: Job) -> None:
     """The output has the table's cells; an unreadable one is null, and --null-as fills nulls."""
     if not (has_table(job) and has_rows(job)):
@@ -270,5 +280,5 @@ def strict(trial: Trial, job: Job) -> None:
 Property = Callable[[Trial, Job], None]
 PROPERTIES: list[Property] = [
     formats, inputs, sort, limit, where, unique, having, over, edits, another_column, distinct, slots, dropped_rows,
-    failed_rows,
+    failed_rows, several_files,
 ]  # fmt: skip

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
+from itertools import pairwise
 from random import Random
 
 import openpyxl
@@ -71,7 +72,7 @@ def random_row(rng: Random, number: int) -> Row:
 
 def generate(seed: str, rows_min: int) -> Table:
     rng = Random(f"{seed}/table")
-    count = rng.choices([rows_min, 1, rng.randint(2, 40), rng.randint(4097, 4400)], [1, 1, 17, 0.3])[0]
+    count = max(rows_min, rng.choices([0, 1, rng.randint(2, 40), rng.randint(4097, 4400)], [1, 1, 17, 0.3])[0])
     rows = [random_row(rng, number) for number in rng.sample(range(count), count)]
     for row in rows[:1]:
         row.update(code=CODES[0], price=10.25, amount=Decimal("8.50"), day=date(2024, 1, 31))
@@ -147,6 +148,20 @@ def columnar_bytes(job: Job, table: Table) -> bytes:
         with pa.ipc.new_file(out, arrow.schema) as writer:
             writer.write_table(arrow, max_chunksize=rng.choice([11, 10**6]) * (1 + len(table.rows) // 100))
     return out.getvalue()
+
+
+def parquet_parts(job: Job) -> list[bytes]:
+    """Returns the rows of a Parquet table as three files, each with its own codec, encodings and page layout."""
+    rng, table, parts = job.random("parts"), pq.read_table(io.BytesIO(file_bytes(job))), []
+    for start, end in pairwise([0, *sorted(rng.choices(range(len(table) + 1), k=2)), len(table)]):
+        out = io.BytesIO()
+        pq.write_table(
+            table[start:end], out, row_group_size=rng.choice([5, 300]) * (1 + len(table) // 100),
+            use_dictionary=rng.random() < 0.5, compression=rng.choice(["snappy", "zstd"]),
+            data_page_version=rng.choice(["1.0", "2.0"]), write_page_index=True, data_page_size=64, write_batch_size=16,
+        )  # fmt: skip
+        parts.append(out.getvalue())
+    return parts
 
 
 def encoded(job: Job, text: str) -> bytes:
