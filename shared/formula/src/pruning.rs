@@ -3,9 +3,8 @@
 
 use super::scan::Kind;
 use super::tree::unwrapped;
-use super::typed::Comparison;
 use super::{Definitions, Evaluator, Formula, Symbols};
-use evalexpr::{Node, Operator, Value};
+use evalexpr::{Node, Operator};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Scalar, SymbolPolicy};
 use std::sync::Arc;
@@ -71,46 +70,12 @@ impl Formula {
         }
         tests
     }
-
-    /// Returns the comparisons at the start of an `&&` chain that compare a variable with a literal or with one of
-    /// `bindings`. The whole condition can be true only if all of these comparisons are true.
-    pub fn leading_comparisons(&self, bindings: &[(String, Scalar)]) -> Vec<(&str, Comparison, Scalar)> {
-        let (mut pending, mut found) = (vec![self.tree().root()], Vec::new());
-        while let Some(node) = pending.pop().map(unwrapped) {
-            let [left, right] = node.children() else { break };
-            if *node.operator() == Operator::And {
-                pending.extend([right, left]);
-                continue;
-            }
-            let Some(comparison) = crate::tree::comparison_of(node.operator()) else { break };
-            let either_way = [(left, comparison, right), (right, comparison.exchanged(), left)];
-            let Some(one) = either_way.into_iter().find_map(|(variable, comparison, value)| {
-                Some((variable_of(variable)?, comparison, value_of(value, bindings)?))
-            }) else {
-                break;
-            };
-            found.push(one);
-        }
-        found
-    }
 }
 
 fn variable_of(node: &Node) -> Option<&str> {
     match unwrapped(node).operator() {
         Operator::VariableIdentifierRead { identifier } => Some(identifier),
         _ => None,
-    }
-}
-
-fn value_of(node: &Node, bindings: &[(String, Scalar)]) -> Option<Scalar> {
-    let node = unwrapped(node);
-    match (node.operator(), node.children().first().map(|operand| unwrapped(operand).operator())) {
-        (Operator::Const { value: Value::Int(int) }, _) => Some(Scalar::Int(*int)),
-        (Operator::Const { value: Value::Float(float) }, _) => Some(Scalar::Float(*float)),
-        (Operator::Const { value: Value::String(text) }, _) => Some(Scalar::String(text.clone())),
-        (Operator::Neg, Some(Operator::Const { value: Value::Int(int) })) => int.checked_neg().map(Scalar::Int),
-        (Operator::Neg, Some(Operator::Const { value: Value::Float(float) })) => Some(Scalar::Float(-float)),
-        _ => bindings.iter().find(|(name, _)| Some(name.as_str()) == variable_of(node)).map(|(_, value)| value.clone()),
     }
 }
 
