@@ -70,12 +70,13 @@ pub fn is_from_another_version<T: SpecJson>(
 }
 
 /// Returns whether the stored job is what a client of an earlier release would submit for the same command as
-/// `request`. The spec from such a client has no sort order, row limit, declared column types or file sources; a stored
-/// job with any of them does not match. Such a client also binds totals itself and has different warnings, so both are
-/// ignored. The other arguments are those of [`is_from_another_version`].
+/// `request`. The spec from such a client has no sort order, row limit, declared column types, file sources or
+/// `copy_zstd`; a stored job with any of them does not match. Such a client also binds totals itself and has different
+/// warnings, so both are ignored. The other arguments are those of [`is_from_another_version`].
 pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnOnce() -> Option<Bytes>) -> bool {
     let mut older = request.clone();
     (older.client_limit, older.keyed_text) = (None, None);
+    older.copy_zstd = false;
     older.sort_columns.clear();
     older.warnings.clear();
     older.sources.take_if(|sources| sources.is_resolved);
@@ -128,6 +129,11 @@ mod tests {
         let sorted = |key| job("x").sortable_by(&[SortKey::parse(key)]);
         assert!(repeats(&sorted("x"), &JobSpec { format: RowFormat::Arrow, ..job("x") }));
         assert!(!repeats(&sorted("x"), &sorted("x:desc")));
+    }
+
+    #[test]
+    fn job_of_an_older_client_is_recognized_without_copy_zstd() {
+        assert!(repeats(&JobSpec { copy_zstd: true, ..job("x") }, &job("x")));
     }
 
     #[test]

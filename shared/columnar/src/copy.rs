@@ -32,6 +32,8 @@ pub struct CopyTarget {
     pub cells: Vec<Option<usize>>,
     /// The output's schema.
     pub types: SchemaRef,
+    /// Whether chunks with Zstandard are copied, besides those with Snappy.
+    pub takes_zstd: bool,
 }
 
 /// The columns of an output that are copied from its input.
@@ -45,7 +47,7 @@ pub struct ChunkCopy {
 
 impl ChunkCopy {
     /// Chooses the columns of `file` whose chunks can be copied to the output. Returns `None` if there are none.
-    pub fn new(file: &ColumnarFile, CopyTarget { cells, types }: &CopyTarget) -> Option<Self> {
+    pub fn new(file: &ColumnarFile, CopyTarget { cells, types, takes_zstd }: &CopyTarget) -> Option<Self> {
         let file = file.parquet()?;
         let groups = file.metadata().row_groups();
         let (_, written) = parquet_schemas(types).ok()?;
@@ -61,14 +63,18 @@ impl ChunkCopy {
                 return None;
             }
             let stored = file.metadata().file_metadata().schema_descr().column(leaf);
-            let is_snappy = groups.iter().all(|group| group.column(leaf).compression() == Compression::SNAPPY);
+            let has_codec = groups.iter().all(|group| match group.column(leaf).compression() {
+                Compression::SNAPPY => true,
+                Compression::ZSTD(_) => *takes_zstd,
+                _ => false,
+            });
             // Do not copy delta-encoded 32-bit integers that DuckDB wrote. DuckDB computes the deltas without wrapping
             // at 32 bits, and most readers reject the result.
             let has_deltas = |group: &RowGroupMetaData| {
                 group.column(leaf).encodings().any(|encoding| encoding == Encoding::DELTA_BINARY_PACKED)
             };
             let may_overflow = is_duckdb && stored.physical_type() == Type::INT32 && groups.iter().any(has_deltas);
-            (is_snappy && !may_overflow && is_alike(&stored, &written.column(position), field.data_type()))
+            (has_codec && !may_overflow && is_alike(&stored, &written.column(position), field.data_type()))
                 .then_some(leaf)
         };
         let leaves: Vec<Option<usize>> = cells.iter().enumerate().map(leaf).collect();

@@ -60,6 +60,7 @@ impl TableOpener {
             name_replaced_columns(spec, &opened.schema)?;
             bind_nulls(spec, &opened.schema, &sources.null_as)?;
             spec.copy_chunks = spec.format == RowFormat::Parquet && opened.schema.format == TableFormat::Parquet;
+            spec.copy_zstd = spec.copy_chunks;
             table = Some(opened);
         }
         if let (JobKind::Map { schema, input, .. }, Some(table)) = (&mut spec.kind, &table) {

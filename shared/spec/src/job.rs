@@ -156,6 +156,10 @@ pub struct JobSpec {
     /// The output then has the row groups of the input.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub copy_chunks: bool,
+    /// With `copy_chunks`: also copies columns that are compressed with Zstandard, not only those with Snappy. All shards
+    /// must agree on this, including those that an earlier release has completed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub copy_zstd: bool,
     /// With `copy_chunks` and a `sink`: the rows in a row group of the input. Shards are sized to hold equally many groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_group_rows: Option<u64>,
@@ -227,6 +231,7 @@ impl JobSpec {
             limit: None,
             end_row: None,
             copy_chunks: false,
+            copy_zstd: false,
             copied_group_rows: None,
             keyed_text: None,
             sort_columns: Vec::new(),

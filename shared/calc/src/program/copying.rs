@@ -37,7 +37,11 @@ impl JobProgram {
         }
         let types = Arc::clone(self.output.as_ref()?.schema());
         let passed_on = |cell: &OutputCell| if let OutputCell::Input(column) = *cell { Some(column) } else { None };
-        Some(CopyTarget { cells: self.layout.cells().iter().map(passed_on).collect(), types })
+        Some(CopyTarget {
+            cells: self.layout.cells().iter().map(passed_on).collect(),
+            types,
+            takes_zstd: spec.copy_zstd,
+        })
     }
 }
 

@@ -88,6 +88,7 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
         limit: spec.limit,
         end_row: spec.end_row,
         copy_chunks: spec.copy_chunks,
+        copy_zstd: spec.copy_zstd,
         copied_group_rows: None,
         keyed_text: spec.keyed_text.clone(),
         sort_columns: spec.sort_columns.clone(),

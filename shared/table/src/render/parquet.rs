@@ -239,7 +239,7 @@ pub(super) fn append_chunk<W: Write + Send>(
 #[derive(Default)]
 pub struct ParquetJoiner {
     partial: BytesMut,
-    /// The compression codec of the output file; `None` if it is Snappy, which the incoming row groups already use.
+    /// The compression codec of the output file; `None` keeps the codec of each incoming column chunk.
     codec: Option<Codec>,
     file: Option<SerializedFileWriter<Written>>,
     written: Written,
@@ -269,7 +269,7 @@ impl Write for Written {
 impl ParquetJoiner {
     /// Creates a joiner for a file with this codec.
     pub fn with_codec(codec: Codec) -> Self {
-        Self { codec: (codec != Codec::Snappy).then_some(codec), ..Self::default() }
+        Self { codec: Some(codec), ..Self::default() }
     }
 
     /// Consumes the next chunk of a result, of any size. Returns the next bytes of the file.
@@ -426,7 +426,7 @@ fn append(
     for group in metadata.row_groups() {
         let mut next = file.next_row_group()?;
         for column in group.columns() {
-            let (bytes, column) = match codec {
+            let (bytes, column) = match codec.filter(|codec| codec.to_parquet() != column.compression()) {
                 Some(codec) => recompressed(&part, column, group.num_rows() as usize, codec)?,
                 None => (part.clone(), column.clone()),
             };
