@@ -1,6 +1,7 @@
 //! Builds the same column as evalexpr for a result that is an int in some rows and a float or decimal in others.
 
 use quipu_formula::typed::{RegisterType, TypedFormula};
+use quipu_kernel::columns::offsets_of;
 use quipu_spec::block::{Column, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
@@ -14,25 +15,31 @@ pub(super) fn is_int_or_decimal(typed: &TypedFormula) -> bool {
 /// Writes a column that mixes ints with another numeric type. `others` holds floats or, if there is a `scale`, decimals
 /// as scaled ints.
 pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &[u64], column: &mut Column) {
-    let other = |bits: u64| match scale {
-        Some(scale) => Scalar::Decimal(Decimal::new(bits.cast_signed().into(), scale).expect("64 bits fit")),
-        None => Scalar::Float(f64::from_bits(bits)),
-    };
     let mut values = if let Column::Mixed(values) = column { std::mem::take(values) } else { Vec::new() };
+    if values.iter().any(|value| matches!(value, Scalar::String(_) | Scalar::Tuple(_))) {
+        values.clear();
+    }
     values.resize(others.len(), Scalar::Empty);
-    for (((slot, bits), int), is_int) in values.iter_mut().zip(others).zip(ints).zip(are_ints) {
-        // Select without a branch, because the processor cannot predict which rows are ints.
-        let bits = std::hint::select_unpredictable(*is_int == 0, *bits, *int);
-        let value = if *is_int == 0 { other(bits) } else { Scalar::Int(bits.cast_signed()) };
-        if matches!(slot, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_)) {
-            // The old value is a number and owns no heap memory, so forget it. That avoids the function call that
-            // dropping a `Scalar` costs.
-            std::mem::forget(std::mem::replace(slot, value));
-        } else {
-            *slot = value;
-        }
+    // Write one type at a time, because the processor cannot predict which rows are ints.
+    let rows = values.iter_mut().zip(others);
+    match scale {
+        Some(scale) => rows.for_each(|(slot, bits)| {
+            overwrite(slot, Scalar::Decimal(Decimal::from_i64_units(bits.cast_signed(), scale)));
+        }),
+        None => rows.for_each(|(slot, bits)| overwrite(slot, Scalar::Float(f64::from_bits(*bits)))),
+    }
+    let mut int_rows = Vec::new();
+    offsets_of(&Vec::from_iter(are_ints.iter().take(others.len()).map(|is_int| *is_int != 0)), &mut int_rows);
+    for row in int_rows {
+        overwrite(&mut values[row as usize], Scalar::Int(ints[row as usize].cast_signed()));
     }
     *column = Column::Mixed(values);
+}
+
+/// Replaces a value that owns no heap memory. Dropping it would cost a function call.
+#[inline(always)]
+fn overwrite(slot: &mut Scalar, value: Scalar) {
+    std::mem::forget(std::mem::replace(slot, value));
 }
 
 /// Converts a mixed column to a single type if all its valid rows have that type.

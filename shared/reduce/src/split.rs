@@ -1,6 +1,7 @@
 //! Splits a column of mixed values by type, so that the kernels of each type can reduce it.
 
 use super::lanes::{Mask, Sparse};
+use quipu_kernel::columns::offsets_of;
 use quipu_spec::block::Decimals;
 use quipu_spec::job::Scalar;
 
@@ -43,8 +44,15 @@ impl Split {
         let (units, are_decimals) = (zeroed(self.decimals.0.units_mut(0), len), zeroed(&mut self.decimals.1.0, len));
         // `scales` is a bit set of the scales that occur among the decimals.
         let (mut scales, mut are_short) = (0_u64, true);
-        for (row, value) in mixed.iter().enumerate() {
-            match *value {
+        // Visit the ints first, so that the processor can predict the type of each value.
+        let mut flags = Vec::from_iter(mixed.iter().map(|value| matches!(value, Scalar::Int(_))));
+        let (mut rows, mut other_rows) = (Vec::new(), Vec::new());
+        offsets_of(&flags, &mut rows);
+        flags.iter_mut().for_each(|flag| *flag = !*flag);
+        offsets_of(&flags, &mut other_rows);
+        rows.append(&mut other_rows);
+        for row in rows.into_iter().map(|row| row as usize) {
+            match mixed[row] {
                 _ if !mask.valid(row) => {}
                 Scalar::Int(x) => (ints[row], are_ints[row]) = (x, true),
                 Scalar::Float(x) => (floats[row], are_floats[row]) = (x, true),

@@ -50,7 +50,8 @@ impl Decimal {
 
     /// Returns `units / 10^scale`. The scale must be at most [`DIGITS_MAX`].
     #[inline]
-    pub(crate) fn from_i64_units(units: i64, scale: u8) -> Self {
+    #[doc(hidden)]
+    pub fn from_i64_units(units: i64, scale: u8) -> Self {
         Self { high: units >> 63, low: units.cast_unsigned(), scale }
     }
 
