@@ -169,7 +169,9 @@ pub fn plain_float(cell: &[u8]) -> Option<f64> {
 
 fn any_float(cell: &[u8]) -> Option<f64> {
     let cell = trim(cell);
-    if cell.is_empty() || cell.len() > NUMBER_BYTES_MAX {
+    // Inference tries every cell, so words and dates are rejected before their encoding is checked.
+    let may_be_number = matches!(cell, [b'0'..=b'9' | b'-' | b'+' | b'.' | b'i' | b'I' | b'n' | b'N', ..]);
+    if !may_be_number || matches!(cell, [_, _, _, b'0'..=b'9', b'-', ..]) || cell.len() > NUMBER_BYTES_MAX {
         return None;
     }
     let value: f64 = std::str::from_utf8(cell).ok()?.parse().ok()?;
@@ -260,6 +262,9 @@ impl MomentKind {
     /// either.
     pub fn from_cell(cell: &[u8]) -> Option<Self> {
         let cell = trim(cell);
+        if let Some((_, has_offset)) = crate::plain::moments::timestamp(cell) {
+            return Some(if has_offset { Self::Absolute } else { Self::Local });
+        }
         let (date, time) = cell.split_at_checked(Self::DATE_BYTES)?;
         parse_date(date)?;
         if time.is_empty() {

@@ -2,7 +2,7 @@
 //! the other fields are never visited.
 
 use crate::csv_record::is_blank_line;
-use crate::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
+use crate::scan::{BLOCK, Marks, ScanState, WINDOW, scan_fields};
 use std::ops::Range;
 
 /// Bitmaps of the unquoted delimiters and line ends in a chunk of CSV, with one bit per byte. The chunk must begin at
@@ -34,7 +34,7 @@ impl ChunkMarks {
         self.may_have_stray_quote = false;
         let (mut state, mut marks) = (ScanState::Open, Marks::NONE);
         for window in bytes.chunks(WINDOW) {
-            state = scan(window, delimiter, state, &mut marks);
+            state = scan_fields(window, delimiter, state, &mut marks);
             self.may_have_stray_quote |= marks.may_have_stray_quote;
             let words = window.len().div_ceil(BLOCK);
             self.delimiters.extend_from_slice(&marks.delimiters[..words]);

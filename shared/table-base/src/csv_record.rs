@@ -1,6 +1,6 @@
 //! Splits in-memory CSV into records and fields.
 
-use super::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
+use super::scan::{BLOCK, Marks, ScanState, WINDOW, scan_fields};
 use super::stray_quotes::has_joined_rows;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -8,11 +8,39 @@ use std::ops::Range;
 /// One field of a record, as a byte range of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Field {
-    start: usize,
-    end: usize,
+    pub(crate) start: usize,
+    pub(crate) end: usize,
+}
+
+impl From<Range<usize>> for Field {
+    #[inline]
+    fn from(Range { start, end }: Range<usize>) -> Self {
+        Self { start, end }
+    }
 }
 
 impl Field {
+    /// Stands for a cell whose text is no range of the file, such as one with escapes. It is not empty.
+    pub const NOT_PLAIN: Self = Self { start: usize::MAX, end: 0 };
+
+    /// Whether the field has no bytes.
+    #[inline]
+    pub fn is_empty(self) -> bool {
+        self.start == self.end
+    }
+
+    /// Returns an empty field at the same position.
+    #[inline]
+    pub fn emptied(self) -> Self {
+        Self { end: self.start, ..self }
+    }
+
+    /// Returns a quoted field without its first and last byte.
+    #[inline]
+    pub fn inner(self) -> Self {
+        Self { start: self.start + 1, end: self.end - 1 }
+    }
+
     /// Returns the field's raw bytes, including any quotes.
     #[cfg_attr(not(debug_assertions), inline)]
     pub fn raw(self, bytes: &[u8]) -> &[u8] {
@@ -94,6 +122,57 @@ pub struct CsvCursor<'a> {
     next_end: usize,
     /// The end offset of the most recent scan window in which a field may have text after its closing quote.
     suspect_end: usize,
+    /// The same for a window that may have a quoted field, and for one that may have an escaped quote.
+    quoted_end: usize,
+    escaped_end: usize,
+}
+
+/// The wanted fields of consecutive records, column by column.
+#[derive(Debug)]
+pub struct FieldBatch {
+    /// For each column, the index of its field in a record.
+    indexes: Vec<usize>,
+    fields: Vec<Field>,
+    capacity: usize,
+    rows: usize,
+    rows_max: usize,
+}
+
+impl FieldBatch {
+    /// The number of fields in a batch. It is small enough that they and their records stay in the CPU cache.
+    const FIELDS: usize = 2000;
+    /// The minimum number of rows, which amortises the cost of each column in a wide table.
+    const ROWS_MIN: usize = 33;
+
+    /// Creates a batch of the fields at `indexes`.
+    pub fn new(indexes: Vec<usize>) -> Self {
+        let capacity = (Self::FIELDS / indexes.len().max(1)).max(Self::ROWS_MIN);
+        Self { fields: vec![Field::default(); capacity * indexes.len()], indexes, capacity, rows: 0, rows_max: 0 }
+    }
+
+    /// Removes all rows. The batch is then full at `rows_max` rows, or earlier.
+    pub fn reset(&mut self, rows_max: usize) {
+        (self.rows, self.rows_max) = (0, rows_max.min(self.capacity));
+    }
+
+    /// Whether no more rows may be added.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.rows == self.rows_max
+    }
+
+    /// Adds the row of a record with these fields. A missing field is empty.
+    pub fn push(&mut self, record: &[Field]) {
+        for (column, index) in self.indexes.iter().enumerate() {
+            self.fields[column * self.capacity + self.rows] = record.get(*index).copied().unwrap_or_default();
+        }
+        self.rows += 1;
+    }
+
+    /// Returns the fields of a column.
+    pub fn column(&self, column: usize) -> &[Field] {
+        &self.fields[column * self.capacity..][..self.rows]
+    }
 }
 
 /// The offsets of the delimiters and record ends in one scanned window of the input.
@@ -102,43 +181,54 @@ struct Stops {
     /// The offset of each delimiter and record end, with spare capacity for writing past the last one.
     offsets: Vec<u16>,
     len: usize,
-    /// The indexes of the record ends in `offsets`.
+    /// The indexes of the record ends in `offsets`, also with spare capacity.
     ends: Vec<u16>,
+    ends_len: usize,
 }
 
 /// Converts the first `words` words of the bitmaps in `marks` to offsets of delimiters and record ends.
+///
+/// It writes `STOPS` offsets and two ends at a time, even if fewer bits are set. A loop that handles one bit per iteration
+/// would suffer a branch misprediction at its exit.
 #[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
-fn list_stops(marks: &Marks, words: usize, stops: &mut Stops) {
-    stops.ends.clear();
-    let mut len = 0;
-    for (word, (delimiters, ends)) in marks.delimiters.iter().zip(marks.ends).take(words).enumerate() {
-        let (mut bits, mut ends, base) = (delimiters | ends, ends, (word * BLOCK) as u16);
-        while ends != 0 {
-            stops.ends.push(len as u16 + (bits & (ends ^ ends.wrapping_sub(1))).count_ones() as u16 - 1);
-            ends &= ends.wrapping_sub(1);
+fn list_stops<const STOPS: usize>(marks: &Marks, words: usize, stops: &mut Stops) {
+    let (offsets, indexes, mut len, mut ends_len) = (&mut stops.offsets[..], &mut stops.ends[..], 0_usize, 0_usize);
+    for word in 0..words.min(marks.ends.len()) {
+        let (bits, mut ends) = (marks.delimiters[word] | marks.ends[word], marks.ends[word]);
+        let mut at = ends_len;
+        ends_len = ends_len.wrapping_add(ends.count_ones() as usize);
+        loop {
+            for index in &mut indexes[at..][..2] {
+                *index = (len as u16).wrapping_add((bits & !ends & ends.wrapping_sub(1)).count_ones() as u16);
+                ends &= ends.wrapping_sub(1);
+            }
+            if ends == 0 {
+                break;
+            }
+            at += 2;
         }
-        let count = bits.count_ones() as usize;
-        // Write twelve offsets per iteration, even if fewer bits are set. A loop that handles one bit per iteration
-        // would suffer a branch misprediction at its exit.
-        for twelve in stops.offsets[len..].as_chunks_mut::<12>().0 {
-            for offset in twelve {
+        let (mut bits, mut at, base) = (bits, len, (word * BLOCK) as u16);
+        len = len.wrapping_add(bits.count_ones() as usize);
+        loop {
+            for offset in &mut offsets[at..][..STOPS] {
                 *offset = base.wrapping_add(bits.trailing_zeros() as u16);
                 bits &= bits.wrapping_sub(1);
             }
             if bits == 0 {
                 break;
             }
+            at += STOPS;
         }
-        len += count;
     }
-    stops.len = len;
+    (stops.len, stops.ends_len) = (len, ends_len);
 }
 
 impl<'a> CsvCursor<'a> {
     /// Creates a cursor at the start of `bytes`.
     pub fn new(bytes: &'a [u8], delimiter: u8) -> Self {
         let (marks, state) = (Marks::NONE, ScanState::Open);
-        let stops = Stops { offsets: vec![0; bytes.len().min(WINDOW) + BLOCK], len: 0, ends: Vec::new() };
+        let offsets = vec![0; bytes.len().min(WINDOW) + BLOCK];
+        let stops = Stops { ends: offsets.clone(), offsets, len: 0, ends_len: 0 };
         Self {
             bytes,
             delimiter,
@@ -151,6 +241,8 @@ impl<'a> CsvCursor<'a> {
             next_stop: 0,
             next_end: 0,
             suspect_end: 0,
+            quoted_end: 0,
+            escaped_end: 0,
         }
     }
 
@@ -159,7 +251,7 @@ impl<'a> CsvCursor<'a> {
         fields.clear();
         let (mut record_start, mut start, mut count) = (self.position, self.position, 0_usize);
         loop {
-            let end = self.stops.ends.get(self.next_end).map(|end| usize::from(*end) + 1);
+            let end = self.stops.ends[..self.stops.ends_len].get(self.next_end).map(|end| usize::from(*end) + 1);
             let own = &self.stops.offsets[self.next_stop..end.unwrap_or(self.stops.len)];
             let base = self.base;
             fields.extend(own[..own.len().min(fields_max.saturating_sub(count))].iter().map(|offset| {
@@ -193,6 +285,58 @@ impl<'a> CsvCursor<'a> {
         }
     }
 
+    /// Adds the next records to `batch`, and their ranges to `records`, for as long as they have `columns` fields and
+    /// valid quotes, and end in the scanned window. [`Self::next_record`] reads the record after them.
+    pub fn split_regular(&mut self, columns: usize, batch: &mut FieldBatch, records: &mut Vec<Range<usize>>) {
+        if self.position < self.suspect_end || self.next_stop == 0 {
+            return;
+        }
+        let (offsets, base, bytes) = (&self.stops.offsets[..], self.base, self.bytes);
+        let (fields, indexes, mut row) = (&mut batch.fields[..], &batch.indexes[..], batch.rows);
+        let between = |before: u16, end: u16| base.wrapping_add(usize::from(before) + 1)..base.wrapping_add(end.into());
+        // The index in `offsets` of the previous line's end.
+        let mut before = self.next_stop - 1;
+        let mut ends = &self.stops.ends[self.next_end..self.stops.ends_len];
+        while let [end, later @ ..] = ends
+            && row < batch.rows_max
+        {
+            let end = usize::from(*end);
+            let (own, range) = (&offsets[before..=end], between(offsets[before], offsets[end]));
+            if !is_blank_line(&bytes[range.clone()], self.delimiter) {
+                if end - before != columns {
+                    break;
+                }
+                let mut at = row;
+                for index in indexes {
+                    fields[at] = between(own[*index], own[*index + 1]).into();
+                    at = at.wrapping_add(batch.capacity);
+                }
+                records.push(range);
+                row += 1;
+            }
+            (before, ends) = (end, later);
+        }
+        (self.next_stop, self.next_end) = (before + 1, self.stops.ends_len - ends.len());
+        (self.position, batch.rows) = (base + usize::from(offsets[before]) + 1, row);
+    }
+
+    /// Returns the texts of `fields`, which this cursor has read in this order: each field without its quotes, or
+    /// [`Field::NOT_PLAIN`].
+    pub fn unquoted<'f>(&self, fields: &'f [Field], buffer: &'f mut Vec<Field>) -> &'f [Field] {
+        let is_quoted = |field: &Field| self.bytes.get(field.start) == Some(&b'"');
+        if fields.first().is_none_or(|first| first.start >= self.quoted_end) || !fields.iter().any(is_quoted) {
+            return fields;
+        }
+        let irregular_end = self.suspect_end.max(self.escaped_end);
+        buffer.clear();
+        buffer.extend(fields.iter().map(|field| match field.raw(self.bytes) {
+            [b'"', text @ .., b'"'] if field.start >= irregular_end || !text.contains(&b'"') => field.inner(),
+            [b'"', ..] => Field::NOT_PLAIN,
+            _ => *field,
+        }));
+        buffer
+    }
+
     #[inline]
     fn record(&self, range: Range<usize>, fields: usize, unclosed: bool) -> CsvRecord {
         let is_joined = range.start < self.suspect_end && has_joined_rows(&self.bytes[range.clone()], self.delimiter);
@@ -202,12 +346,20 @@ impl<'a> CsvCursor<'a> {
     /// Scans the next window of the input for delimiters and record ends. Returns false at the end of the input.
     fn scan_window(&mut self) -> bool {
         let window = &self.bytes[self.scanned..self.bytes.len().min(self.scanned + WINDOW)];
-        self.state = scan(window, self.delimiter, self.state, &mut self.marks);
-        list_stops(&self.marks, window.len().div_ceil(BLOCK), &mut self.stops);
+        self.state = scan_fields(window, self.delimiter, self.state, &mut self.marks);
+        // The previous window predicts how many stops a word has.
+        let list = if self.stops.len < 6 * WINDOW / BLOCK { list_stops::<9> } else { list_stops::<14> };
+        list(&self.marks, window.len().div_ceil(BLOCK), &mut self.stops);
         (self.base, self.scanned) = (self.scanned, self.scanned + window.len());
         (self.next_stop, self.next_end) = (0, 0);
         if self.marks.may_have_stray_quote {
             self.suspect_end = self.scanned;
+        }
+        if self.marks.may_have_quote {
+            self.quoted_end = self.scanned;
+        }
+        if self.marks.may_have_escape {
+            self.escaped_end = self.scanned;
         }
         !window.is_empty()
     }

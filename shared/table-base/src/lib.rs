@@ -1,9 +1,9 @@
 //! What all table formats share: errors, warnings, limits and the names of columns.
 //!
 //! The per-byte loops of text tables are here too, because this small crate is optimised in every profile: [`scan`] and
-//! [`csv_record`] split CSV, and [`cell`] parses values. These loops must not be generic, or they would be compiled in
-//! the calling crate, which may be unoptimised. For the same reason, functions that are called for each cell are marked
-//! `inline` only in builds without debug assertions.
+//! [`csv_record`] split CSV, [`json_syntax`] skips JSON, and [`cell`] and [`plain`] parse values. These loops must not
+//! be generic, or they would be compiled in the calling crate, which may be unoptimised. For the same reason, functions
+//! that are called for each cell are marked `inline` only in builds without debug assertions.
 //!
 //! Other code that reads or writes a format belongs in `quipu-columnar` or `quipu-table`. Other crates import these
 //! items from `quipu-table`.
@@ -14,7 +14,9 @@ pub mod cell;
 pub mod csv_marks;
 pub mod csv_record;
 mod error;
+pub mod json_syntax;
 pub mod names;
+pub mod plain;
 mod registry;
 pub mod scan;
 mod spellings;

@@ -7,6 +7,7 @@
 
 use multiversion::multiversion;
 use multiversion::target::match_target;
+use std::hint::select_unpredictable;
 
 /// Bytes per block: one for each bit of a word.
 pub const BLOCK: usize = 64;
@@ -41,6 +42,10 @@ pub struct Marks {
     pub blanks: [u64; BLOCKS],
     /// Whether some field may have more text after its closing quote, as in `"a"b`. False positives are possible.
     pub may_have_stray_quote: bool,
+    /// Whether some field may be quoted.
+    pub(crate) may_have_quote: bool,
+    /// Whether some field may have an escaped quote (`""`).
+    pub(crate) may_have_escape: bool,
     /// 1 if the last scanned byte is a closing quote, else 0. This carries over to the scan of the next window.
     closes_quote: u64,
 }
@@ -53,6 +58,8 @@ impl Marks {
         line_feeds: [0; BLOCKS],
         blanks: [0; BLOCKS],
         may_have_stray_quote: false,
+        may_have_quote: false,
+        may_have_escape: false,
         closes_quote: 0,
     };
 }
@@ -62,64 +69,177 @@ impl Marks {
 struct Found {
     quotes: u64,
     line_feeds: u64,
-    returns: u64,
+    /// Line feeds and carriage returns.
+    ends: u64,
     delimiters: u64,
     blanks: u64,
+    /// Blanks and delimiters.
+    padding: u64,
 }
 
 /// Scans at most [`WINDOW`] bytes, starting in `state`, and returns the state after the last byte. Words of `marks`
 /// beyond the last byte are left unchanged.
+pub fn scan(bytes: &[u8], delimiter: u8, state: ScanState, marks: &mut Marks) -> ScanState {
+    scan_marks::<true>(bytes, delimiter, state, marks)
+}
+
+/// Like [`scan`], but leaves the bitmaps of line feeds and blanks unchanged.
+pub(crate) fn scan_fields(bytes: &[u8], delimiter: u8, state: ScanState, marks: &mut Marks) -> ScanState {
+    scan_marks::<false>(bytes, delimiter, state, marks)
+}
+
 #[multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
-pub fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks) -> ScanState {
-    let (blocks, rest) = bytes.as_chunks::<BLOCK>();
-    let mut padded = [0; BLOCK];
-    if let Some(head) = padded.get_mut(..rest.len()) {
-        head.copy_from_slice(rest);
+fn scan_marks<const LINES: bool>(bytes: &[u8], delimiter: u8, state: ScanState, marks: &mut Marks) -> ScanState {
+    #[inline(always)]
+    fn store<const LINES: bool>(marks: &mut Marks, word: usize, found: Found, inside: u64) {
+        (marks.delimiters[word], marks.ends[word]) = (found.delimiters & !inside, found.ends & !inside);
+        if LINES {
+            (marks.line_feeds[word], marks.blanks[word]) = (found.line_feeds, found.blanks);
+        }
     }
-    let (mut strays, mut closes_quote) = (0, marks.closes_quote);
-    for word in 0..bytes.len().div_ceil(BLOCK).min(BLOCKS) {
-        let (block, len) = if word < blocks.len() { (&blocks[word], BLOCK) } else { (&padded, rest.len()) };
+    let (blocks, rest) = bytes[..bytes.len().min(WINDOW)].as_chunks::<BLOCK>();
+    let mut quoting = Quoting::new(state, marks.closes_quote);
+    for (word, block) in blocks.iter().enumerate() {
         let found = match_target! {
             "x86_64+avx2+bmi1+bmi2+lzcnt+popcnt" => find_avx2(block, delimiter),
             _ => find(block, delimiter),
         };
-        let (inside, after) =
-            quoted(found, state, len).unwrap_or_else(|| quoted_by_bytes(block, delimiter, state, len));
-        // A short last block is padded with zero bytes, which match neither a delimiter nor a line end.
-        marks.delimiters[word] = found.delimiters & !inside;
-        marks.ends[word] = (found.line_feeds | found.returns) & !inside;
-        marks.line_feeds[word] = found.line_feeds;
-        marks.blanks[word] = found.blanks;
-        let closing = found.quotes & !inside;
-        strays |= (closing << 1 | closes_quote) & !(found.delimiters | found.line_feeds | found.returns | found.quotes);
-        (state, closes_quote) = (after, closing >> 63);
+        store::<LINES>(marks, word, found, quoting.advance(block, BLOCK, found, delimiter));
     }
-    (marks.may_have_stray_quote, marks.closes_quote) = (strays != 0, closes_quote);
-    state
+    if !rest.is_empty() {
+        // A short last block is padded with zero bytes, which match neither a delimiter nor a line end.
+        let mut padded = [0; BLOCK];
+        padded[..rest.len()].copy_from_slice(rest);
+        let found = find(&padded, delimiter);
+        store::<LINES>(marks, blocks.len(), found, quoting.advance(&padded, rest.len(), found, delimiter));
+    }
+    (marks.may_have_stray_quote, marks.closes_quote) = (quoting.strays != 0, quoting.closes);
+    (marks.may_have_quote, marks.may_have_escape) = (quoting.recent != 0, quoting.escapes != 0);
+    quoting.state()
 }
 
-/// Returns the bitmap of bytes within quotes, and the state after `len` bytes. Returns `None` if a quote is in the
-/// middle of an unquoted field.
-#[inline(always)]
-fn quoted(found: Found, state: ScanState, len: usize) -> Option<(u64, ScanState)> {
-    let Found { quotes, line_feeds, returns, delimiters, .. } = found;
-    let carry = if state == ScanState::Quoted { u64::MAX } else { 0 };
-    // The bitmap includes each opening quote, but not the closing one.
-    let inside = parity(quotes) ^ carry;
-    let (opening, closing) = (quotes & inside, quotes & !inside);
-    let before_open = delimiters | line_feeds | returns | closing;
-    if opening & !(before_open << 1 | u64::from(state == ScanState::Open)) != 0 {
-        return None;
+/// The position within a line of CSV.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinePosition {
+    /// After a line end.
+    Between,
+    /// The line has only blanks and delimiters so far. It counts as a record only if some other byte follows.
+    Leading,
+    /// Within a record.
+    Within,
+}
+
+/// The result of [`count_records`].
+#[derive(Clone, Copy, Debug)]
+pub struct RecordCount {
+    /// The number of bytes that were consumed, a multiple of [`BLOCK`].
+    pub bytes: usize,
+    /// The number of records that begin in these bytes.
+    pub records: u64,
+    /// The number of `\n` bytes in them.
+    pub line_feeds: u64,
+    /// The offset of the last line that begins in them and is not empty.
+    pub last_line: Option<usize>,
+    /// The state after them.
+    pub state: (ScanState, LinePosition),
+}
+
+/// Counts the records in the whole blocks of `bytes`, without locating fields. Stops before the block in which the
+/// count would exceed `records_max`.
+#[multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
+pub fn count_records(bytes: &[u8], delimiter: u8, state: (ScanState, LinePosition), records_max: u64) -> RecordCount {
+    let mut quoting = Quoting::new(state.0, 0);
+    let (mut after_end, mut is_leading) =
+        (u64::from(state.1 == LinePosition::Between), state.1 == LinePosition::Leading);
+    let (mut len, mut records_left, mut line_feeds) = (0_usize, records_max, 0_u64);
+    // The offset after the first byte of the last line, or 0.
+    let mut after_begin = 0_usize;
+    for block in bytes.as_chunks::<BLOCK>().0 {
+        let found = match_target! {
+            "x86_64+avx2+bmi1+bmi2+lzcnt+popcnt" => find_avx2(block, delimiter),
+            _ => find(block, delimiter),
+        };
+        let mut next = quoting;
+        let ends = found.ends & !next.advance(block, BLOCK, found, delimiter);
+        let begins = (ends << 1 | after_end) & !ends;
+        // The carry of a line's first bit passes through its leading padding, to its first content or to its end.
+        let (carried, overflows) = found.padding.overflowing_add(begins | u64::from(is_leading));
+        let records = (carried & !(found.padding | ends)).count_ones();
+        let Some(left) = records_left.checked_sub(records.into()) else { break };
+        (quoting, records_left, after_end, is_leading) = (next, left, ends >> 63, overflows);
+        len = len.wrapping_add(BLOCK);
+        line_feeds = line_feeds.wrapping_add(found.line_feeds.count_ones().into());
+        after_begin = select_unpredictable(begins != 0, len.wrapping_sub(begins.leading_zeros() as usize), after_begin);
     }
-    let last = 1_u64 << (len.wrapping_sub(1) & 63);
-    let after = if inside & last != 0 {
-        ScanState::Quoted
-    } else if before_open & last != 0 {
-        ScanState::Open
-    } else {
-        ScanState::Plain
+    let line = match (after_end, is_leading) {
+        (1, _) => LinePosition::Between,
+        (_, true) => LinePosition::Leading,
+        (_, false) => LinePosition::Within,
     };
-    Some((inside, after))
+    let (records, last_line) = (records_max - records_left, after_begin.checked_sub(1));
+    RecordCount { bytes: len, records, line_feeds, last_line, state: (quoting.state(), line) }
+}
+
+/// Tracks quotes from block to block.
+#[derive(Clone, Copy)]
+struct Quoting {
+    /// All ones within quotes, else 0.
+    carry: u64,
+    /// Outside quotes, 1 if a quote would start quoted text, else 0.
+    opens: u64,
+    /// 1 after a closing quote, else 0.
+    closes: u64,
+    /// One bit for each of the last 64 blocks, which is set if it has quoted text. Unlike a test of a single block, a
+    /// test of all of them is predictable.
+    recent: u64,
+    /// Not 0 if text has followed a closing quote.
+    strays: u64,
+    /// Not 0 if a quote has followed a closing quote.
+    escapes: u64,
+}
+
+impl Quoting {
+    #[inline(always)]
+    fn new(state: ScanState, closes: u64) -> Self {
+        let carry = if state == ScanState::Quoted { u64::MAX } else { 0 };
+        Self { carry, opens: u64::from(state == ScanState::Open), closes, recent: closes, strays: 0, escapes: 0 }
+    }
+
+    #[inline(always)]
+    fn state(self) -> ScanState {
+        match (self.carry, self.opens) {
+            (0, 0) => ScanState::Plain,
+            (0, _) => ScanState::Open,
+            _ => ScanState::Quoted,
+        }
+    }
+
+    /// Advances by the first `len` bytes of a block. Returns the bitmap of the bytes within quotes, which includes each
+    /// opening quote, but not the closing one.
+    #[inline(always)]
+    fn advance(&mut self, block: &[u8; BLOCK], len: usize, found: Found, delimiter: u8) -> u64 {
+        let (quotes, last) = (found.quotes, len - 1);
+        self.recent = self.recent << 1 | u64::from(quotes | self.carry != 0);
+        if self.recent == 0 {
+            self.opens = (found.ends >> last & 1) | u64::from(block[last] == delimiter);
+            return 0;
+        }
+        let (mut inside, separators) = (parity(quotes) ^ self.carry, found.delimiters | found.ends);
+        let before_open = separators | (quotes & !inside);
+        if quotes & inside & !(before_open << 1 | self.opens) == 0 {
+            self.opens = before_open >> last & 1;
+        } else {
+            // A quote is in the middle of an unquoted field.
+            let after;
+            (inside, after) = quoted_by_bytes(block, delimiter, self.state(), len);
+            self.opens = u64::from(after == ScanState::Open);
+        }
+        let after_closing = (quotes & !inside) << 1 | self.closes;
+        self.strays |= after_closing & !(separators | quotes);
+        self.escapes |= after_closing & quotes;
+        (self.carry, self.closes) = ((inside >> last & 1).wrapping_neg(), (quotes & !inside) >> 63);
+        inside
+    }
 }
 
 /// Returns the prefix XOR: bit `i` is the parity of bits 0 to `i` inclusive.
@@ -131,7 +251,8 @@ fn parity(mut bits: u64) -> u64 {
     bits
 }
 
-/// Slow path of [`quoted`]: computes the same result byte by byte, and also handles quotes within unquoted fields.
+/// Returns the bitmap of the bytes within quotes, and the state after `len` bytes. It works byte by byte, and so also
+/// handles quotes within unquoted fields.
 #[cold]
 fn quoted_by_bytes(block: &[u8; BLOCK], delimiter: u8, mut state: ScanState, len: usize) -> (u64, ScanState) {
     let mut inside = 0;
@@ -151,13 +272,9 @@ fn quoted_by_bytes(block: &[u8; BLOCK], delimiter: u8, mut state: ScanState, len
 
 #[inline(always)]
 fn find(block: &[u8; BLOCK], delimiter: u8) -> Found {
-    Found {
-        quotes: equal(block, b'"'),
-        line_feeds: equal(block, b'\n'),
-        returns: equal(block, b'\r'),
-        delimiters: equal(block, delimiter),
-        blanks: equal(block, b' ') | equal(block, b'\t'),
-    }
+    let (line_feeds, delimiters) = (equal(block, b'\n'), equal(block, delimiter));
+    let (ends, blanks) = (line_feeds | equal(block, b'\r'), equal(block, b' ') | equal(block, b'\t'));
+    Found { quotes: equal(block, b'"'), line_feeds, ends, delimiters, blanks, padding: blanks | delimiters }
 }
 
 /// Returns the bitmap of the bytes that equal `needle`. Compares eight bytes at a time in a u64.
@@ -180,39 +297,37 @@ fn equal(block: &[u8; BLOCK], needle: u8) -> u64 {
 
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2,bmi1,bmi2,lzcnt,popcnt")]
+#[inline]
 fn find_avx2(block: &[u8; BLOCK], delimiter: u8) -> Found {
     use std::arch::x86_64::{
-        _mm256_cmpeq_epi8, _mm256_movemask_epi8, _mm256_set1_epi8, _mm256_setr_epi64x, _mm256_shuffle_epi8,
+        __m256i, _mm256_cmpeq_epi8, _mm256_movemask_epi8, _mm256_or_si256, _mm256_set1_epi8, _mm256_setr_epi64x,
+        _mm256_shuffle_epi8,
     };
-    let load = |bytes: &[u8; 32]| {
-        let [a, b, c, d] = [0, 1, 2, 3].map(|word| {
-            let mut bits = [0; 8];
-            bits.copy_from_slice(&bytes[8 * word..8 * word + 8]);
-            i64::from_le_bytes(bits)
-        });
-        _mm256_setr_epi64x(a, b, c, d)
-    };
-    let (halves, _) = block.as_chunks::<32>();
-    let (low, high) = (load(&halves[0]), load(&halves[1]));
+    let word = |at: usize| i64::from_le_bytes(block.as_chunks().0[at]);
+    let low = _mm256_setr_epi64x(word(0), word(1), word(2), word(3));
+    let high = _mm256_setr_epi64x(word(4), word(5), word(6), word(7));
     let equal = |needle: u8| {
         let needles = _mm256_set1_epi8(needle.cast_signed());
-        let low = _mm256_movemask_epi8(_mm256_cmpeq_epi8(low, needles)).cast_unsigned();
-        let high = _mm256_movemask_epi8(_mm256_cmpeq_epi8(high, needles)).cast_unsigned();
-        u64::from(low) | u64::from(high) << 32
+        [_mm256_cmpeq_epi8(low, needles), _mm256_cmpeq_epi8(high, needles)]
+    };
+    let either = |a: [__m256i; 2], b: [__m256i; 2]| [_mm256_or_si256(a[0], b[0]), _mm256_or_si256(a[1], b[1])];
+    let bits = |[low, high]: [__m256i; 2]| {
+        u64::from(_mm256_movemask_epi8(low).cast_unsigned())
+            | u64::from(_mm256_movemask_epi8(high).cast_unsigned()) << 32
     };
     // Find spaces and tabs with one comparison. The shuffle looks up each byte in `table` by its low four bits, and
     // only a space or a tab is mapped to itself.
     let (space, tab) = (i64::from(b' '), i64::from(b'\t') << 8);
     let table = _mm256_setr_epi64x(space, tab, space, tab);
-    let blanks = |half| {
-        u64::from(_mm256_movemask_epi8(_mm256_cmpeq_epi8(half, _mm256_shuffle_epi8(table, half))).cast_unsigned())
-    };
+    let blank = |half| _mm256_cmpeq_epi8(half, _mm256_shuffle_epi8(table, half));
+    let (line_feeds, delimiters, blanks) = (equal(b'\n'), equal(delimiter), [blank(low), blank(high)]);
     Found {
-        quotes: equal(b'"'),
-        line_feeds: equal(b'\n'),
-        returns: equal(b'\r'),
-        delimiters: equal(delimiter),
-        blanks: blanks(low) | blanks(high) << 32,
+        quotes: bits(equal(b'"')),
+        line_feeds: bits(line_feeds),
+        ends: bits(either(line_feeds, equal(b'\r'))),
+        delimiters: bits(delimiters),
+        blanks: bits(blanks),
+        padding: bits(either(blanks, delimiters)),
     }
 }
 

@@ -80,6 +80,20 @@ impl NestedNames {
         nested
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Returns the index of the column with this dotted name.
+    pub(crate) fn slot(&self, name: &str) -> Option<usize> {
+        self.slots.get(name).copied()
+    }
+
+    /// Returns whether a column is nested in the value with this dotted name.
+    pub(crate) fn is_outer(&self, name: &str) -> bool {
+        self.outer.contains(name)
+    }
+
     /// Looks up the nested columns in `record`, and stores their JSON text in `values`. Does nothing if top-level keys
     /// have already supplied a value for each of these columns.
     pub(crate) fn fill<'r>(&self, record: &'r [u8], values: &mut [Option<&'r str>]) {

@@ -1,7 +1,7 @@
 //! Indexes the blocks of rows in a text file, in one streaming pass.
 
 use super::json_record::is_blank;
-use super::scan::{self, BLOCK, Marks, WINDOW, scan};
+use super::scan::{BLOCK, LinePosition, Marks, ScanState, count_records, scan};
 use super::{BLOCK_BYTES_MAX, BOM, RECORD_BYTES_MAX, TableError, check_delimiter, not_columnar};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::{TableFormat, TableSchema};
@@ -37,28 +37,17 @@ impl RecordIndex {
     }
 }
 
-/// The indexer's position relative to records, after the bytes pushed so far.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ScanState {
-    /// The indexer is at the start of the file, and has seen this many bytes, all of which match a byte order mark.
-    Start(usize),
-    /// Between records (or, for JSON-lines, in the blanks before one).
-    Between,
-    /// The current CSV line has only blanks and delimiters so far. It counts as a record only if some other byte
-    /// follows.
-    Leading,
-    /// Within a record.
-    Within,
-}
-
 /// Finds the records of a file that arrives in chunks of any size. Uses 16 bytes of memory per block.
 #[derive(Clone, Debug)]
 pub struct RecordIndexer {
     format: TableFormat,
     delimiter: u8,
-    state: ScanState,
+    /// At the start of the file, the number of bytes so far, all of which match a byte order mark.
+    mark_bytes: Option<usize>,
+    /// In JSON lines, the blanks before a record count as between records.
+    state: LinePosition,
     /// The CSV quoting state at the current position.
-    quotes: scan::ScanState,
+    quotes: ScanState,
     /// Number of bytes before the current chunk.
     offset: u64,
     /// The number of line feeds seen so far.
@@ -89,8 +78,9 @@ impl RecordIndexer {
         Ok(Self {
             format,
             delimiter,
-            state: ScanState::Start(0),
-            quotes: scan::ScanState::Open,
+            mark_bytes: Some(0),
+            state: LinePosition::Between,
+            quotes: ScanState::Open,
             offset: 0,
             line_feeds: 0,
             record_start: 0,
@@ -117,12 +107,12 @@ impl RecordIndexer {
     /// offset of every `stride`-th record. `stride` must be a power of two.
     pub(super) fn starting_at(self, offset: u64, stride: u64) -> Self {
         let own = Self { offset, record_start: offset, stride_mask: stride - 1, ..self };
-        if offset == 0 { own } else { Self { state: ScanState::Between, header: false, ..own } }
+        if offset == 0 { own } else { Self { mark_bytes: None, header: false, ..own } }
     }
 
     /// Returns whether the bytes pushed so far end at a record boundary, with any CSV header already complete.
     pub(super) fn is_between_records(&self) -> bool {
-        self.state == ScanState::Between && !self.header
+        self.state == LinePosition::Between && self.mark_bytes.is_none() && !self.header
     }
 
     /// Returns the line number of each offset in [`Self::offsets`].
@@ -136,7 +126,7 @@ impl RecordIndexer {
 
     /// If the bytes pushed so far end inside quotes, returns the line number at which the last record begins.
     pub(super) fn open_quote(&self) -> Option<u64> {
-        (self.quotes == scan::ScanState::Quoted).then_some(self.record_line)
+        (self.quotes == ScanState::Quoted).then_some(self.record_line)
     }
 
     /// Returns the number of rows seen so far, including a last row that is still incomplete.
@@ -155,55 +145,71 @@ impl RecordIndexer {
             }
         }
         self.offset += bytes.len() as u64;
-        if self.state == ScanState::Within {
-            self.check_length(self.offset, self.quotes == scan::ScanState::Quoted)?;
+        if self.state == LinePosition::Within {
+            self.check_length(self.offset, self.quotes == ScanState::Quoted)?;
         }
         Ok(())
     }
 
     /// Finishes indexing after the last bytes of the file, and returns the index.
     pub fn finish(mut self) -> Result<RecordIndex, TableError> {
-        if matches!(self.state, ScanState::Start(1..)) {
+        if matches!(self.mark_bytes, Some(1..)) {
             self.begin_record(0);
-            self.state = ScanState::Within;
+            self.state = LinePosition::Within;
         }
-        if self.state == ScanState::Within {
-            self.check_length(self.offset, self.quotes == scan::ScanState::Quoted)?;
+        if self.state == LinePosition::Within {
+            self.check_length(self.offset, self.quotes == ScanState::Quoted)?;
         }
         Ok(RecordIndex { blocks: self.blocks, records: self.records, bytes: self.offset })
     }
 
     /// Skips a byte order mark at the start of the file. Returns the number of bytes consumed from this chunk.
     fn skip_mark(&mut self, bytes: &[u8]) -> usize {
-        let ScanState::Start(seen) = self.state else { return 0 };
+        let Some(seen) = self.mark_bytes.take() else { return 0 };
         let equal = BOM[seen..].iter().zip(bytes).take_while(|(mark, byte)| mark == byte).count();
         if seen + equal == BOM.len() {
-            self.state = ScanState::Between;
-        } else if equal == bytes.len() {
-            self.state = ScanState::Start(seen + equal);
-        } else if seen + equal == 0 {
-            self.state = ScanState::Between;
-        } else {
+            return equal;
+        }
+        if equal == bytes.len() {
+            self.mark_bytes = Some(seen + equal);
+        } else if seen + equal > 0 {
             // Bytes that match only the start of a byte order mark are data, and begin the first record.
             self.begin_record(0);
-            self.state = ScanState::Within;
-            self.quotes = scan::ScanState::Plain;
+            self.state = LinePosition::Within;
+            self.quotes = ScanState::Plain;
         }
         equal
     }
 
-    fn push_csv(&mut self, bytes: &[u8], start: usize) -> Result<(), TableError> {
+    fn push_csv(&mut self, bytes: &[u8], mut at: usize) -> Result<(), TableError> {
         let mut marks = Marks::NONE;
-        let mut base = self.offset + start as u64;
-        for window in bytes[start..].chunks(WINDOW) {
-            self.quotes = scan(window, self.delimiter, self.quotes, &mut marks);
-            for (word, block) in window.chunks(BLOCK).enumerate() {
-                let padding = marks.delimiters[word] | marks.blanks[word];
-                self.take_block(base, block.len(), marks.ends[word], marks.line_feeds[word], padding)?;
-                base += block.len() as u64;
+        loop {
+            if !self.header {
+                at += self.skip_records(self.offset + at as u64, &bytes[at..]);
             }
+            let Some(block) = bytes[at..].chunks(BLOCK).next() else { return Ok(()) };
+            self.quotes = scan(block, self.delimiter, self.quotes, &mut marks);
+            let padding = marks.delimiters[0] | marks.blanks[0];
+            self.take_block(self.offset + at as u64, block.len(), marks.ends[0], marks.line_feeds[0], padding)?;
+            at += block.len();
         }
-        Ok(())
+    }
+
+    /// Counts the records in `bytes`, which start at `base`, until shortly before one whose offset must be stored or
+    /// whose length must be checked. Returns the number of bytes consumed.
+    fn skip_records(&mut self, base: u64, bytes: &[u8]) -> usize {
+        let block_limit = self.blocks.last().map_or(u64::MAX, |block| block + BLOCK_BYTES_MAX);
+        let len = block_limit.min(self.record_start + RECORD_BYTES_MAX).saturating_sub(base).min(bytes.len() as u64);
+        let records_max = self.records.wrapping_neg() & self.stride_mask;
+        let count = count_records(&bytes[..len as usize], self.delimiter, (self.quotes, self.state), records_max);
+        (self.quotes, self.state) = count.state;
+        self.records += count.records;
+        self.line_feeds += count.line_feeds;
+        if let Some(start) = count.last_line {
+            let later_lines = memchr::memchr_iter(b'\n', &bytes[start..count.bytes]).count() as u64;
+            (self.record_start, self.record_line) = (base + start as u64, self.line_after(0) - later_lines);
+        }
+        count.bytes
     }
 
     /// Processes up to [`BLOCK`] bytes starting at `base`. The bitmaps mark record ends, line feeds, and padding
@@ -219,44 +225,28 @@ impl RecordIndexer {
         // Find the starts of lines: the bytes that follow a line end and are not line ends themselves. Each line
         // extends to the next line end.
         let all = u64::MAX >> BLOCK.saturating_sub(len);
-        let is_leading = self.state == ScanState::Leading;
-        let after_end = ends << 1 | u64::from(self.state == ScanState::Between);
+        let is_leading = self.state == LinePosition::Leading;
+        let after_end = ends << 1 | u64::from(self.state == LinePosition::Between);
         let begins = !ends & after_end & all;
-        let count = u64::from(begins.count_ones());
-        let left_in_block = self.records.wrapping_neg() & self.stride_mask;
-        let end = base + len as u64;
-        let is_long = end - self.record_start > RECORD_BYTES_MAX
-            || self.blocks.last().is_some_and(|block| end - block > BLOCK_BYTES_MAX);
-        if self.header || is_long || count > left_in_block || is_leading || begins & padding != 0 {
-            // Find the first byte of each line that is not padding (a blank or a delimiter). Adding the line's start
-            // bit to `padding` propagates a carry through the leading padding to that byte.
-            let contents = padding.wrapping_add(begins | u64::from(is_leading)) & !padding & !ends & all;
-            let mut events = begins | contents | (ends & !after_end);
-            while events != 0 {
-                let bit = events & events.wrapping_neg();
-                let at = base + u64::from(bit.trailing_zeros());
-                if begins & bit != 0 {
-                    (self.record_start, self.record_line) = (at, self.line_after(line_feeds & bit.wrapping_sub(1)));
-                    self.state = ScanState::Leading;
-                }
-                if contents & bit != 0 {
-                    self.count_record();
-                    self.state = ScanState::Within;
-                }
-                if ends & bit != 0 && std::mem::replace(&mut self.state, ScanState::Between) == ScanState::Within {
-                    self.end_record(at)?;
-                }
-                events ^= bit;
+        // Find the first byte of each line that is not padding (a blank or a delimiter). Adding the line's start
+        // bit to `padding` propagates a carry through the leading padding to that byte.
+        let contents = padding.wrapping_add(begins | u64::from(is_leading)) & !padding & !ends & all;
+        let mut events = begins | contents | (ends & !after_end);
+        while events != 0 {
+            let bit = events & events.wrapping_neg();
+            let at = base + u64::from(bit.trailing_zeros());
+            if begins & bit != 0 {
+                (self.record_start, self.record_line) = (at, self.line_after(line_feeds & bit.wrapping_sub(1)));
+                self.state = LinePosition::Leading;
             }
-        } else {
-            if begins != 0 {
-                let bit = begins.ilog2();
-                self.records += count;
-                self.record_start = base + u64::from(bit);
-                self.record_line = self.line_after(line_feeds & ((1 << bit) - 1));
+            if contents & bit != 0 {
+                self.count_record();
+                self.state = LinePosition::Within;
             }
-            let ends_record = ends >> (len.saturating_sub(1) & 63) & 1 == 1;
-            self.state = if ends_record { ScanState::Between } else { ScanState::Within };
+            if ends & bit != 0 && std::mem::replace(&mut self.state, LinePosition::Between) == LinePosition::Within {
+                self.end_record(at)?;
+            }
+            events ^= bit;
         }
         self.line_feeds += u64::from(line_feeds.count_ones());
         Ok(())
@@ -264,11 +254,11 @@ impl RecordIndexer {
 
     fn push_json(&mut self, bytes: &[u8], mut position: usize) -> Result<(), TableError> {
         while position < bytes.len() {
-            if self.state == ScanState::Within {
+            if self.state == LinePosition::Within {
                 let Some(found) = memchr::memchr(b'\n', &bytes[position..]) else { break };
                 position += found;
                 self.end_record(self.offset + position as u64)?;
-                self.state = ScanState::Between;
+                self.state = LinePosition::Between;
             } else if bytes[position] == b'\n' {
                 self.line_feeds += 1;
                 position += 1;
@@ -276,7 +266,7 @@ impl RecordIndexer {
                 position += 1;
             } else {
                 self.begin_record(self.offset + position as u64);
-                self.state = ScanState::Within;
+                self.state = LinePosition::Within;
             }
         }
         Ok(())

@@ -1,22 +1,22 @@
 //! Parses a shard's text into blocks of rows, on a worker.
 
 mod cells;
+mod json;
+mod json_scan;
 
 pub(super) use cells::scalar_of;
 
-use super::cell::{plain_float, plain_int};
-use super::{
-    CsvCursor, Field, JsonCursor, KeySink, NestedNames, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
-    check_delimiter, scan_object, shorten,
-};
-use cells::{RowFault, WantedColumn, set_json};
+use super::csv_record::FieldBatch;
+use super::{CsvCursor, Field, RECORD_BYTES_MAX, TableError, check_delimiter, shorten};
+use cells::{Faults, RowFault, WantedColumn, set_json};
+use json::{JsonRows, plain_cells};
 use quipu_columnar::format_name;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
-use quipu_spec::calendar::parse_date;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
-use std::collections::{HashMap, HashSet};
+use quipu_table_base::plain::PlainParser;
+use std::collections::HashMap;
 use std::ops::Range;
 
 /// A reader of CSV or JSON-lines rows, typed by a schema.
@@ -25,13 +25,19 @@ pub struct TableReader<'a> {
     bytes: &'a [u8],
     next_row: u64,
     wanted: Vec<WantedColumn>,
+    /// The fast parser of each wanted column.
+    parsers: Vec<PlainParser>,
     row_cursor: RowCursor<'a>,
+    /// The wanted fields of the rows that are being parsed.
+    batch: FieldBatch,
+    /// A buffer for one column of `batch`, without quotes.
+    cells: Vec<Field>,
 }
 
 #[derive(Debug)]
 enum RowCursor<'a> {
     Csv(Box<CsvRows<'a>>),
-    Ndjson { cursor: JsonCursor<'a>, keys: Keys<'a> },
+    Ndjson(Box<JsonRows<'a>>),
 }
 
 #[derive(Debug)]
@@ -42,17 +48,8 @@ struct CsvRows<'a> {
     fields_max: usize,
     /// The number of fields in a valid record.
     columns: usize,
-    /// The wanted fields of the rows that are being parsed, row by row.
-    cells: Vec<Field>,
     becomes_json: bool,
 }
-
-/// Number of cells that are split from their records before they are parsed. It is small enough that the cells and
-/// their records stay in the CPU cache.
-const CELLS_AT_ONCE: usize = 1024;
-
-/// The errors of rows, each with its row's index in the block.
-type Faults = Vec<(usize, RowFault)>;
 
 impl<'a> TableReader<'a> {
     /// Creates a reader of `bytes`, which have no CSV header and begin with row `first_row`, a multiple of
@@ -94,15 +91,21 @@ impl<'a> TableReader<'a> {
                 check_delimiter(schema.delimiter)?;
                 let fields_max = wanted.iter().map(|wanted| wanted.index + 1).max().unwrap_or(0);
                 let (cursor, columns) = (CsvCursor::new(bytes, schema.delimiter), schema.columns.len());
-                let (fields, cells) = (Vec::new(), Vec::new());
-                RowCursor::Csv(Box::new(CsvRows { cursor, fields, fields_max, columns, cells, becomes_json: false }))
+                RowCursor::Csv(Box::new(CsvRows {
+                    cursor,
+                    fields: Vec::new(),
+                    fields_max,
+                    columns,
+                    becomes_json: false,
+                }))
             }
-            TableFormat::Ndjson => {
-                RowCursor::Ndjson { cursor: JsonCursor::new(bytes), keys: Keys::new(schema, &wanted) }
-            }
+            TableFormat::Ndjson => RowCursor::Ndjson(Box::new(JsonRows::new(bytes, schema, &wanted))),
             other => return Err(TableError::NotText { format: format_name(other) }),
         };
-        Ok(Self { bytes, next_row: first_row, wanted, row_cursor })
+        let field = |own: &WantedColumn| if schema.format == TableFormat::Csv { own.index } else { own.first_slot };
+        let batch = FieldBatch::new(wanted.iter().map(field).collect());
+        let parsers = wanted.iter().map(|_| PlainParser::default()).collect();
+        Ok(Self { bytes, next_row: first_row, wanted, parsers, row_cursor, batch, cells: Vec::new() })
     }
 
     /// Makes the reader fail the rows that an output in `format` could not represent. For JSON output, these are CSV
@@ -111,9 +114,9 @@ impl<'a> TableReader<'a> {
     pub fn for_output(mut self, format: RowFormat, names: &[String]) -> Self {
         match (&mut self.row_cursor, format) {
             (RowCursor::Csv(csv), RowFormat::Ndjson) => csv.becomes_json = true,
-            (RowCursor::Ndjson { keys, .. }, RowFormat::Ndjson) => keys.output_names = names.iter().cloned().collect(),
-            (RowCursor::Ndjson { keys, .. }, RowFormat::Csv | RowFormat::Parquet | RowFormat::Arrow) => {
-                keys.refuse_new = true;
+            (RowCursor::Ndjson(json), RowFormat::Ndjson) => json.keys.output_names = names.iter().cloned().collect(),
+            (RowCursor::Ndjson(json), RowFormat::Csv | RowFormat::Parquet | RowFormat::Arrow) => {
+                json.keys.refuse_new = true;
             }
             (_, RowFormat::Plain) | (RowCursor::Csv(_), _) => {}
         }
@@ -148,25 +151,14 @@ impl<'a> TableReader<'a> {
             column.reset(wanted.column.ty);
         }
         let mut faults = Faults::new();
-        let Self { bytes, wanted, .. } = self;
-        match &mut self.row_cursor {
-            RowCursor::Csv(csv) => while csv.read_rows(bytes, wanted, block, records, &mut faults) {},
-            RowCursor::Ndjson { cursor, keys } => {
-                while let Some(range) = ((records.len() as u64) < BLOCK_ROWS).then(|| cursor.next_record()).flatten() {
-                    let row = records.len();
-                    faults.extend(keys.scan(&bytes[range.clone()]).map(|fault| (row, fault)));
-                    for (slot, wanted) in wanted.iter().enumerate() {
-                        let result = set_json(&mut block.columns[slot], wanted, keys.values[wanted.first_slot]);
-                        note_cell(result, &mut block.nulls[slot], row, &mut faults);
-                    }
-                    records.push(range);
-                }
-            }
-        }
-        if let Some((row, range)) = (1..).zip(&*records).find(|(_, range)| range.len() as u64 > RECORD_BYTES_MAX) {
+        while self.read_batch(block, records, &mut faults) {}
+        if self.bytes.len() as u64 > RECORD_BYTES_MAX
+            && let Some((row, range)) =
+                records.iter().enumerate().find(|(_, range)| range.len() as u64 > RECORD_BYTES_MAX)
+        {
             // The indexer refuses such records, so the file must have changed since it was indexed.
             return Err(TableError::RecordTooLong {
-                record: format!("row {}", block.first_row + row),
+                record: format!("row {}", block.first_row + row as u64 + 1),
                 line: memchr::memchr_iter(b'\n', &self.bytes[..range.start]).count() as u64 + 1,
                 max: RECORD_BYTES_MAX,
                 hint: "has the file changed?",
@@ -181,46 +173,73 @@ impl<'a> TableReader<'a> {
         self.next_row += block.len as u64;
         Ok(block.len)
     }
-}
 
-impl CsvRows<'_> {
-    /// Appends a group of rows to `block`: splits their records into fields, then parses one column at a time. Returns
+    /// Appends a batch of rows to `block`: splits their records into fields, then parses one column at a time. Returns
     /// whether the caller should call again to fill the block.
-    fn read_rows(
-        &mut self,
-        bytes: &[u8],
-        wanted: &[WantedColumn],
-        block: &mut Block,
-        records: &mut Vec<Range<usize>>,
-        faults: &mut Faults,
-    ) -> bool {
+    fn read_batch(&mut self, block: &mut Block, records: &mut Vec<Range<usize>>, faults: &mut Faults) -> bool {
         let (first, known) = (records.len(), faults.len());
-        let end = (first + (CELLS_AT_ONCE / wanted.len().max(1)).max(1)).min(BLOCK_ROWS as usize);
-        self.cells.clear();
-        while records.len() < end
-            && let Some(record) = self.cursor.next_record(&mut self.fields, self.fields_max)
-        {
-            if let Some(fault) = csv_fault(&record, self.columns) {
-                faults.push((records.len(), fault));
-            }
-            self.cells.extend(wanted.iter().map(|wanted| self.fields.get(wanted.index).copied().unwrap_or_default()));
-            records.push(record.range);
+        self.batch.reset(BLOCK_ROWS as usize - first);
+        match &mut self.row_cursor {
+            RowCursor::Csv(csv) => csv.split(&mut self.batch, records, faults),
+            RowCursor::Ndjson(json) => json.split(&mut self.batch, records, faults),
         }
-        for (slot, own) in wanted.iter().enumerate() {
-            let (values, mut cells) = (&mut block.columns[slot], self.cells.chunks(wanted.len()).map(|row| row[slot]));
-            while let Some(field) = push_plain(values, &own.column, &mut cells, bytes) {
-                let row = values.len();
-                note_cell(own.set(values, &field.text(bytes)), &mut block.nulls[slot], row, faults);
-            }
+        for (slot, (values, nulls)) in block.columns.iter_mut().zip(&mut block.nulls).enumerate() {
+            self.parse_column(slot, values, nulls, faults);
         }
-        if self.becomes_json {
-            let fault = |row: usize| Some((row, text_fault(&bytes[records[row].clone()])?));
+        if matches!(&self.row_cursor, RowCursor::Csv(csv) if csv.becomes_json) {
+            let fault = |row: usize| Some((row, text_fault(&self.bytes[records[row].clone()])?));
             faults.extend((first..records.len()).filter_map(fault));
         }
         // Keep only the first fault of each row.
         faults[known..].sort_by_key(|(row, _)| *row);
         faults.dedup_by_key(|(row, _)| *row);
-        records.len() == end && end < BLOCK_ROWS as usize
+        self.batch.is_full() && records.len() < BLOCK_ROWS as usize
+    }
+
+    /// Appends one column of the batch to `values`. A cell with an error is null.
+    fn parse_column(&mut self, slot: usize, values: &mut Column, nulls: &mut Option<Vec<bool>>, faults: &mut Faults) {
+        let (bytes, wanted, fields, first) = (self.bytes, &self.wanted[slot], self.batch.column(slot), values.len());
+        let cells = match &self.row_cursor {
+            RowCursor::Csv(csv) => csv.cursor.unquoted(fields, &mut self.cells),
+            RowCursor::Ndjson(_) => plain_cells(bytes, fields, &mut self.cells),
+        };
+        if cells.iter().any(|cell| cell.is_empty()) {
+            null_mask(nulls, first).extend(cells.iter().map(|cell| cell.is_empty()));
+        }
+        loop {
+            self.parsers[slot].extend(values, &wanted.column, bytes, &cells[values.len() - first..]);
+            let row = values.len();
+            let Some(field) = fields.get(row - first) else { return };
+            let is_null = match self.row_cursor {
+                RowCursor::Csv(_) => wanted.set(values, &field.text(bytes)),
+                RowCursor::Ndjson(_) => set_json(values, wanted, field.raw(bytes)),
+            };
+            if !matches!(is_null, Ok(false)) {
+                null_mask(nulls, first + fields.len())[row] = true;
+                faults.extend(is_null.err().map(|fault| (row, fault)));
+            }
+        }
+    }
+}
+
+/// Returns a column's null mask, extended to `rows` rows.
+fn null_mask(nulls: &mut Option<Vec<bool>>, rows: usize) -> &mut Vec<bool> {
+    let nulls = nulls.get_or_insert_with(|| Vec::with_capacity(BLOCK_ROWS as usize));
+    nulls.resize(rows, false);
+    nulls
+}
+
+impl CsvRows<'_> {
+    /// Fills `batch` with the fields of the next records, and appends the records' ranges and faults.
+    fn split(&mut self, batch: &mut FieldBatch, records: &mut Vec<Range<usize>>, faults: &mut Faults) {
+        while !batch.is_full()
+            && let Some(record) = self.cursor.next_record(&mut self.fields, self.fields_max)
+        {
+            faults.extend(csv_fault(&record, self.columns).map(|fault| (records.len(), fault)));
+            batch.push(&self.fields);
+            records.push(record.range);
+            self.cursor.split_regular(self.columns, batch, records);
+        }
     }
 }
 
@@ -251,126 +270,6 @@ fn text_fault(record: &[u8]) -> Option<RowFault> {
     let message =
         format!("it holds {}, which is not UTF-8; set the encoding with --encoding", shorten(&record[valid..]));
     Some(RowFault { code: Code::InvalidUtf8, message })
-}
-
-/// Records the outcome of parsing a cell in `nulls` and `faults`. `Ok(true)` means null, and a cell with an error is
-/// null too.
-fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row: usize, faults: &mut Faults) {
-    match result {
-        Ok(false) => return,
-        Ok(true) => {}
-        // Keep only the first error of a row.
-        Err(_) if faults.last().is_some_and(|(last, _)| *last == row) => {}
-        Err(fault) => faults.push((row, fault)),
-    }
-    let nulls = nulls.get_or_insert_with(|| Vec::with_capacity(BLOCK_ROWS as usize));
-    nulls.resize(row, false);
-    nulls.push(true);
-}
-
-/// Fast path: parses cells and appends them to `values` for as long as they are in the simplest format of their type.
-/// Returns the first cell that needs the general parser.
-fn push_plain(
-    values: &mut Column,
-    column: &TableColumn,
-    cells: &mut impl Iterator<Item = Field>,
-    bytes: &[u8],
-) -> Option<Field> {
-    #[inline(always)]
-    fn numbers<T>(
-        values: &mut Vec<T>,
-        cells: &mut impl Iterator<Item = Field>,
-        parse: impl Fn(Field) -> Option<T>,
-    ) -> Option<Field> {
-        cells.find(|field| parse(*field).map(|value| values.push(value)).is_none())
-    }
-    let is_plain = column.spelling.numbers.is_none();
-    match values {
-        Column::Float(values) if is_plain => numbers(values, cells, |field| plain_float(field.raw(bytes))),
-        Column::Int(values) if is_plain => numbers(values, cells, |field| plain_int(field.raw(bytes))),
-        Column::Date(values) => numbers(values, cells, |field| parse_date(field.raw(bytes))),
-        Column::String(texts) if !column.spelling.trim => {
-            let list = texts.plain();
-            cells.find(|field| {
-                let raw = field.raw(bytes);
-                let is_bare = (1..=STRING_CELL_BYTES_MAX).contains(&raw.len()) && raw[0] != b'"';
-                is_bare.then(|| std::str::from_utf8(raw).ok()).flatten().map(|text| list.push(text)).is_none()
-            })
-        }
-        _ => cells.next(),
-    }
-}
-
-/// Extracts the values of the wanted columns from JSON objects.
-#[derive(Debug)]
-struct Keys<'a> {
-    /// Maps each key of the schema to its index among the wanted columns, or to `None` if the column is not wanted.
-    slots: HashMap<String, Option<usize>>,
-    /// JSON text of the wanted values of the current record.
-    values: Vec<Option<&'a str>>,
-    nested: Box<NestedNames>,
-    refuse_new: bool,
-    output_names: HashSet<String>,
-    /// The first key of the current record that the output cannot represent.
-    refused: Option<(Code, String)>,
-}
-
-impl<'a> Keys<'a> {
-    fn new(schema: &TableSchema, wanted: &[WantedColumn]) -> Self {
-        let mut slots: HashMap<String, Option<usize>> =
-            schema.columns.iter().map(|column| (column.name.clone(), None)).collect();
-        for wanted in wanted {
-            slots.insert(wanted.column.name.clone(), Some(wanted.first_slot));
-        }
-        let nested = Box::new(NestedNames::among(wanted.iter().map(|wanted| wanted.column.name.as_str())));
-        Self {
-            slots,
-            nested,
-            values: vec![None; wanted.len()],
-            refuse_new: false,
-            output_names: HashSet::new(),
-            refused: None,
-        }
-    }
-
-    /// Reads an object's wanted values. Returns the record's fault, if any.
-    fn scan(&mut self, record: &'a [u8]) -> Option<RowFault> {
-        self.values.fill(None);
-        self.refused = None;
-        if let Err(reason) = scan_object(record, self) {
-            self.values.fill(None);
-            return Some(RowFault { code: Code::BadRecord, message: format!("it is not a JSON object: {reason}") });
-        }
-        self.nested.fill(record, &mut self.values);
-        let (code, key) = self.refused.take()?;
-        let message = if code == Code::NameTaken {
-            format!("it has a key {} already; choose another name for the result with --as", shorten(key.as_bytes()))
-        } else {
-            format!(
-                "its key {} is new, and the output has its columns fixed; write JSON-lines, or declare it: --types NAME=TYPE",
-                shorten(key.as_bytes())
-            )
-        };
-        Some(RowFault { code, message })
-    }
-}
-
-impl<'a> KeySink<'a> for Keys<'a> {
-    fn key(&mut self, key: &str) -> Option<usize> {
-        let slot = self.slots.get(key);
-        if self.refused.is_none() {
-            if slot.is_none() && self.refuse_new {
-                self.refused = Some((Code::NewKey, key.to_string()));
-            } else if !self.output_names.is_empty() && self.output_names.contains(key) {
-                self.refused = Some((Code::NameTaken, key.to_string()));
-            }
-        }
-        slot.copied().flatten()
-    }
-
-    fn value(&mut self, slot: usize, json: &'a str) {
-        self.values[slot] = Some(json);
-    }
 }
 
 #[cfg(test)]

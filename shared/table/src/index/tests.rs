@@ -174,6 +174,19 @@ proptest! {
     }
 
     #[test]
+    fn counting_whole_blocks_agrees_with_indexing_short_chunks(
+        text in "(a{1,70}|[ ,]{1,70}|\n|\r\n|,\"|\"){0,60}",
+        stride in proptest::sample::select(vec![1, 2, 8]),
+    ) {
+        let index = |chunk_bytes: usize| {
+            let mut indexer = RecordIndexer::with_format(TableFormat::Csv, b',').unwrap().starting_at(0, stride);
+            text.as_bytes().chunks(chunk_bytes).for_each(|chunk| indexer.push(chunk).unwrap());
+            format!("{indexer:?}")
+        };
+        prop_assert_eq!(index(256), index(63));
+    }
+
+    #[test]
     fn json_records_are_non_blank_lines(text in "[ \t\r\n{}a]{0,60}", cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
         let blank = |line: &str| line.chars().all(|c| matches!(c, ' ' | '\t' | '\r'));
         let records = text.split('\n').filter(|line| !blank(line)).count() as u64;

@@ -13,6 +13,9 @@ pub(super) struct RowFault {
     pub(super) message: String,
 }
 
+/// The errors of rows, each with its row's index in the block.
+pub(super) type Faults = Vec<(usize, RowFault)>;
+
 /// A column that is read into the block.
 #[derive(Debug)]
 pub(super) struct WantedColumn {
@@ -97,11 +100,12 @@ pub(crate) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scal
     Ok(if is_null { Scalar::Empty } else { values.get(0) })
 }
 
-/// Parses a JSON value from its text, and appends it to `values`. Returns whether the value is null.
-pub(super) fn set_json(values: &mut Column, wanted: &WantedColumn, json: Option<&str>) -> Result<bool, RowFault> {
-    let (column, json) = (&wanted.column, json.unwrap_or("null"));
-    match json.as_bytes() {
-        b"null" => {
+/// Parses a JSON value from its text, and appends it to `values`. Returns whether the value is null. The text of
+/// a missing value is empty.
+pub(super) fn set_json(values: &mut Column, wanted: &WantedColumn, json: &[u8]) -> Result<bool, RowFault> {
+    let column = &wanted.column;
+    match json {
+        b"" | b"null" => {
             let _ = wanted.set(values, b"");
             Ok(true)
         }
@@ -111,7 +115,7 @@ pub(super) fn set_json(values: &mut Column, wanted: &WantedColumn, json: Option<
             let text = match memchr::memchr(b'\\', inner) {
                 None => Cow::Borrowed(inner),
                 // The JSON scanner has already validated the string, so unescaping can fail only on a lone surrogate.
-                Some(_) => match serde_json::from_str::<String>(json) {
+                Some(_) => match serde_json::from_slice::<String>(json) {
                     Ok(text) => Cow::Owned(text.into_bytes()),
                     Err(_) => {
                         let _ = wanted.set(values, b"");

@@ -1,5 +1,5 @@
-use super::TableReader;
-use crate::{InferOptions, RECORD_BYTES_MAX, RecordIndexer, STRING_CELL_BYTES_MAX, infer_bytes};
+use super::{TableReader, csv_fault, set_json};
+use crate::{CsvCursor, InferOptions, RECORD_BYTES_MAX, RecordIndexer, STRING_CELL_BYTES_MAX, infer_bytes};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column};
@@ -14,6 +14,8 @@ fn schema(format: TableFormat, columns: &str) -> TableSchema {
             "int" => ColumnType::Int,
             "float" => ColumnType::Float,
             "boolean" => ColumnType::Boolean,
+            "date" => ColumnType::Date,
+            "timestamp" => ColumnType::Timestamp,
             _ => ColumnType::String,
         };
         TableColumn::new(name, name, ty)
@@ -328,6 +330,62 @@ fn shards_cover_all_records_of_file() {
     let schema = schema(TableFormat::Csv, "a:string b:string");
     check_shards(text.as_bytes(), &schema, BLOCK_ROWS);
     check_shards(text.as_bytes(), &schema, 2 * BLOCK_ROWS);
+}
+
+const TYPES: [&str; 6] = ["int", "float", "boolean", "date", "timestamp", "string"];
+
+/// Asserts that the second of two columns is read as the general parser reads `cells`, each of which comes with the
+/// error of its record.
+fn assert_read_as_single_cells(format: TableFormat, text: &str, cells: &[(Vec<u8>, Option<String>)]) {
+    for ty in TYPES {
+        let schema = schema(format, &format!("a:string b:{ty}"));
+        let wanted = TableReader::new(&schema, &[1], b"", 0).unwrap().wanted.remove(0);
+        let (mut values, mut nulls, mut errors) = (Column::from_type(wanted.column.ty), Vec::new(), Vec::new());
+        for (row, (cell, error)) in (0..).zip(cells) {
+            let is_null = match format {
+                TableFormat::Csv => wanted.set(&mut values, cell),
+                _ => set_json(&mut values, &wanted, cell),
+            };
+            nulls.push(!matches!(is_null, Ok(false)));
+            errors.extend(error.clone().or(is_null.err().map(|fault| fault.message)).map(|message| (row, message)));
+        }
+        let (block, _) = read(&schema, &[1], text.as_bytes());
+        assert_eq!(block.columns, [values]);
+        assert_eq!(block.nulls, [nulls.contains(&true).then_some(nulls)]);
+        assert_eq!(Vec::from_iter(block.bad_rows.into_iter().map(|bad| (bad.row, bad.message))), errors);
+    }
+}
+
+proptest! {
+    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn csv_columns_agree_with_single_cells(
+        regular in r#"((x{0,40}|"y\n"),(|""| |-?[0-9.]{1,9}|"1"|no|2024-02-29( 10:00:00)?|"é,")\r?\n){1,20}"#,
+        irregular in r#"(x,"a""b"\n|x,"a"b"\n|[",\n1]){0,5}"#,
+        repeats in 1_usize..70,
+    ) {
+        let text = (regular.repeat(repeats) + &irregular).repeat(2);
+        let (mut cursor, mut fields, mut cells) = (CsvCursor::new(text.as_bytes(), b','), Vec::new(), Vec::new());
+        while let Some(record) = cursor.next_record(&mut fields, 2) {
+            let cell = fields.get(1).map(|field| field.text(text.as_bytes()).into_owned());
+            cells.push((cell.unwrap_or_default(), csv_fault(&record, 2).map(|fault| fault.message)));
+        }
+        cells.truncate(BLOCK_ROWS as usize);
+        assert_read_as_single_cells(TableFormat::Csv, &text, &cells);
+    }
+
+    #[test]
+    fn json_columns_agree_with_single_values(
+        values in proptest::collection::vec(
+            r#"null|true|Infinity|\[1\]|-?[0-9](\.[0-9])?|"(| |null|1|\\u0031|é|2024-02-29(T10:00:00Z)?)""#,
+            0..60,
+        ),
+    ) {
+        let text: String = values.iter().map(|value| format!("{{\"b\":{value}}}\n")).collect();
+        let cells = Vec::from_iter(values.into_iter().map(|value| (value.into_bytes(), None)));
+        assert_read_as_single_cells(TableFormat::Ndjson, &text, &cells);
+    }
 }
 
 proptest! {
