@@ -47,14 +47,19 @@ impl First {
         self.0.is_some()
     }
 
+    #[inline]
     fn offer(&mut self, sampled: &mut SampledCell<'_>) {
         if self.0.is_none() {
-            let SampledCell { row, text, example } = sampled;
-            let cell = || text[..text.len().min(EXAMPLE_BYTES_MAX)].to_vec();
-            self.0 = Some(Arc::clone(
-                example.get_or_insert_with(|| Arc::new(Example { row: *row, file: None, cell: cell() })),
-            ));
+            self.set(sampled);
         }
+    }
+
+    #[cold]
+    fn set(&mut self, sampled: &mut SampledCell<'_>) {
+        let SampledCell { row, text, example } = sampled;
+        let cell = || text[..text.len().min(EXAMPLE_BYTES_MAX)].to_vec();
+        self.0 =
+            Some(Arc::clone(example.get_or_insert_with(|| Arc::new(Example { row: *row, file: None, cell: cell() }))));
     }
 
     fn merge(&mut self, later: &Self, file: &str) {
@@ -322,12 +327,17 @@ impl Evidence {
         }
     }
 
-    fn add(&mut self, kind: CellKind, is_spelled: bool, cell: &mut SampledCell<'_>, rules: &InferRules) {
+    fn add(&mut self, kind: CellKind, mut is_spelled: bool, cell: &mut SampledCell<'_>, rules: &InferRules) {
         self.filled += u64::from(kind != CellKind::Empty);
         match kind {
             CellKind::Empty => return,
             CellKind::Boolean => return self.booleans += 1,
-            CellKind::Text => self.add_text(cell, rules),
+            CellKind::Text => {
+                let iso = MomentKind::from_cell(cell.text);
+                // An ISO 8601 date is not a number in any format.
+                is_spelled &= iso.is_none();
+                self.add_text(cell, iso, rules);
+            }
             CellKind::Int | CellKind::Float => self.numerals.add(trim(cell.text)),
         }
         let plain = NumberKind::new(kind, cell.text);
@@ -335,6 +345,7 @@ impl Evidence {
             _ if !is_spelled && kind == CellKind::Float => (plain, NumberKind::Text),
             _ if !is_spelled => (plain, plain),
             Some(given) => (plain, NumberKind::in_format(given, cell.text)),
+            None if plain == NumberKind::Float && has_evident_point(cell.text) => (plain, NumberKind::Text),
             None => (
                 NumberKind::in_format(NumberFormat::POINT, cell.text),
                 NumberKind::in_format(NumberFormat::COMMA, cell.text),
@@ -360,18 +371,19 @@ impl Evidence {
         }
     }
 
-    fn add_text(&mut self, cell: &mut SampledCell<'_>, rules: &InferRules) {
+    fn add_text(&mut self, cell: &mut SampledCell<'_>, iso: Option<MomentKind>, rules: &InferRules) {
         let text = trim(cell.text);
         self.has_blanks |= text.len() < cell.text.len();
-        self.codes += u64::from(
-            matches!(text, [b'0' | b'+', rest @ ..] if !rest.is_empty() && rest.iter().all(u8::is_ascii_digit)),
-        );
-        self.convertible += u64::from(is_amount(text));
-        if text.last().is_some_and(u8::is_ascii_digit) && parse_float(text).is_some() {
-            self.numerals.add(text);
+        if iso.is_none() {
+            self.codes += u64::from(
+                matches!(text, [b'0' | b'+', rest @ ..] if !rest.is_empty() && rest.iter().all(u8::is_ascii_digit)),
+            );
+            self.convertible += u64::from(is_amount(text));
+            if text.last().is_some_and(u8::is_ascii_digit) && parse_float(text).is_some() {
+                self.numerals.add(text);
+            }
+            self.clock_times.add(text);
         }
-        self.clock_times.add(text);
-        let iso = MomentKind::from_cell(text);
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
         let kind = iso.or(written.map(|moment| moment.kind));
         self.has_offsets |= kind == Some(MomentKind::Absolute) && !is_utc(text);
@@ -465,6 +477,11 @@ impl Evidence {
     }
 }
 
+/// Returns whether a plain float has a point that cannot separate thousands, because it is not followed by three bytes.
+fn has_evident_point(float: &[u8]) -> bool {
+    trim(float).iter().rev().position(|byte| *byte == b'.').is_some_and(|after| after != 3)
+}
+
 /// Returns whether a text is a comma-separated list of positive integers.
 fn may_be_list(text: &[u8]) -> bool {
     text.split(|byte| *byte == b',').all(|part| parse_int(part).is_some_and(|number| number > 0))
@@ -482,4 +499,22 @@ fn is_amount(text: &[u8]) -> bool {
     let digits = text.trim_matches(|c: char| SIGNS.contains(&c) || c.is_whitespace());
     let is_number = |format| with_plain_digits(format, digits.as_bytes(), parse_float).is_some();
     digits != text.trim_start_matches('-') && (is_number(NumberFormat::POINT) || is_number(NumberFormat::COMMA))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn evident_point_fits_only_one_number_format(
+            text in r" ?-?(0|[1-9][0-9]{0,4})?\.[0-9]{0,7}(e-?[0-9])? ?",
+        ) {
+            let text = text.as_bytes();
+            if classify(text) == CellKind::Float && has_evident_point(text) {
+                assert!(NumberKind::in_format(NumberFormat::POINT, text) == NumberKind::Float);
+                assert!(NumberKind::in_format(NumberFormat::COMMA, text) == NumberKind::Text);
+            }
+        }
+    }
 }

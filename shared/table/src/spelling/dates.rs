@@ -143,7 +143,9 @@ impl<'t> Scanner<'t> {
             return None;
         }
         let (word, rest) = self.0.split_at(len);
-        let (number, _) = (1..).zip(names).find(|(_, name)| Scanner(name.as_bytes()).eat(word))?;
+        let start = [word[0], word[1], word[2]].map(|letter| letter.to_ascii_lowercase());
+        let is_meant = |name: &[u8]| name.first_chunk() == Some(&start) && Scanner(name).eat(word);
+        let number = names.iter().position(|name| is_meant(name.as_bytes()))? as i64 + 1;
         self.0 = rest;
         Some(number)
     }
