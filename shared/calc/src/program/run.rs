@@ -139,7 +139,7 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
         }
         (JobKind::Map { schema, .. }, input) => {
             if let Some(rows) = StreamedRows::open(prepared, (input, schema), task.range.start, task.memory)? {
-                return Shard::new(task, prepared, 0)?.run(rows);
+                return Shard::new(task, prepared, 0)?.run(RowsInColumns::new(rows, prepared, task.memory)?);
             }
             let (bytes, _charge) = match input {
                 ProgramInput::Dataset(slices) => slices.records(schema, task.memory)?,

@@ -1,5 +1,5 @@
-//! Streams the text input of a shard through a small buffer. This lets a shard that only computes reductions have an
-//! input of any size.
+//! Streams the text input of a shard through a small buffer, which stays in the CPU cache. This also lets a shard that
+//! only computes reductions have an input of any size.
 
 use super::output::ShardText;
 use super::run::Rows;
@@ -38,16 +38,16 @@ pub(super) struct StreamedRows<'a> {
 }
 
 impl<'a> StreamedRows<'a> {
-    /// Opens the stream. Returns `None` if the shard outputs rows rather than reductions, or if its input is already in
-    /// memory.
+    /// Opens the stream. Returns `None` if the shard renders text, or if its input is already in memory.
     pub(super) fn open(
         prepared: &'a JobProgram,
         (input, schema): (&'a ProgramInput, &'a TableSchema),
         first_row: u64,
         memory: &'a RunMemory,
     ) -> Result<Option<Self>, StepError> {
+        let writes_columns = prepared.spec.cell_format().is_columnar();
         let (bytes, read): (_, ReadText<'a>) = match input {
-            _ if prepared.reducers.is_none() => return Ok(None),
+            _ if prepared.reducers.is_none() && !writes_columns => return Ok(None),
             ProgramInput::File { file, offset, len } => {
                 let read = |offset, out: &mut [u8]| {
                     file.read_into(offset, out).map_err(|error| RunError::from_file_error(file.path(), error))?;
@@ -107,6 +107,9 @@ impl Rows for StreamedRows<'_> {
             self.fill()?;
             let bytes = &self.buffer[self.buffered.clone()];
             let mut reader = self.prepared.text_reader(self.schema, bytes, self.next_row)?;
+            if self.prepared.reducers.is_none() {
+                reader = reader.refusing_new_keys();
+            }
             let rows =
                 reader.next_block(block, &mut self.records).map_err(|error| RunError::Table(error.to_string()))?;
             let mut used = self.records.last().map_or(0, |record| record.end);
@@ -132,6 +135,6 @@ impl Rows for StreamedRows<'_> {
     }
 
     fn render(&mut self, _: &Block, _: &[Values], _: &mut ShardText) -> Result<(), StepError> {
-        Err(RunError::Input("streamed rows can only be reduced".into()).into())
+        Err(RunError::Input("streamed rows cannot be rendered as text".into()).into())
     }
 }

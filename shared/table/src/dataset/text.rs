@@ -49,6 +49,19 @@ impl<'p> SliceText<'p> {
         Ok(taken)
     }
 
+    /// Reads the next bytes of a local file into `out` without a copy, if the header and the buffered bytes are
+    /// consumed. Returns the number of bytes read.
+    fn read_unbuffered(&mut self, out: &mut [u8]) -> Result<usize, TableError> {
+        let Some(file @ PartBytes::File(_)) = &self.file else { return Ok(0) };
+        if self.rest.start == 0 || self.rest.is_empty() || !self.buffered.is_empty() {
+            return Ok(0);
+        }
+        let len = (self.rest.end - self.rest.start).min(out.len() as u64) as usize;
+        file.read_into(self.rest.start, &mut out[..len]).map_err(|error| error.in_part(&self.slice.part.name))?;
+        self.rest.start += len as u64;
+        Ok(len)
+    }
+
     /// Returns the next chunk as `[header, records]`, or `None` at the end of the slice. `header` is empty except at
     /// the start of the file. `records` holds whole records of up to about `len` bytes in total.
     pub(super) fn records(&mut self, len: usize) -> Result<Option<[Bytes; 2]>, TableError> {
@@ -139,6 +152,13 @@ impl<'p> SliceRecords<'p> {
         while len < out.len() {
             // Free the current chunk before the next one is allocated.
             self.chunk = Cursor::default();
+            if let Some((text, writer)) = &mut self.open
+                && writer.added_bytes() == 0
+                && let read @ 1.. = text.read_unbuffered(&mut out[len..])?
+            {
+                len += read;
+                continue;
+            }
             let Some(chunk) = self.next_chunk()? else { break };
             self.chunk = Cursor::new(chunk);
             len += self.chunk.read(&mut out[len..])?;
