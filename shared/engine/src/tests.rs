@@ -377,6 +377,20 @@ fn tiers_agree_with_evalexpr_on_edge_cases() {
 }
 
 #[test]
+fn tiers_agree_on_regular_expressions() {
+    for text in [
+        r#"regex_matches("NL", land)"#,
+        r#"regex_matches(land, "(")"#,
+        r#"regex_extract(land, "[EL]")"#,
+        r#"regex_extract(land, "(D)(E+)?", i % 4)"#,
+        r#"regex_replace(land, "[DL]", land)"#,
+        r#"regex_replace(land, "(.)(.)", "$2$1")"#,
+    ] {
+        Case::new(text, &[], &[TierChoice::Interpreter]).check(&block(1025, true), None, OnError::Null);
+    }
+}
+
+#[test]
 fn tiers_agree_when_bindings_replace_nulls() {
     let bindings = [("y".to_owned(), Scalar::Float(0.25)), ("j".to_owned(), Scalar::Int(0))];
     let block = block(4096, true);

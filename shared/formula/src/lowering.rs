@@ -104,6 +104,9 @@ pub enum TextKernel {
     Substring,
     Part,
     Replace,
+    RegexMatches,
+    RegexExtract,
+    RegexReplace,
 }
 
 /// The kind of a [`crate::tree::SpecialCall`].

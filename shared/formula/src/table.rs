@@ -883,7 +883,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_matches",
         "text: string, pattern: string -> boolean",
-        Lowering::Body,
+        Lowering::Text(TextKernel::RegexMatches),
         FunctionBody::General(patterns::regex_matches),
         "whether a regular expression matches somewhere",
         ("regex_matches(\"ab12\", \"[0-9]+$\")", "true"),
@@ -893,7 +893,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_extract",
         "text: string, pattern: string, group: int = 0 -> string",
-        Lowering::Body,
+        Lowering::Text(TextKernel::RegexExtract),
         FunctionBody::General(patterns::regex_extract),
         "the first match, or one of its capture groups; empty if there is none",
         ("regex_extract(\"id=17;\", \"id=([0-9]+)\", 1)", "\"17\""),
@@ -903,7 +903,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_replace",
         "text: string, pattern: string, to: string -> string",
-        Lowering::Body,
+        Lowering::Text(TextKernel::RegexReplace),
         FunctionBody::General(patterns::regex_replace),
         "replaces every match; `$1` is the first capture group",
         ("regex_replace(\"a1b22\", \"[0-9]+\", \"#\")", "\"a#b#\""),

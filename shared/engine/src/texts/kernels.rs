@@ -4,7 +4,7 @@
 use super::{CallArgument, CallRows, Target, TextLanes, watch};
 use crate::lanes::Lanes;
 use memchr::memmem::Finder;
-use quipu_formula::typed::{Comparison, TextKernel};
+use quipu_formula::typed::{Comparison, RegexCall, TextKernel};
 use quipu_kernel::text::{self, LikePattern};
 use quipu_spec::block::Texts;
 
@@ -56,8 +56,16 @@ fn to_bits(kernel: TextKernel, arguments: Arguments<'_>, rows: &mut CallRows<'_>
             rows.values(out, |row| Some(found(row).map_or(u64::MAX, |at| at as u64)));
         }
         TextKernel::Like => like(a, b, rows, out),
+        TextKernel::RegexMatches => {
+            let (mut call, mut is_over) = (regex_call(rows), watch(rows.limits.control));
+            rows.values(out, |row| if is_over() { None } else { call.matches(a.at(row), b.at(row)).map(u64::from) });
+        }
         _ => unreachable!("the other kernels give strings"),
     }
+}
+
+fn regex_call<'a>(rows: &CallRows<'_>) -> RegexCall<'a> {
+    RegexCall::new(rows.limits.fuel, rows.limits.text_bytes)
 }
 
 fn finder_of(needle: TextLanes<'_>) -> Option<Finder<'_>> {
@@ -145,6 +153,20 @@ fn to_texts(kernel: TextKernel, arguments: Arguments<'_>, rows: &mut CallRows<'_
                 }
                 push(buffer, rest)
             });
+        }
+        TextKernel::RegexExtract => {
+            let (mut call, mut is_over) = (regex_call(rows), watch(rows.limits.control));
+            rows.texts(out, |row, buffer| {
+                let group = arguments.int(2).map_or(0, |groups| groups.at(row).cast_signed());
+                if is_over() { None } else { push(buffer, call.extract(a.at(row), b.at(row), group)?) }
+            });
+        }
+        TextKernel::RegexReplace => {
+            let (mut call, mut is_over, to) = (regex_call(rows), watch(rows.limits.control), arguments.text(2));
+            rows.texts(
+                out,
+                |row, buffer| if is_over() { None } else { call.replace(a.at(row), b.at(row), to.at(row), buffer) },
+            );
         }
         _ => unreachable!("the other kernels give no strings"),
     }

@@ -1,5 +1,6 @@
 //! Estimates the cost of a formula per row, to choose a tier, to size shards and to inform users.
 
+use super::TextKernel as K;
 use super::{BinaryOperation, ExpensiveFunction, Operation, TypedFormula, UnaryOperation};
 use crate::parse::Formula;
 use quipu_kernel::math::{Function1, Function2};
@@ -47,6 +48,10 @@ fn cost_of(operation: Operation) -> f64 {
         Operation::Constant(_) | Operation::Binary(B::Argument, ..) => 0.0,
         Operation::Binary(B::Call(ExpensiveFunction::Module(_)), ..) => MODULE_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Distribution(_)), ..) => DISTRIBUTION_NS,
+        Operation::Binary(
+            B::Call(ExpensiveFunction::Text(K::RegexMatches | K::RegexExtract | K::RegexReplace)),
+            ..,
+        ) => BODY_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Text(_)), ..) => TEXT_KERNEL_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Body(_)), ..) => BODY_NS,
         Operation::Unary(

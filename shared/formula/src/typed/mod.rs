@@ -20,6 +20,7 @@ mod tests;
 mod text_test;
 
 pub use crate::lowering::TextKernel;
+pub use crate::patterns::RegexCall;
 pub use body_call::BodyCall;
 pub use fold::{apply_binary, apply_unary};
 pub use join::{Join, JoinSource};
@@ -431,6 +432,7 @@ impl TypedFormula {
                 K::Lowercase | K::Uppercase | K::Trim => false,
                 K::Like => !is_constant_last(list),
                 K::Concat | K::Left | K::Right | K::Substring | K::Part | K::Replace => true,
+                K::RegexMatches | K::RegexExtract | K::RegexReplace => true,
             },
             other => other.can_fail(),
         })
