@@ -7,6 +7,8 @@ use super::types::{JobPlan, SchedulerConfig};
 const RATE_WEIGHT: f64 = 0.3;
 /// Until throughput is measured, the last shards of a job have at least `initial_rows / INITIAL_ROWS_DIVISOR_MAX` rows.
 const INITIAL_ROWS_DIVISOR_MAX: u64 = 8;
+/// Rows that are divided evenly give shards of at least `initial_rows / EVEN_ROWS_DIVISOR_MAX` rows.
+const EVEN_ROWS_DIVISOR_MAX: u64 = 32;
 /// The last shards of a short job shrink to `rows per slot / SLOT_SHARDS_MIN` rows, so that all slots finish together.
 const SLOT_SHARDS_MIN: u64 = 8;
 
@@ -79,10 +81,10 @@ pub(super) fn shard_rows(
 }
 
 /// Returns the row count of a worker's first shard of a job without prefetching. Each such shard ends by syncing a
-/// file, which costs more than slots that finish at different times. A short job is therefore divided evenly among the
-/// idle slots.
+/// file or by sorting its groups, which costs more than slots that finish at different times. A short job is therefore
+/// divided evenly among the idle slots.
 pub(super) fn even_rows(plan: &JobPlan, uncut_rows: u64, idle_slots: u64) -> u64 {
     let share = uncut_rows.div_ceil(idle_slots.max(1)).next_multiple_of(plan.granule);
-    let rows = share.clamp(plan.initial_rows / INITIAL_ROWS_DIVISOR_MAX, plan.initial_rows);
+    let rows = share.clamp(plan.initial_rows / EVEN_ROWS_DIVISOR_MAX, plan.initial_rows);
     (rows / plan.granule * plan.granule).max(plan.granule)
 }

@@ -40,6 +40,8 @@ pub(crate) const NARROWED_ROWS_FACTOR: u64 = 16;
 /// otherwise have more than `CACHED_SHARDS` shards.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
+/// The factor by which the first shards of groups may be longer if the rows are divided evenly among the slots.
+const EVEN_ROWS_FACTOR: u64 = 3;
 /// The target size in bytes of a file that a shard writes.
 const FILE_BYTES_TARGET: u64 = 16 << 20;
 /// The maximum number of files, or sets of partitions, that one shard writes.
@@ -66,6 +68,11 @@ impl Admission {
         {
             let shard_rows_max = plan.shard_rows_max.min(rows.max(1).next_multiple_of(plan.granule));
             return JobPlan { shard_rows_max, initial_rows: plan.initial_rows.min(shard_rows_max), ..plan };
+        }
+        if self.dirs == SharedDirs::Any && plan.shard_rows_max == u64::MAX && groups_all_rows(spec) {
+            // Every shard builds, sorts and sends most groups again. In one process, slots are equally fast and leases
+            // arrive at once, so each slot can take one equal shard.
+            return JobPlan { prefetches: false, initial_rows: EVEN_ROWS_FACTOR * plan.initial_rows, ..plan };
         }
         if self.dirs == SharedDirs::Any || !spec.reads_shared_file() {
             return plan;
@@ -94,6 +101,12 @@ impl Admission {
             ..plan
         }
     }
+}
+
+/// Returns whether a job groups a columnar table without a filter, so that all its rows cost about the same.
+fn groups_all_rows(spec: &JobSpec) -> bool {
+    !spec.by.is_empty()
+        && matches!(&spec.kind, JobKind::Map { condition: None, schema, .. } if schema.format.is_columnar())
 }
 
 pub(super) fn plan_window(pass: &WindowPass, job: &JobPlan) -> Result<(WindowPlan, Arc<ShardColumns>), ServiceError> {
