@@ -38,9 +38,9 @@ impl Recorded {
     }
 
     /// Adds a partial. Its groups are kept as a separate run.
-    pub fn append(&mut self, partial: &[u8]) -> Result<(), ReduceError> {
+    pub fn append(&mut self, partial: &Bytes) -> Result<(), ReduceError> {
         self.run_bytes += if self.progress.runs.is_some() { partial.len() as u64 } else { 0 };
-        self.reducers.as_mut().map_or(Ok(()), |reducers| reducers.append(JobReducers::from_bytes(partial)?))
+        self.reducers.as_mut().map_or(Ok(()), |reducers| reducers.append(JobReducers::from_shared(partial)?))
     }
 
     pub fn groups(&mut self) -> Option<&mut GroupReducers> {
@@ -85,6 +85,14 @@ impl Recorded {
         self.reducers.as_ref().map_or(0, JobReducers::pass)
     }
 
+    /// Takes over the partials of a first pass that the store does not have, or the further pass that they have led to.
+    pub fn take_unstored(&mut self, earlier: &mut Self) {
+        match (earlier.reducers.take(), earlier.start.take()) {
+            (Some(reducers), Some(start)) => self.begin_pass(reducers, start),
+            (reducers, _) => self.reducers = reducers,
+        }
+    }
+
     pub fn begin_pass(&mut self, reducers: JobReducers, start: Bytes) {
         self.progress.begin_pass();
         (self.reducers, self.start, self.run_bytes) = (Some(reducers), Some(start), 0);
@@ -111,5 +119,27 @@ pub fn job_error(error: ReduceError) -> ServiceError {
         Code::TooManyGroups | Code::BadPartial => failure,
         _ if matches!(error, ReduceError::Storage { .. }) => failure,
         _ => failure.with_kind(ErrorKind::Evaluation),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_calc::reduce::ReducerSet;
+    use quipu_spec::job::Reduction;
+
+    #[test]
+    fn unstored_pass_restarts_the_rows_only_if_another_has_begun() {
+        for (start, rows) in [(None, 9), (Some(Bytes::from_static(b"start")), 0)] {
+            let reducers = JobReducers::One(Box::new(ReducerSet::new(&[Reduction::Count], &[], false).unwrap()));
+            let mut stored = Recorded::default();
+            stored.progress.ranges.push((0, 9));
+            stored.take_unstored(&mut Recorded {
+                reducers: Some(reducers),
+                start: start.clone(),
+                ..Recorded::default()
+            });
+            assert_eq!((stored.progress.rows(), stored.start, stored.reducers.is_some()), (rows, start, true));
+        }
     }
 }

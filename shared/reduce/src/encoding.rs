@@ -1,5 +1,6 @@
 //! The byte encodings that states, keys and runs are built from.
 
+use crate::radix::sort_words;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -9,9 +10,10 @@ pub(super) const SIGN: u64 = 1 << 63;
 #[inline]
 pub(super) fn ordered_bits(x: f64) -> u64 {
     let bits = if x.is_nan() { f64::NAN } else { x }.to_bits();
-    if bits & SIGN == 0 { bits | SIGN } else { !bits }
+    bits ^ ((bits.cast_signed() >> 63).cast_unsigned() | SIGN)
 }
 
+#[inline]
 pub(super) fn from_ordered_bits(bits: u64) -> f64 {
     f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN })
 }
@@ -28,25 +30,71 @@ pub(super) fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
     Some(value)
 }
 
-/// Appends `count` as a varint. The bytes are the same as from [`put`], but small numbers are written faster.
-#[inline]
-pub(super) fn put_count(out: &mut Vec<u8>, mut count: u64) {
-    while count >= 0x80 {
-        out.push(count as u8 | 0x80);
-        count >>= 7;
-    }
-    out.push(count as u8);
+/// The bit of each byte of a varint which says that another byte follows.
+const CONTINUED: u64 = 0x8080_8080_8080_8080;
+
+/// Appends `count` as a varint. The bytes are the same as from [`put`], but are written eight at a time.
+#[inline(always)]
+pub(super) fn put_count(out: &mut Vec<u8>, count: u64) {
+    if count < 0x80 { out.push(count as u8) } else { put_long_count(out, count) }
 }
 
 #[inline]
+fn put_long_count(out: &mut Vec<u8>, count: u64) {
+    let word = count & 0x0fff_ffff | (count << 4) & 0x0fff_ffff_0000_0000;
+    let word = word & 0x0000_3fff_0000_3fff | (word << 2) & 0x3fff_0000_3fff_0000;
+    let word = word & 0x007f_007f_007f_007f | (word << 1) & 0x7f00_7f00_7f00_7f00;
+    let continued = (count | 1).ilog2() / 7;
+    let low = word | CONTINUED & !u64::MAX.unbounded_shl(8 * continued);
+    // The highest bit of `count` is both the continuation bit of the ninth byte, and the tenth byte.
+    let high = count >> 56 | (count >> 63) << 8;
+    let end = out.len() + continued as usize + 1;
+    out.extend_from_slice(&(u128::from(high) << 64 | u128::from(low)).to_le_bytes());
+    out.truncate(end);
+}
+
+#[inline(always)]
 pub(super) fn take_count(bytes: &mut &[u8]) -> Option<u64> {
-    let (count, rest) = match *bytes {
-        [only @ ..0x80, rest @ ..] => (u64::from(*only), rest),
-        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
-        _ => return take(bytes),
+    let (count, len) = match *bytes {
+        [only @ ..0x80, ..] => (u64::from(*only), 1),
+        [low, high @ ..0x80, ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, 2),
+        _ => Some(long_count(bytes)).filter(|(_, len)| *len > 0)?,
     };
-    *bytes = rest;
+    *bytes = bytes.get(len..)?;
     Some(count)
+}
+
+/// Returns the varint at the front of `bytes` and its length, which is 0 if the varint is invalid.
+#[inline]
+fn long_count(bytes: &[u8]) -> (u64, usize) {
+    let word = match bytes.first_chunk() {
+        Some(word) => u64::from_le_bytes(*word),
+        None => bytes.iter().rev().fold(CONTINUED, |word, byte| word << 8 | u64::from(*byte)),
+    };
+    let ends = !word & CONTINUED;
+    let word = word & (ends ^ ends.wrapping_sub(1));
+    let word = word & 0x007f_007f_007f_007f | (word & 0x7f00_7f00_7f00_7f00) >> 1;
+    let word = word & 0x0000_3fff_0000_3fff | (word & 0x3fff_0000_3fff_0000) >> 2;
+    let low = word & 0x0fff_ffff | (word >> 32) << 28;
+    if ends != 0 {
+        return (low, ends.trailing_zeros() as usize / 8 + 1);
+    }
+    match bytes.get(8..) {
+        Some([ninth @ ..0x80, ..]) => (low | u64::from(*ninth) << 56, 9),
+        Some([ninth, tenth @ ..2, ..]) => (low | u64::from(ninth & 0x7f) << 56 | u64::from(*tenth) << 63, 10),
+        _ => (0, 0),
+    }
+}
+
+/// Appends `int` as a zigzag varint, as [`put`] does.
+#[inline(always)]
+pub(super) fn put_int(out: &mut Vec<u8>, int: i64) {
+    put_count(out, ((int << 1) ^ (int >> 63)).cast_unsigned());
+}
+
+#[inline(always)]
+pub(super) fn take_int(bytes: &mut &[u8]) -> Option<i64> {
+    take_count(bytes).map(|zigzag| ((zigzag >> 1) ^ (zigzag & 1).wrapping_neg()).cast_signed())
 }
 
 /// Consumes a varint from the front of `bytes`, and adds it to `count`.
@@ -71,12 +119,36 @@ pub(super) fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 /// Sorts `words`, and appends them to `out` after their total length in bytes.
 pub(super) fn put_sorted(out: &mut Vec<u8>, mut words: Vec<u64>) {
-    words.sort_unstable();
+    sort_words(&mut words);
     put_count(out, size_of_val(&*words) as u64);
-    out.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+    let start = out.len();
+    out.resize(start + size_of_val(&*words), 0);
+    out[start..].as_chunks_mut().0.iter_mut().zip(words).for_each(|(bytes, word)| *bytes = word.to_le_bytes());
 }
 
-pub(super) fn take_words<'a>(bytes: &mut &'a [u8]) -> Option<impl Iterator<Item = u64> + use<'a>> {
+pub(super) fn take_words<'a>(bytes: &mut &'a [u8]) -> Option<impl ExactSizeIterator<Item = u64> + use<'a>> {
     let (words, rest) = take_slice(bytes)?.as_chunks::<8>();
     rest.is_empty().then(|| words.iter().map(|word| u64::from_le_bytes(*word)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{put_count, take, take_count};
+    use proptest::prelude::{any, prop_assert_eq, proptest};
+
+    proptest! {
+        #[test]
+        fn varints_match_postcard(count in any::<u64>(), after in any::<[u8; 8]>(), len in 0..18_usize) {
+            for count in (0..64).map(|shift| count >> shift) {
+                let mut bytes = Vec::new();
+                put_count(&mut bytes, count);
+                prop_assert_eq!(&bytes, &postcard::to_stdvec(&count).unwrap());
+                bytes.extend(after);
+                bytes.truncate(len);
+                let (mut ours, mut theirs) = (&bytes[..], &bytes[..]);
+                prop_assert_eq!(take_count(&mut ours), take::<u64>(&mut theirs));
+                prop_assert_eq!(ours, theirs);
+            }
+        }
+    }
 }

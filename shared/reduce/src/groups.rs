@@ -27,7 +27,7 @@ use super::{ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, RowFormat};
-use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, are_disjoint, entries_of, for_ranges};
+use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, entries_of, for_ranges, sampled_groups};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use table::KeyTable;
@@ -42,9 +42,10 @@ const WRITTEN_AT_ONCE: usize = 64;
 /// Sorted runs are left unmerged while their number and their total size stay within these two limits.
 const RUNS_MAX: usize = 512;
 const UNMERGED_BYTES_MIN: usize = 16 << 20;
-/// If the sorted runs have no keys in common, the size at which they are merged is multiplied by this factor, because
-/// merging would only copy them.
-const DISJOINT_FACTOR: usize = 4;
+/// No further group is merged on trial after this many bytes.
+const SAMPLED_BYTES_MAX: usize = 512 << 10;
+/// States of at least this average size are serialized in key order.
+const LARGE_STATE_BYTES: usize = 512;
 /// Maximum number of sorted runs in spill files before the runs are merged. Each spilled run keeps a file open.
 const FILES_MAX: usize = 16;
 
@@ -266,6 +267,16 @@ impl GroupReducers {
     }
 
     fn write_table(&self, out: &mut Vec<u8>) {
+        if self.table.is_sorted() || self.states.memory_bytes() >= LARGE_STATE_BYTES * self.table.len() {
+            let mut states = Vec::new();
+            out.reserve(self.states.memory_bytes() + self.table.key_bytes());
+            for (key, group) in self.table.sorted() {
+                states.clear();
+                self.states.write(group, &mut states);
+                write_entry(out, key, &states);
+            }
+            return;
+        }
         // Serialize the states in memory order first, and only then sort by key. Random access to the serialized bytes
         // is cheaper than random access to the states.
         let (mut states, mut starts) =
@@ -304,8 +315,35 @@ impl GroupReducers {
         if *self.plan != (GroupPlan { groups_max: self.plan.groups_max, ..GroupPlan::clone(&other.plan) }) {
             return Err(ReduceError::Mismatch);
         }
-        self.runs.extend(other.all_runs()?);
+        self.add_runs(other.all_runs()?);
         Ok(())
+    }
+
+    /// Adds runs, and postpones a merge that would mostly just copy them.
+    fn add_runs(&mut self, runs: Vec<Arc<SortedRun>>) {
+        let was_due = self.can_compact() && self.run_bytes() > self.merge_at_bytes;
+        self.runs.extend(runs);
+        let is_due = self.can_compact() && self.run_bytes() > self.merge_at_bytes;
+        if is_due && !was_due && self.files() == 0 && !self.would_shrink() {
+            self.merge_at_bytes = 2 * self.run_bytes();
+        }
+    }
+
+    /// Predicts from a sample of the groups whether merging the runs would halve their size.
+    fn would_shrink(&self) -> bool {
+        let (mut states, mut shares, mut sampled_bytes) = (self.plan.accumulators(1), Vec::new(), 0);
+        for entries in sampled_groups(&self.runs) {
+            // The real merge reports a damaged state.
+            if sampled_bytes > SAMPLED_BYTES_MAX || merge_entries(&mut states, &entries).is_err() {
+                break;
+            }
+            let bytes: usize = entries.iter().map(|entry| entry.key.len() + entry.states.len()).sum();
+            let mut merged = entries[0].key.to_vec();
+            states.write(0, &mut merged);
+            shares.push(merged.len() as f64 / bytes as f64);
+            sampled_bytes += bytes;
+        }
+        2.0 * shares.iter().sum::<f64>() <= shares.len() as f64
     }
 
     /// Returns whether there are several runs, which may take less memory when merged.
@@ -319,9 +357,7 @@ impl GroupReducers {
         // merging shows whether the job really has too many groups.
         let is_suspect = self.runs.iter().map(|run| run.groups() as u64).sum::<u64>() / 2 > self.plan.groups_max;
         let are_many = self.runs.len() > RUNS_MAX || self.files() > FILES_MAX;
-        let bytes = self.run_bytes();
-        let are_large = || bytes > DISJOINT_FACTOR * UNMERGED_BYTES_MIN || !are_disjoint(&self.runs);
-        self.can_compact() && (is_suspect || are_many || (bytes > self.merge_at_bytes && are_large()))
+        self.can_compact() && (is_suspect || are_many || self.run_bytes() > self.merge_at_bytes)
     }
 
     /// Merges the runs into one in memory.
@@ -410,14 +446,19 @@ impl GroupReducers {
             return Vec::new();
         }
         out.extend(((out.len() - start) as u64).to_le_bytes());
+        out.shrink_to_fit();
         out
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, ReduceError> {
+        Self::from_shared(&Bytes::copy_from_slice(bytes))
+    }
+
+    pub(super) fn from_shared(bytes: &Bytes) -> Result<Self, ReduceError> {
         let (plan, rest) = postcard::take_from_bytes(bytes).map_err(|_| ReduceError::DAMAGED)?;
         let whole = rest.split_last_chunk().filter(|(run, len)| u64::from_le_bytes(**len) == run.len() as u64);
         let (run, _) = whole.ok_or(ReduceError::DAMAGED)?;
-        Ok(Self { runs: vec![SortedRun::new(Bytes::copy_from_slice(run))?], ..Self::new(plan)? })
+        Ok(Self { runs: vec![SortedRun::new(bytes.slice_ref(run))?], ..Self::new(plan)? })
     }
 
     /// Returns the initial reducers of the next pass over the rows, if that pass is needed.

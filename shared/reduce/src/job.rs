@@ -226,6 +226,17 @@ impl JobReducers {
         }
     }
 
+    /// Like [`Self::from_bytes`], but the groups of a first pass share the buffer instead of copying it.
+    ///
+    /// # Errors
+    /// As [`Self::from_bytes`].
+    pub fn from_shared(bytes: &bytes::Bytes) -> Result<Self, ReduceError> {
+        match bytes.first() {
+            Some(&GROUPS) => GroupReducers::from_shared(&bytes.slice(1..)).map(Box::new).map(Self::Groups),
+            _ => Self::from_bytes(bytes),
+        }
+    }
+
     /// Merges a partial of the same job that covers other blocks. The order of merging does not affect the result.
     ///
     /// # Errors

@@ -264,9 +264,9 @@ pub(super) fn squares(values: &[f64], products: &mut [f64], errors: &mut [f64]) 
     wild == 0
 }
 
-/// Counts the rows that have a value. It counts up to 255 rows at a time in a `u8`, because the compiler vectorises
+/// Counts the rows that have a value. It counts up to 224 rows at a time in a `u8`, because the compiler vectorises
 /// that loop.
 pub(super) fn count_valid(states: &[RowState]) -> usize {
     let count = |states: &[RowState]| states.iter().fold(0_u8, |n, s| n.wrapping_add(u8::from(*s == RowState::Valid)));
-    states.chunks(u8::MAX as usize).map(|states| usize::from(count(states))).sum()
+    states.chunks(7 * 32).map(|states| usize::from(count(states))).sum()
 }

@@ -17,6 +17,7 @@
 
 mod aggregators;
 mod bounded;
+mod cells;
 mod decimals;
 mod encoding;
 mod error;
@@ -35,6 +36,7 @@ mod numbered;
 mod parse;
 mod partial;
 mod prefetch;
+mod radix;
 mod set;
 mod sketch;
 mod split;

@@ -16,7 +16,13 @@ pub(super) fn is_beyond_cache<T>(all: &[T]) -> bool {
 /// Prefetches the first and the last byte of a value.
 #[inline(always)]
 pub(super) fn prefetch<T>(value: &T) {
-    let first = std::ptr::from_ref(value).addr();
+    prefetch_at(std::slice::from_ref(value), 0);
+}
+
+/// Like [`prefetch`], for the element at an index, which may be out of bounds.
+#[inline(always)]
+pub(super) fn prefetch_at<T>(all: &[T], index: usize) {
+    let first = all.as_ptr().wrapping_add(index).addr();
     prefetch_line(first);
     prefetch_line(first.wrapping_add(size_of::<T>().saturating_sub(1)));
 }

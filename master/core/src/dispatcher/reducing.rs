@@ -41,12 +41,11 @@ pub(crate) enum PassEnd {
     Again(Box<JobReducers>, Bytes),
 }
 
-/// Returns whether a job's completions are recorded without their partials. An in-memory store would hold a needless
-/// second copy of millions of groups, since the job's entry also outlives a dispatcher.
-pub(super) fn bypasses_store(ctx: &Context, entry: &JobEntry) -> bool {
-    let is_one_pass =
-        |reducers: &JobReducers| matches!(reducers, JobReducers::Groups(_)) && !reducers.may_take_passes();
-    !ctx.store().is_durable() && entry.admitted.reducers.as_ref().is_some_and(is_one_pass)
+/// Returns whether the completions of a job's pass are recorded without their partials. An in-memory store would hold a
+/// needless second copy of millions of groups, since the job's entry also outlives a dispatcher. It needs the partials
+/// of further passes, because they tell it that a pass has begun.
+pub(super) fn bypasses_store(ctx: &Context, entry: &JobEntry, pass: u8) -> bool {
+    !ctx.store().is_durable() && pass == 0 && matches!(entry.admitted.reducers, Some(JobReducers::Groups(_)))
 }
 
 /// Ends a pass on a blocking thread. The outcome arrives as [`DispatcherMessage::PassEnded`]. Returns false for a job

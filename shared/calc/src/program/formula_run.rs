@@ -190,8 +190,9 @@ impl<'a> FormulaRun<'a> {
                 values.states.clear();
                 values.states.resize(block.len, RowState::Valid);
                 for nulls in nulls.iter().filter_map(|column| self.view.nulls[*column].as_ref()) {
-                    let null = values.states.iter_mut().zip(nulls).filter(|(_, null)| **null);
-                    null.for_each(|(state, _)| *state = RowState::Null);
+                    for (state, null) in values.states.iter_mut().zip(nulls) {
+                        *state = std::hint::select_unpredictable(*null, RowState::Null, *state);
+                    }
                 }
                 if let Some(selected) = &self.selected {
                     let left_out = values.states.iter_mut().zip(selected).filter(|(_, selected)| !**selected);

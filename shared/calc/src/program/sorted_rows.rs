@@ -2,6 +2,7 @@
 
 use super::columnar::column_bytes;
 use super::key_encoding::{KeyEncoder, key_arrays};
+use quipu_kernel::decimal;
 use quipu_reduce::{ReduceError, RowsSink};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
@@ -9,6 +10,7 @@ use quipu_spec::job::{ColumnType, RowFormat};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RowRenderer, RowText, columnar_header,
 };
+use std::cmp::Ordering;
 
 /// The size in bytes at which a Parquet row group ends.
 const ROW_GROUP_BYTES: u64 = 32 << 20;
@@ -30,6 +32,8 @@ pub(super) struct SortedRows<'a> {
     bytes_max: u64,
     pending: Block,
     pending_bytes: u64,
+    /// Whether `pending` begins with as many sorted rows as the limit allows. A later row must beat the last of them.
+    has_threshold: bool,
     written: u64,
     renderer: RowRenderer,
     writer: Option<ColumnarWriter>,
@@ -61,10 +65,24 @@ impl<'a> SortedRows<'a> {
         let empty = columns.iter().map(|(_, ty)| Column::from_type(*ty)).collect();
         let pending = Block { columns: empty, nulls: vec![Some(Vec::new()); columns.len()], ..Block::default() };
         let rows_left = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-        Ok(Self { sort, rows_left, bytes_max, pending, pending_bytes: 0, written: 0, renderer, writer, out })
+        Ok(Self {
+            sort,
+            rows_left,
+            bytes_max,
+            pending,
+            pending_bytes: 0,
+            has_threshold: false,
+            written: 0,
+            renderer,
+            writer,
+            out,
+        })
     }
 
     pub(super) fn push(&mut self, mut block: Block) -> Result<(), ReduceError> {
+        if let Some(rows) = self.candidates(&block).filter(|rows| rows.len() < block.len) {
+            block = rows_of(&block, &rows);
+        }
         self.pending_bytes += block.columns.iter().map(column_bytes).sum::<u64>();
         self.pending.len += block.len;
         self.pending.columns.iter_mut().zip(&mut block.columns).for_each(|(all, more)| all.append(more));
@@ -78,8 +96,35 @@ impl<'a> SortedRows<'a> {
             self.keep(rest);
         } else if self.pending.len > self.rows_left.saturating_mul(2).saturating_add(BLOCK) {
             self.keep(&self.order()?);
+            self.has_threshold = true;
         }
         if self.pending_bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
+    }
+
+    /// Returns the rows of `block` that their first sort key does not put beyond the limit, or `None` if that is unknown.
+    fn candidates(&self, block: &Block) -> Option<Vec<usize>> {
+        let (SortColumn { index, descending }, last) = (*self.sort.first()?, self.rows_left.checked_sub(1)?);
+        if !self.has_threshold || self.pending.nulls[index].as_ref()?[last] {
+            return None;
+        }
+        // A null is beyond the limit, so it does not matter how its arbitrary value compares.
+        let losing = Some(if descending { Ordering::Less } else { Ordering::Greater });
+        let ties_lose = self.sort.len() == 1;
+        let rows = |order: &dyn Fn(usize) -> Option<Ordering>| {
+            let loses = |order| order == losing || (ties_lose && order == Some(Ordering::Equal));
+            Some((0..block.len).filter(|row| !loses(order(*row))).collect())
+        };
+        match (&block.columns[index], &self.pending.columns[index]) {
+            (Column::Int(new), Column::Int(kept))
+            | (Column::Date(new), Column::Date(kept))
+            | (Column::Timestamp(new), Column::Timestamp(kept)) => rows(&|row| new[row].partial_cmp(&kept[last])),
+            (Column::Float(new), Column::Float(kept)) => rows(&|row| new[row].partial_cmp(&kept[last])),
+            (Column::String(new), Column::String(kept)) => rows(&|row| new[row].partial_cmp(&kept[last])),
+            (Column::Decimal(new), Column::Decimal(kept)) => {
+                rows(&|row| Some(decimal::order(new.get(row), kept.get(last))))
+            }
+            _ => None,
+        }
     }
 
     pub(super) fn finish(mut self) -> Result<(), ReduceError> {
@@ -165,5 +210,50 @@ pub(super) fn rows_of(block: &Block, rows: &[usize]) -> Block {
         columns: block.columns.iter().map(|column| column.gather(&rows)).collect(),
         nulls,
         ..Block::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_reduce::column_of_values;
+    use quipu_spec::decimal::Decimal;
+    use quipu_spec::job::Scalar;
+
+    /// Returns the sorted lines of a key with ties, nulls and NaN, and a row number.
+    fn lines(ty: ColumnType, sort: &[SortColumn], limit: Option<u64>) -> Vec<String> {
+        let key = |row: i64| match (row * 7_919 % 1_009, ty) {
+            (..700, _) => Scalar::Empty,
+            (700, ColumnType::Float) => Scalar::Float(f64::NAN),
+            (key, ColumnType::String) => Scalar::String(key.to_string()),
+            (key, ColumnType::Decimal(_)) => Scalar::Decimal(Decimal::from(key)),
+            (key, _) => Scalar::Int(key),
+        };
+        let (columns, mut text) = ([("key".into(), ty), ("row".into(), ColumnType::Int)], Vec::new());
+        let mut out = |bytes: &[u8]| {
+            text.extend_from_slice(bytes);
+            Ok(())
+        };
+        let mut rows = SortedRows::new((&columns, 2), RowFormat::Ndjson, sort, limit, u64::MAX, &mut out).unwrap();
+        for numbers in (0..14).map(|block| block * 1_000..(block + 1) * 1_000) {
+            let (keys, nulls) = column_of_values(ty, &mut numbers.clone().map(key));
+            let columns = vec![keys, Column::Int(numbers.collect())];
+            rows.push(Block { len: 1_000, columns, nulls: vec![nulls, None], ..Block::default() }).unwrap();
+        }
+        rows.finish().unwrap();
+        String::from_utf8(text).unwrap().lines().map(String::from).collect()
+    }
+
+    #[test]
+    fn limit_gives_the_first_rows_of_the_full_sort() {
+        for ty in [ColumnType::Int, ColumnType::Float, ColumnType::String, ColumnType::Decimal(Some(0))] {
+            for (descending, keys) in [(false, 1), (true, 1), (true, 2)] {
+                let sort = &[0, 1].map(|index| SortColumn { index, descending })[..keys];
+                let all = lines(ty, sort, None);
+                for limit in [1, 20, 3_900] {
+                    assert!(lines(ty, sort, Some(limit as u64)) == all[..limit], "{ty:?}, {sort:?}, {limit}");
+                }
+            }
+        }
     }
 }

@@ -8,7 +8,8 @@ use crate::ReduceError;
 use crate::encoding::{ordered_bits, put_slice, put_sorted, take_slice, take_words};
 use crate::key_column::decimal_key;
 use crate::limits::DISTINCT_EXACT_MAX;
-use quipu_spec::block::Column;
+use crate::radix::sort_words;
+use quipu_spec::block::{Column, Texts};
 use quipu_spec::job::{Reduction, Scalar};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -16,6 +17,12 @@ const REGISTER_BITS: u32 = 16;
 const REGISTERS: usize = 1 << REGISTER_BITS;
 /// The highest value of a HyperLogLog register.
 const RANK_MAX: usize = 65 - REGISTER_BITS as usize;
+/// After duplicates are removed, a list of hashes gets this many times its length as capacity, within the two bounds.
+const GROWTH: usize = 4;
+const HASHES_MIN: usize = 4;
+const HASHES_MAX: usize = 2 * DISTINCT_EXACT_MAX;
+/// A list of up to this capacity is searched before a hash is appended.
+const SEARCHED_MAX: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(super) struct DistinctAggregator {
@@ -24,30 +31,63 @@ pub(super) struct DistinctAggregator {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SeenValues {
+    /// The hashes, in any order. Duplicates are removed when the list is at its capacity.
     hashes: Vec<u64>,
-    /// The number of leading hashes that are sorted and distinct.
-    settled: usize,
     /// The HyperLogLog registers. Empty while the values are still counted exactly in `hashes`.
     registers: Vec<u8>,
 }
 
 impl SeenValues {
-    fn insert(&mut self, hash: u64) {
-        if let Some(register) = self.registers.get_mut(hash as usize % REGISTERS) {
-            *register = (*register).max((hash | (REGISTERS as u64 - 1)).leading_zeros() as u8 + 1);
-        } else if self.hashes[..self.settled].binary_search(&hash).is_err() {
+    /// Inserts a hash unless that needs more memory. Returns whether it did.
+    #[inline(always)]
+    fn insert_quickly(&mut self, hash: u64) -> bool {
+        if self.hashes.capacity() <= SEARCHED_MAX {
+            if let Some(register) = self.registers.get_mut(hash as usize % REGISTERS) {
+                *register = (*register).max((hash | (REGISTERS as u64 - 1)).leading_zeros() as u8 + 1);
+                return true;
+            }
+            if self.hashes.iter().fold(false, |is_known, known| is_known | (*known == hash)) {
+                return true;
+            }
+        }
+        let fits = self.hashes.len() < self.hashes.capacity();
+        if fits {
             self.hashes.push(hash);
-            if self.hashes.len() >= 2 * self.settled + 8 {
-                self.settle();
+        }
+        fits
+    }
+
+    #[inline]
+    fn insert(&mut self, hash: u64) {
+        while !self.insert_quickly(hash) {
+            self.reserve(1);
+        }
+    }
+
+    /// Ensures capacity for `more` hashes, unless the values turn out to need the registers.
+    fn reserve(&mut self, more: usize) {
+        if self.hashes.len() + more > self.hashes.capacity() {
+            self.settle();
+            if self.registers.is_empty() {
+                let len = self.hashes.len();
+                self.hashes.reserve_exact(more.max((GROWTH * len).clamp(HASHES_MIN, HASHES_MAX) - len));
             }
         }
     }
 
+    /// Removes duplicates, and begins the registers if too many hashes remain.
     fn settle(&mut self) {
-        self.hashes.sort_unstable();
-        self.hashes.dedup();
-        self.settled = self.hashes.len();
-        if self.settled > DISTINCT_EXACT_MAX {
+        sort_words(&mut self.hashes);
+        // Unlike `Vec::dedup`, this loop has no unpredictable branch.
+        let (hashes, mut len) = (&mut self.hashes[..], 0);
+        let mut last = hashes.first().map_or(0, |first| !first);
+        for at in 0..hashes.len() {
+            let hash = hashes[at];
+            hashes[len] = hash;
+            len += usize::from(hash != std::mem::replace(&mut last, hash));
+        }
+        self.hashes.truncate(len);
+        if len > DISTINCT_EXACT_MAX {
             self.begin_registers();
         }
     }
@@ -60,7 +100,6 @@ impl SeenValues {
 
     fn begin_registers(&mut self) {
         self.registers.resize(REGISTERS, 0);
-        self.settled = 0;
         std::mem::take(&mut self.hashes).into_iter().for_each(|hash| self.insert(hash));
     }
 
@@ -88,8 +127,15 @@ fn hash_of(value: &Scalar) -> u64 {
     match (value, Numeric::from_scalar(value)) {
         (Scalar::String(text), _) => xxh3_64(text.as_bytes()),
         (Scalar::Decimal(x), _) => xxh3_64(&decimal_key(*x)),
-        (_, Numeric::Int(x)) => xxh3_64_with_seed(&x.to_le_bytes(), 0x5851_f42d_4c95_7f2d),
-        (_, Numeric::Float(x)) => xxh3_64_with_seed(&ordered_bits(x + 0.0).to_le_bytes(), 0x1405_7b7e_f767_814f),
+        (_, number) => hash_number(number),
+    }
+}
+
+#[inline(always)]
+fn hash_number(number: Numeric) -> u64 {
+    match number {
+        Numeric::Int(x) => xxh3_64_with_seed(&x.to_le_bytes(), 0x5851_f42d_4c95_7f2d),
+        Numeric::Float(x) => xxh3_64_with_seed(&ordered_bits(x + 0.0).to_le_bytes(), 0x1405_7b7e_f767_814f),
     }
 }
 
@@ -97,10 +143,36 @@ impl Aggregator for DistinctAggregator {
     type State = SeenValues;
 
     fn add(&self, state: &mut SeenValues, rows: &AggregateRows<'_>, row: usize) {
-        state.insert(match &rows.values.column {
-            Column::String(texts) => xxh3_64(texts[row].as_bytes()),
-            column => hash_of(&column.get(row)),
-        });
+        state.insert(hash_of(&rows.values.column.get(row)));
+    }
+
+    fn words(&self, column: &Column) -> Option<Vec<u64>> {
+        Some(match column {
+            Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
+                all.iter().map(|x| hash_number(Numeric::Int(*x))).collect()
+            }
+            Column::Float(all) => all.iter().map(|x| hash_number(Numeric::Float(*x))).collect(),
+            Column::String(Texts::Coded { dictionary, codes }) if dictionary.len() < codes.len() => {
+                let hashes = Vec::from_iter(dictionary.iter().map(|text| xxh3_64(text.as_bytes())));
+                codes.iter().map(|code| hashes[*code as usize]).collect()
+            }
+            Column::String(all) => all.iter().map(|text| xxh3_64(text.as_bytes())).collect(),
+            _ => return None,
+        })
+    }
+
+    fn add_word(&self, state: &mut SeenValues, hash: u64) {
+        state.insert(hash);
+    }
+
+    #[inline(always)]
+    fn add_word_quickly(&self, state: &mut SeenValues, hash: u64) -> bool {
+        state.insert_quickly(hash)
+    }
+
+    fn clear(state: &mut SeenValues) {
+        state.hashes.clear();
+        state.registers = Vec::new();
     }
 
     fn write(&self, state: &SeenValues, out: &mut Vec<u8>) {
@@ -115,7 +187,13 @@ impl Aggregator for DistinctAggregator {
             state.begin_registers();
             state.registers.iter_mut().zip(registers).for_each(|(mine, theirs)| *mine = (*mine).max(*theirs));
         }
-        take_words(bytes)?.for_each(|hash| state.insert(hash));
+        let hashes = take_words(bytes)?;
+        state.reserve(hashes.len());
+        if state.registers.is_empty() {
+            state.hashes.extend(hashes);
+        } else {
+            hashes.for_each(|hash| state.insert(hash));
+        }
         Some(())
     }
 

@@ -19,6 +19,8 @@ const EXPONENT_MAX: u32 = 2_304;
 /// The memory charged for a sum that has moved to a big integer. The real size is at most twice this value, and usually
 /// a fifth of it.
 const LONG_BYTES: usize = 288;
+/// A quotient of 64-bit ints stays a normal float when it is scaled by a power of two below this exponent.
+const SCALED_EXPONENT_MAX: i32 = 900;
 const PLUS_INFINITY: u8 = 1;
 const MINUS_INFINITY: u8 = 2;
 /// NaN has both infinity flags, because adding opposite infinities gives NaN.
@@ -157,6 +159,7 @@ impl ExactSum {
         }
     }
 
+    #[inline]
     pub(super) fn add_any(&mut self, units: i128, exponent: i32) {
         if units == 0 {
             return;
@@ -192,7 +195,7 @@ impl ExactSum {
     /// Returns the sum as an `i128`, or `None` if it does not fit. Intended for sums to which only ints were added.
     pub(super) fn int(&self) -> Option<i128> {
         let shift = u32::try_from(self.exponent).ok().filter(|shift| *shift < 127 && self.long.is_none())?;
-        self.units.checked_mul(1 << shift)
+        Some(self.units << shift).filter(|int| int >> shift == self.units)
     }
 
     /// Returns the sum divided by a positive count, as the nearest float.
@@ -200,6 +203,12 @@ impl ExactSum {
         match self.special {
             0 if self.long.is_some() => self.total().and_then(|sum| sum.over(&count.into())).unwrap_or(f64::NAN),
             0 if self.units == 0 => 0.0,
+            // The cast or the division rounds, but never both, and scaling within the normal floats is exact.
+            0 if self.exponent.abs() < SCALED_EXPONENT_MAX
+                && (self.units.unsigned_abs() | u128::from(count)) >> if count == 1 { 63 } else { 53 } == 0 =>
+            {
+                self.units as i64 as f64 / count as f64 * f64::from_bits(((self.exponent + 1023) as u64) << 52)
+            }
             0 => {
                 let shift = self.units.unsigned_abs().leading_zeros();
                 let (above, below) = (self.units.unsigned_abs() << shift, u128::from(count));
@@ -221,6 +230,7 @@ impl ExactSum {
 
     /// Serializes the sum as an odd integer in two's complement, followed by its binary exponent. A sum that is 0 or
     /// not finite is written as an empty integer, with the `special` flags in place of the exponent.
+    #[inline]
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let exponent = if self.long.is_some()
             && let Some(Dyadic { units, exponent }) = self.total()
@@ -244,19 +254,36 @@ impl ExactSum {
         put_count(out, ((exponent << 1) ^ (exponent >> 31)).cast_unsigned().into());
     }
 
+    #[inline]
     pub(super) fn absorb(&mut self, bytes: &mut &[u8]) -> Option<()> {
         let units = take_slice(bytes).filter(|units| units.len() <= EXPONENT_MAX as usize / 4)?;
         let zigzag = take_count(bytes).filter(|zigzag| *zigzag <= u64::from(2 * EXPONENT_MAX))? as i32;
         let exponent = (zigzag >> 1) ^ -(zigzag & 1);
-        match units.split_last() {
-            None => self.special |= u8::try_from(exponent).ok().filter(|special| *special <= NAN)?,
-            Some((top, low)) if low.len() < 16 => {
-                let top = i128::from(top.cast_signed());
-                self.add_any(low.iter().rev().fold(top, |units, byte| units << 8 | i128::from(*byte)), exponent);
-            }
-            Some(_) => self.add_long(Dyadic { units: BigInt::from_signed_bytes_le(units), exponent }),
+        match units.len() {
+            0 => self.special |= u8::try_from(exponent).ok().filter(|special| *special <= NAN)?,
+            ..=16 => self.add_any(signed_int(units), exponent),
+            _ => self.add_long(Dyadic { units: BigInt::from_signed_bytes_le(units), exponent }),
         }
         Some(())
+    }
+}
+
+/// Decodes 1 to 16 bytes in little-endian two's complement, with loads that may overlap.
+#[inline(always)]
+fn signed_int(bytes: &[u8]) -> i128 {
+    let len = bytes.len();
+    if len > 8
+        && let Some((low, high)) = bytes.first_chunk().zip(bytes.last_chunk())
+    {
+        i128::from(i64::from_le_bytes(*high)) << (8 * (len - 8)) | i128::from(u64::from_le_bytes(*low))
+    } else if let Some((low, high)) = bytes.first_chunk().zip(bytes.last_chunk()) {
+        (i64::from(i32::from_le_bytes(*high)) << (8 * (len - 4)) | i64::from(u32::from_le_bytes(*low))).into()
+    } else {
+        let (top, middle) = (len - 1, (len - 1) / 2);
+        (i32::from(bytes[top].cast_signed()) << (8 * top)
+            | i32::from(bytes[middle]) << (8 * middle)
+            | i32::from(bytes[0]))
+        .into()
     }
 }
 
@@ -285,16 +312,27 @@ impl ProductSum {
         self.0[1].add_any((-negative).into(), SHIFT_MAX as i32);
     }
 
+    /// Prepares an empty sum for the squares of floats near `x`, with spare low bits for smaller ones.
+    #[inline(always)]
+    pub(super) fn prepare_squares(&mut self, x: Numeric) {
+        if let (Numeric::Float(_), Some((_, exponent)), [0, 0]) = (x, term(x), self.0.each_ref().map(|half| half.units))
+        {
+            self.0[0].exponent = 2 * exponent - SPARE_BITS;
+            self.0[1].exponent = self.0[0].exponent + SHIFT_MAX as i32;
+        }
+    }
+
     /// Computes, without storing them, the `units` that the two partial sums would have after adding the square of `x`.
     /// [`Self::set`] stores the result. Returns `None` if the addition would have to change an exponent.
     #[inline(always)]
     pub(super) fn with_square(&self, x: Numeric) -> Option<[i128; 2]> {
-        let (units, exponent) = term(x)?;
+        // Without the least int, both halves of a square fit in 64 bits.
+        let (units, exponent) = term(x).filter(|(units, _)| *units != i64::MIN)?;
         let square = i128::from(units).wrapping_mul(units.into());
         let plus = |half: &ExactSum, units: i128, exponent: i32| {
             let shift =
                 Some(exponent.wrapping_sub(half.exponent).cast_unsigned()).filter(|shift| *shift <= SHIFT_MAX)?;
-            half.units.checked_add(units << shift)
+            half.units.checked_add((u128::from(units as u64) * u128::from(1_u64 << shift)).cast_signed())
         };
         let low = plus(&self.0[0], square & ((1 << SHIFT_MAX) - 1), 2 * exponent)?;
         Some([low, plus(&self.0[1], square >> SHIFT_MAX, 2 * exponent + SHIFT_MAX as i32)?])

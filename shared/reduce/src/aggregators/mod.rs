@@ -7,6 +7,7 @@
 mod bins;
 mod distinct;
 mod dyadic;
+mod leaders;
 mod product;
 mod quantiles;
 mod ranked;
@@ -18,6 +19,7 @@ pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::state_of_sketch;
 
 use super::{DISTINCT_EXACT_MAX, ReduceError};
+use leaders::Leaders;
 use quipu_kernel::decimal::to_float;
 use quipu_spec::block::{Block, Column, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
@@ -92,6 +94,27 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     #[inline(always)]
     fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
         false
+    }
+    /// Converts a column to one word per row for [`Self::add_word`], if that is all that the aggregator needs of a row.
+    #[inline(always)]
+    fn words(&self, _column: &Column) -> Option<Vec<u64>> {
+        None
+    }
+    /// Adds a word of [`Self::words`].
+    fn add_word(&self, _state: &mut Self::State, _word: u64) {}
+    /// Like [`Self::add_quickly`], for a word.
+    #[inline(always)]
+    fn add_word_quickly(&self, _state: &mut Self::State, _word: u64) -> bool {
+        false
+    }
+    /// Returns the flat arrays that can stand in for the states of many groups, if the aggregator has them.
+    fn leaders(&self) -> Option<Leaders> {
+        None
+    }
+    /// Empties a state. It may keep its buffers.
+    #[inline(always)]
+    fn clear(state: &mut Self::State) {
+        *state = Self::State::default();
     }
     /// The per-group running totals from which this aggregator can update its state, or `None` if it cannot use
     /// [`totals::Totals`].

@@ -14,6 +14,7 @@ use crate::encoding::{
 use crate::lanes::Dense;
 use crate::sketch;
 use crate::sketch::{Sketch, SketchRepr};
+use quipu_kernel::decimal::to_float;
 use quipu_spec::block::Column;
 use quipu_spec::job::{QuantileMethod, Reduction};
 
@@ -92,9 +93,14 @@ impl RankWindow {
     }
 
     #[inline(always)]
+    fn contains(&self, bits: u64) -> bool {
+        (bits ^ self.range.first) >> self.range.free == 0
+    }
+
+    #[inline(always)]
     fn add(&mut self, bits: u64) {
         self.below = self.below.wrapping_add(u64::from(bits < self.range.first));
-        if (bits ^ self.range.first) >> self.range.free == 0 {
+        if self.contains(bits) {
             self.insert(bits);
         }
     }
@@ -185,8 +191,13 @@ impl QuantileState {
     }
 
     #[inline(always)]
+    fn values_max(&self) -> usize {
+        if self.sketch.is_some() { BATCH } else { VALUES_KEPT_MAX }
+    }
+
+    #[inline(always)]
     fn bound(&mut self) {
-        if self.values.len() > if self.sketch.is_some() { BATCH } else { VALUES_KEPT_MAX } {
+        if self.values.len() > self.values_max() {
             self.fill_sketch();
         }
     }
@@ -238,15 +249,34 @@ impl Aggregator for QuantileAggregator {
         state.push(&[Numeric::at(rows.values, row).float()]);
     }
 
+    fn words(&self, column: &Column) -> Option<Vec<u64>> {
+        Some(match column {
+            Column::Float(all) => all.iter().map(|x| x.to_bits()).collect(),
+            Column::Int(all) => all.iter().map(|x| (*x as f64).to_bits()).collect(),
+            Column::Decimal(all) => all.iter().map(|x| to_float(x).to_bits()).collect(),
+            _ => return None,
+        })
+    }
+
+    fn add_word(&self, state: &mut QuantileState, word: u64) {
+        state.push(&[f64::from_bits(word)]);
+    }
+
     #[inline(always)]
-    fn add_quickly(&self, state: &mut QuantileState, x: Numeric) -> bool {
-        let has_capacity = state.values.len() < state.values.capacity().min(VALUES_KEPT_MAX);
-        let is_kept = has_capacity && state.sketch.is_none() && state.windows.is_empty();
-        if is_kept {
-            state.values.push(x.float());
-            state.count += 1;
+    fn add_word_quickly(&self, state: &mut QuantileState, word: u64) -> bool {
+        let x = f64::from_bits(word);
+        if state.windows.is_empty() {
+            if state.values.len() >= state.values.capacity().min(state.values_max()) {
+                return false;
+            }
+            state.values.push(x);
+        } else if state.windows.iter().any(|window| window.contains(bits_of(x))) {
+            return false;
+        } else {
+            state.windows.iter_mut().for_each(|window| window.add(bits_of(x)));
         }
-        is_kept
+        state.count += 1;
+        true
     }
 
     fn add_all(&self, state: &mut QuantileState, column: &Column) -> bool {
@@ -292,10 +322,12 @@ impl Aggregator for QuantileAggregator {
                 state.narrow(rank).filter(|range| range.free == 0).map(|range| from_ordered_bits(range.first))
             }),
             None if state.values.len() as u64 != state.count => return Err(ReduceError::DAMAGED),
-            None if state.values.iter().any(|x| x.is_nan()) => [Some(f64::NAN); 2],
+            None if state.values.iter().fold(false, |has_nan, x| has_nan | x.is_nan()) => [Some(f64::NAN); 2],
             None => {
                 let mut all: Vec<u64> = state.values.iter().map(|x| bits_of(*x)).collect();
-                ranks.map(|rank| Some(from_ordered_bits(*all.select_nth_unstable(rank as usize).1)))
+                let (_, low, above) = all.select_nth_unstable(ranks[0] as usize);
+                let high = if ranks[0] == ranks[1] { Some(*low) } else { above.iter().copied().min() };
+                [Some(*low), high].map(|bits| bits.map(from_ordered_bits))
             }
         };
         let [Some(low), Some(high)] = found else { return Err(ReduceError::NeedsPasses("an exact quantile")) };

@@ -1,14 +1,16 @@
 //! Aggregators that select values by row number or by rank. Among equal values, the one in the lowest row comes first.
 
+use super::leaders::Leaders;
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
-use crate::encoding::{SIGN, from_ordered_bits, ordered_bits, put, put_count, take};
-use crate::extremes::{InputCell, input_cell};
+use crate::cells::{put_cells, skip_cell, take_cell};
+use crate::encoding::{SIGN, from_ordered_bits, ordered_bits, put, put_count, put_int, take, take_count, take_int};
+use crate::extremes::InputCell;
 use crate::json::cell_json;
 use crate::limits::INPUTS_MAX;
 use crate::prefetch::prefetch;
 use quipu_kernel::{decimal, math};
-use quipu_spec::block::Block;
+use quipu_spec::block::Column;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
 use serde::{Deserialize, Serialize, Serializer};
@@ -91,7 +93,7 @@ impl Aggregator for BoundAggregator {
 
     #[inline(always)]
     fn add_quickly(&self, state: &mut Option<i64>, x: Numeric) -> bool {
-        *state = (*state).max(Some(match x {
+        *state = Some(state.unwrap_or(i64::MIN).max(match x {
             Numeric::Int(x) => self.directed(x),
             // NaN gets the greatest key, so it wins for both `min` and `max`. That key decodes to NaN in both cases.
             Numeric::Float(x) if x.is_nan() => i64::MAX,
@@ -101,12 +103,21 @@ impl Aggregator for BoundAggregator {
     }
 
     fn write(&self, state: &Option<i64>, out: &mut Vec<u8>) {
-        put(out, state);
+        out.push(state.is_some().into());
+        state.iter().for_each(|key| put_int(out, *key));
     }
 
     fn absorb(&self, state: &mut Option<i64>, bytes: &mut &[u8]) -> Option<()> {
-        *state = (*state).max(take(bytes)?);
+        match bytes.split_off_first()? {
+            0 => {}
+            1 => *state = Some(state.unwrap_or(i64::MIN).max(take_int(bytes)?)),
+            _ => return None,
+        }
         Some(())
+    }
+
+    fn short_result(&self, state: &Option<i64>, _: &Reduction) -> Option<(i64, u8)> {
+        (self.ty == ColumnType::Int).then_some((self.directed((*state)?), 0))
     }
 
     fn result(&self, state: &Option<i64>, _: &Reduction) -> Result<AggregateResult, ReduceError> {
@@ -158,20 +169,6 @@ struct RankedRow {
     row: u64,
     /// The row's input cells, encoded as they are in a partial.
     inputs: SmallVec<[u8; INLINE_BYTES]>,
-}
-
-/// The cells of one row in the first `columns` columns of a block. They serialize in the format that [`RowInputs`]
-/// reads.
-struct RowCells<'a> {
-    block: &'a Block,
-    columns: usize,
-    row: usize,
-}
-
-impl Serialize for RowCells<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq((0..self.columns).map(|column| input_cell(self.block, column, self.row)))
-    }
 }
 
 #[derive(Deserialize)]
@@ -275,14 +272,9 @@ impl Aggregator for RankedAggregator {
     fn add(&self, state: &mut RankedRows, rows: &AggregateRows<'_>, row: usize) {
         let columns = if self.rows.is_some() { rows.block.columns.len() } else { 0 };
         let inputs = || {
-            let cells = RowCells { block: rows.block, columns, row };
-            postcard::to_slice(&cells, &mut [0; INLINE_BYTES]).map(|short| SmallVec::from_slice(short)).unwrap_or_else(
-                |_| {
-                    let mut long = Vec::new();
-                    put(&mut long, &cells);
-                    SmallVec::from_vec(long)
-                },
-            )
+            let mut cells = Vec::with_capacity(4 * INLINE_BYTES);
+            put_cells(&mut cells, rows.block, columns, row);
+            SmallVec::from_slice(&cells)
         };
         let value = match rows.values.column.get(row) {
             Scalar::Boolean(x) => InputCell::Int(x.into()),
@@ -306,6 +298,30 @@ impl Aggregator for RankedAggregator {
         matches!(state.worst, Threshold::Decimal(worst, own) if own == scale && units.cmp(&worst) == self.losing_order())
     }
 
+    fn add_all(&self, state: &mut RankedRows, column: &Column) -> bool {
+        // A block is done if all its rows lose.
+        match (state.worst, column) {
+            (Threshold::Float(worst), Column::Float(all)) => {
+                let (least, greatest, has_nan) = crate::kernels::bounds(all, crate::lanes::Dense);
+                !has_nan && if self.highest { greatest < worst } else { least > worst }
+            }
+            (Threshold::Int(worst), Column::Int(all) | Column::Date(all) | Column::Timestamp(all)) => {
+                let (least, greatest) = quipu_kernel::columns::bounds(all);
+                if self.highest { greatest < worst } else { least > worst }
+            }
+            _ => false,
+        }
+    }
+
+    fn leaders(&self) -> Option<Leaders> {
+        Leaders::new(self.highest, self.rows_max(), self.rows.is_some())
+    }
+
+    fn clear(state: &mut RankedRows) {
+        state.rows.clear();
+        (state.input_bytes, state.worst) = (0, Threshold::None);
+    }
+
     fn write(&self, state: &RankedRows, out: &mut Vec<u8>) {
         put_count(out, state.rows.len() as u64);
         for ranked in &state.rows {
@@ -315,13 +331,21 @@ impl Aggregator for RankedAggregator {
     }
 
     fn absorb(&self, state: &mut RankedRows, bytes: &mut &[u8]) -> Option<()> {
-        for _ in 0..take::<usize>(bytes).filter(|rows| *rows <= self.rows_max())? {
-            let (value, row) = take(bytes)?;
+        for _ in 0..take_count(bytes).filter(|rows| *rows <= self.rows_max() as u64)? {
+            let (value, row) = (take_cell(bytes)?, take_count(bytes)?);
             let inputs = *bytes;
-            for _ in 0..take::<usize>(bytes).filter(|cells| *cells <= INPUTS_MAX)? {
-                take::<InputCell>(bytes)?;
+            for _ in 0..take_count(bytes).filter(|cells| *cells <= INPUTS_MAX as u64)? {
+                skip_cell(bytes)?;
             }
-            self.offer(state, value, row, || SmallVec::from_slice(&inputs[..inputs.len() - bytes.len()]));
+            let loses = match Threshold::new(&value) {
+                Threshold::None => false,
+                Threshold::Float(x) => self.add_quickly(state, Numeric::Float(x)),
+                Threshold::Int(x) => self.add_quickly(state, Numeric::Int(x)),
+                Threshold::Decimal(units, scale) => self.add_units(state, units, scale),
+            };
+            if !loses {
+                self.offer(state, value, row, || SmallVec::from_slice(&inputs[..inputs.len() - bytes.len()]));
+            }
         }
         Some(())
     }

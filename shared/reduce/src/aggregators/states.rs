@@ -1,10 +1,11 @@
 //! The states of one aggregator for all groups, and the loops that add a block to them.
 
+use super::leaders::Leaders;
 use super::totals::Totals;
 use super::{AggregateResult, AggregateRows, Aggregator, NO_GROUP, Numeric, PassNeed};
 use crate::ReduceError;
 use crate::kernels::count_valid;
-use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at};
 use quipu_spec::block::{Column, Decimals, RowState};
 use quipu_spec::job::Reduction;
 use std::borrow::Cow;
@@ -32,7 +33,8 @@ impl Clone for Box<dyn AnyStates> {
 
 /// Creates an empty collection of per-group states for an aggregator.
 pub(super) fn new_states<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
-    Box::new(AggregatorStates { aggregator, groups: 0, states: Vec::new(), totals: Totals::default(), heap_bytes: 0 })
+    let (totals, leaders) = (Totals::default(), aggregator.leaders());
+    Box::new(AggregatorStates { aggregator, groups: 0, states: Vec::new(), totals, leaders, heap_bytes: 0 })
 }
 
 #[derive(Clone, Debug)]
@@ -43,6 +45,8 @@ struct AggregatorStates<L: Aggregator> {
     /// its rows are summarised in `totals`.
     states: Vec<L::State>,
     totals: Totals,
+    /// While this is set, it has all rows, and `states` is empty.
+    leaders: Option<Leaders>,
     heap_bytes: usize,
 }
 
@@ -73,12 +77,14 @@ impl<L: Aggregator> AggregatorStates<L> {
         self.make_states();
         let ahead = self.groups_ahead(groups);
         let (aggregator, states, mut refused) = (&self.aggregator, &mut self.states[..], Vec::new());
+        let mut excluded = L::State::default();
         for (row, (group, value)) in groups.iter().zip(values).enumerate() {
-            if let Some(state) = ahead.get(row).and_then(|group| states.get(*group as usize)) {
-                prefetch(state);
+            if let Some(group) = ahead.get(row) {
+                prefetch_at(states, *group as usize);
             }
-            // An excluded row has the group `NO_GROUP`, which is out of bounds, so `get_mut` skips the row.
-            if states.get_mut(*group as usize).is_some_and(|state| !add_quickly(aggregator, state, *value)) {
+            // An excluded row has the group `NO_GROUP`, which is out of bounds. Nulls make a branch unpredictable.
+            let state = states.get_mut(*group as usize).unwrap_or(&mut excluded);
+            if !add_quickly(aggregator, state, *value) && *group != NO_GROUP {
                 refused.push(row);
             }
         }
@@ -92,8 +98,35 @@ impl<L: Aggregator> AggregatorStates<L> {
         }
     }
 
+    /// Adds each word to its group. No row is excluded.
+    fn push_words(&mut self, groups: &[u32], words: &[u64]) {
+        self.make_states();
+        let ahead = self.groups_ahead(groups);
+        for (row, (group, word)) in groups.iter().zip(words).enumerate() {
+            if let Some(group) = ahead.get(row) {
+                prefetch_at(&self.states, *group as usize);
+            }
+            if !self.aggregator.add_word_quickly(&mut self.states[*group as usize], *word) {
+                self.change(*group as usize, |aggregator, state| aggregator.add_word(state, *word));
+            }
+        }
+    }
+
+    /// Gives every group a state, which takes over the group's rows in `leaders`.
     fn make_states(&mut self) {
+        if let Some(leaders) = self.leaders.take() {
+            self.states = (0..leaders.groups()).map(|group| self.state_in(&leaders, group)).collect();
+            self.heap_bytes = self.states.iter().map(L::heap_bytes).sum();
+        }
         self.states.resize_with(self.groups, Default::default);
+    }
+
+    #[cold]
+    fn state_in(&self, leaders: &Leaders, group: usize) -> L::State {
+        let (mut state, mut bytes) = (L::State::default(), Vec::new());
+        leaders.write(group, &mut bytes);
+        self.aggregator.absorb(&mut state, &mut &bytes[..]).expect("leaders write valid states");
+        state
     }
 
     /// Adds a block to the running totals. Returns `None`, and adds nothing, if the aggregator uses no totals or the
@@ -122,6 +155,9 @@ impl<L: Aggregator> AggregatorStates<L> {
     /// Returns the state of a group, including the rows that are so far only in its running totals.
     #[inline(always)]
     fn state(&self, group: usize) -> Cow<'_, L::State> {
+        if let (None, Some(leaders)) = (L::NEEDS, &self.leaders) {
+            return Cow::Owned(self.state_in(leaders, group));
+        }
         let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
         if let Some((layout, totals)) = L::NEEDS.and_then(|_| self.totals.get(group)) {
             self.aggregator.add_totals(state.to_mut(), layout, totals);
@@ -146,20 +182,23 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
 
     fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>) {
         let (states, column) = ([&rows.values.states, &rows.second.states], &rows.values.column);
+        let states = &states[usize::from(std::ptr::eq(rows.values, rows.second))..];
         let is_whole = states.iter().all(|states| count_valid(states) == states.len());
         if is_whole && groups.is_none() && self.change(0, |aggregator, state| aggregator.add_all(state, column)) {
             return;
         }
         let mut groups = groups.map_or_else(|| vec![0; states[0].len()].into(), Cow::Borrowed);
         if !is_whole {
-            for states in states {
-                for (group, state) in groups.to_mut().iter_mut().zip(states) {
-                    *group = if *state == RowState::Valid { *group } else { NO_GROUP };
-                }
+            states.iter().for_each(|states| exclude_invalid(groups.to_mut(), states));
+        }
+        if let Some(mut words) = self.aggregator.words(column) {
+            if groups.contains(&NO_GROUP) {
+                remove_excluded(groups.to_mut(), &mut words);
             }
+            return self.push_words(&groups, &words);
         }
         let groups = &groups[..];
-        if self.push_totals(rows, groups).is_some() {
+        if self.push_totals(rows, groups).or_else(|| self.leaders.as_mut()?.push(rows, groups, self.groups)).is_some() {
             return;
         }
         match column {
@@ -180,7 +219,10 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn write(&self, group: usize, out: &mut Vec<u8>) {
-        self.aggregator.write(&self.state(group), out);
+        match &self.leaders {
+            Some(leaders) => leaders.write(group, out),
+            None => self.aggregator.write(&self.state(group), out),
+        }
     }
 
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()> {
@@ -212,10 +254,31 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
         if !self.totals.is_empty() {
             self.move_totals();
         }
-        self.change(group, |_, state| *state = L::State::default());
+        self.change(group, |_, state| L::clear(state));
     }
 
     fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.states) + self.totals.memory_bytes() + self.heap_bytes
+        let leaders = self.leaders.as_ref().map_or(0, Leaders::memory_bytes);
+        size_of_val(&*self.states) + leaders + self.totals.memory_bytes() + self.heap_bytes
     }
+}
+
+/// Sets the group of each row without a value to [`NO_GROUP`].
+#[multiversion::multiversion(targets("x86_64+avx2"))]
+fn exclude_invalid(groups: &mut [u32], states: &[RowState]) {
+    for (group, state) in groups.iter_mut().zip(states) {
+        *group |= u32::from(*state != RowState::Valid).wrapping_mul(NO_GROUP);
+    }
+}
+
+/// Removes the rows that have no group, without a branch for each row.
+fn remove_excluded(groups: &mut Vec<u32>, words: &mut Vec<u64>) {
+    let mut len = 0;
+    for row in 0..groups.len().min(words.len()) {
+        let group = groups[row];
+        (groups[len], words[len]) = (group, words[row]);
+        len += usize::from(group != NO_GROUP);
+    }
+    groups.truncate(len);
+    words.truncate(len);
 }

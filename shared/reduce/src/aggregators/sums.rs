@@ -224,6 +224,9 @@ impl Aggregator for SpreadAggregator {
 
     #[inline(always)]
     fn add_quickly(&self, (count, sum, squares): &mut Self::State, x: Numeric) -> bool {
+        if *count == 0 {
+            squares.prepare_squares(x);
+        }
         let Some(sum_of_squares) = squares.with_square(x) else { return false };
         if !sum.add_quickly(x) {
             return false;

@@ -5,10 +5,12 @@
 //! overflow check. An upper bound on the sum of all terms so far proves that no cell has overflowed. The totals are
 //! exact, so a state is the same with or without them.
 
-use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use super::NO_GROUP;
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at};
 use multiversion::multiversion;
 use quipu_kernel::columns::bounds;
 use quipu_spec::block::{Column, Decimals};
+use std::borrow::Cow;
 
 /// For the running totals, each float is split into two fixed-point integers of this many bits.
 pub(super) const FLOAT_TERM_BITS: i32 = 42;
@@ -138,7 +140,7 @@ impl Totals {
     /// if it fits the magnitude of `floats`.
     fn exponent_for(&self, floats: &[f64]) -> Option<i32> {
         // Every value is below 2^top. Infinities and NaN have the greatest exponent.
-        let top = (greatest_magnitude(floats) >> 52) as i32 - 1022;
+        let top = greatest_exponent(floats) - 1022;
         match self.layout {
             TotalsLayout::Floats { exponent }
                 if (0..=FLOAT_SLACK_BITS).contains(&(exponent + 2 * FLOAT_TERM_BITS - top)) =>
@@ -162,7 +164,7 @@ impl Totals {
         (self.layout, self.bound) = (layout, self.bound + bound);
         self.cells.resize(count * layout.width(), 0);
         match layout {
-            TotalsLayout::Count => scatter(&mut self.cells, groups, std::iter::repeat([1])),
+            TotalsLayout::Count => scatter(&mut self.cells, groups, groups.iter().map(|_| [1])),
             TotalsLayout::Ints { .. } => scatter(&mut self.cells, groups, y.iter().map(|y| [1, *y])),
             TotalsLayout::TwoScales { .. } => {
                 let terms = decimals.iter().map(|value| {
@@ -179,15 +181,15 @@ impl Totals {
                 scatter(&mut self.cells, groups, y.iter().zip(x).map(terms));
             }
             TotalsLayout::Floats { exponent } => {
-                let (split, mut refused) = (FloatSplit::new(exponent), Vec::new());
-                let terms = floats.iter().enumerate().map(|(row, x)| {
-                    split.terms(*x).unwrap_or_else(|| {
-                        refused.push(row);
-                        [0; 3]
-                    })
-                });
-                scatter(&mut self.cells, groups, terms);
-                refused.retain(|row| (groups[*row] as usize) < count);
+                let split = FloatSplit::new(exponent);
+                let mut parts = vec![[0; 2]; floats.len()];
+                let (mut groups, mut refused) = (Cow::Borrowed(groups), Vec::new());
+                if !split_all(&split, floats, &mut parts) {
+                    let is_refused = |row: &usize| !split.parts(floats[*row]).1 && (groups[*row] as usize) < count;
+                    refused.extend((0..groups.len()).filter(is_refused));
+                    refused.iter().for_each(|row| groups.to_mut()[*row] = NO_GROUP);
+                }
+                scatter(&mut self.cells, &groups, parts.iter().map(|[high, low]| [1, *high, *low]));
                 return refused;
             }
         }
@@ -211,8 +213,8 @@ impl Totals {
 }
 
 #[inline(always)]
-fn scatter<const N: usize>(cells: &mut [i64], groups: &[u32], terms: impl Iterator<Item = [i64; N]>) {
-    let cells = cells.as_chunks_mut::<N>().0;
+fn scatter<const N: usize>(all: &mut Vec<i64>, groups: &[u32], terms: impl Iterator<Item = [i64; N]>) {
+    let cells = all.as_chunks_mut::<N>().0;
     let add = |cell: &mut [i64; N], terms: [i64; N]| *cell = std::array::from_fn(|at| cell[at].wrapping_add(terms[at]));
     if cells.len() < FEW_GROUPS {
         let mut copies = [[[0; N]; COPIES]; FEW_GROUPS];
@@ -221,15 +223,21 @@ fn scatter<const N: usize>(cells: &mut [i64], groups: &[u32], terms: impl Iterat
         }
         return cells.iter_mut().zip(copies).for_each(|(cell, own)| own.into_iter().for_each(|copy| add(cell, copy)));
     }
-    let ahead: &[u32] = if is_beyond_cache(cells) { groups.get(ROWS_AHEAD..).unwrap_or_default() } else { &[] };
-    for (row, (group, terms)) in groups.iter().zip(terms).enumerate() {
-        if let Some(cell) = ahead.get(row).and_then(|group| cells.get(*group as usize)) {
-            prefetch(cell);
+    // Excluded rows are added to a spare cell, because nulls make a branch unpredictable.
+    let count = cells.len();
+    all.extend([0; N]);
+    let cells = &mut all.as_chunks_mut::<N>().0[..=count];
+    if is_beyond_cache(cells) {
+        for (row, (group, terms)) in groups.iter().zip(terms).enumerate() {
+            if let Some(later) = groups.get(row.wrapping_add(2 * ROWS_AHEAD)) {
+                prefetch_at(cells, (*later as usize).min(count));
+            }
+            add(&mut cells[(*group as usize).min(count)], terms);
         }
-        if let Some(cell) = cells.get_mut(*group as usize) {
-            add(cell, terms);
-        }
+    } else {
+        groups.iter().zip(terms).for_each(|(group, terms)| add(&mut cells[(*group as usize).min(count)], terms));
     }
+    all.truncate(count * N);
 }
 
 /// Returns the one nonzero scale that occurs in `decimals` or as `scale` (0 if none does), and an upper bound on the
@@ -241,10 +249,10 @@ fn scale_and_magnitude(decimals: &Decimals, scale: u8) -> Option<(u8, i64)> {
     ((scales >> 1).count_ones() <= 1).then_some((scales.ilog2() as u8, bits.try_into().ok()?))
 }
 
-/// Returns the bit pattern of the greatest absolute value in `floats`.
+/// Returns the biased exponent of the greatest absolute value in `floats`.
 #[multiversion(targets("x86_64+avx2"))]
-fn greatest_magnitude(floats: &[f64]) -> i64 {
-    floats.iter().fold(0, |greatest, x| greatest.max(x.abs().to_bits().cast_signed()))
+fn greatest_exponent(floats: &[f64]) -> i32 {
+    floats.iter().fold(0, |greatest, x| greatest.max((x.to_bits() >> 32) as i32 & i32::MAX)) >> 20
 }
 
 /// Splits floats into two fixed-point integers. Adding a large constant rounds a float to a multiple of a power of two,
@@ -262,14 +270,25 @@ impl FloatSplit {
         Self { high: constant(exponent + FLOAT_TERM_BITS), low: constant(exponent) }
     }
 
-    /// Returns a row count of 1, followed by the high and the low fixed-point part of `x`. Returns `None` if the two
-    /// parts do not represent `x` exactly.
+    /// Returns the high and the low fixed-point part of `x`, and whether they represent `x` exactly.
     #[inline(always)]
-    fn terms(&self, x: f64) -> Option<[i64; 3]> {
+    fn parts(&self, x: f64) -> ([i64; 2], bool) {
         let units = |sum: f64, constant: f64| sum.to_bits().wrapping_sub(constant.to_bits()).cast_signed();
         let high = x + self.high;
         let rest = x - (high - self.high);
         let low = rest + self.low;
-        (low - self.low == rest).then(|| [1, units(high, self.high), units(low, self.low)])
+        ([units(high, self.high), units(low, self.low)], low - self.low == rest)
     }
+}
+
+/// Splits each float into its `parts`. Returns whether all are exact.
+#[multiversion(targets("x86_64+avx2"))]
+fn split_all(split: &FloatSplit, floats: &[f64], parts: &mut [[i64; 2]]) -> bool {
+    let mut inexact = 0_u64;
+    for (x, parts) in floats.iter().zip(parts) {
+        let (own, is_exact) = split.parts(*x);
+        *parts = own;
+        inexact = inexact.wrapping_add((!is_exact).into());
+    }
+    inexact == 0
 }

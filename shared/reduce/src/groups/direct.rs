@@ -8,10 +8,13 @@ use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
 use quipu_kernel::columns::bounds;
 use quipu_spec::block::{Column, Decimals, RowState, TextList, Texts};
+use std::hint::select_unpredictable;
 use std::sync::Arc;
 
 /// Maximum number of cells in the array that maps keys to groups, chosen so that the array fits in the L2 cache.
 const CELLS_MAX: usize = 1 << 18;
+/// The higher limit for an array whose ranges have covered two blocks in a row, and so will probably stay in use.
+const STABLE_CELLS_MAX: usize = 1 << 21;
 /// Maximum number of cells in a new lookup array, per row of the block that it is built for. Clearing a larger array
 /// would cost more than hashing the rows.
 const CELLS_PER_ROW: usize = 1024;
@@ -23,6 +26,10 @@ pub(super) struct DirectIndex {
     axes: Vec<Axis>,
     /// The group number for each combination of key values. One extra cell at the end is used for excluded rows.
     cells: Vec<u32>,
+    /// The number of cells that have a group.
+    filled: usize,
+    /// The axes of the last block that needed too many cells.
+    refused: Vec<Axis>,
 }
 
 /// One dimension of the lookup array: the values of one key column that the array covers. Each dimension has one extra
@@ -40,14 +47,22 @@ enum Axis {
 }
 
 impl Axis {
-    fn for_column(column: &Column) -> Option<Self> {
+    fn for_key(&KeyColumn { column, nulls }: &KeyColumn<'_>) -> Option<Self> {
         let (ints, scale) = match column {
             Column::String(Texts::Coded { dictionary, .. }) => return Some(Self::Dictionary(Arc::clone(dictionary))),
             Column::Boolean(_) => return Some(Self::Boolean),
             _ => ints_of(column)?,
         };
-        let (low, high) = bounds(ints);
-        let len = usize::try_from(high.checked_sub(low)?).ok().filter(|len| *len < CELLS_MAX)? + 1;
+        let (low, high) = match nulls {
+            None => bounds(ints),
+            // A null has an arbitrary value, which may be far from the others.
+            Some(nulls) => {
+                let valid = *ints.get(nulls.iter().position(|null| !null).unwrap_or(0))?;
+                let int = |(int, null): (&i64, &bool)| select_unpredictable(*null, valid, *int);
+                bounds(&Vec::from_iter(ints.iter().zip(nulls).map(int)))
+            }
+        };
+        let len = usize::try_from(high.checked_sub(low)?).ok().filter(|len| *len < STABLE_CELLS_MAX)? + 1;
         Some(Self::Range { low, len, scale })
     }
 
@@ -86,9 +101,9 @@ impl Axis {
             let rows = cells.iter_mut().zip(values);
             match nulls {
                 None => rows.for_each(|(cell, value)| extend(cell, code(value))),
-                Some(nulls) => rows
-                    .zip(nulls)
-                    .for_each(|((cell, value), null)| extend(cell, if *null { size - 1 } else { code(value) })),
+                Some(nulls) => rows.zip(nulls).for_each(|((cell, value), null)| {
+                    extend(cell, select_unpredictable(*null, size.wrapping_sub(1), code(value)))
+                }),
             }
         }
         let size = self.cells() as u32;
@@ -103,6 +118,10 @@ impl Axis {
     }
 }
 
+fn has_dictionary(axes: &[Axis]) -> bool {
+    axes.iter().any(|axis| matches!(axis, Axis::Dictionary(_)))
+}
+
 fn ints_of(column: &Column) -> Option<(&[i64], u8)> {
     match column {
         Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints) => Some((ints, 0)),
@@ -112,17 +131,31 @@ fn ints_of(column: &Column) -> Option<(&[i64], u8)> {
 }
 
 impl DirectIndex {
+    /// Returns whether each of the table's `groups` has one cell, so that an empty cell means a new key. A dictionary
+    /// may have a string twice.
+    pub(super) fn knows_all(&self, groups: usize) -> bool {
+        self.filled == groups && !has_dictionary(&self.axes)
+    }
+
+    /// Returns the bytes of the array beyond those that are part of a shard's fixed memory.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.cells.len().saturating_sub(CELLS_MAX) * size_of::<u32>()
+    }
+
     /// Returns each row's index in the lookup array, or `None` if the keys have an unsupported type or too many
     /// possible values.
     pub(super) fn cells_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Option<Vec<u32>> {
-        let axes: Vec<Axis> = keys.iter().map(|key| Axis::for_column(key.column)).collect::<Option<_>>()?;
-        if self.axes.len() != axes.len() || !self.axes.iter().zip(&axes).all(|(own, other)| own.covers(other)) {
+        let axes: Vec<Axis> = keys.iter().map(Axis::for_key).collect::<Option<_>>()?;
+        let cover = |own: &[Axis]| own.len() == axes.len() && own.iter().zip(&axes).all(|(own, new)| own.covers(new));
+        if !cover(&self.axes) {
+            let is_stable = cover(&self.refused) && !has_dictionary(&axes);
             let axes: Vec<Axis> = axes.into_iter().map(Axis::widened).collect();
             let cells = axes.iter().try_fold(1_usize, |cells, axis| cells.checked_mul(axis.cells()))?;
-            if cells > CELLS_MAX.min(CELLS_PER_ROW * states.len()) {
+            if cells > (CELLS_PER_ROW * states.len()).min(if is_stable { STABLE_CELLS_MAX } else { CELLS_MAX }) {
+                self.refused = axes;
                 return None;
             }
-            self.axes = axes;
+            (self.axes, self.filled, self.refused) = (axes, 0, Vec::new());
             self.cells.clear();
             self.cells.resize(cells + 1, NO_GROUP);
         }
@@ -157,6 +190,7 @@ impl DirectIndex {
             *group = PENDING.min(*group);
         }
         self.cells[left_out as usize] = NO_GROUP;
+        self.filled += count;
         for (row, group) in firsts.iter().zip(look_up(&firsts[..count])) {
             self.cells[cells[*row] as usize] = group;
         }

@@ -7,11 +7,11 @@
 //! Keys are sampled by their hash. The set of distinct samples therefore does not depend on the sharding, and neither
 //! do the ranges nor the files that are written for them.
 
-use super::keys::sorted_indexes;
 use super::runs::{SortedRun, entries_of};
 use super::{GROUPS, GroupPlan, GroupReducers};
 use crate::ReduceError;
 use crate::encoding::take_slice;
+use crate::radix::sorted_indexes;
 use bytes::Bytes;
 use quipu_spec::dataset::ByteRanges;
 use quipu_spec::error::Code;
@@ -122,20 +122,20 @@ pub fn first_entries(runs: &[Bytes], limit: usize) -> Bytes {
     first.into()
 }
 
-/// Returns the bytes of each entry, in key order. Sorting takes 40 bytes of memory per entry.
+/// Returns the bytes of each entry, in key order. Sorting takes 32 bytes of memory per entry.
 fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let mut entries = Vec::new();
     for mut rest in runs.iter().copied() {
-        while let Some(entry) = entries_of(rest).next() {
+        while entries_of(rest).next().is_some() {
             let all = rest;
             take_slice(&mut rest);
             take_slice(&mut rest);
-            entries.push((entry.prefix, &all[..all.len() - rest.len()]));
+            entries.push(&all[..all.len() - rest.len()]);
         }
     }
-    let key = |index: usize| (entries[index].0, take_slice(&mut { entries[index].1 }).unwrap_or_default());
+    let key = |index: usize| take_slice(&mut { entries[index] }).unwrap_or_default();
     let indexes = Vec::from_iter(sorted_indexes(entries.len(), key));
-    indexes.into_iter().map(move |index| entries[index].1)
+    indexes.into_iter().map(move |index| entries[index])
 }
 
 /// Appends an index to `run`, and samples its keys. `weight` maps the size of an entry to its sampling weight.
@@ -264,7 +264,7 @@ impl GroupReducers {
     /// If the entries are not sorted groups.
     pub fn add_entries(&mut self, entries: Bytes) -> Result<u64, ReduceError> {
         if !entries.is_empty() {
-            self.runs.push(SortedRun::new(entries)?);
+            self.add_runs(vec![SortedRun::new(entries)?]);
         }
         if self.is_compaction_due() {
             self.compact()?;

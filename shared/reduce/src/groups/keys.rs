@@ -51,6 +51,7 @@ fn write_scalar(out: &mut Vec<u8>, value: &Scalar) {
     }
 }
 
+#[inline(always)]
 fn write_int(out: &mut Vec<u8>, x: i64) {
     let (bits, len) = short_int(x);
     write_short(out, bits, len);
@@ -67,7 +68,7 @@ pub(super) fn write_short(out: &mut Vec<u8>, bits: u128, len: usize) {
 /// An encoded key packed into a `u128`, with its length in bytes. A length above [`PREFIX_BYTES`] means that the key
 /// does not fit, and the `u128` is then meaningless.
 pub(super) type ShortKey = (u128, usize);
-const LONG: ShortKey = (0, PREFIX_BYTES + 1);
+pub(super) const LONG: ShortKey = (0, PREFIX_BYTES + 1);
 
 #[inline(always)]
 fn short_int(x: i64) -> ShortKey {
@@ -115,6 +116,11 @@ pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: 
         }
         Column::String(all) => append(keys, nulls, rows, |row| short_text(&all[row])),
         Column::Boolean(all) => append(keys, nulls, rows, |row| (u128::from(all[row]) << 120, 1)),
+        Column::Float(all) => {
+            append(keys, nulls, rows, |row| {
+                (u128::from(VALUE) << 120 | u128::from(ordered_bits(all[row] + 0.0)) << 56, 9)
+            });
+        }
         _ => keys.fill(LONG),
     }
 }
@@ -123,6 +129,9 @@ pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: 
 /// overflow, because UTF-8 has no byte above 0xf4.
 #[inline(always)]
 fn write_text(out: &mut Vec<u8>, text: &str) {
+    if let (bits, len @ ..=PREFIX_BYTES) = short_text(text) {
+        return write_short(out, bits, len);
+    }
     out.extend(text.as_bytes().iter().map(|byte| byte.wrapping_add(1)));
     out.push(0);
 }
@@ -131,8 +140,8 @@ fn write_text(out: &mut Vec<u8>, text: &str) {
 /// `ty`.
 pub(super) fn read_key(key: &mut &[u8], ty: ColumnType) -> Option<Scalar> {
     if ty == ColumnType::String && *key.first()? != NULL {
-        let end = memchr::memchr(0, key)?;
-        let text = key.split_off(..=end)?[..end].iter().map(|byte| byte - 1).collect();
+        let mut text = Vec::new();
+        take_text(key, &mut text)?;
         return String::from_utf8(text).ok().map(Scalar::String);
     }
     let tag = *key.split_off_first()?;
@@ -171,22 +180,11 @@ pub(super) fn take_int(key: &mut &[u8]) -> Option<i64> {
     read_int(*tag, &mut rest).inspect(|_| *key = rest)
 }
 
-/// Returns the indexes of `count` keys in key order. `key` returns each key with its prefix.
-///
-/// Plain `u64` values sort several times faster than anything else. So each key is reduced to a `u64` that holds the
-/// first bits in which the keys differ, followed by the key's index. Only keys that tie in those bits are compared in
-/// full.
-pub(super) fn sorted_indexes<'a>(count: usize, key: impl Fn(usize) -> (u128, &'a [u8])) -> impl Iterator<Item = usize> {
-    let common = (1..count).fold(0, |differ, index| differ | (key(index).0 ^ key(0).0)).leading_zeros();
-    let low = count.next_power_of_two() as u64 - 1;
-    let word = |index: usize| (key(index).0.wrapping_shl(common) >> 64) as u64 & !low | index as u64;
-    let mut words: Vec<u64> = (0..count).map(word).collect();
-    words.sort_unstable();
-    for alike in words.chunk_by_mut(|a, b| a ^ b <= low) {
-        alike.sort_unstable_by_key(|word| {
-            let (first, all) = key((word & low) as usize);
-            (first, all.get(PREFIX_BYTES..))
-        });
-    }
-    words.into_iter().map(move |word| (word & low) as usize)
+/// Decodes and consumes a string from the front of an encoded key, and appends its bytes to `out`. Returns `None`, and
+/// consumes nothing, if the value is null or truncated.
+#[inline(always)]
+pub(super) fn take_text(key: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let end = if *key.first()? == NULL { None } else { memchr::memchr(0, key) }?;
+    out.extend(key.split_off(..=end)?[..end].iter().map(|byte| byte.wrapping_sub(1)));
+    Some(())
 }

@@ -1,6 +1,6 @@
 //! Converts groups to the rows of a job's result.
 
-use super::keys::{read_key, take_int};
+use super::keys::{read_key, take_int, take_text};
 use super::runs::{RangeGroups, SortedRun, for_ranges};
 use super::{GroupPlan, RowsSink};
 use crate::ReduceError;
@@ -180,12 +180,21 @@ impl<'a> GroupRows<'a> {
         held: &mut usize,
     ) -> Result<Option<Vec<ColumnBuilder>>, ReduceError> {
         let (mut columns, mut states, mut text_bytes) = (self.builders(), self.plan.accumulators(1), 0);
-        let mut estimates = ResultEstimates::default();
+        let (mut estimates, mut text) = (ResultEstimates::default(), Vec::new());
         for entries in groups.take(BLOCK_ROWS as usize) {
             super::merge_entries(&mut states, entries)?;
             let mut key = entries[0].key;
             for (index, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
                 let result = index.checked_sub(self.plan.keys.len());
+                if let (None, Column::String(texts)) = (result, &mut column.column)
+                    && take_text(&mut key, &mut text).is_some()
+                {
+                    texts.push(str::from_utf8(&text).map_err(|_| ReduceError::DAMAGED)?);
+                    column.nulls.push(false);
+                    text_bytes += text.len();
+                    text.clear();
+                    continue;
+                }
                 let short = match (result, ty) {
                     (None, ColumnType::Int) => take_int(&mut key).map(|int| (int, 0)),
                     (Some(result), ColumnType::Int | ColumnType::Decimal(Some(_))) => states.short_result(0, result),

@@ -5,6 +5,7 @@
 use super::keys::{PREFIX_BYTES, prefix};
 use crate::ReduceError;
 use crate::encoding::{put_slice, take_slice};
+use crate::radix::sorted_indexes;
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -22,6 +23,8 @@ const SPAN_BYTES: usize = 16 << 10;
 const RANGE_SPANS: usize = 256;
 /// A key range ends before it has [`RANGE_SPANS`] spans if its groups and their estimated output reach this many bytes.
 const RANGE_BYTES: usize = 2 << 20;
+/// The number of groups that are merged on trial, to predict how much a merge of runs would save.
+const SAMPLED_GROUPS: usize = 17;
 const THREADS_MAX: usize = 8;
 /// A safety factor for the memory of a key range's output, which can be much larger than estimated, for example when
 /// results are JSON lists.
@@ -80,6 +83,7 @@ impl<'a> RunEntry<'a> {
 }
 
 /// Appends a key and its value to a run.
+#[inline]
 pub fn write_entry(out: &mut Vec<u8>, key: &[u8], states: &[u8]) {
     put_slice(out, key);
     put_slice(out, states);
@@ -107,6 +111,8 @@ struct RunIndex {
     /// The first key of each span, encoded as entries without states.
     keys: Vec<u8>,
     span_bytes_max: usize,
+    /// Whether spans get checksums, which only a run that may go to a file needs.
+    has_checksums: bool,
 }
 
 impl RunIndex {
@@ -125,7 +131,8 @@ impl RunIndex {
                 groups += 1;
             }
             let bytes = &all[..all.len() - rest.len()];
-            self.spans.push(RunSpan { end: self.start(self.spans.len()) + bytes.len(), key, checksum: xxh3_64(bytes) });
+            let checksum = if self.has_checksums { xxh3_64(bytes) } else { 0 };
+            self.spans.push(RunSpan { end: self.start(self.spans.len()) + bytes.len(), key, checksum });
             (self.groups, self.span_bytes_max) = (self.groups + groups, self.span_bytes_max.max(bytes.len()));
         }
         Ok(())
@@ -188,6 +195,12 @@ impl SortedRun {
         own + size_of_val(&*self.index.spans) + self.index.keys.len()
     }
 
+    fn find_in_memory(&self, key: &RunEntry<'_>) -> Option<RunEntry<'_>> {
+        let RunLocation::Memory(bytes) = &self.location else { return None };
+        let start = self.index.start(self.index.spans_between(key, None).start);
+        entries_of(&bytes[start..]).find(|entry| entry.order(key).is_ge()).filter(|entry| entry.key == key.key)
+    }
+
     pub(super) fn read_all(&self) -> Result<Cow<'_, [u8]>, ReduceError> {
         self.read(0..self.index.spans.len())
     }
@@ -238,7 +251,8 @@ pub(super) struct RunWriter<'a> {
 
 impl<'a> RunWriter<'a> {
     pub(super) fn new(storage: Option<(&'a dyn RunStorage, usize)>) -> Self {
-        Self { storage, bytes: Vec::new(), file: None, index: RunIndex::default() }
+        let index = RunIndex { has_checksums: storage.is_some(), ..RunIndex::default() };
+        Self { storage, bytes: Vec::new(), file: None, index }
     }
 
     pub(super) fn push(&mut self, entries: &[u8]) -> Result<(), ReduceError> {
@@ -264,15 +278,12 @@ impl<'a> RunWriter<'a> {
     }
 }
 
-/// Returns whether the runs cover disjoint key ranges, ignoring the last span of each run. This is the case when the
-/// input table is sorted by the group keys.
-pub(super) fn are_disjoint(runs: &[Arc<SortedRun>]) -> bool {
-    fn ends(index: &RunIndex) -> Option<[RunEntry<'_>; 2]> {
-        Some([index.first_of(index.spans.first()?)?, index.first_of(index.spans.last()?)?])
-    }
-    let mut ends: Vec<_> = runs.iter().filter_map(|run| ends(&run.index)).collect();
-    ends.sort_by(|a, b| a[0].order(&b[0]));
-    ends.windows(2).all(|pair| pair[0][1].order(&pair[1][0]).is_lt())
+/// Yields the entries of a few groups, which are spread evenly over the spans of the runs in memory.
+pub(super) fn sampled_groups(runs: &[Arc<SortedRun>]) -> impl Iterator<Item = Vec<RunEntry<'_>>> {
+    let spans = runs.iter().flat_map(|run| run.index.spans.iter().map(|span| (&run.index, span)));
+    let stride = (runs.iter().map(|run| run.index.spans.len()).sum::<usize>() / SAMPLED_GROUPS).max(1);
+    let keys = spans.skip(stride / 2).step_by(stride).filter_map(|(index, span)| index.first_of(span));
+    keys.map(|key| runs.iter().filter_map(|run| run.find_in_memory(&key)).collect())
 }
 
 /// An iterator over the groups of one key range, in key order. Each item holds one group's entries from all runs.
@@ -348,6 +359,6 @@ fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: us
 }
 
 fn sorted<'a>(entries: &[RunEntry<'a>]) -> Vec<RunEntry<'a>> {
-    let order = super::keys::sorted_indexes(entries.len(), |index| (entries[index].prefix, entries[index].key));
+    let order = sorted_indexes(entries.len(), |index| entries[index].key);
     order.map(|index| entries[index]).collect()
 }

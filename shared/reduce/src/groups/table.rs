@@ -1,20 +1,22 @@
 //! The hash table that maps a shard's group keys to group numbers, which are assigned in order of first appearance.
 //!
 //! It uses linear probing, so a key's slot follows from its hash and can be prefetched. While short keys arrive in
-//! ascending order, as they do from a sorted file, they are only appended to a list, and no slots are allocated.
+//! ascending order, as they do from a sorted file, they are only appended to a list, and no slots are allocated. The same
+//! holds while the [`DirectIndex`] knows every group.
 
 use super::direct::DirectIndex;
-use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_indexes, write_key, write_short};
+use super::keys::{LONG, PREFIX_BYTES, ShortKey, append_short, prefix, write_key, write_short};
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use crate::radix::sorted_indexes;
 use foldhash::quality::RandomState;
 use quipu_spec::block::{RowState, spread_rows};
 use std::hash::BuildHasher;
 
 /// The minimum number of slots in the hash table. The table also has at least two slots for each group.
 const SLOTS_MIN: usize = 1 << 10;
-/// A flag bit in a slot's group number. It is set if the group's key is longer than the prefix stored in the slot.
+/// A flag bit in a slot's group number. It is set if the group's key is too long to be stored in the slot.
 const IS_LONG: u32 = 1 << 31;
 
 /// Keys stored contiguously.
@@ -25,6 +27,11 @@ struct KeyList {
 }
 
 impl KeyList {
+    #[inline(always)]
+    fn bytes_of(&self, index: usize) -> &[u8] {
+        &self.bytes[index.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[index]]
+    }
+
     /// Returns the key at an index, with its prefix.
     #[inline(always)]
     fn get(&self, index: usize) -> (u128, &[u8]) {
@@ -33,7 +40,7 @@ impl KeyList {
     }
 }
 
-/// A slot of the hash table: a group number and the first bytes of the group's key, which are usually the whole key.
+/// A slot of the hash table: a group number, and the group's key if it is short, or else the key's hash.
 #[derive(Clone, Copy, Debug)]
 struct KeySlot {
     prefix: [u8; PREFIX_BYTES],
@@ -51,6 +58,10 @@ pub(super) struct KeyTable {
     /// ascending order.
     slots: Vec<KeySlot>,
     keys: KeyList,
+    /// Whether keys were appended out of order before there were slots.
+    is_shuffled: bool,
+    /// Whether most keys of the last lookup were too long for a [`ShortKey`].
+    are_long: bool,
     direct: DirectIndex,
     /// A reusable buffer for the keys of the current block that do not fit in a [`ShortKey`].
     scratch: KeyList,
@@ -66,7 +77,8 @@ impl KeyTable {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.slots) + size_of_val(&*self.keys.ends) + self.keys.bytes.len() + self.scratch.bytes.len()
+        let indexes = size_of_val(&*self.slots) + self.direct.memory_bytes();
+        indexes + size_of_val(&*self.keys.ends) + self.keys.bytes.len() + self.scratch.bytes.len()
     }
 
     #[inline(always)]
@@ -97,9 +109,7 @@ impl KeyTable {
 
     #[inline(always)]
     fn group_of_short(&mut self, hash: u64, (key, len): ShortKey) -> u32 {
-        // Comparing only the slot's prefix is enough. A longer key cannot start with this short key, because no encoded
-        // key is a prefix of another.
-        let at = self.probe(hash, |slot| u128::from_ne_bytes(slot.prefix) == key);
+        let at = self.probe(hash, |slot| u128::from_ne_bytes(slot.prefix) == key && slot.group & IS_LONG == 0);
         if self.slots[at].group != NO_GROUP {
             return self.slots[at].group;
         }
@@ -107,16 +117,16 @@ impl KeyTable {
         self.insert(at, key, 0)
     }
 
-    fn group_of_long(&mut self, hash: u64, (first, key): (u128, &[u8])) -> u32 {
+    fn group_of_long(&mut self, hash: u64, (_, key): (u128, &[u8])) -> u32 {
         let is_it = |slot: &KeySlot| {
-            slot.prefix == first.to_ne_bytes() && self.keys.get((slot.group & !IS_LONG) as usize).1 == key
+            u128::from_ne_bytes(slot.prefix) == hash.into() && self.keys.get((slot.group & !IS_LONG) as usize).1 == key
         };
         let at = self.probe(hash, is_it);
         if self.slots[at].group != NO_GROUP {
             return self.slots[at].group & !IS_LONG;
         }
         self.keys.bytes.extend_from_slice(key);
-        self.insert(at, first, IS_LONG)
+        self.insert(at, hash.into(), IS_LONG)
     }
 
     /// Assigns the next group number and the free slot `at` to the key whose bytes were just appended.
@@ -153,7 +163,7 @@ impl KeyTable {
         for slot in std::mem::replace(&mut self.slots, more).into_iter().filter(|slot| slot.group != NO_GROUP) {
             let hash = match slot.group & IS_LONG {
                 0 => self.hasher.hash_one(u128::from_ne_bytes(slot.prefix)),
-                _ => self.hash(self.keys.get((slot.group & !IS_LONG) as usize)),
+                _ => u128::from_ne_bytes(slot.prefix) as u64,
             };
             let at = self.probe(hash, |_| false);
             self.slots[at] = slot;
@@ -175,24 +185,31 @@ impl KeyTable {
     pub(super) fn groups_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Vec<u32> {
         if let Some(cells) = self.direct.cells_of(keys, states) {
             let mut direct = std::mem::take(&mut self.direct);
-            let groups = direct.groups_of(&cells, |rows| self.look_up(keys, rows));
+            let are_new = direct.knows_all(self.len());
+            let groups = direct.groups_of(&cells, |rows| self.look_up(keys, rows, are_new));
             self.direct = direct;
             return groups;
         }
-        let rows: Vec<usize> = (0..states.len()).filter(|row| states[*row] != RowState::Hole).collect();
-        let (mut groups, offsets) = (self.look_up(keys, &rows), Vec::from_iter(rows.iter().map(|row| *row as u32)));
+        let mut rows = Vec::from_iter(0..states.len());
+        if crate::kernels::count_valid(states) < states.len() {
+            rows.retain(|row| states[*row] != RowState::Hole);
+        }
+        let mut groups = self.look_up(keys, &rows, false);
         if rows.len() < states.len() {
+            let offsets = Vec::from_iter(rows.iter().map(|row| *row as u32));
             spread_rows(&mut groups, &offsets, states.len(), NO_GROUP);
         }
         groups
     }
 
     /// Looks up the keys of the rows listed in `open` in the hash table, and returns their group numbers. Adds a group
-    /// for each new key.
-    fn look_up(&mut self, keys: &[KeyColumn<'_>], open: &[usize]) -> Vec<u32> {
-        let mut short = vec![(0, 0); open.len()];
-        keys.iter().for_each(|key| append_short(&mut short, key, open));
-        if let Some(groups) = self.append_ascending(&short) {
+    /// for each new key. With `are_new`, the keys are known to be new and distinct.
+    fn look_up(&mut self, keys: &[KeyColumn<'_>], open: &[usize], are_new: bool) -> Vec<u32> {
+        let mut short = vec![if self.are_long { LONG } else { (0, 0) }; open.len()];
+        if !self.are_long {
+            keys.iter().for_each(|key| append_short(&mut short, key, open));
+        }
+        if let Some(groups) = self.append_unhashed(&short, are_new) {
             return groups;
         }
         let mut groups = vec![NO_GROUP; open.len()];
@@ -218,22 +235,24 @@ impl KeyTable {
             self.look_ahead(&hashes, index);
             groups[row] = match scratch.get(index) {
                 long if long.1.len() > PREFIX_BYTES => self.group_of_long(hashes[index], long),
-                // Keys that contain floats or decimals are always treated as long at first, but their encoding may turn
-                // out to fit in a prefix.
+                // A key that was treated as long may turn out to fit in a prefix.
                 (first, short) => self.group_of_short(hashes[index], (first, short.len())),
             };
         }
+        self.are_long = 2 * scratch.ends.len() > open.len() && scratch.bytes.len() > PREFIX_BYTES * scratch.ends.len();
         self.scratch = scratch;
         groups
     }
 
-    /// A fast path for sorted input: if `keys` continue the ascending order of all earlier keys, appends them without
-    /// hashing and returns their groups. Otherwise returns `None` and changes nothing.
-    fn append_ascending(&mut self, keys: &[ShortKey]) -> Option<Vec<u32>> {
+    /// If `keys` are known to be new, or continue the ascending order of all earlier keys, appends them without hashing
+    /// and returns their groups. Otherwise returns `None` and changes nothing.
+    fn append_unhashed(&mut self, keys: &[ShortKey], are_new: bool) -> Option<Vec<u32>> {
+        if !self.slots.is_empty() || keys.iter().any(|(_, len)| *len > PREFIX_BYTES) {
+            return None;
+        }
         let mut last = self.len().checked_sub(1).map(|group| self.keys.get(group).0);
-        let ascends = self.slots.is_empty()
-            && keys.iter().all(|(_, len)| *len <= PREFIX_BYTES)
-            && last.into_iter().chain(keys.iter().map(|(key, _)| *key)).is_sorted();
+        let ascends = !self.is_shuffled && last.into_iter().chain(keys.iter().map(|(key, _)| *key)).is_sorted();
+        self.is_shuffled |= are_new && !ascends;
         let group_of = |&(key, len): &ShortKey| {
             if last.replace(key) != Some(key) {
                 write_short(&mut self.keys.bytes, key, len);
@@ -241,13 +260,18 @@ impl KeyTable {
             }
             self.len() as u32 - 1
         };
-        ascends.then(|| keys.iter().map(group_of).collect())
+        (ascends || are_new).then(|| keys.iter().map(group_of).collect())
+    }
+
+    /// Returns whether the groups are known to be numbered in key order.
+    pub(super) fn is_sorted(&self) -> bool {
+        self.slots.is_empty() && !self.is_shuffled
     }
 
     /// Returns each key with its group, in key order.
     pub(super) fn sorted(&self) -> impl Iterator<Item = (&[u8], usize)> {
-        let (in_order, to_sort) = if self.slots.is_empty() { (self.len(), 0) } else { (0, self.len()) };
-        let groups = (0..in_order).chain(sorted_indexes(to_sort, |group| self.keys.get(group)));
-        groups.map(|group| (self.keys.get(group).1, group))
+        let (in_order, to_sort) = if self.is_sorted() { (self.len(), 0) } else { (0, self.len()) };
+        let groups = (0..in_order).chain(sorted_indexes(to_sort, |group| self.keys.bytes_of(group)));
+        groups.map(|group| (self.keys.bytes_of(group), group))
     }
 }

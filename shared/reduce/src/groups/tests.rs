@@ -354,3 +354,101 @@ fn damaged_spill_file_is_an_error() {
     all.adopt(all.spilled(&Files { is_damaged: true, ..Files::default() }).unwrap());
     assert_eq!(all.finish(u64::MAX), Err(ReduceError::DAMAGED));
 }
+
+/// Returns the partial of `blocks` of keys and values, which are pushed in the given `order`. Mixed columns reach no
+/// kernel, neither as keys nor as values.
+fn partial_in_order(plan: &GroupPlan, blocks: &[Vec<[Scalar; 2]>], order: &[usize], is_typed: bool) -> GroupReducers {
+    let mut groups = GroupReducers::new(plan.clone()).unwrap();
+    for number in order.iter().copied().filter(|number| *number < blocks.len()) {
+        let (rows, first_row) = (&blocks[number], number as u64 * quipu_spec::BLOCK_ROWS);
+        let cells = |at: usize| rows.iter().map(move |row| row[at].clone());
+        let typed = |at: usize| super::column_of_values([plan.keys[0].1, plan.columns[0]][at], &mut cells(at));
+        let (columns, nulls) = (0..2).map(typed).unzip();
+        let block = Block { first_row, len: rows.len(), columns, nulls, ..Block::default() };
+        let column = |at: usize| if is_typed { block.columns[at].clone() } else { Column::Mixed(cells(at).collect()) };
+        let nulls = Vec::from_iter(cells(1).map(|cell| cell == Scalar::Empty));
+        let values = Values { first_row, ..values(column(1), &nulls) };
+        let keys = [KeyColumn { column: &column(0), nulls: block.nulls[0].as_deref() }];
+        groups.push(&block, &keys, &[&values], &vec![RowState::Valid; rows.len()], None).unwrap();
+    }
+    groups
+}
+
+fn assert_kernels_match_rows(ty: ColumnType, reductions: &str, blocks: &[Vec<[Scalar; 2]>], order: &[usize]) {
+    let inputs = vec!["k".into(), "x".into()];
+    let plan = GroupPlan { inputs, groups_max: u64::MAX, ..plan(ty, &parse_reductions(reductions).unwrap()) };
+    let [typed, mixed] = [true, false].map(|is_typed| partial_in_order(&plan, blocks, order, is_typed));
+    let expected = mixed.to_bytes(Vec::new());
+    assert!(typed.to_bytes(Vec::new()) == expected, "{ty:?}");
+    let mut merged = GroupReducers::new(plan.clone()).unwrap();
+    order.chunks(2).for_each(|shard| merged.append(&partial_in_order(&plan, blocks, shard, true)).unwrap());
+    assert!(merged.to_bytes(Vec::new()) == expected, "{ty:?}, merged");
+}
+
+proptest! {
+    #[test]
+    fn kernels_match_rows_with_nulls_and_ties(
+        keys in proptest::sample::select(vec![2, 40]),
+        blocks in proptest::collection::vec(
+            proptest::collection::vec((proptest::option::of(0..40_i64), proptest::option::of(0..8_usize)), 1..80),
+            1..5,
+        ),
+        order in proptest::sample::select(vec![[0, 1, 2, 3], [1, 2, 0, 3]]),
+    ) {
+        const INTS: [i64; 8] = [i64::MIN, i64::MAX, 0, -1, 1, 300, 1 << 40, 7];
+        const FLOATS: [f64; 8] = [f64::NAN, f64::NEG_INFINITY, 0.0, -0.0, 0.1, -2.5, 1e-30, 7.0];
+        for ty in [ColumnType::Int, ColumnType::Float, ColumnType::Decimal(Some(2))] {
+            let value = |at: usize| match ty {
+                ColumnType::Int => Scalar::Int(INTS[at]),
+                ColumnType::Float => Scalar::Float(FLOATS[at]),
+                _ => Scalar::Decimal(quipu_spec::decimal::Decimal::new(INTS[at].into(), 2).unwrap()),
+            };
+            let row = |(key, at): &(Option<i64>, Option<usize>)| {
+                [key.map(|key| Scalar::Int(1_000_000_000 + key % keys)), at.map(value)].map(|x| x.unwrap_or(Scalar::Empty))
+            };
+            let blocks = Vec::from_iter(blocks.iter().map(|rows| rows.iter().map(row).collect()));
+            assert_kernels_match_rows(ty, "count,sum,min,max,stddev,median,distinct,top(3),bottom(2)", &blocks, &order);
+        }
+    }
+}
+
+/// Returns `count` full blocks of the int keys and values that `row` gives for each row number.
+fn int_blocks(count: i64, row: impl Fn(i64) -> [i64; 2]) -> Vec<Vec<[Scalar; 2]>> {
+    (0..count).map(|block| (0..4096).map(|at| row(block * 4096 + at).map(Scalar::Int)).collect()).collect()
+}
+
+#[test]
+fn kernels_match_rows_beyond_the_exact_limits() {
+    // Ascending values displace a row of `top` each, and group 0 needs both sketches.
+    let blocks = int_blocks(20, |row| [(row % 50 == 0).into(), row]);
+    assert_kernels_match_rows(ColumnType::Int, "median,distinct,top(2)", &blocks, &Vec::from_iter(0..20));
+}
+
+#[test]
+fn shuffled_keys_are_found_after_their_range_grows() {
+    let blocks = int_blocks(6, |row| [row * 7_919 % if row < 8_192 { 5_000 } else { 500_000 }, row]);
+    assert_kernels_match_rows(ColumnType::Int, "sum", &blocks, &Vec::from_iter(0..6));
+}
+
+#[test]
+fn distinct_counts_repeated_values_once() {
+    let blocks = int_blocks(4, |row| [row % 2, row / 2 % if row % 2 == 0 { 11 } else { 3_001 }]);
+    let groups = partial_in_order(&plan(ColumnType::Int, &[Reduction::Distinct]), &blocks, &[0, 1, 2, 3], true);
+    assert_eq!(groups.finish(u64::MAX).unwrap(), b"{\"k\":0,\"distinct\":11}\n{\"k\":1,\"distinct\":3001}\n");
+}
+
+#[test]
+fn runs_are_merged_early_only_if_they_shrink() {
+    for (keys, reduction, is_due) in
+        [(100, Reduction::Sum, true), (100, Reduction::Median, false), (1 << 20, Reduction::Sum, false)]
+    {
+        let plan = GroupPlan { groups_max: u64::MAX, ..plan(ColumnType::Int, &[reduction]) };
+        let blocks = int_blocks(4, |row| [row * 7_919 % keys, row]);
+        let mut all = GroupReducers::new(plan.clone()).unwrap();
+        for number in 0..4 {
+            all.merge_at_bytes = all.run_bytes();
+            all.append(&partial_in_order(&plan, &blocks, &[number], true)).unwrap();
+        }
+        assert_eq!(all.is_compaction_due(), is_due, "{keys} keys");
+    }
+}

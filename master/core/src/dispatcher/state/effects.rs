@@ -7,6 +7,7 @@ use crate::dispatcher::recording::CompletedOutput;
 use crate::dispatcher::reducing;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{JobState, NodeState};
+use quipu_calc::reduce::JobReducers;
 use quipu_master_stages::partials::job_error;
 use quipu_master_store::record::OutputRecord;
 use quipu_master_store::sequencer::unix_ms;
@@ -95,7 +96,8 @@ impl DispatcherState {
     fn record(&mut self, lease: Lease, rows: RowRange, mut output: CompletedOutput) {
         let mut merged = Ok(());
         if let OutputRecord::Partial(bytes) = &output.stored.record
-            && let Some(entry) = self.ctx.job(lease.job).filter(|entry| reducing::bypasses_store(&self.ctx, entry))
+            && let Some(entry) = self.ctx.job(lease.job)
+            && reducing::bypasses_store(&self.ctx, &entry, JobReducers::pass_of(bytes))
         {
             merged = entry.recorded().append(bytes);
             output.stored.record = OutputRecord::None;

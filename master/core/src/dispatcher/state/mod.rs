@@ -108,8 +108,8 @@ impl DispatcherState {
         for (found, entry) in tasks::spawn_blocking(read).await?? {
             match found {
                 Found::Unfinished(mut recorded) => {
-                    if reducing::bypasses_store(&self.ctx, &entry) {
-                        recorded.reducers = entry.recorded().reducers.take();
+                    if reducing::bypasses_store(&self.ctx, &entry, recorded.pass()) {
+                        recorded.take_unstored(&mut entry.recorded());
                     }
                     *entry.recorded() = *recorded;
                     entry.show_failed_rows();

@@ -1,0 +1,117 @@
+//! Writes and reads the postcard encoding of an [`InputCell`], with short cuts for the common types.
+
+use crate::encoding::{put, put_count, put_int, put_slice, take, take_count, take_int, take_slice};
+use crate::extremes::InputCell;
+use quipu_kernel::math::canonical;
+use quipu_spec::block::{Block, Column, Decimals};
+use quipu_spec::decimal::Decimal;
+
+// The indexes of the variants of `InputCell`.
+const INT: u8 = 0;
+const FLOAT: u8 = 1;
+const STRING: u8 = 3;
+const EMPTY: u8 = 4;
+const DECIMAL: u8 = 7;
+
+/// Appends the value in a row of `column`.
+#[inline(always)]
+pub(super) fn put_cell(out: &mut Vec<u8>, column: &Column, row: usize) {
+    match column {
+        Column::Int(all) => {
+            out.push(INT);
+            put_int(out, all[row]);
+        }
+        Column::Float(all) => {
+            out.push(FLOAT);
+            put_count(out, canonical(all[row]).to_bits());
+        }
+        Column::String(all) => {
+            out.push(STRING);
+            put_slice(out, all[row].as_bytes());
+        }
+        Column::Decimal(Decimals::Scaled { units, scale }) => {
+            out.push(DECIMAL);
+            put_int(out, units[row]);
+            out.push(*scale);
+        }
+        _ => put(out, &InputCell::from(column.get(row))),
+    }
+}
+
+/// Appends the list of a row's cells in the first `columns` columns of a block.
+#[inline]
+pub(super) fn put_cells(out: &mut Vec<u8>, block: &Block, columns: usize, row: usize) {
+    put_count(out, columns as u64);
+    for (index, column) in block.columns[..columns].iter().enumerate() {
+        match block.nulls.get(index) {
+            Some(Some(nulls)) if nulls[row] => out.push(EMPTY),
+            _ => put_cell(out, column, row),
+        }
+    }
+}
+
+#[inline(always)]
+pub(super) fn take_cell(bytes: &mut &[u8]) -> Option<InputCell> {
+    let (tag, mut rest) = bytes.split_first()?;
+    let cell = match *tag {
+        INT => InputCell::Int(take_int(&mut rest)?),
+        FLOAT => InputCell::Float(take_count(&mut rest)?),
+        DECIMAL => match take_int(&mut rest) {
+            Some(units) => InputCell::Decimal(Decimal::new(units.into(), *rest.split_off_first()?)?),
+            None => return take(bytes),
+        },
+        _ => return take(bytes),
+    };
+    *bytes = rest;
+    Some(cell)
+}
+
+/// Consumes a cell without allocating.
+#[inline(always)]
+pub(super) fn skip_cell(bytes: &mut &[u8]) -> Option<()> {
+    match *bytes {
+        [INT | FLOAT, rest @ ..] => {
+            *bytes = rest;
+            take_count(bytes).map(drop)
+        }
+        [STRING, rest @ ..] => {
+            *bytes = rest;
+            take_slice(bytes).map(drop)
+        }
+        _ => take_cell(bytes).map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::extremes::input_cell;
+    use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+
+    proptest! {
+        #[test]
+        fn cells_have_the_postcard_encoding(int in any::<i64>(), shift in 0..64_u32, text in ".{0,9}", null in 0..9_usize) {
+            let int = int >> shift;
+            let columns = vec![
+                Column::Int(vec![int]),
+                Column::Float(vec![f64::from_bits(int.cast_unsigned())]),
+                Column::String([text].iter().collect()),
+                Column::Decimal(Decimals::Scaled { units: vec![int], scale: 3 }),
+                Column::Decimal(Decimals::Any(vec![Decimal::new(i128::from(int) << 20, 3).unwrap()])),
+                Column::Timestamp(vec![int]),
+            ];
+            let nulls = (0..columns.len()).map(|column| Some(vec![column == null])).collect();
+            let block = Block { len: 1, columns, nulls, ..Block::default() };
+            let cells = Vec::from_iter((0..block.columns.len()).map(|column| input_cell(&block, column, 0)));
+            let mut bytes = Vec::new();
+            put_cells(&mut bytes, &block, cells.len(), 0);
+            prop_assert_eq!(&bytes, &postcard::to_stdvec(&cells).unwrap());
+            let (mut read, mut skipped) = (&bytes[1..], &bytes[1..]);
+            for cell in cells {
+                prop_assert_eq!(take_cell(&mut read), Some(cell));
+                prop_assert!(skip_cell(&mut skipped).is_some());
+                prop_assert_eq!(read, skipped);
+            }
+        }
+    }
+}
