@@ -44,7 +44,11 @@ pub(super) fn sort_words(words: &mut [u64]) {
 
 #[multiversion::multiversion(targets("x86_64+avx2"))]
 fn word_bounds(words: &[u64]) -> (u64, u64) {
-    words.iter().fold((u64::MAX, 0), |(least, greatest), word| (least.min(*word), greatest.max(*word)))
+    let (mut least, mut greatest) = (u64::MAX, 0);
+    for word in words {
+        (least, greatest) = (least.min(*word), greatest.max(*word));
+    }
+    (least, greatest)
 }
 
 /// Copies `from` to `to` in the stable order of a digit. `counts` has the frequency of each digit.

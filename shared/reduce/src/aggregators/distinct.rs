@@ -161,8 +161,8 @@ impl Aggregator for DistinctAggregator {
         })
     }
 
-    fn add_word(&self, state: &mut SeenValues, hash: u64) {
-        state.insert(hash);
+    fn add_words(&self, state: &mut SeenValues, hashes: &[u64]) {
+        hashes.iter().for_each(|hash| state.insert(*hash));
     }
 
     #[inline(always)]

@@ -77,11 +77,13 @@ impl Leaders {
         self.next_row = rows.number(groups.len() - 1) + 1;
         self.thresholds.resize(count, 0);
         self.slots.resize(count * self.rows_max, LeaderSlot::default());
+        // Load the thresholds in a loop of their own, in which their cache misses overlap.
+        let (thresholds, last) = (&self.thresholds[..], count - 1);
+        let thresholds = Vec::from_iter(groups.iter().map(|group| thresholds[last.min(*group as usize)]));
         let (mut candidates, mut len) = (vec![0_u32; groups.len()], 0);
-        for (row, (group, key)) in groups.iter().zip(&keys).enumerate() {
-            let group = *group as usize;
+        for (row, ((group, key), threshold)) in groups.iter().zip(&keys).zip(thresholds).enumerate() {
             candidates[len] = row as u32;
-            len += usize::from((group < count) & (*key >= self.thresholds[group.min(count - 1)]));
+            len += usize::from((*group as usize <= last) & (*key >= threshold));
         }
         candidates.truncate(len);
         for (index, row) in candidates.iter().map(|row| *row as usize).enumerate() {

@@ -14,6 +14,7 @@ mod ranked;
 mod states;
 mod sums;
 mod totals;
+mod word_log;
 
 pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::state_of_sketch;
@@ -95,13 +96,15 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
         false
     }
-    /// Converts a column to one word per row for [`Self::add_word`], if that is all that the aggregator needs of a row.
+    /// Converts a column to one word per row for [`Self::add_words`], if that is all that the aggregator needs of a row.
     #[inline(always)]
     fn words(&self, _column: &Column) -> Option<Vec<u64>> {
         None
     }
-    /// Adds a word of [`Self::words`].
-    fn add_word(&self, _state: &mut Self::State, _word: u64) {}
+    /// Adds words of [`Self::words`].
+    fn add_words(&self, _state: &mut Self::State, _words: &[u64]) {}
+    /// The number of words up to which a state keeps them all, if it does. A [`word_log::WordLog`] can then hold them.
+    const WORDS_KEPT: Option<usize> = None;
     /// Like [`Self::add_quickly`], for a word.
     #[inline(always)]
     fn add_word_quickly(&self, _state: &mut Self::State, _word: u64) -> bool {

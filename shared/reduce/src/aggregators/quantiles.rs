@@ -66,6 +66,15 @@ fn bits_of(x: f64) -> u64 {
     ordered_bits(x + 0.0)
 }
 
+#[multiversion::multiversion(targets("x86_64+avx2"))]
+fn all_bits(values: &[f64]) -> Vec<u64> {
+    let mut all = vec![0; values.len()];
+    for (bits, x) in all.iter_mut().zip(values) {
+        *bits = bits_of(*x);
+    }
+    all
+}
+
 /// A range of floats: those whose sortable bit pattern equals `first` in all but the lowest `free` bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct BitRange {
@@ -179,14 +188,14 @@ pub(super) struct QuantileState {
 
 impl QuantileState {
     #[inline(always)]
-    fn push(&mut self, values: &[f64]) {
+    fn push(&mut self, values: impl ExactSizeIterator<Item = f64> + Clone) {
         self.count += values.len() as u64;
         if self.windows.is_empty() {
-            self.values.extend_from_slice(values);
+            self.values.extend(values.clone());
             self.bound();
         }
         for window in &mut self.windows {
-            values.iter().for_each(|x| window.add(bits_of(*x)));
+            values.clone().for_each(|x| window.add(bits_of(x)));
         }
     }
 
@@ -225,7 +234,7 @@ impl QuantileState {
         put_count(out, self.count);
         put(out, &self.whole_sketch().map(|sketch| sketch.to_repr()));
         let kept: &[f64] = if self.sketch.is_none() { &self.values } else { &[] };
-        put_sorted(out, kept.iter().map(|x| bits_of(*x)).collect());
+        put_sorted(out, all_bits(kept));
         put_count(out, self.windows.len() as u64);
         for window in &self.windows {
             put(out, &(window.range.first, window.range.free));
@@ -243,10 +252,11 @@ pub(crate) fn state_of_sketch(count: u64, sketch: Sketch) -> Vec<u8> {
 
 impl Aggregator for QuantileAggregator {
     type State = QuantileState;
+    const WORDS_KEPT: Option<usize> = Some(VALUES_KEPT_MAX);
 
     #[inline(always)]
     fn add(&self, state: &mut QuantileState, rows: &AggregateRows<'_>, row: usize) {
-        state.push(&[Numeric::at(rows.values, row).float()]);
+        state.push(std::iter::once(Numeric::at(rows.values, row).float()));
     }
 
     fn words(&self, column: &Column) -> Option<Vec<u64>> {
@@ -258,8 +268,8 @@ impl Aggregator for QuantileAggregator {
         })
     }
 
-    fn add_word(&self, state: &mut QuantileState, word: u64) {
-        state.push(&[f64::from_bits(word)]);
+    fn add_words(&self, state: &mut QuantileState, words: &[u64]) {
+        state.push(words.iter().map(|word| f64::from_bits(*word)));
     }
 
     #[inline(always)]
@@ -281,7 +291,7 @@ impl Aggregator for QuantileAggregator {
 
     fn add_all(&self, state: &mut QuantileState, column: &Column) -> bool {
         let Column::Float(floats) = column else { return false };
-        state.push(floats);
+        state.push(floats.iter().copied());
         true
     }
 
@@ -324,7 +334,7 @@ impl Aggregator for QuantileAggregator {
             None if state.values.len() as u64 != state.count => return Err(ReduceError::DAMAGED),
             None if state.values.iter().fold(false, |has_nan, x| has_nan | x.is_nan()) => [Some(f64::NAN); 2],
             None => {
-                let mut all: Vec<u64> = state.values.iter().map(|x| bits_of(*x)).collect();
+                let mut all = all_bits(&state.values);
                 let (_, low, above) = all.select_nth_unstable(ranks[0] as usize);
                 let high = if ranks[0] == ranks[1] { Some(*low) } else { above.iter().copied().min() };
                 [Some(*low), high].map(|bits| bits.map(from_ordered_bits))

@@ -2,6 +2,7 @@
 
 use super::leaders::Leaders;
 use super::totals::Totals;
+use super::word_log::WordLog;
 use super::{AggregateResult, AggregateRows, Aggregator, NO_GROUP, Numeric, PassNeed};
 use crate::ReduceError;
 use crate::kernels::count_valid;
@@ -33,8 +34,8 @@ impl Clone for Box<dyn AnyStates> {
 
 /// Creates an empty collection of per-group states for an aggregator.
 pub(super) fn new_states<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
-    let (totals, leaders) = (Totals::default(), aggregator.leaders());
-    Box::new(AggregatorStates { aggregator, groups: 0, states: Vec::new(), totals, leaders, heap_bytes: 0 })
+    let (totals, leaders, log) = (Totals::default(), aggregator.leaders(), L::WORDS_KEPT.map(|_| WordLog::default()));
+    Box::new(AggregatorStates { aggregator, groups: 0, states: Vec::new(), totals, leaders, log, heap_bytes: 0 })
 }
 
 #[derive(Clone, Debug)]
@@ -45,8 +46,9 @@ struct AggregatorStates<L: Aggregator> {
     /// its rows are summarised in `totals`.
     states: Vec<L::State>,
     totals: Totals,
-    /// While this is set, it has all rows, and `states` is empty.
+    /// While one of these two is set, it has all rows, and `states` is empty.
     leaders: Option<Leaders>,
+    log: Option<WordLog>,
     heap_bytes: usize,
 }
 
@@ -100,6 +102,13 @@ impl<L: Aggregator> AggregatorStates<L> {
 
     /// Adds each word to its group. No row is excluded.
     fn push_words(&mut self, groups: &[u32], words: &[u64]) {
+        if let Some(log) = &mut self.log {
+            log.push(groups, words, self.groups);
+            if Some(log.longest()) > L::WORDS_KEPT {
+                self.make_states();
+            }
+            return;
+        }
         self.make_states();
         let ahead = self.groups_ahead(groups);
         for (row, (group, word)) in groups.iter().zip(words).enumerate() {
@@ -107,18 +116,22 @@ impl<L: Aggregator> AggregatorStates<L> {
                 prefetch_at(&self.states, *group as usize);
             }
             if !self.aggregator.add_word_quickly(&mut self.states[*group as usize], *word) {
-                self.change(*group as usize, |aggregator, state| aggregator.add_word(state, *word));
+                self.change(*group as usize, |aggregator, state| aggregator.add_words(state, &[*word]));
             }
         }
     }
 
-    /// Gives every group a state, which takes over the group's rows in `leaders`.
+    /// Gives every group a state, which takes over the group's rows in `leaders` or `log`.
     fn make_states(&mut self) {
         if let Some(leaders) = self.leaders.take() {
             self.states = (0..leaders.groups()).map(|group| self.state_in(&leaders, group)).collect();
             self.heap_bytes = self.states.iter().map(L::heap_bytes).sum();
         }
         self.states.resize_with(self.groups, Default::default);
+        if let Some(log) = self.log.take() {
+            log.drain(&mut |group, words| self.aggregator.add_words(&mut self.states[group], words));
+            self.heap_bytes = self.states.iter().map(L::heap_bytes).sum();
+        }
     }
 
     #[cold]
@@ -159,6 +172,9 @@ impl<L: Aggregator> AggregatorStates<L> {
             return Cow::Owned(self.state_in(leaders, group));
         }
         let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
+        if let Some(log) = L::WORDS_KEPT.and(self.log.as_ref()) {
+            self.aggregator.add_words(state.to_mut(), &log.words(group));
+        }
         if let Some((layout, totals)) = L::NEEDS.and_then(|_| self.totals.get(group)) {
             self.aggregator.add_totals(state.to_mut(), layout, totals);
         }
@@ -259,7 +275,8 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
 
     fn memory_bytes(&self) -> usize {
         let leaders = self.leaders.as_ref().map_or(0, Leaders::memory_bytes);
-        size_of_val(&*self.states) + leaders + self.totals.memory_bytes() + self.heap_bytes
+        let log = self.log.as_ref().map_or(0, WordLog::memory_bytes);
+        size_of_val(&*self.states) + leaders + log + self.totals.memory_bytes() + self.heap_bytes
     }
 }
 

@@ -27,6 +27,8 @@ const FLOAT_EXPONENT_MAX: i32 = 900;
 /// copies. The CPU can then run the additions in parallel.
 const FEW_GROUPS: usize = 16;
 const COPIES: usize = 4;
+/// The number of floats that are split at once, so that their parts stay in the L1 cache.
+const SPLIT_ROWS: usize = 1024;
 static NO_DECIMALS: Decimals = Decimals::Any(Vec::new());
 
 /// The kind of per-group running totals that an aggregator needs.
@@ -181,15 +183,19 @@ impl Totals {
                 scatter(&mut self.cells, groups, y.iter().zip(x).map(terms));
             }
             TotalsLayout::Floats { exponent } => {
-                let split = FloatSplit::new(exponent);
-                let mut parts = vec![[0; 2]; floats.len()];
-                let (mut groups, mut refused) = (Cow::Borrowed(groups), Vec::new());
-                if !split_all(&split, floats, &mut parts) {
-                    let is_refused = |row: &usize| !split.parts(floats[*row]).1 && (groups[*row] as usize) < count;
-                    refused.extend((0..groups.len()).filter(is_refused));
-                    refused.iter().for_each(|row| groups.to_mut()[*row] = NO_GROUP);
+                let (split, mut parts, mut refused) = (FloatSplit::new(exponent), [[0; 2]; SPLIT_ROWS], Vec::new());
+                for (chunk, (floats, groups)) in floats.chunks(SPLIT_ROWS).zip(groups.chunks(SPLIT_ROWS)).enumerate() {
+                    let mut groups = Cow::Borrowed(groups);
+                    if !split_all(&split, floats, &mut parts) {
+                        for (row, (group, x)) in groups.to_mut().iter_mut().zip(floats).enumerate() {
+                            if !split.parts(*x).1 && (*group as usize) < count {
+                                refused.push(chunk * SPLIT_ROWS + row);
+                                *group = NO_GROUP;
+                            }
+                        }
+                    }
+                    scatter(&mut self.cells, &groups, parts.iter().map(|[high, low]| [1, *high, *low]));
                 }
-                scatter(&mut self.cells, &groups, parts.iter().map(|[high, low]| [1, *high, *low]));
                 return refused;
             }
         }

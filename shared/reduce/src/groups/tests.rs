@@ -420,8 +420,18 @@ fn int_blocks(count: i64, row: impl Fn(i64) -> [i64; 2]) -> Vec<Vec<[Scalar; 2]>
 #[test]
 fn kernels_match_rows_beyond_the_exact_limits() {
     // Ascending values displace a row of `top` each, and group 0 needs both sketches.
-    let blocks = int_blocks(20, |row| [(row % 50 == 0).into(), row]);
-    assert_kernels_match_rows(ColumnType::Int, "median,distinct,top(2)", &blocks, &Vec::from_iter(0..20));
+    let blocks = int_blocks(26, |row| [(row % 50 == 0).into(), row]);
+    assert_kernels_match_rows(ColumnType::Int, "median,distinct,top(2)", &blocks, &Vec::from_iter(0..26));
+}
+
+#[test]
+fn kernels_match_rows_over_several_batches_of_floats() {
+    // Later batches have more groups, and some values are too small for the running totals.
+    let mut blocks = int_blocks(18, |row| [row * 7_919 % (20 + row / 1_000), 0]);
+    for (row, [_, value]) in blocks.iter_mut().flatten().enumerate() {
+        *value = Scalar::Float((row as f64).sin() * if row.is_multiple_of(1_500) { 1e-20 } else { 1.0 });
+    }
+    assert_kernels_match_rows(ColumnType::Float, "sum,median", &blocks, &Vec::from_iter(0..18));
 }
 
 #[test]
