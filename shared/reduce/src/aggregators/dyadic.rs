@@ -261,7 +261,7 @@ impl ExactSum {
         let exponent = (zigzag >> 1) ^ -(zigzag & 1);
         match units.len() {
             0 => self.special |= u8::try_from(exponent).ok().filter(|special| *special <= NAN)?,
-            ..=16 => self.add_any(signed_int(units), exponent),
+            1..=16 => self.add_any(signed_int(units), exponent),
             _ => self.add_long(Dyadic { units: BigInt::from_signed_bytes_le(units), exponent }),
         }
         Some(())

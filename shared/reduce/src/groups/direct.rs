@@ -102,7 +102,7 @@ impl Axis {
             match nulls {
                 None => rows.for_each(|(cell, value)| extend(cell, code(value))),
                 Some(nulls) => rows.zip(nulls).for_each(|((cell, value), null)| {
-                    extend(cell, select_unpredictable(*null, size.wrapping_sub(1), code(value)))
+                    extend(cell, select_unpredictable(*null, size.wrapping_sub(1), code(value)));
                 }),
             }
         }
