@@ -14,6 +14,7 @@ use crate::encoding::{
 use crate::lanes::Dense;
 use crate::sketch;
 use crate::sketch::{Sketch, SketchRepr};
+use quipu_kernel::decimal::to_float;
 use quipu_spec::block::Column;
 use quipu_spec::job::{QuantileMethod, Reduction};
 
@@ -65,6 +66,15 @@ fn bits_of(x: f64) -> u64 {
     ordered_bits(x + 0.0)
 }
 
+#[multiversion::multiversion(targets("x86_64+avx2"))]
+fn all_bits(values: &[f64]) -> Vec<u64> {
+    let mut all = vec![0; values.len()];
+    for (bits, x) in all.iter_mut().zip(values) {
+        *bits = bits_of(*x);
+    }
+    all
+}
+
 /// A range of floats: those whose sortable bit pattern equals `first` in all but the lowest `free` bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct BitRange {
@@ -92,9 +102,14 @@ impl RankWindow {
     }
 
     #[inline(always)]
+    fn contains(&self, bits: u64) -> bool {
+        (bits ^ self.range.first) >> self.range.free == 0
+    }
+
+    #[inline(always)]
     fn add(&mut self, bits: u64) {
         self.below = self.below.wrapping_add(u64::from(bits < self.range.first));
-        if (bits ^ self.range.first) >> self.range.free == 0 {
+        if self.contains(bits) {
             self.insert(bits);
         }
     }
@@ -173,20 +188,25 @@ pub(super) struct QuantileState {
 
 impl QuantileState {
     #[inline(always)]
-    fn push(&mut self, values: &[f64]) {
+    fn push(&mut self, values: impl ExactSizeIterator<Item = f64> + Clone) {
         self.count += values.len() as u64;
         if self.windows.is_empty() {
-            self.values.extend_from_slice(values);
+            self.values.extend(values.clone());
             self.bound();
         }
         for window in &mut self.windows {
-            values.iter().for_each(|x| window.add(bits_of(*x)));
+            values.clone().for_each(|x| window.add(bits_of(x)));
         }
     }
 
     #[inline(always)]
+    fn values_max(&self) -> usize {
+        if self.sketch.is_some() { BATCH } else { VALUES_KEPT_MAX }
+    }
+
+    #[inline(always)]
     fn bound(&mut self) {
-        if self.values.len() > if self.sketch.is_some() { BATCH } else { VALUES_KEPT_MAX } {
+        if self.values.len() > self.values_max() {
             self.fill_sketch();
         }
     }
@@ -214,7 +234,7 @@ impl QuantileState {
         put_count(out, self.count);
         put(out, &self.whole_sketch().map(|sketch| sketch.to_repr()));
         let kept: &[f64] = if self.sketch.is_none() { &self.values } else { &[] };
-        put_sorted(out, kept.iter().map(|x| bits_of(*x)).collect());
+        put_sorted(out, all_bits(kept));
         put_count(out, self.windows.len() as u64);
         for window in &self.windows {
             put(out, &(window.range.first, window.range.free));
@@ -232,26 +252,46 @@ pub(crate) fn state_of_sketch(count: u64, sketch: Sketch) -> Vec<u8> {
 
 impl Aggregator for QuantileAggregator {
     type State = QuantileState;
+    const WORDS_KEPT: Option<usize> = Some(VALUES_KEPT_MAX);
 
     #[inline(always)]
     fn add(&self, state: &mut QuantileState, rows: &AggregateRows<'_>, row: usize) {
-        state.push(&[Numeric::at(rows.values, row).float()]);
+        state.push(std::iter::once(Numeric::at(rows.values, row).float()));
+    }
+
+    fn words(&self, column: &Column) -> Option<Vec<u64>> {
+        Some(match column {
+            Column::Float(all) => all.iter().map(|x| x.to_bits()).collect(),
+            Column::Int(all) => all.iter().map(|x| (*x as f64).to_bits()).collect(),
+            Column::Decimal(all) => all.iter().map(|x| to_float(x).to_bits()).collect(),
+            _ => return None,
+        })
+    }
+
+    fn add_words(&self, state: &mut QuantileState, words: &[u64]) {
+        state.push(words.iter().map(|word| f64::from_bits(*word)));
     }
 
     #[inline(always)]
-    fn add_quickly(&self, state: &mut QuantileState, x: Numeric) -> bool {
-        let has_capacity = state.values.len() < state.values.capacity().min(VALUES_KEPT_MAX);
-        let is_kept = has_capacity && state.sketch.is_none() && state.windows.is_empty();
-        if is_kept {
-            state.values.push(x.float());
-            state.count += 1;
+    fn add_word_quickly(&self, state: &mut QuantileState, word: u64) -> bool {
+        let x = f64::from_bits(word);
+        if state.windows.is_empty() {
+            if state.values.len() >= state.values.capacity().min(state.values_max()) {
+                return false;
+            }
+            state.values.push(x);
+        } else if state.windows.iter().any(|window| window.contains(bits_of(x))) {
+            return false;
+        } else {
+            state.windows.iter_mut().for_each(|window| window.add(bits_of(x)));
         }
-        is_kept
+        state.count += 1;
+        true
     }
 
     fn add_all(&self, state: &mut QuantileState, column: &Column) -> bool {
         let Column::Float(floats) = column else { return false };
-        state.push(floats);
+        state.push(floats.iter().copied());
         true
     }
 
@@ -292,10 +332,12 @@ impl Aggregator for QuantileAggregator {
                 state.narrow(rank).filter(|range| range.free == 0).map(|range| from_ordered_bits(range.first))
             }),
             None if state.values.len() as u64 != state.count => return Err(ReduceError::DAMAGED),
-            None if state.values.iter().any(|x| x.is_nan()) => [Some(f64::NAN); 2],
+            None if state.values.iter().fold(false, |has_nan, x| has_nan | x.is_nan()) => [Some(f64::NAN); 2],
             None => {
-                let mut all: Vec<u64> = state.values.iter().map(|x| bits_of(*x)).collect();
-                ranks.map(|rank| Some(from_ordered_bits(*all.select_nth_unstable(rank as usize).1)))
+                let mut all = all_bits(&state.values);
+                let (_, low, above) = all.select_nth_unstable(ranks[0] as usize);
+                let high = if ranks[0] == ranks[1] { Some(*low) } else { above.iter().copied().min() };
+                [Some(*low), high].map(|bits| bits.map(from_ordered_bits))
             }
         };
         let [Some(low), Some(high)] = found else { return Err(ReduceError::NeedsPasses("an exact quantile")) };
